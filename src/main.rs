@@ -9,13 +9,16 @@ use actix_web::rt::{System, SystemRunner};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use gossip_cdn_cli::{ClientCommand, DownloadArgs, USAGE, backup_url, download_backup, usage};
-use gossip_cdn_daemon::config::{BootstrapConfig, ConfigError, DemoConfig, NodeArgs, NodeConfig, ROOT_KEY_HELP};
+use gossip_cdn_daemon::config::{
+    BootstrapConfig, ConfigError, DemoConfig, NodeArgs, NodeConfig, ROOT_KEY_HELP,
+};
 use gossip_cdn_daemon::demo::{Addresses, DemoCommand};
 use gossip_cdn_daemon::{self as daemon, Announcement, RestoreArgs, RestoreError, RunError};
 use gossip_cdn_server::logging::{self, LogFormat};
 use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET};
 
-/// jemalloc returns the memory of closed connections to the system within seconds; the C library's allocator keeps it.
+/// jemalloc returns the memory of closed connections to the system within seconds; the C library's
+/// allocator keeps it.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -24,9 +27,10 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[command(
     name = "gossip-cdn",
     version,
-    about = "A self-hosted CDN and S3-compatible object store: upload to any node, download from every node",
-    after_help = "Example: gossip-cdn demo, and in another terminal: gossip-cdn put photo.jpg\n\n\
-                  `gossip-cdn COMMAND --help` describes a command and its flags.",
+    about = "A self-hosted CDN and S3-compatible object store: upload to any node, download from \
+             every node",
+    after_help = "Example: gossip-cdn demo, and in another terminal: gossip-cdn put \
+                  photo.jpg\n\n`gossip-cdn COMMAND --help` describes a command and its flags.",
     arg_required_else_help = true
 )]
 struct Cli {
@@ -40,9 +44,12 @@ enum Command {
     #[command(after_help = format!("Example: gossip-cdn node --listen 127.0.0.1:7701 --data ./node-1\n\n{ROOT_KEY_HELP}"))]
     Node(Box<NodeArgs>),
     /// Run a bootstrap node, which introduces new nodes to a network
-    #[command(after_help = "Example: gossip-cdn bootstrap --listen 127.0.0.1:7700 --data ./bootstrap")]
+    #[command(
+        after_help = "Example: gossip-cdn bootstrap --listen 127.0.0.1:7700 --data ./bootstrap"
+    )]
     Bootstrap(BootstrapConfig),
-    /// Run a small network in one process, to try it out; the subcommands control a demo that is running
+    /// Run a small network in one process, to try it out; the subcommands control a demo that is
+    /// running
     #[command(
         after_help = "Example: gossip-cdn demo --nodes 5\n         gossip-cdn demo cut node-3",
         args_conflicts_with_subcommands = true
@@ -55,13 +62,17 @@ enum Command {
     },
     /// Prepare a data folder from a backup; then start the node on it
     ///
-    /// The restored node has the files, access keys and shared links of the backup, and a new id. In a network, it
-    /// first catches up with the others, so nothing that was deleted or revoked since the backup comes back. If half of
-    /// the voters or more are restored, run `gossip-cdn data recover --yes` once when they have started. A node
-    /// that is the whole network does not need that.
-    #[command(after_help = "Example: gossip-cdn restore /mnt/backups/node-1 --data ./node-1\n         \
-                            gossip-cdn restore --in-place --data ./copy-of-node-1\n\n\
-                            To put a folder of a bucket back to an earlier time: gossip-cdn bucket restore photos/2026 --at \"2026-12-24 18:00\"")]
+    /// The restored node has the files, access keys and shared links of the backup, and a new id.
+    /// In a network, it first catches up with the others, so nothing that was deleted or revoked
+    /// since the backup comes back. If half of the voters or more are restored, run
+    /// `gossip-cdn data recover --yes` once when they have started. A node that is the whole
+    /// network does not need that.
+    #[command(
+        after_help = "Example: gossip-cdn restore /mnt/backups/node-1 --data ./node-1\n         \
+                      gossip-cdn restore --in-place --data ./copy-of-node-1\n\nTo put a folder of \
+                      a bucket back to an earlier time: gossip-cdn bucket restore photos/2026 \
+                      --at \"2026-12-24 18:00\""
+    )]
     Restore {
         #[command(flatten)]
         arguments: RestoreArgs,
@@ -69,20 +80,27 @@ enum Command {
         download: DownloadArgs,
     },
     /// Print a completion script for a shell
-    #[command(after_help = "Example: gossip-cdn completions bash > ~/.local/share/bash-completion/completions/gossip-cdn")]
+    #[command(after_help = "Example: gossip-cdn completions bash > \
+                            ~/.local/share/bash-completion/completions/gossip-cdn")]
     Completions {
         /// Shell to generate the script for
         shell: Shell,
     },
     /// Write the manual pages of all commands into a folder
-    #[command(hide = true, after_help = "Example: gossip-cdn manual /usr/local/share/man/man1")]
+    #[command(
+        hide = true,
+        after_help = "Example: gossip-cdn manual /usr/local/share/man/man1"
+    )]
     Manual {
         /// Folder for the pages; it is created if necessary
         #[arg(value_name = "DIR")]
         folder: PathBuf,
     },
     /// Print a reference of all commands and flags in Markdown
-    #[command(hide = true, after_help = "Example: gossip-cdn reference > commands.md")]
+    #[command(
+        hide = true,
+        after_help = "Example: gossip-cdn reference > commands.md"
+    )]
     Reference,
     #[command(flatten)]
     Client(ClientCommand),
@@ -105,7 +123,10 @@ enum Invocation {
     /// Print this and exit.
     Print(Vec<u8>),
     /// Ask a node; see [`gossip_cdn_cli::run`].
-    Client { command: ClientCommand, is_json: bool },
+    Client {
+        command: ClientCommand,
+        is_json: bool,
+    },
 }
 
 /// Why the command line gives no [`Invocation`].
@@ -121,27 +142,56 @@ fn definition() -> clap::Command {
     usage::with_json(Cli::command())
 }
 
-/// Parses the command line. For the commands that serve, also reads the environment and the configuration file.
+/// Parses the command line. For the commands that serve, also reads the environment and the
+/// configuration file.
 fn parse(arguments: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Invocation, Misuse> {
-    let matches = usage::with_headings(definition()).try_get_matches_from(usage::expand(Vec::from_iter(arguments)));
-    let matches = matches.map_err(usage::with_safe_tip).map_err(Misuse::Arguments)?;
-    let command = Cli::from_arg_matches(&matches).map_err(Misuse::Arguments)?.command;
+    let matches = usage::with_headings(definition())
+        .try_get_matches_from(usage::expand(Vec::from_iter(arguments)));
+    let matches = matches
+        .map_err(usage::with_safe_tip)
+        .map_err(Misuse::Arguments)?;
+    let command = Cli::from_arg_matches(&matches)
+        .map_err(Misuse::Arguments)?
+        .command;
     match command {
         Command::Node(arguments) => {
             let by_hand = |name: &str| {
                 let node = matches.subcommand_matches("node");
-                node.and_then(|node| node.value_source(name)) == Some(clap::parser::ValueSource::CommandLine)
+                node.and_then(|node| node.value_source(name))
+                    == Some(clap::parser::ValueSource::CommandLine)
             };
-            NodeConfig::resolve(*arguments, by_hand).map(|config| Invocation::Node(Box::new(config))).map_err(Misuse::Config)
+            NodeConfig::resolve(*arguments, by_hand)
+                .map(|config| Invocation::Node(Box::new(config)))
+                .map_err(Misuse::Config)
         }
-        Command::Bootstrap(config) => config.check().map(|()| Invocation::Bootstrap(config)).map_err(Misuse::Config),
-        Command::Demo { command: Some(command), .. } => Ok(Invocation::ControlDemo(command)),
-        Command::Demo { config, command: None } => config.check().map(|()| Invocation::Demo(config)).map_err(Misuse::Config),
-        Command::Restore { arguments, download } => Ok(Invocation::Restore(arguments, download)),
+        Command::Bootstrap(config) => config
+            .check()
+            .map(|()| Invocation::Bootstrap(config))
+            .map_err(Misuse::Config),
+        Command::Demo {
+            command: Some(command),
+            ..
+        } => Ok(Invocation::ControlDemo(command)),
+        Command::Demo {
+            config,
+            command: None,
+        } => config
+            .check()
+            .map(|()| Invocation::Demo(config))
+            .map_err(Misuse::Config),
+        Command::Restore {
+            arguments,
+            download,
+        } => Ok(Invocation::Restore(arguments, download)),
         Command::Completions { shell } => Ok(Invocation::Print(completions(shell))),
         Command::Manual { folder } => Ok(Invocation::Manual(folder)),
-        Command::Reference => Ok(Invocation::Print(usage::reference(definition()).into_bytes())),
-        Command::Client(command) => Ok(Invocation::Client { command, is_json: usage::wants_json(&matches) }),
+        Command::Reference => Ok(Invocation::Print(
+            usage::reference(definition()).into_bytes(),
+        )),
+        Command::Client(command) => Ok(Invocation::Client {
+            command,
+            is_json: usage::wants_json(&matches),
+        }),
     }
 }
 
@@ -152,8 +202,8 @@ fn completions(shell: Shell) -> Vec<u8> {
 }
 
 fn main() {
-    // Keep the system until the process ends: a thread may still read standard input, and dropping the system would
-    // wait for it.
+    // Keep the system until the process ends: a thread may still read standard input, and dropping
+    // the system would wait for it.
     let (code, _system) = match parse(std::env::args_os()) {
         Ok(Invocation::Node(config)) => (node(*config), None),
         Ok(Invocation::Bootstrap(config)) => (bootstrap(config), None),
@@ -164,7 +214,10 @@ fn main() {
         Ok(Invocation::Print(text)) => (print(&text), None),
         Ok(Invocation::Client { command, is_json }) => {
             let system = System::new();
-            (system.block_on(gossip_cdn_cli::run(command, is_json)), Some(system))
+            (
+                system.block_on(gossip_cdn_cli::run(command, is_json)),
+                Some(system),
+            )
         }
         Err(Misuse::Arguments(error)) => (show(&error), None),
         Err(Misuse::Config(error)) => (complain(&error, USAGE), None::<SystemRunner>),
@@ -173,34 +226,71 @@ fn main() {
 }
 
 fn node(config: NodeConfig) -> i32 {
-    let announce = |Announcement { id, name, address, console, folder }| {
-        // Scripts read the first line. A wildcard address gets no scheme, because no browser could open it.
-        let scheme = if address.ip().is_unspecified() { "" } else { "http://" };
+    let announce = |Announcement {
+                        id,
+                        name,
+                        address,
+                        console,
+                        folder,
+                    }| {
+        // Scripts read the first line. A wildcard address gets no scheme, because no browser could
+        // open it.
+        let scheme = if address.ip().is_unspecified() {
+            ""
+        } else {
+            "http://"
+        };
         let folder = folder.display();
         print(
-            format!("listening on {scheme}{address} node {id}\n  name     {name}\n  console  {console}\n  data     {folder}\n").as_bytes(),
+            format!(
+                "listening on {scheme}{address} node {id}\n  name     {name}\n  console  \
+                 {console}\n  data     {folder}\n"
+            )
+            .as_bytes(),
         );
     };
-    serve(config.log_format, &config.log.clone(), daemon::run_node(config, announce))
+    serve(
+        config.log_format,
+        &config.log.clone(),
+        daemon::run_node(config, announce),
+    )
 }
 
 fn bootstrap(config: BootstrapConfig) -> i32 {
     let announce = |address| {
         print(format!("listening on http://{address} bootstrap\n").as_bytes());
     };
-    serve(config.log_format, &config.log, daemon::run_bootstrap(config.node, announce))
+    serve(
+        config.log_format,
+        &config.log,
+        daemon::run_bootstrap(config.node, announce),
+    )
 }
 
 fn demo(config: DemoConfig) -> i32 {
     let announce = |addresses: &Addresses| {
         print(demo_welcome(&config, addresses).as_bytes());
     };
-    serve(config.log_format, &config.log, daemon::demo::run(config.clone(), announce))
+    serve(
+        config.log_format,
+        &config.log,
+        daemon::demo::run(config.clone(), announce),
+    )
 }
 
 /// Lists the servers of a demo, and suggests what to try first.
-fn demo_welcome(config: &DemoConfig, Addresses { console, bootstrap, nodes }: &Addresses) -> String {
-    let mut text = format!("The demo is running, with its data in {}. Ctrl-C stops it.\n\n", config.data.display());
+fn demo_welcome(
+    config: &DemoConfig,
+    Addresses {
+        console,
+        bootstrap,
+        nodes,
+    }: &Addresses,
+) -> String {
+    let mut text = format!(
+        "The demo is running, with its data in {}. Ctrl-C stops it.\n\n",
+        config.data.display()
+    );
     text += &format!("  console    http://{console}\n");
     for (name, address) in nodes {
         text += &format!("  {name:9}  http://{address}\n");
@@ -235,23 +325,38 @@ fn control_demo(command: DemoCommand) -> i32 {
 }
 
 fn restore(mut arguments: RestoreArgs, download: DownloadArgs) -> i32 {
-    let Some(url) = arguments.backup.as_deref().and_then(backup_url) else { return report_restore(daemon::restore(arguments)) };
-    let folder = download.download_to.clone().unwrap_or_else(|| arguments.data.with_added_extension("download"));
-    if let Err(error) = System::new().block_on(download_backup(url, download, arguments.previous, &folder)) {
+    let Some(url) = arguments.backup.as_deref().and_then(backup_url) else {
+        return report_restore(daemon::restore(arguments));
+    };
+    let folder = download
+        .download_to
+        .clone()
+        .unwrap_or_else(|| arguments.data.with_added_extension("download"));
+    if let Err(error) =
+        System::new().block_on(download_backup(url, download, arguments.previous, &folder))
+    {
         return complain(&error, 1);
     }
     arguments.backup = Some(folder.clone());
     arguments.previous = false;
     let result = daemon::restore(arguments);
     if result.is_err() || std::fs::remove_dir_all(&folder).is_err() {
-        complain(&format!("the decrypted backup is still in {}", folder.display()), 0);
+        complain(
+            &format!("the decrypted backup is still in {}", folder.display()),
+            0,
+        );
     }
     report_restore(result)
 }
 
 fn report_restore(result: Result<daemon::Restored, RestoreError>) -> i32 {
     match result {
-        Ok(restored) => restored.notes.iter().fold(i32::from(restored.is_damaged), |code, note| complain(note, code)),
+        Ok(restored) => restored
+            .notes
+            .iter()
+            .fold(i32::from(restored.is_damaged), |code, note| {
+                complain(note, code)
+            }),
         Err(error @ RestoreError::Usage(_)) => complain(&error, USAGE),
         Err(error) => complain(&error, 1),
     }
@@ -260,19 +365,30 @@ fn report_restore(result: Result<daemon::Restored, RestoreError>) -> i32 {
 fn manual(folder: &Path) -> i32 {
     match usage::write_manual(definition(), folder) {
         Ok(()) => 0,
-        Err(error) => complain(&format!("cannot write the manual pages to {}: {error}", folder.display()), 1),
+        Err(error) => complain(
+            &format!(
+                "cannot write the manual pages to {}: {error}",
+                folder.display()
+            ),
+            1,
+        ),
     }
 }
 
 /// Runs a server with a log, and returns the exit code.
-fn serve(format: LogFormat, filter: &str, server: impl Future<Output = Result<(), RunError>>) -> i32 {
+fn serve(
+    format: LogFormat,
+    filter: &str,
+    server: impl Future<Output = Result<(), RunError>>,
+) -> i32 {
     let outcome = match logging::init(format, filter) {
         Ok(_log) => System::new().block_on(server),
         Err(error) => return complain(&error, USAGE),
     };
     match outcome {
         Ok(()) => 0,
-        // The usage code tells a supervisor such as systemd not to restart a node that cannot start.
+        // The usage code tells a supervisor such as systemd not to restart a node that cannot
+        // start.
         Err(RunError::Start(error)) if !error.may_pass() => complain(&error, USAGE),
         Err(error) => complain(&error, 1),
     }
@@ -285,7 +401,10 @@ fn show(error: &clap::Error) -> i32 {
 
 fn print(text: &[u8]) -> i32 {
     let mut output = io::stdout().lock();
-    output.write_all(text).and_then(|()| output.flush()).map_or(1, |()| 0)
+    output
+        .write_all(text)
+        .and_then(|()| output.flush())
+        .map_or(1, |()| 0)
 }
 
 /// Prints one sentence to standard error and returns `code`.
@@ -310,39 +429,95 @@ mod tests {
     #[test]
     fn every_command_shows_an_example() {
         for command in definition().get_subcommands() {
-            assert!(command.get_after_help().is_some_and(|help| help.to_string().starts_with("Example: gossip-cdn ")), "{command}");
+            assert!(
+                command
+                    .get_after_help()
+                    .is_some_and(|help| help.to_string().starts_with("Example: gossip-cdn ")),
+                "{command}"
+            );
             assert!(command.get_about().is_some(), "{command}");
         }
     }
 
     #[test]
     fn the_overview_lists_every_visible_command_once() {
-        let Err(Misuse::Arguments(help)) = parsed("gossip-cdn --help") else { panic!("no help") };
+        let Err(Misuse::Arguments(help)) = parsed("gossip-cdn --help") else {
+            panic!("no help")
+        };
         for command in definition().get_subcommands() {
-            assert_eq!(help.to_string().matches(&format!("\n  {command} ")).count(), usize::from(!command.is_hide_set()), "{command}");
+            assert_eq!(
+                help.to_string().matches(&format!("\n  {command} ")).count(),
+                usize::from(!command.is_hide_set()),
+                "{command}"
+            );
         }
     }
 
     #[test]
     fn the_help_stays_short_and_begins_with_the_common_flags() {
         let root = definition();
-        assert!(root.get_subcommands().filter(|command| !command.is_hide_set()).count() <= 27);
-        let headings = Vec::from_iter(root.find_subcommand("node").unwrap().get_arguments().filter_map(clap::Arg::get_help_heading));
-        assert_eq!((headings[0], headings.iter().filter(|heading| **heading == "Common").count()), ("Common", 10));
+        assert!(
+            root.get_subcommands()
+                .filter(|command| !command.is_hide_set())
+                .count()
+                <= 27
+        );
+        let headings = Vec::from_iter(
+            root.find_subcommand("node")
+                .unwrap()
+                .get_arguments()
+                .filter_map(clap::Arg::get_help_heading),
+        );
+        assert_eq!(
+            (
+                headings[0],
+                headings
+                    .iter()
+                    .filter(|heading| **heading == "Common")
+                    .count()
+            ),
+            ("Common", 10)
+        );
     }
 
     #[test]
     fn json_is_a_flag_of_client_commands_at_every_depth() {
-        for line in ["du", "share a-bucket/", "member invite", "site dns ls", "purge http://example.org/"] {
-            assert!(matches!(parsed(&format!("gossip-cdn {line} --json")), Ok(Invocation::Client { is_json: true, .. })), "{line}");
-            assert!(matches!(parsed(&format!("gossip-cdn {line}")), Ok(Invocation::Client { is_json: false, .. })), "{line}");
+        for line in [
+            "du",
+            "share a-bucket/",
+            "member invite",
+            "site dns ls",
+            "purge http://example.org/",
+        ] {
+            assert!(
+                matches!(
+                    parsed(&format!("gossip-cdn {line} --json")),
+                    Ok(Invocation::Client { is_json: true, .. })
+                ),
+                "{line}"
+            );
+            assert!(
+                matches!(
+                    parsed(&format!("gossip-cdn {line}")),
+                    Ok(Invocation::Client { is_json: false, .. })
+                ),
+                "{line}"
+            );
         }
     }
 
     #[test]
     fn every_flag_of_a_node_has_a_heading() {
-        for flag in definition().find_subcommand("node").unwrap().get_arguments() {
-            assert!(flag.get_help_heading().is_some() || flag.is_hide_set(), "{}", flag.get_id());
+        for flag in definition()
+            .find_subcommand("node")
+            .unwrap()
+            .get_arguments()
+        {
+            assert!(
+                flag.get_help_heading().is_some() || flag.is_hide_set(),
+                "{}",
+                flag.get_id()
+            );
         }
     }
 
@@ -350,10 +525,23 @@ mod tests {
     fn the_manual_and_the_reference_cover_the_visible_commands() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(manual(&folder.path().join("man1")), 0);
-        let has_page = |name: &str| folder.path().join(format!("man1/gossip-cdn{name}.1")).is_file();
-        assert_eq!(["", "-put", "-member-drain", "-manual"].map(has_page), [true, true, true, false]);
+        let has_page = |name: &str| {
+            folder
+                .path()
+                .join(format!("man1/gossip-cdn{name}.1"))
+                .is_file()
+        };
+        assert_eq!(
+            ["", "-put", "-member-drain", "-manual"].map(has_page),
+            [true, true, true, false]
+        );
         let reference = usage::reference(definition());
-        for text in ["### gossip-cdn member drain\n", "| `--listen <ADDRESS>` |", "`GOSSIP_CDN_LISTEN`", "| `gossip-cdn members` |"] {
+        for text in [
+            "### gossip-cdn member drain\n",
+            "| `--listen <ADDRESS>` |",
+            "`GOSSIP_CDN_LISTEN`",
+            "| `gossip-cdn members` |",
+        ] {
             assert!(reference.contains(text), "{text}");
         }
         assert!(!reference.contains("gossip-cdn manual"));
@@ -386,8 +574,14 @@ mod tests {
     #[test]
     fn every_shell_gets_its_completions() {
         for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
-            let Ok(Invocation::Print(script)) = parsed(&format!("gossip-cdn completions {shell}")) else { panic!("{shell}") };
-            assert!(String::from_utf8(script).unwrap().contains("holders"), "{shell}");
+            let Ok(Invocation::Print(script)) = parsed(&format!("gossip-cdn completions {shell}"))
+            else {
+                panic!("{shell}")
+            };
+            assert!(
+                String::from_utf8(script).unwrap().contains("holders"),
+                "{shell}"
+            );
         }
     }
 }

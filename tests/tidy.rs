@@ -1,7 +1,9 @@
-//! Checks the architecture rules that the compiler cannot check: layering, naming, and the size of files and folders.
+//! Checks the architecture rules that the compiler cannot check: layering, naming, and the size of
+//! files and folders.
 //!
-//! Each rule is a function from the text of the repository to a list of violations. One test applies all rules to the
-//! repository, and one test for each rule shows that it can fail. `docs/architecture.md` explains the layers.
+//! Each rule is a function from the text of the repository to a list of violations. One test
+//! applies all rules to the repository, and one test for each rule shows that it can fail.
+//! `docs/architecture.md` explains the layers.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,22 +26,47 @@ const CRATES: &[&[&str]] = &[
     &["protocol"],
     &["model"],
 ];
-/// The command line and the client library build no web server and no protocol core, so they may use only these crates.
+/// The command line and the client library build no web server and no protocol core, so they may
+/// use only these crates.
 const CLIENT_CRATES: &[&str] = &["client", "platform", "schema", "model"];
 /// The bootstrap node stores no blobs, so it may use only these crates.
 const BOOTSTRAP_CRATES: &[&str] = &["server", "platform", "schema", "protocol", "model"];
-/// The top-level modules of the protocol core, from top to bottom. A module may use its own layer and lower layers.
-const CORE_MODULES: &[&[&str]] =
-    &[&["node"], &["writes"], &["placement"], &["sync"], &["membership"], &["io", "wire", "store"], &["log"], &["calls", "schedule"]];
+/// The top-level modules of the protocol core, from top to bottom. A module may use its own layer
+/// and lower layers.
+const CORE_MODULES: &[&[&str]] = &[
+    &["node"],
+    &["writes"],
+    &["placement"],
+    &["sync"],
+    &["membership"],
+    &["io", "wire", "store"],
+    &["log"],
+    &["calls", "schedule"],
+];
 
-/// Words that standard terms have replaced, and the folder in which each is retired. `_` separates two words.
+/// Words that standard terms have replaced, and the folder in which each is retired. `_` separates
+/// two words.
 const RETIRED: &[(&str, &str)] = &[
-    ("", "fault bad failure patience shown door doors vault vaulted porter life ailing ailment moment mending"),
-    ("", "review reviewing agenda census survey letting_go receipt receipts showing papers errand courier screening elsewhere"),
+    (
+        "",
+        "fault bad failure patience shown door doors vault vaulted porter life ailing ailment \
+         moment mending",
+    ),
+    (
+        "",
+        "review reviewing agenda census survey letting_go receipt receipts showing papers errand \
+         courier screening elsewhere",
+    ),
     ("", "wish cleared setback appointment appointments doomed"),
     ("src/store/", "settle settled settling base card"),
-    ("src/protocol/", "token site spread facts letter letters seats seating talk speaking hearing telling"),
-    ("src/model/", "token spread facts letter letters seats seating talk speaking hearing telling"),
+    (
+        "src/protocol/",
+        "token site spread facts letter letters seats seating talk speaking hearing telling",
+    ),
+    (
+        "src/model/",
+        "token spread facts letter letters seats seating talk speaking hearing telling",
+    ),
     ("src/protocol/log", "settle settled settling guests"),
     ("src/http/", "stage way reach pass allowance heads"),
     ("src/service/", "way reach pass allowance"),
@@ -59,20 +86,39 @@ const BASIC_PROGRAMS: &[&str] = &["bash", "cp", "curl", "kill", "sh", "uname"];
 const MAX_FILES: usize = 24;
 const MAX_LINES: usize = 700;
 
-/// The text of each file, by its path from the root of the repository. Only Rust files and manifests have their text.
+/// The text of each file, by its path from the root of the repository. Only Rust files and
+/// manifests have their text.
 type Files = BTreeMap<String, String>;
 
 /// `src/` holds `main.rs` and one folder for each crate, and nothing else.
 fn layout(files: &Files) -> Vec<String> {
-    let is_known = |path: &str| path == "src/main.rs" || crate_of(path).and_then(|name| layer(CRATES, name)).is_some();
-    let strays = files.keys().filter(|path| path.starts_with("src/") && !is_known(path));
-    let is_declared = |name: &str| {
-        let manifest = files.get(&format!("src/{name}/Cargo.toml")).map_or("", String::as_str);
-        manifest.contains(&format!("name = \"gossip-cdn-{name}\"")) && manifest.contains("[lib]\npath = \"lib.rs\"")
+    let is_known = |path: &str| {
+        path == "src/main.rs"
+            || crate_of(path)
+                .and_then(|name| layer(CRATES, name))
+                .is_some()
     };
-    let undeclared = CRATES.concat().into_iter().filter(|name| !is_declared(name));
-    let undeclared = undeclared.map(|name| format!("src/{name} must be the crate gossip-cdn-{name}, with its root in lib.rs"));
-    strays.map(|path| format!("{path} belongs to no known crate")).chain(undeclared).collect()
+    let strays = files
+        .keys()
+        .filter(|path| path.starts_with("src/") && !is_known(path));
+    let is_declared = |name: &str| {
+        let manifest = files
+            .get(&format!("src/{name}/Cargo.toml"))
+            .map_or("", String::as_str);
+        manifest.contains(&format!("name = \"gossip-cdn-{name}\""))
+            && manifest.contains("[lib]\npath = \"lib.rs\"")
+    };
+    let undeclared = CRATES
+        .concat()
+        .into_iter()
+        .filter(|name| !is_declared(name));
+    let undeclared = undeclared.map(|name| {
+        format!("src/{name} must be the crate gossip-cdn-{name}, with its root in lib.rs")
+    });
+    strays
+        .map(|path| format!("{path} belongs to no known crate"))
+        .chain(undeclared)
+        .collect()
 }
 
 /// A crate depends only on crates below it.
@@ -80,34 +126,56 @@ fn crate_layers(files: &Files) -> Vec<String> {
     let may_use = |user: &str, used: &str| match (user, used) {
         (_, "bootstrap") => user == "daemon",
         ("main", _) => layer(CRATES, used).is_some(),
-        ("cli" | "client" | "platform" | "schema", _) => CLIENT_CRATES.contains(&used) && layer(CRATES, user) < layer(CRATES, used),
+        ("cli" | "client" | "platform" | "schema", _) => {
+            CLIENT_CRATES.contains(&used) && layer(CRATES, user) < layer(CRATES, used)
+        }
         ("bootstrap", _) => BOOTSTRAP_CRATES.contains(&used),
         _ => layer(CRATES, user) < layer(CRATES, used),
     };
     let mut violations = Vec::new();
-    for (path, manifest) in files.iter().filter(|(path, _)| path.ends_with("Cargo.toml")) {
-        let Some(user) = (path == "Cargo.toml").then_some("main").or(crate_of(path)) else { continue };
-        let forbidden = dependencies(manifest).filter_map(|name| name.strip_prefix("gossip-cdn-")).filter(|used| !may_use(user, used));
+    for (path, manifest) in files
+        .iter()
+        .filter(|(path, _)| path.ends_with("Cargo.toml"))
+    {
+        let Some(user) = (path == "Cargo.toml").then_some("main").or(crate_of(path)) else {
+            continue;
+        };
+        let forbidden = dependencies(manifest)
+            .filter_map(|name| name.strip_prefix("gossip-cdn-"))
+            .filter(|used| !may_use(user, used));
         violations.extend(forbidden.map(|used| format!("{path}: {user} may not depend on {used}")));
     }
     violations
 }
 
-/// A module of the protocol core uses only modules below it, whether directly or through a re-export in `lib.rs`.
+/// A module of the protocol core uses only modules below it, whether directly or through a
+/// re-export in `lib.rs`.
 fn core_layers(files: &Files) -> Vec<String> {
     let root = files.get("src/protocol/lib.rs").map_or("", String::as_str);
-    let exports: Vec<Vec<&str>> = root.split("\npub use ").skip(1).filter_map(|rest| rest.split(';').next()).map(words).collect();
+    let exports: Vec<Vec<&str>> = root
+        .split("\npub use ")
+        .skip(1)
+        .filter_map(|rest| rest.split(';').next())
+        .map(words)
+        .collect();
     let mut violations = Vec::new();
-    for (path, code) in product(files, "src/protocol/").filter(|(path, _)| *path != "src/protocol/lib.rs") {
+    for (path, code) in
+        product(files, "src/protocol/").filter(|(path, _)| *path != "src/protocol/lib.rs")
+    {
         let user = words(path)[2];
         if layer(CORE_MODULES, user).is_none() {
             violations.push(format!("{path}: {user} is in no layer of the core"));
         }
         let code = code.replace(&"super::".repeat(path.matches('/').count() - 1), "crate::");
         for name in code.split("crate::").skip(1).flat_map(first_segments) {
-            let export = exports.iter().find(|export| export.contains(&name)).filter(|_| layer(CORE_MODULES, name).is_none());
+            let export = exports
+                .iter()
+                .find(|export| export.contains(&name))
+                .filter(|_| layer(CORE_MODULES, name).is_none());
             let used = export.map_or(name, |export| export[0]);
-            if layer(CORE_MODULES, used).is_some() && layer(CORE_MODULES, used) < layer(CORE_MODULES, user) {
+            if layer(CORE_MODULES, used).is_some()
+                && layer(CORE_MODULES, used) < layer(CORE_MODULES, user)
+            {
                 violations.push(format!("{path}: {user} may not use {used}"));
             }
         }
@@ -118,26 +186,51 @@ fn core_layers(files: &Files) -> Vec<String> {
 /// The rules that all APIs share do not depend on the HTTP framework.
 fn service_is_free_of_actix(files: &Files) -> Vec<String> {
     let is_actix = |name: &str| name.starts_with("actix") || name == "awc";
-    let manifest = files.get_key_value("src/service/Cargo.toml").filter(|(_, manifest)| dependencies(manifest).any(is_actix));
-    let sources = product(files, "src/service/").filter(|(_, code)| words(code).into_iter().any(is_actix)).map(|(path, _)| path);
-    sources.chain(manifest.map(|(path, _)| path.as_str())).map(|path| format!("{path}: service may not use actix")).collect()
+    let manifest = files
+        .get_key_value("src/service/Cargo.toml")
+        .filter(|(_, manifest)| dependencies(manifest).any(is_actix));
+    let sources = product(files, "src/service/")
+        .filter(|(_, code)| words(code).into_iter().any(is_actix))
+        .map(|(path, _)| path);
+    sources
+        .chain(manifest.map(|(path, _)| path.as_str()))
+        .map(|path| format!("{path}: service may not use actix"))
+        .collect()
 }
 
 /// All methods of `Node` are in one folder.
 fn node_is_implemented_in_one_place(files: &Files) -> Vec<String> {
-    let implements_node = |line: &str| line.trim_start().starts_with("impl") && words(line).contains(&"Node");
+    let implements_node =
+        |line: &str| line.trim_start().starts_with("impl") && words(line).contains(&"Node");
     let outside = product(files, "src/protocol/").filter(|(path, _)| words(path)[2] != "node");
-    outside.filter(|(_, code)| code.lines().any(implements_node)).map(|(path, _)| format!("{path}: `impl Node` belongs in node/")).collect()
+    outside
+        .filter(|(_, code)| code.lines().any(implements_node))
+        .map(|(path, _)| format!("{path}: `impl Node` belongs in node/"))
+        .collect()
 }
 
 /// `Placement`, `RecordSync` and `Writes` own their state: all their fields are private.
 fn state_machines_hide_their_fields(files: &Files) -> Vec<String> {
     let hides = |name: &str| {
-        let fields = |code: String| Some(code.split_once(&format!("struct {name} {{"))?.1.split_once('}')?.0.to_owned());
-        product(files, "src/protocol/").find_map(|(_, code)| fields(code)).is_some_and(|fields| !words(&fields).contains(&"pub"))
+        let fields = |code: String| {
+            Some(
+                code.split_once(&format!("struct {name} {{"))?
+                    .1
+                    .split_once('}')?
+                    .0
+                    .to_owned(),
+            )
+        };
+        product(files, "src/protocol/")
+            .find_map(|(_, code)| fields(code))
+            .is_some_and(|fields| !words(&fields).contains(&"pub"))
     };
-    let exposed = ["Placement", "RecordSync", "Writes"].into_iter().filter(|name| !hides(name));
-    exposed.map(|name| format!("{name} must be a struct of the core with only private fields")).collect()
+    let exposed = ["Placement", "RecordSync", "Writes"]
+        .into_iter()
+        .filter(|name| !hides(name));
+    exposed
+        .map(|name| format!("{name} must be a struct of the core with only private fields"))
+        .collect()
 }
 
 /// No type, module or constant of the product is named with a retired word.
@@ -145,30 +238,50 @@ fn no_retired_words(files: &Files) -> Vec<String> {
     const KEYWORDS: [&str; 7] = ["struct", "enum", "trait", "type", "mod", "const", "static"];
     let mut violations = Vec::new();
     for (path, code) in product(files, "src/").chain(product(files, "bootstrap/src/")) {
-        let retired = RETIRED.iter().filter(|(folder, _)| path.starts_with(folder)).flat_map(|(_, words)| words.split(' '));
+        let retired = RETIRED
+            .iter()
+            .filter(|(folder, _)| path.starts_with(folder))
+            .flat_map(|(_, words)| words.split(' '));
         for line in code.lines() {
-            let mut words = words(line).into_iter().skip_while(|word| ["pub", "crate", "super"].contains(word));
-            let (Some(keyword), Some(name)) = (words.next(), words.next()) else { continue };
+            let mut words = words(line)
+                .into_iter()
+                .skip_while(|word| ["pub", "crate", "super"].contains(word));
+            let (Some(keyword), Some(name)) = (words.next(), words.next()) else {
+                continue;
+            };
             if KEYWORDS.contains(&keyword) {
                 let padded = format!("_{}_", snake_case(name));
-                let found = retired.clone().find(|word| padded.contains(&format!("_{word}_")));
-                violations.extend(found.map(|word| format!("{path}: {name} contains the retired word \"{word}\"")));
+                let found = retired
+                    .clone()
+                    .find(|word| padded.contains(&format!("_{word}_")));
+                violations
+                    .extend(found.map(|word| {
+                        format!("{path}: {name} contains the retired word \"{word}\"")
+                    }));
             }
         }
     }
     violations
 }
 
-/// No name of any kind in the product contains a word that is retired in all names. Strings may contain such words.
+/// No name of any kind in the product contains a word that is retired in all names. Strings may
+/// contain such words.
 fn no_retired_words_in_any_name(files: &Files) -> Vec<String> {
     let mut violations = Vec::new();
     for (path, code) in product(files, "src/").chain(product(files, "bootstrap/src/")) {
-        let rows = RETIRED_IN_ALL_NAMES.iter().filter(|(folder, _)| path.starts_with(folder));
+        let rows = RETIRED_IN_ALL_NAMES
+            .iter()
+            .filter(|(folder, _)| path.starts_with(folder));
         let retired: Vec<&str> = rows.flat_map(|(_, words)| words.split(' ')).collect();
         let outside_strings = code.lines().flat_map(|line| line.split('"').step_by(2));
         for name in outside_strings.flat_map(words) {
-            if let Some(word) = snake_case(name).split('_').find(|word| retired.contains(word)) {
-                violations.push(format!("{path}: {name} contains the retired word \"{word}\""));
+            if let Some(word) = snake_case(name)
+                .split('_')
+                .find(|word| retired.contains(word))
+            {
+                violations.push(format!(
+                    "{path}: {name} contains the retired word \"{word}\""
+                ));
             }
         }
     }
@@ -178,40 +291,77 @@ fn no_retired_words_in_any_name(files: &Files) -> Vec<String> {
 /// A folder has few enough Rust files to be understood from its listing.
 fn folders_are_small(files: &Files) -> Vec<String> {
     let mut counts = BTreeMap::<&str, usize>::new();
-    for (folder, _) in files.keys().filter(|path| path.ends_with(".rs")).filter_map(|path| path.rsplit_once('/')) {
+    for (folder, _) in files
+        .keys()
+        .filter(|path| path.ends_with(".rs"))
+        .filter_map(|path| path.rsplit_once('/'))
+    {
         *counts.entry(folder).or_default() += 1;
     }
     let large = counts.into_iter().filter(|(_, count)| *count > MAX_FILES);
-    large.map(|(folder, count)| format!("{folder} has {count} Rust files, and the limit is {MAX_FILES}")).collect()
+    large
+        .map(|(folder, count)| {
+            format!("{folder} has {count} Rust files, and the limit is {MAX_FILES}")
+        })
+        .collect()
 }
 
 /// A file is short enough to have one subject. Its unit tests do not count.
 fn files_are_short(files: &Files) -> Vec<String> {
-    let long = product(files, "").map(|(path, code)| (path, code.lines().count())).filter(|(_, lines)| *lines > MAX_LINES);
-    long.map(|(path, lines)| format!("{path} has {lines} lines without its tests, and the limit is {MAX_LINES}")).collect()
+    let long = product(files, "")
+        .map(|(path, code)| (path, code.lines().count()))
+        .filter(|(_, lines)| *lines > MAX_LINES);
+    long.map(|(path, lines)| {
+        format!("{path} has {lines} lines without its tests, and the limit is {MAX_LINES}")
+    })
+    .collect()
 }
 
-/// Only `removal.rs` unlinks the file of a payload. The other listed files remove temporary files and markers.
+/// Only `removal.rs` unlinks the file of a payload. The other listed files remove temporary files
+/// and markers.
 fn payloads_are_removed_in_one_place(files: &Files) -> Vec<String> {
-    const ALLOWED: [&str; 6] = ["disks/removal.rs", "disks/shelves.rs", "disks/file.rs", "folder.rs", "folder/set_aside.rs", "opening.rs"];
+    const ALLOWED: [&str; 6] = [
+        "disks/removal.rs",
+        "disks/shelves.rs",
+        "disks/file.rs",
+        "folder.rs",
+        "folder/set_aside.rs",
+        "opening.rs",
+    ];
     let mut violations = Vec::new();
     for (path, code) in product(files, "src/store/") {
-        let imports_remove = code.lines().any(|line| line.contains("shelves::") && words(line).contains(&"remove"));
+        let imports_remove = code
+            .lines()
+            .any(|line| line.contains("shelves::") && words(line).contains(&"remove"));
         let unlinks = imports_remove || code.contains("remove_file") || code.contains("remove_dir");
-        if unlinks && !ALLOWED.iter().any(|allowed| path.strip_prefix("src/store/") == Some(allowed)) {
-            violations.push(format!("{path}: remove stored bytes with `Disk::remove`, which asks for a reason"));
+        if unlinks
+            && !ALLOWED
+                .iter()
+                .any(|allowed| path.strip_prefix("src/store/") == Some(allowed))
+        {
+            violations.push(format!(
+                "{path}: remove stored bytes with `Disk::remove`, which asks for a reason"
+            ));
         }
     }
     violations
 }
 
-/// The first tier needs no root and installs no server. Tests that need more are in `tests/node/outside`.
+/// The first tier needs no root and installs no server. Tests that need more are in
+/// `tests/node/outside`.
 fn first_tier_runs_only_basic_programs(files: &Files) -> Vec<String> {
     let mut violations = Vec::new();
-    for (path, code) in product(files, "tests/node/").filter(|(path, _)| !path.starts_with("tests/node/outside/")) {
-        let programs = code.split("Command::new(\"").skip(1).filter_map(|rest| rest.split('"').next());
+    for (path, code) in
+        product(files, "tests/node/").filter(|(path, _)| !path.starts_with("tests/node/outside/"))
+    {
+        let programs = code
+            .split("Command::new(\"")
+            .skip(1)
+            .filter_map(|rest| rest.split('"').next());
         for program in programs.filter(|program| !BASIC_PROGRAMS.contains(program)) {
-            violations.push(format!("{path}: a test that runs {program} belongs in tests/node/outside"));
+            violations.push(format!(
+                "{path}: a test that runs {program} belongs in tests/node/outside"
+            ));
         }
     }
     violations
@@ -221,20 +371,45 @@ fn first_tier_runs_only_basic_programs(files: &Files) -> Vec<String> {
 fn product<'a>(files: &'a Files, folder: &'a str) -> impl Iterator<Item = (&'a str, String)> {
     let mut test_modules = vec!["src/protocol/tests/".to_owned()];
     for (path, text) in files {
-        let parent = path.trim_end_matches(".rs").trim_end_matches("/lib").trim_end_matches("/main");
-        let declared = text.split("#[cfg(test)]\n").skip(1).filter_map(|rest| rest.lines().next()?.split_once("mod ")?.1.strip_suffix(';'));
-        test_modules.extend(declared.flat_map(|name| [format!("{parent}/{name}.rs"), format!("{parent}/{name}/")]));
+        let parent = path
+            .trim_end_matches(".rs")
+            .trim_end_matches("/lib")
+            .trim_end_matches("/main");
+        let declared = text
+            .split("#[cfg(test)]\n")
+            .skip(1)
+            .filter_map(|rest| rest.lines().next()?.split_once("mod ")?.1.strip_suffix(';'));
+        test_modules.extend(
+            declared.flat_map(|name| [format!("{parent}/{name}.rs"), format!("{parent}/{name}/")]),
+        );
     }
-    let is_product = move |path: &str| path.ends_with(".rs") && !test_modules.iter().any(|module| path.starts_with(module));
-    files.iter().filter(move |(path, _)| path.starts_with(folder) && is_product(path)).map(|(path, text)| {
-        let before_tests = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-        (path.as_str(), before_tests.lines().flat_map(|line| [line.split("//").next().unwrap_or_default(), "\n"]).collect())
-    })
+    let is_product = move |path: &str| {
+        path.ends_with(".rs") && !test_modules.iter().any(|module| path.starts_with(module))
+    };
+    files
+        .iter()
+        .filter(move |(path, _)| path.starts_with(folder) && is_product(path))
+        .map(|(path, text)| {
+            let before_tests = text
+                .split("#[cfg(test)]\nmod tests {")
+                .next()
+                .unwrap_or_default();
+            (
+                path.as_str(),
+                before_tests
+                    .lines()
+                    .flat_map(|line| [line.split("//").next().unwrap_or_default(), "\n"])
+                    .collect(),
+            )
+        })
 }
 
 /// The crate of the product that a path belongs to.
 fn crate_of(path: &str) -> Option<&str> {
-    let in_src = path.strip_prefix("src/").and_then(|rest| rest.split_once('/')).map(|(name, _)| name);
+    let in_src = path
+        .strip_prefix("src/")
+        .and_then(|rest| rest.split_once('/'))
+        .map(|(name, _)| name);
     in_src.or(path.starts_with("bootstrap/").then_some("bootstrap"))
 }
 
@@ -245,11 +420,16 @@ fn layer(layers: &[&[&str]], name: &str) -> Option<usize> {
 
 /// The names in the `[dependencies]` section of a manifest.
 fn dependencies(manifest: &str) -> impl Iterator<Item = &str> {
-    let section = manifest.lines().skip_while(|line| *line != "[dependencies]").skip(1).take_while(|line| !line.starts_with('['));
+    let section = manifest
+        .lines()
+        .skip_while(|line| *line != "[dependencies]")
+        .skip(1)
+        .take_while(|line| !line.starts_with('['));
     section.filter_map(|line| line.split(['.', ' ', '=']).next())
 }
 
-/// The first segment of the path at the start of `code`, or of each path in a group: `{a::{b, c}, d}` gives `a`, `d`.
+/// The first segment of the path at the start of `code`, or of each path in a group:
+/// `{a::{b, c}, d}` gives `a`, `d`.
 fn first_segments(code: &str) -> Vec<&str> {
     let (mut segments, mut depth) = (Vec::new(), 0);
     for piece in code.split_inclusive(['{', '}', ',']) {
@@ -266,29 +446,43 @@ fn first_segments(code: &str) -> Vec<&str> {
 
 /// The identifiers and keywords in a text.
 fn words(text: &str) -> Vec<&str> {
-    text.split(|letter: char| !letter.is_alphanumeric() && letter != '_').filter(|word| !word.is_empty()).collect()
+    text.split(|letter: char| !letter.is_alphanumeric() && letter != '_')
+        .filter(|word| !word.is_empty())
+        .collect()
 }
 
 /// Converts `CamelCase` and `UPPER_CASE` to `snake_case`.
 fn snake_case(name: &str) -> String {
     let is_camel_case = name.contains(char::is_lowercase);
     let separator = |letter: char| (is_camel_case && letter.is_uppercase()).then_some('_');
-    name.chars().flat_map(|letter| separator(letter).into_iter().chain(letter.to_lowercase())).collect()
+    name.chars()
+        .flat_map(|letter| separator(letter).into_iter().chain(letter.to_lowercase()))
+        .collect()
 }
 
-/// Adds the files below `prefix`, which is empty or ends with a slash. Skips hidden files and build products.
+/// Adds the files below `prefix`, which is empty or ends with a slash. Skips hidden files and build
+/// products.
 fn read_files(root: &Path, prefix: &str, files: &mut Files) -> io::Result<()> {
     for entry in fs::read_dir(root.join(prefix))? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name.starts_with('.') || ["target", "node_modules", "gossip-cdn-data"].contains(&name.as_str()) {
+        if name.starts_with('.')
+            || ["target", "node_modules", "gossip-cdn-data"].contains(&name.as_str())
+        {
             continue;
         }
         if entry.file_type()?.is_dir() {
             read_files(root, &format!("{prefix}{name}/"), files)?;
         } else {
             let is_source = name.ends_with(".rs") || name == "Cargo.toml";
-            files.insert(format!("{prefix}{name}"), if is_source { fs::read_to_string(entry.path())? } else { String::new() });
+            files.insert(
+                format!("{prefix}{name}"),
+                if is_source {
+                    fs::read_to_string(entry.path())?
+                } else {
+                    String::new()
+                },
+            );
         }
     }
     Ok(())
@@ -322,21 +516,45 @@ mod tests {
 
     /// How many violations a rule finds in these files.
     fn count(rule: fn(&Files) -> Vec<String>, files: &[(&str, &str)]) -> usize {
-        rule(&files.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect()).len()
+        rule(
+            &files
+                .iter()
+                .map(|(path, text)| ((*path).to_owned(), (*text).to_owned()))
+                .collect(),
+        )
+        .len()
     }
 
     #[test]
     fn a_loose_file_an_unknown_folder_and_a_missing_crate_are_found() {
         let missing = count(layout, &[("src/main.rs", ""), ("src/http/lib.rs", "")]);
         assert_eq!(missing, CRATES.concat().len());
-        assert_eq!(count(layout, &[("src/lib.rs", ""), ("src/web/page.css", "")]), missing + 2);
-        assert_eq!(count(layout, &[("src/s3/Cargo.toml", "name = \"gossip-cdn-s3\"\n[lib]\npath = \"lib.rs\"")]), missing - 1);
+        assert_eq!(
+            count(layout, &[("src/lib.rs", ""), ("src/web/page.css", "")]),
+            missing + 2
+        );
+        assert_eq!(
+            count(
+                layout,
+                &[(
+                    "src/s3/Cargo.toml",
+                    "name = \"gossip-cdn-s3\"\n[lib]\npath = \"lib.rs\""
+                )]
+            ),
+            missing - 1
+        );
     }
 
     #[test]
     fn a_dependency_that_points_up_or_sideways_is_found() {
         let check = |folder: &str, used: &str| {
-            count(crate_layers, &[(&format!("{folder}Cargo.toml"), &format!("[dependencies]\ngossip-cdn-{used}.workspace = true"))])
+            count(
+                crate_layers,
+                &[(
+                    &format!("{folder}Cargo.toml"),
+                    &format!("[dependencies]\ngossip-cdn-{used}.workspace = true"),
+                )],
+            )
         };
         for (folder, allowed, forbidden) in [
             ("", "daemon", "bootstrap"),
@@ -348,89 +566,220 @@ mod tests {
             ("src/store/", "protocol", "schema"),
             ("bootstrap/", "server", "runtime"),
         ] {
-            assert_eq!((check(folder, allowed), check(folder, forbidden)), (0, 1), "{folder}");
+            assert_eq!(
+                (check(folder, allowed), check(folder, forbidden)),
+                (0, 1),
+                "{folder}"
+            );
         }
     }
 
     #[test]
     fn a_use_of_a_higher_module_of_the_core_is_found_however_it_is_written() {
-        let root = ("src/protocol/lib.rs", "\npub use node::{Config, Node};\npub use model::ids::BlobId;");
+        let root = (
+            "src/protocol/lib.rs",
+            "\npub use node::{Config, Node};\npub use model::ids::BlobId;",
+        );
         let check = |code| count(core_layers, &[root, ("src/protocol/sync/merge.rs", code)]);
-        for code in
-            ["use crate::writes::Writes;", "use crate::{io::{A, B}, Node};", "super::super::node::run();", "f(crate::Config::new())"]
-        {
+        for code in [
+            "use crate::writes::Writes;",
+            "use crate::{io::{A, B}, Node};",
+            "super::super::node::run();",
+            "f(crate::Config::new())",
+        ] {
             assert_eq!(check(code), 1, "{code}");
         }
-        assert_eq!(check("use crate::{BlobId, wire::{self, placement}};\nuse super::writes;\n/// See [`crate::Node`]."), 0);
+        assert_eq!(
+            check(
+                "use crate::{BlobId, wire::{self, placement}};\nuse super::writes;\n/// See \
+                 [`crate::Node`]."
+            ),
+            0
+        );
         assert_eq!(count(core_layers, &[("src/protocol/misc.rs", "")]), 1);
     }
 
     #[test]
     fn an_unlink_elsewhere_in_the_store_is_found() {
-        for code in ["fs::remove_file(path)", "use crate::disks::shelves::{Shelf, remove};"] {
-            assert_eq!(count(payloads_are_removed_in_one_place, &[("src/store/scrub.rs", code), ("src/store/disks/removal.rs", code)]), 1);
+        for code in [
+            "fs::remove_file(path)",
+            "use crate::disks::shelves::{Shelf, remove};",
+        ] {
+            assert_eq!(
+                count(
+                    payloads_are_removed_in_one_place,
+                    &[
+                        ("src/store/scrub.rs", code),
+                        ("src/store/disks/removal.rs", code)
+                    ]
+                ),
+                1
+            );
         }
     }
 
     #[test]
     fn actix_in_the_service_is_found() {
-        let (source, manifest) = ("use actix_web::HttpRequest;", "[dependencies]\nactix-web.workspace = true");
-        assert_eq!(count(service_is_free_of_actix, &[("src/service/read.rs", source), ("src/service/Cargo.toml", manifest)]), 2);
-        assert_eq!(count(service_is_free_of_actix, &[("src/http/read.rs", source), ("src/http/Cargo.toml", manifest)]), 0);
+        let (source, manifest) = (
+            "use actix_web::HttpRequest;",
+            "[dependencies]\nactix-web.workspace = true",
+        );
+        assert_eq!(
+            count(
+                service_is_free_of_actix,
+                &[
+                    ("src/service/read.rs", source),
+                    ("src/service/Cargo.toml", manifest)
+                ]
+            ),
+            2
+        );
+        assert_eq!(
+            count(
+                service_is_free_of_actix,
+                &[
+                    ("src/http/read.rs", source),
+                    ("src/http/Cargo.toml", manifest)
+                ]
+            ),
+            0
+        );
     }
 
     #[test]
     fn methods_of_the_node_outside_its_folder_are_found() {
-        let check = |path| count(node_is_implemented_in_one_place, &[(path, "impl<S: Store> Node<S> {}")]);
-        assert_eq!(["src/protocol/writes.rs", "src/protocol/node.rs", "src/protocol/node/writes.rs"].map(check), [1, 0, 0]);
+        let check = |path| {
+            count(
+                node_is_implemented_in_one_place,
+                &[(path, "impl<S: Store> Node<S> {}")],
+            )
+        };
+        assert_eq!(
+            [
+                "src/protocol/writes.rs",
+                "src/protocol/node.rs",
+                "src/protocol/node/writes.rs"
+            ]
+            .map(check),
+            [1, 0, 0]
+        );
     }
 
     #[test]
     fn a_visible_field_of_a_state_machine_is_found() {
-        let placement = ("src/protocol/placement.rs", "pub struct Placement { queue: Queue }");
-        let sync = ("src/protocol/sync.rs", "pub struct RecordSync { rumors: Queue }");
-        let check = |code| count(state_machines_hide_their_fields, &[placement, sync, ("src/protocol/writes.rs", code)]);
-        assert_eq!(["pub struct Writes { a: u8 }", "pub struct Writes { a: u8, pub(crate) b: u8 }", ""].map(check), [0, 1, 1]);
+        let placement = (
+            "src/protocol/placement.rs",
+            "pub struct Placement { queue: Queue }",
+        );
+        let sync = (
+            "src/protocol/sync.rs",
+            "pub struct RecordSync { rumors: Queue }",
+        );
+        let check = |code| {
+            count(
+                state_machines_hide_their_fields,
+                &[placement, sync, ("src/protocol/writes.rs", code)],
+            )
+        };
+        assert_eq!(
+            [
+                "pub struct Writes { a: u8 }",
+                "pub struct Writes { a: u8, pub(crate) b: u8 }",
+                ""
+            ]
+            .map(check),
+            [0, 1, 1]
+        );
     }
 
     #[test]
     fn a_retired_word_is_found_where_it_is_retired() {
         let check = |path, code| count(no_retired_words, &[(path, code)]);
-        for code in ["pub(crate) enum PutFault {}", "const LIST_PATIENCE: u8 = 1;", "pub mod letting_go;", "struct Base;"] {
+        for code in [
+            "pub(crate) enum PutFault {}",
+            "const LIST_PATIENCE: u8 = 1;",
+            "pub mod letting_go;",
+            "struct Base;",
+        ] {
             assert_eq!(check("src/store/a.rs", code), 1, "{code}");
         }
-        assert_eq!(check("src/store/a.rs", "struct Database;\nconst DEFAULT: u8 = 1;\n// struct Vault"), 0);
+        assert_eq!(
+            check(
+                "src/store/a.rs",
+                "struct Database;\nconst DEFAULT: u8 = 1;\n// struct Vault"
+            ),
+            0
+        );
         assert_eq!(check("src/http/a.rs", "struct Token;"), 0);
     }
 
     #[test]
     fn a_word_that_is_retired_in_all_names_is_found_outside_strings() {
         let check = |path, code| count(no_retired_words_in_any_name, &[(path, code)]);
-        for code in ["let told = 1;", "fn on_tell() {}", "struct HistoryCall;", "version.origin"] {
+        for code in [
+            "let told = 1;",
+            "fn on_tell() {}",
+            "struct HistoryCall;",
+            "version.origin",
+        ] {
             assert_eq!(check("src/protocol/a.rs", code), 1, "{code}");
         }
-        assert_eq!(check("src/protocol/a.rs", "#[serde(rename = \"tell\")] original: u8, // told"), 0);
+        assert_eq!(
+            check(
+                "src/protocol/a.rs",
+                "#[serde(rename = \"tell\")] original: u8, // told"
+            ),
+            0
+        );
         assert_eq!(check("src/cache/a.rs", "struct Origin;"), 0);
     }
 
     #[test]
     fn a_folder_with_too_many_files_is_found() {
-        let folder = |files: usize| (0..files).map(|n| (format!("tests/node/{n}.rs"), String::new())).collect();
-        assert_eq!([MAX_FILES, MAX_FILES + 1].map(|files| folders_are_small(&folder(files)).len()), [0, 1]);
+        let folder = |files: usize| {
+            (0..files)
+                .map(|n| (format!("tests/node/{n}.rs"), String::new()))
+                .collect()
+        };
+        assert_eq!(
+            [MAX_FILES, MAX_FILES + 1].map(|files| folders_are_small(&folder(files)).len()),
+            [0, 1]
+        );
     }
 
     #[test]
     fn another_program_in_the_first_tier_is_found() {
         let code = r#"Command::new("curl"); Command::new("strace"); Command::new(node_binary());"#;
         let check = |path| count(first_tier_runs_only_basic_programs, &[(path, code)]);
-        assert_eq!(["tests/node/api/curl.rs", "tests/node/outside/programs.rs"].map(check), [1, 0]);
+        assert_eq!(
+            ["tests/node/api/curl.rs", "tests/node/outside/programs.rs"].map(check),
+            [1, 0]
+        );
     }
 
     #[test]
     fn a_long_file_is_found_and_tests_do_not_count() {
         let (full, long) = ("//\n".repeat(MAX_LINES), "//\n".repeat(MAX_LINES + 1));
         assert_eq!(count(files_are_short, &[("src/s3/a.rs", &long)]), 1);
-        assert_eq!(count(files_are_short, &[("src/s3/a.rs", &format!("{full}#[cfg(test)]\nmod tests {{\n{long}"))]), 0);
-        assert_eq!(count(files_are_short, &[("src/s3/a.rs", "#[cfg(test)]\nmod laws;"), ("src/s3/a/laws.rs", &long)]), 0);
+        assert_eq!(
+            count(
+                files_are_short,
+                &[(
+                    "src/s3/a.rs",
+                    &format!("{full}#[cfg(test)]\nmod tests {{\n{long}")
+                )]
+            ),
+            0
+        );
+        assert_eq!(
+            count(
+                files_are_short,
+                &[
+                    ("src/s3/a.rs", "#[cfg(test)]\nmod laws;"),
+                    ("src/s3/a/laws.rs", &long)
+                ]
+            ),
+            0
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Benchmarks the most frequent operations of the protocol core: merging, encoding, decoding and hashing records, and
-//! set reconciliation.
+//! Benchmarks the most frequent operations of the protocol core: merging, encoding, decoding and
+//! hashing records, and set reconciliation.
 
 use std::hint::black_box;
 
@@ -8,7 +8,10 @@ use gossip_cdn_protocol::model::item::ItemHasher;
 use gossip_cdn_protocol::model::summary::sketch::{Decoder, Sketch, SketchHasher};
 use gossip_cdn_protocol::model::version::{Blob, PayloadKind};
 use gossip_cdn_protocol::wire::RecordEntry;
-use gossip_cdn_protocol::{BlobId, Content, ContentHash, NodeId, Payload, Record, Sha256Digest, Stamp, VectorClock, Version};
+use gossip_cdn_protocol::{
+    BlobId, Content, ContentHash, NodeId, Payload, Record, Sha256Digest, Stamp, VectorClock,
+    Version,
+};
 use uuid::Uuid;
 
 /// A write of that node, which had seen what `seen` says.
@@ -22,7 +25,10 @@ fn version(node: u8, stamp: u64, seen: &VectorClock) -> Version {
         list: Default::default(),
         size: 1024,
         media_type: "image/jpeg".to_owned(),
-        kind: PayloadKind::Blob(Blob { file_name: Some("photo of a summer.jpg".to_owned()), ..Blob::default() }),
+        kind: PayloadKind::Blob(Blob {
+            file_name: Some("photo of a summer.jpg".to_owned()),
+            ..Blob::default()
+        }),
     };
     Version::new(Stamp(stamp), origin, Content::Payload(payload), clock)
 }
@@ -56,16 +62,27 @@ fn records(criterion: &mut Criterion) {
         let (known, mut news) = (record(siblings), Record::default());
         news.insert(version(9, 2000, &known.join()));
         group.bench_function(format!("merge a write over {siblings}"), |bench| {
-            bench.iter_batched(|| known.clone(), |mut record| record.merge(black_box(&news)), BatchSize::SmallInput);
+            bench.iter_batched(
+                || known.clone(),
+                |mut record| record.merge(black_box(&news)),
+                BatchSize::SmallInput,
+            );
         });
         group.bench_function(format!("merge {siblings} that are known"), |bench| {
             let mut record = known.clone();
             bench.iter(|| record.merge(black_box(&known)));
         });
-        let entry = RecordEntry { id: BlobId(Uuid::from_u128(1)), versions: known };
+        let entry = RecordEntry {
+            id: BlobId(Uuid::from_u128(1)),
+            versions: known,
+        };
         let json = serde_json::to_vec(&entry).unwrap_or_default();
-        group.bench_function(format!("encode {siblings}"), |bench| bench.iter(|| serde_json::to_vec(black_box(&entry))));
-        group.bench_function(format!("decode {siblings}"), |bench| bench.iter(|| serde_json::from_slice::<RecordEntry>(black_box(&json))));
+        group.bench_function(format!("encode {siblings}"), |bench| {
+            bench.iter(|| serde_json::to_vec(black_box(&entry)))
+        });
+        group.bench_function(format!("decode {siblings}"), |bench| {
+            bench.iter(|| serde_json::from_slice::<RecordEntry>(black_box(&json)))
+        });
         let hasher = ItemHasher::new("bench");
         group.bench_function(format!("item of {siblings}"), |bench| {
             bench.iter(|| hasher.item(black_box(entry.id), black_box(&entry.versions)));
@@ -85,13 +102,26 @@ fn sketches(criterion: &mut Criterion) {
         );
     });
     for differences in [1_usize, 12, 100, 2000] {
-        let (theirs, ours) = (sketch(items(0, 10_000 + differences)), sketch(items(0, 10_000)));
+        let (theirs, ours) = (
+            sketch(items(0, 10_000 + differences)),
+            sketch(items(0, 10_000)),
+        );
         let cells = gossip_cdn_protocol::model::summary::sketch::cells_for(differences).min(4096);
         group.throughput(Throughput::Elements(differences as u64));
         group.bench_function(format!("decode {differences}"), |bench| {
             bench.iter_batched_ref(
-                || Decoder::new(SketchHasher::new("bench"), i128::try_from(differences).unwrap_or(i128::MAX)),
-                |decoder| decoder.extend(black_box(&theirs.cells()[..cells]), black_box(&ours.cells()[..cells])),
+                || {
+                    Decoder::new(
+                        SketchHasher::new("bench"),
+                        i128::try_from(differences).unwrap_or(i128::MAX),
+                    )
+                },
+                |decoder| {
+                    decoder.extend(
+                        black_box(&theirs.cells()[..cells]),
+                        black_box(&ours.cells()[..cells]),
+                    )
+                },
                 BatchSize::SmallInput,
             );
         });

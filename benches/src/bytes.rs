@@ -1,10 +1,13 @@
-//! Measures download and upload throughput. The node, nginx and Garage (if installed) get the same load in turn.
+//! Measures download and upload throughput. The node, nginx and Garage (if installed) get the same
+//! load in turn.
 //!
-//! 1. Every file is read once before the measurement, so both the node and nginx serve it from the page cache.
+//! 1. Every file is read once before the measurement, so both the node and nginx serve it from the
+//!    page cache.
 //! 2. The node and nginx run back to back, and alternate in going first. Garage runs after nginx.
-//! 3. Each upload run starts with an empty folder and a flushed disk, so no server waits for another's writes.
-//! 4. Small files are deleted only after the last measurement. ext4 skips recently freed inodes one by one, so deleting
-//!    thousands of files would slow down the next server that creates files.
+//! 3. Each upload run starts with an empty folder and a flushed disk, so no server waits for
+//!    another's writes.
+//! 4. Small files are deleted only after the last measurement. ext4 skips recently freed inodes one
+//!    by one, so deleting thousands of files would slow down the next server that creates files.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -30,17 +33,33 @@ pub(crate) fn measure(how: &Bytes) -> Result<Table, Failed> {
     let installed = garage::installed();
     match &installed {
         Some(version) => remark(&format!("uploads are measured beside {version} too")),
-        None => remark("Garage is not installed: its figures are those that were recorded on a machine of this kind, and are named so"),
+        None => remark(
+            "Garage is not installed: its figures are those that were recorded on a machine of \
+             this kind, and are named so",
+        ),
     }
-    for plan in ROWS.iter().filter(|plan| plan.what.to_lowercase().starts_with(&asked)) {
+    for plan in ROWS
+        .iter()
+        .filter(|plan| plan.what.to_lowercase().starts_with(&asked))
+    {
         let folder = TempDir::new_in(&how.data)?;
         let (turns, garage, memory) = match plan.work {
-            Work::Get { size, blobs, tls } => Gets::new(folder.path(), how, size, blobs, tls)?.measure(how)?,
+            Work::Get { size, blobs, tls } => {
+                Gets::new(folder.path(), how, size, blobs, tls)?.measure(how)?
+            }
             Work::GetLarge { size } => GetLarge::new(folder.path(), how, size)?.measure(how)?,
             Work::Put { size } => puts(folder.path(), how, size, installed.is_some())?,
             Work::PutLarge { size } => put_large(folder.path(), how, size)?,
         };
-        table.add(Row { what: plan.what.to_owned(), unit: plan.unit(), turns, garage, peer: plan.peer(), goal: plan.goal, memory });
+        table.add(Row {
+            what: plan.what.to_owned(),
+            unit: plan.unit(),
+            turns,
+            garage,
+            peer: plan.peer(),
+            goal: plan.goal,
+            memory,
+        });
         if plan.work.leaves_small_files() {
             folders.push(folder);
         }
@@ -80,7 +99,10 @@ fn noise(size: u64, seed: usize) -> Vec<u8> {
         state ^= state << 17;
         state.to_le_bytes()
     });
-    words.flatten().take(usize::try_from(size).unwrap_or(usize::MAX)).collect()
+    words
+        .flatten()
+        .take(usize::try_from(size).unwrap_or(usize::MAX))
+        .collect()
 }
 
 /// A node and an nginx that have the same blobs.
@@ -108,25 +130,47 @@ impl Gets {
         // Several uploads run at once, because each waits for the disk.
         const UPLOADERS: usize = 32;
         let uploaded = std::thread::scope(|scope| {
-            let uploader = |first| (first..blobs).step_by(UPLOADERS).map(|number| upload(&node, &nginx, size, number)).collect::<Vec<_>>();
-            let uploaders: Vec<_> = (0..UPLOADERS.min(blobs)).map(|first| scope.spawn(move || uploader(first))).collect();
+            let uploader = |first| {
+                (first..blobs)
+                    .step_by(UPLOADERS)
+                    .map(|number| upload(&node, &nginx, size, number))
+                    .collect::<Vec<_>>()
+            };
+            let uploaders: Vec<_> = (0..UPLOADERS.min(blobs))
+                .map(|first| scope.spawn(move || uploader(first)))
+                .collect();
             let panicked = |_| Failed("an uploader panicked".to_owned());
-            uploaders.into_iter().map(|uploader| uploader.join().map_err(panicked)).collect::<Result<Vec<_>, _>>()
+            uploaders
+                .into_iter()
+                .map(|uploader| uploader.join().map_err(panicked))
+                .collect::<Result<Vec<_>, _>>()
         })?;
         let (ours, theirs) = uploaded.into_iter().flatten().collect::<Result<_, _>>()?;
-        let paths = [Paths::new(ours, &folder.join("node/paths"))?, Paths::new(theirs, &folder.join("nginx/paths"))?];
-        Ok(Self { node, nginx, paths, scheme: if tls { "https" } else { "http" } })
+        let paths = [
+            Paths::new(ours, &folder.join("node/paths"))?,
+            Paths::new(theirs, &folder.join("nginx/paths"))?,
+        ];
+        Ok(Self {
+            node,
+            nginx,
+            paths,
+            scheme: if tls { "https" } else { "http" },
+        })
     }
 
     fn measure(&self, how: &Bytes) -> Result<Measured, Failed> {
         let [ours, theirs] = &self.paths;
-        let [node, nginx] =
-            &[self.node.server.authority(), &self.nginx.authority].map(|authority| format!("{}://{authority}", self.scheme));
+        let [node, nginx] = &[self.node.server.authority(), &self.nginx.authority]
+            .map(|authority| format!("{}://{authority}", self.scheme));
         // The first run only warms up and is not counted.
         ours.load(how, 1, node)?;
         theirs.load(how, 1, nginx)?;
         self.node.forget_peak()?;
-        let turns = in_turn(how.pairs, |_| ours.load(how, how.seconds, node), |_| theirs.load(how, how.seconds, nginx))?;
+        let turns = in_turn(
+            how.pairs,
+            |_| ours.load(how, how.seconds, node),
+            |_| theirs.load(how, how.seconds, nginx),
+        )?;
         Ok((turns, Vec::new(), self.node.peak()?))
     }
 }
@@ -142,26 +186,56 @@ impl Paths {
     }
 
     fn load(&self, how: &Bytes, seconds: u64, base: &str) -> Result<f64, Failed> {
-        let load = Load { connections: how.connections, seconds, authorization: None, script: None };
+        let load = Load {
+            connections: how.connections,
+            seconds,
+            authorization: None,
+            script: None,
+        };
         match self {
             Self::One(path) => load.give(&format!("{base}{path}")),
             Self::Listed(list) => {
                 let script = Path::new(list).with_extension("lua");
-                Load { script: Some((&script, std::slice::from_ref(list))), ..load }.give(&format!("{base}/"))
+                Load {
+                    script: Some((&script, std::slice::from_ref(list))),
+                    ..load
+                }
+                .give(&format!("{base}/"))
             }
         }
     }
 }
 
 /// Gives both a blob of noise. Returns its path at each.
-fn upload(node: &Served, nginx: &Nginx, size: u64, number: usize) -> Result<(String, String), Failed> {
+fn upload(
+    node: &Served,
+    nginx: &Nginx,
+    size: u64,
+    number: usize,
+) -> Result<(String, String), Failed> {
     go_on()?;
     let bytes = noise(size, number);
-    let key = node.authorization.as_deref().map(|value| ("authorization", value));
-    let answer = send("PUT", &format!("{}/{number}", node.server.url), key.as_slice(), Some(&bytes));
+    let key = node
+        .authorization
+        .as_deref()
+        .map(|value| ("authorization", value));
+    let answer = send(
+        "PUT",
+        &format!("{}/{number}", node.server.url),
+        key.as_slice(),
+        Some(&bytes),
+    );
     let link = answer.text();
-    let path = link.trim().strip_prefix(&node.server.url).filter(|_| answer.status == 201);
-    let path = path.ok_or_else(|| Failed(format!("an upload was answered with {}: {link}", answer.status)))?;
+    let path = link
+        .trim()
+        .strip_prefix(&node.server.url)
+        .filter(|_| answer.status == 201);
+    let path = path.ok_or_else(|| {
+        Failed(format!(
+            "an upload was answered with {}: {link}",
+            answer.status
+        ))
+    })?;
     fs::write(nginx.files.join(number.to_string()), &bytes)?;
     Ok((path.to_owned(), format!("/{number}")))
 }
@@ -176,13 +250,21 @@ struct GetLarge {
 
 impl GetLarge {
     fn new(folder: &Path, how: &Bytes, size: u64) -> Result<Self, Failed> {
-        let (node, nginx) = (Served::start(&folder.join("node"), how.node, None)?, Nginx::start(&folder.join("nginx"), None)?);
+        let (node, nginx) = (
+            Served::start(&folder.join("node"), how.node, None)?,
+            Nginx::start(&folder.join("nginx"), None)?,
+        );
         let file = nginx.files.join("large");
         fill(&file, size)?;
         // The test chooses the path, so that it does not have to read the answer.
         let path = "/blobs/00000000-0000-4000-8000-000000000001".to_owned();
         plain::put(&node, &path, &file)?;
-        Ok(Self { node, nginx, path, size })
+        Ok(Self {
+            node,
+            nginx,
+            path,
+            size,
+        })
     }
 
     fn measure(&self, how: &Bytes) -> Result<Measured, Failed> {
@@ -201,7 +283,10 @@ impl GetLarge {
             },
         )?;
         let limit = Unit::Bytes.show(median(limits.into_iter()));
-        remark(&format!("a loop that reads that file and writes it to the connection, and does nothing else: {limit}"));
+        remark(&format!(
+            "a loop that reads that file and writes it to the connection, and does nothing else: \
+             {limit}"
+        ));
         Ok((turns, Vec::new(), self.node.peak()?))
     }
 }
@@ -226,15 +311,28 @@ fn puts(folder: &Path, how: &Bytes, size: u64, garage: bool) -> Result<Measured,
     fs::write(&script, include_str!("put.lua"))?;
     let put = |authority: &str, turn: usize, authorization: Option<&str>, signed: Option<&Path>| {
         let signed = signed.map(|signed| signed.display().to_string());
-        let arguments: Vec<_> = [size.to_string(), turn.to_string()].into_iter().chain(signed).collect();
-        let load = Load { connections: how.connections, seconds: how.seconds, authorization, script: Some((&script, &arguments)) };
+        let arguments: Vec<_> = [size.to_string(), turn.to_string()]
+            .into_iter()
+            .chain(signed)
+            .collect();
+        let load = Load {
+            connections: how.connections,
+            seconds: how.seconds,
+            authorization,
+            script: Some((&script, &arguments)),
+        };
         load.give(&format!("http://{authority}/"))
     };
     let mut memory = 0;
     let ours = |turn| {
         let folder = Turn::new(folder, size)?;
         let node = Served::start(&folder.path, how.node, None)?;
-        let rate = put(node.server.authority(), turn, node.authorization.as_deref(), None)?;
+        let rate = put(
+            node.server.authority(),
+            turn,
+            node.authorization.as_deref(),
+            None,
+        )?;
         memory = memory.max(node.peak()?);
         Ok(rate)
     };
@@ -273,9 +371,15 @@ impl Turn {
         rustix::fs::syncfs(File::open(row)?)?;
         let folder = TempDir::new_in(row)?;
         if size < SMALL {
-            Ok(Self { path: folder.keep(), _removed: None })
+            Ok(Self {
+                path: folder.keep(),
+                _removed: None,
+            })
         } else {
-            Ok(Self { path: folder.path().to_owned(), _removed: Some(folder) })
+            Ok(Self {
+                path: folder.path().to_owned(),
+                _removed: Some(folder),
+            })
         }
     }
 }

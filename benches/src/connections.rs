@@ -1,12 +1,16 @@
-//! Measures the latency of normal clients while the node also has ten thousand idle connections, slow readers and slow
-//! writers (a Slowloris load).
+//! Measures the latency of normal clients while the node also has ten thousand idle connections,
+//! slow readers and slow writers (a Slowloris load).
 //!
-//! 1. A separate process holds the idle connections. Each sends a request shortly before the node's idle timeout.
-//! 2. A slow reader requests more than the socket buffers hold, and reads 100 bytes per second. A slow writer sends one
-//!    byte per second.
-//! 3. After all these connections have closed, the node must have as many open files as before, or the benchmark fails.
-//! 4. The load is repeated for several rounds. Memory use that grows with each round indicates a leak.
-//! 5. Each round is compared with a baseline taken just before it, because a machine's speed varies over time.
+//! 1. A separate process holds the idle connections. Each sends a request shortly before the node's
+//!    idle timeout.
+//! 2. A slow reader requests more than the socket buffers hold, and reads 100 bytes per second. A
+//!    slow writer sends one byte per second.
+//! 3. After all these connections have closed, the node must have as many open files as before, or
+//!    the benchmark fails.
+//! 4. The load is repeated for several rounds. Memory use that grows with each round indicates a
+//!    leak.
+//! 5. Each round is compared with a baseline taken just before it, because a machine's speed varies
+//!    over time.
 
 use std::collections::{HashSet, VecDeque};
 use std::fs;
@@ -26,14 +30,15 @@ use crate::table::{Failed, remark};
 
 /// Size of a blob that does not fit into the buffers between a node and a reader.
 const LARGE: u64 = 64 << 20;
-/// Pause between two requests on a held connection: less than the 20 s after which the node closes an idle one.
+/// Pause between two requests on a held connection: less than the 20 s after which the node closes
+/// an idle one.
 const PULSE: Duration = Duration::from_secs(10);
 /// The longest wait until all slow clients are cut.
 const PATIENCE: Duration = Duration::from_secs(90);
 /// Pause between the end of a round and the count of what is left.
 const SETTLING: Duration = Duration::from_secs(15);
-/// How many more bytes may be resident after the last round than after the first: less than a kilobyte for each
-/// connection of one round.
+/// How many more bytes may be resident after the last round than after the first: less than a
+/// kilobyte for each connection of one round.
 const FLAT: u64 = 8 << 20;
 /// The path that slow readers ask for.
 const SLOWLY: &str = "/blobs/00000000-0000-4000-8000-000000000001";
@@ -94,14 +99,23 @@ pub(crate) fn measure(how: &Connections) -> Result<(), Failed> {
     let mut rounds = Vec::new();
     for number in 1..=how.rounds.max(1) {
         let round = round(how, &node, &others, files)?;
-        remark(&format!("round {number} of {}: {} MiB are left", how.rounds, round.memory_after >> 20));
+        remark(&format!(
+            "round {number} of {}: {} MiB are left",
+            how.rounds,
+            round.memory_after >> 20
+        ));
         rounds.push(round);
     }
     print(how, (files, memory), &rounds)
 }
 
 /// All connections come, are slow, are cut, and go.
-fn round(how: &Connections, node: &Served, others: &Others, files_before: usize) -> Result<Round, Failed> {
+fn round(
+    how: &Connections,
+    node: &Served,
+    others: &Others,
+    files_before: usize,
+) -> Result<Round, Failed> {
     let authority = node.server.authority();
     let before = others.wait(Duration::from_secs(how.seconds), || Ok(()))?;
     let mut held = Held::start(authority, how.idle)?;
@@ -115,19 +129,33 @@ fn round(how: &Connections, node: &Served, others: &Others, files_before: usize)
         }
         slow.go_on()?;
     }
-    let cut = [("readers", slow.report(true)), ("writers", slow.report(false))];
+    let cut = [
+        ("readers", slow.report(true)),
+        ("writers", slow.report(false)),
+    ];
     held.end()?;
     drop(slow);
     let begin = Instant::now();
     while node.open_files()? > files_before + 16 {
         if begin.elapsed() > Duration::from_secs(30) {
-            return Err(Failed(format!("the node had {files_before} open files, and {} are left", node.open_files()?)));
+            return Err(Failed(format!(
+                "the node had {files_before} open files, and {} are left",
+                node.open_files()?
+            )));
         }
         std::thread::sleep(Duration::from_millis(200));
     }
     // If the node returns memory to the system, it does so within this time.
     std::thread::sleep(SETTLING);
-    Ok(Round { before, waits, files, memory, cut, files_after: node.open_files()?, memory_after: node.resident()? })
+    Ok(Round {
+        before,
+        waits,
+        files,
+        memory,
+        cut,
+        files_after: node.open_files()?,
+        memory_after: node.resident()?,
+    })
 }
 
 fn print(how: &Connections, (files, memory): (usize, u64), rounds: &[Round]) -> Result<(), Failed> {
@@ -135,47 +163,90 @@ fn print(how: &Connections, (files, memory): (usize, u64), rounds: &[Round]) -> 
     let held = |is| if is { "yes" } else { "**no**" };
     writeln!(
         out,
-        "| quantity | before | with {} idle, {} slow readers and writers; {} rounds | goal | held |",
+        "| quantity | before | with {} idle, {} slow readers and writers; {} rounds | goal | held \
+         |",
         how.idle,
         how.slow,
         rounds.len()
     )?;
     writeln!(out, "|---|---|---|---|---|")?;
     type Of = fn(&Waits) -> Duration;
-    for (what, of) in [("p50", (|waits| waits.p50) as Of), ("p99", |waits| waits.p99)] {
-        let told = |when: fn(&Round) -> &Waits| joined(rounds.iter().map(|round| of(when(round)).as_micros()));
-        let is = held(rounds.iter().all(|round| of(&round.waits) <= of(&round.before) * 2));
+    for (what, of) in [
+        ("p50", (|waits| waits.p50) as Of),
+        ("p99", |waits| waits.p99),
+    ] {
+        let told = |when: fn(&Round) -> &Waits| {
+            joined(rounds.iter().map(|round| of(when(round)).as_micros()))
+        };
+        let is = held(
+            rounds
+                .iter()
+                .all(|round| of(&round.waits) <= of(&round.before) * 2),
+        );
         let (before, during) = (told(|round| &round.before), told(|round| &round.waits));
-        writeln!(out, "| others' GET of 1 KiB, {what} | {before} us | {during} us | at most doubled | {is} |")?;
+        writeln!(
+            out,
+            "| others' GET of 1 KiB, {what} | {before} us | {during} us | at most doubled | {is} |"
+        )?;
     }
     for place in 0..2 {
-        let told: Vec<_> = rounds.iter().filter_map(|round| round.cut.get(place)).collect();
+        let told: Vec<_> = rounds
+            .iter()
+            .filter_map(|round| round.cut.get(place))
+            .collect();
         let all = told.iter().all(|(_, (all, _))| *all);
-        let (who, said) = (told.first().map_or("", |(who, _)| who), joined(told.iter().map(|(_, (_, told))| told.clone())));
+        let (who, said) = (
+            told.first().map_or("", |(who, _)| who),
+            joined(told.iter().map(|(_, (_, told))| told.clone())),
+        );
         writeln!(out, "| slow {who} cut | | {said} | all | {} |", held(all))?;
     }
-    let (open, left) = (joined(rounds.iter().map(|round| round.files)), joined(rounds.iter().map(|round| round.files_after)));
-    writeln!(out, "| open files; afterwards | {files} | {open}; {left} | as before | yes |")?;
+    let (open, left) = (
+        joined(rounds.iter().map(|round| round.files)),
+        joined(rounds.iter().map(|round| round.files_after)),
+    );
+    writeln!(
+        out,
+        "| open files; afterwards | {files} | {open}; {left} | as before | yes |"
+    )?;
     let mib = |bytes: u64| bytes >> 20;
-    let (open, left) = (joined(rounds.iter().map(|round| mib(round.memory))), joined(rounds.iter().map(|round| mib(round.memory_after))));
+    let (open, left) = (
+        joined(rounds.iter().map(|round| mib(round.memory))),
+        joined(rounds.iter().map(|round| mib(round.memory_after))),
+    );
     // The first round needs new memory. If later rounds need more, memory is lost.
     let grown = match rounds {
         [first, .., last] => last.memory_after.saturating_sub(first.memory_after),
         [_] | [] => 0,
     };
-    writeln!(out, "| resident MiB; afterwards | {} | {open}; {left} | flat | {} |", mib(memory), held(grown <= FLAT))?;
+    writeln!(
+        out,
+        "| resident MiB; afterwards | {} | {open}; {left} | flat | {} |",
+        mib(memory),
+        held(grown <= FLAT)
+    )?;
     Ok(())
 }
 
 fn joined(values: impl Iterator<Item = impl ToString>) -> String {
-    values.map(|value| value.to_string()).collect::<Vec<_>>().join(", ")
+    values
+        .map(|value| value.to_string())
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
-/// Holds connections open for another process, until standard input ends. This is the command `hold`.
+/// Holds connections open for another process, until standard input ends. This is the command
+/// `hold`.
 pub(crate) fn hold(authority: &str, count: usize) -> Result<(), Failed> {
     // Each connection is an open file, here and at the node.
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-    rustix::process::setrlimit(rustix::process::Resource::Nofile, rustix::process::Rlimit { current: limit.maximum, ..limit })?;
+    rustix::process::setrlimit(
+        rustix::process::Resource::Nofile,
+        rustix::process::Rlimit {
+            current: limit.maximum,
+            ..limit
+        },
+    )?;
     static OVER: AtomicBool = AtomicBool::new(false);
     std::thread::spawn(|| {
         // Any input ends the wait, and so does the end of the input.
@@ -195,7 +266,9 @@ pub(crate) fn hold(authority: &str, count: usize) -> Result<(), Failed> {
         } else {
             std::thread::sleep(Duration::from_millis(5));
         }
-        while let Some((mut connection, _)) = connections.pop_front_if(|(_, asked)| asked.elapsed() > PULSE) {
+        while let Some((mut connection, _)) =
+            connections.pop_front_if(|(_, asked)| asked.elapsed() > PULSE)
+        {
             connection.get("/healthz")?;
             connections.push_back((connection, Instant::now()));
         }
@@ -209,14 +282,19 @@ struct Held(Child);
 impl Held {
     fn start(authority: &str, count: usize) -> Result<Self, Failed> {
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["hold", authority, &count.to_string()]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command
+            .args(["hold", authority, &count.to_string()])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         let mut held = Self(command.spawn()?);
         let mut line = String::new();
         if let Some(stdout) = held.0.stdout.take() {
             BufReader::new(stdout).read_line(&mut line)?;
         }
         if line.trim() != "holding" {
-            return Err(Failed(format!("{count} connections are not held; are so many open files allowed?")));
+            return Err(Failed(format!(
+                "{count} connections are not held; are so many open files allowed?"
+            )));
         }
         remark(&format!("{count} connections are held"));
         Ok(held)
@@ -228,7 +306,9 @@ impl Held {
         drop(self.0.stdin.take());
         let status = self.0.wait()?;
         if early.is_some() || !status.success() {
-            return Err(Failed(format!("the idle connections were not held to the end: {status}")));
+            return Err(Failed(format!(
+                "the idle connections were not held to the end: {status}"
+            )));
         }
         Ok(())
     }
@@ -254,7 +334,10 @@ impl Client {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(Duration::from_secs(30)))?;
         // The buffer is small, because there are many connections.
-        Ok(Self { reader: BufReader::with_capacity(2048, stream), authority: authority.to_owned() })
+        Ok(Self {
+            reader: BufReader::with_capacity(2048, stream),
+            authority: authority.to_owned(),
+        })
     }
 
     /// Gets a path, and reads the answer to its end.
@@ -262,13 +345,16 @@ impl Client {
         let request = format!("GET {path} HTTP/1.1\r\nHost: {}\r\n\r\n", self.authority);
         self.reader.get_mut().write_all(request.as_bytes())?;
         let (status, length) = plain::head(&mut self.reader)?;
-        let length = length.filter(|_| status == 200).ok_or_else(|| Failed(format!("{path}: status {status}")))?;
+        let length = length
+            .filter(|_| status == 200)
+            .ok_or_else(|| Failed(format!("{path}: status {status}")))?;
         io::copy(&mut self.reader.by_ref().take(length), &mut io::sink())?;
         Ok(())
     }
 }
 
-/// Clients that are neither idle nor slow: each gets 1 KiB again and again, with a pause of a millisecond.
+/// Clients that are neither idle nor slow: each gets 1 KiB again and again, with a pause of a
+/// millisecond.
 struct Others {
     authority: String,
 }
@@ -282,14 +368,23 @@ impl Others {
         let small = folder.path().join("small");
         fs::write(&small, [7; 1024])?;
         plain::put(node, Self::PATH, &small)?;
-        Ok(Self { authority: node.server.authority().to_owned() })
+        Ok(Self {
+            authority: node.server.authority().to_owned(),
+        })
     }
 
-    /// How long these clients wait for their answers. They ask for `length`, while `meanwhile` runs again and again.
-    fn wait(&self, length: Duration, mut meanwhile: impl FnMut() -> Result<(), Failed>) -> Result<Waits, Failed> {
+    /// How long these clients wait for their answers. They ask for `length`, while `meanwhile` runs
+    /// again and again.
+    fn wait(
+        &self,
+        length: Duration,
+        mut meanwhile: impl FnMut() -> Result<(), Failed>,
+    ) -> Result<Waits, Failed> {
         let over = AtomicBool::new(false);
         std::thread::scope(|scope| {
-            let clients: Vec<_> = (0..Self::CLIENTS).map(|_| scope.spawn(|| self.ask_until(&over))).collect();
+            let clients: Vec<_> = (0..Self::CLIENTS)
+                .map(|_| scope.spawn(|| self.ask_until(&over)))
+                .collect();
             let begin = Instant::now();
             let mut done = Ok(());
             while begin.elapsed() < length && done.is_ok() {
@@ -299,9 +394,16 @@ impl Others {
             over.store(true, Ordering::Relaxed);
             let mut waits = Vec::new();
             for client in clients {
-                waits.extend(client.join().map_err(|_| Failed("a client panicked".to_owned()))??);
+                waits.extend(
+                    client
+                        .join()
+                        .map_err(|_| Failed("a client panicked".to_owned()))??,
+                );
             }
-            done.map(|()| Waits { p50: quantile(&mut waits, 500), p99: quantile(&mut waits, 990) })
+            done.map(|()| Waits {
+                p50: quantile(&mut waits, 500),
+                p99: quantile(&mut waits, 990),
+            })
         })
     }
 
@@ -351,10 +453,21 @@ impl Slow {
                 write!(stream, "{}\r\n", node.upload_head("/slow", LARGE))?;
             }
             stream.set_nonblocking(true)?;
-            Ok(Laggard { stream, reads, cut: None })
+            Ok(Laggard {
+                stream,
+                reads,
+                cut: None,
+            })
         };
-        let all = (0..count).flat_map(|_| [true, false]).map(laggard).collect::<Result<_, Failed>>()?;
-        Ok(Self { all, begin, last: begin })
+        let all = (0..count)
+            .flat_map(|_| [true, false])
+            .map(laggard)
+            .collect::<Result<_, Failed>>()?;
+        Ok(Self {
+            all,
+            begin,
+            last: begin,
+        })
     }
 
     /// Lets each client take or give a little, once a second, and records which ones were cut.
@@ -366,7 +479,10 @@ impl Slow {
         self.last = Instant::now();
         let open = open_at_servers()?;
         for laggard in self.all.iter_mut().filter(|laggard| laggard.cut.is_none()) {
-            let ports = (laggard.stream.peer_addr().ok(), laggard.stream.local_addr().ok());
+            let ports = (
+                laggard.stream.peer_addr().ok(),
+                laggard.stream.local_addr().ok(),
+            );
             // Without an address, the connection is closed at this end too.
             let is_open = matches!(ports, (Some(peer), Some(local)) if open.contains(&(peer.port(), local.port())));
             if !is_open {
@@ -387,11 +503,22 @@ impl Slow {
 
     /// Whether all clients of a kind were cut, how many, and when.
     fn report(&self, reads: bool) -> (bool, String) {
-        let of_kind: Vec<_> = self.all.iter().filter(|laggard| laggard.reads == reads).collect();
+        let of_kind: Vec<_> = self
+            .all
+            .iter()
+            .filter(|laggard| laggard.reads == reads)
+            .collect();
         let cut: Vec<Duration> = of_kind.iter().filter_map(|laggard| laggard.cut).collect();
         let seconds = |time: Option<&Duration>| time.map_or(0, Duration::as_secs);
         let (count, of) = (cut.len(), of_kind.len());
-        (count == of, format!("{count} of {of}, after {} to {} s", seconds(cut.iter().min()), seconds(cut.iter().max())))
+        (
+            count == of,
+            format!(
+                "{count} of {of}, after {} to {} s",
+                seconds(cut.iter().min()),
+                seconds(cut.iter().max())
+            ),
+        )
     }
 }
 
@@ -425,7 +552,10 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (server, _) = listener.accept().unwrap();
-        let ends = (listener.local_addr().unwrap().port(), client.local_addr().unwrap().port());
+        let ends = (
+            listener.local_addr().unwrap().port(),
+            client.local_addr().unwrap().port(),
+        );
         assert!(open_at_servers().unwrap().contains(&ends));
         drop(server);
         assert!(!open_at_servers().unwrap().contains(&ends));

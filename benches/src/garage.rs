@@ -1,10 +1,12 @@
-//! Runs Garage, another S3-compatible store, for comparison. Install it with `cargo install garage`.
+//! Runs Garage, another S3-compatible store, for comparison. Install it with
+//! `cargo install garage`.
 //!
-//! 1. Garage is configured to acknowledge an upload only when it is durable, as a node does: it uses LMDB, with fsync
-//!    for metadata and data.
-//! 2. All other settings are defaults, including compression. This saves Garage disk writes, because the uploaded
-//!    bodies are almost identical.
-//! 3. Garage accepts only signed requests. The load generator cannot sign, so each upload gets a presigned URL.
+//! 1. Garage is configured to acknowledge an upload only when it is durable, as a node does: it
+//!    uses LMDB, with fsync for metadata and data.
+//! 2. All other settings are defaults, including compression. This saves Garage disk writes,
+//!    because the uploaded bodies are almost identical.
+//! 3. Garage accepts only signed requests. The load generator cannot sign, so each upload gets a
+//!    presigned URL.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
@@ -19,7 +21,8 @@ use crate::load::THREADS;
 use crate::nginx::listens;
 use crate::table::Failed;
 
-/// Paths for each second of each thread of the load: several times what Garage uses. The load fails when they run out.
+/// Paths for each second of each thread of the load: several times what Garage uses. The load fails
+/// when they run out.
 const PATHS: u64 = 5000;
 
 /// These keys open only data that is removed after the turn.
@@ -31,7 +34,11 @@ const REGION: &str = "us-east-1";
 
 /// The version that the installed Garage prints, if there is one.
 pub(crate) fn installed() -> Option<String> {
-    let output = Command::new("garage").arg("--version").output().ok().filter(|output| output.status.success())?;
+    let output = Command::new("garage")
+        .arg("--version")
+        .output()
+        .ok()
+        .filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
@@ -48,12 +55,15 @@ impl Garage {
     pub(crate) fn start(folder: &Path) -> Result<Self, Failed> {
         let authority = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
         let (configuration, log) = (folder.join("garage.toml"), folder.join("log"));
-        fs::write(&configuration, configured(&folder.canonicalize()?, &authority))?;
+        fs::write(
+            &configuration,
+            configured(&folder.canonicalize()?, &authority),
+        )?;
         let process = Command::new("garage")
             .arg("-c")
             .arg(&configuration)
-            // These flags make what a cluster needs before it listens: the layout, and a key with a bucket that it may
-            // write to.
+            // These flags make what a cluster needs before it listens: the layout, and a key with a
+            // bucket that it may write to.
             .args(["server", "--single-node", "--default-bucket"])
             .env("GARAGE_DEFAULT_ACCESS_KEY", KEY)
             .env("GARAGE_DEFAULT_SECRET_KEY", SECRET)
@@ -64,13 +74,17 @@ impl Garage {
             .stderr(File::create(&log)?)
             .spawn()?;
         let garage = Self { process, authority };
-        listens("Garage", &garage.authority)
-            .map_err(|Failed(why)| Failed(format!("{why}: {}", fs::read_to_string(&log).unwrap_or_default())))?;
+        listens("Garage", &garage.authority).map_err(|Failed(why)| {
+            Failed(format!(
+                "{why}: {}",
+                fs::read_to_string(&log).unwrap_or_default()
+            ))
+        })?;
         Ok(garage)
     }
 
-    /// Signs as many paths as can be used in `seconds`, into a file for each thread of the load. The names of the files
-    /// start with `begin`.
+    /// Signs as many paths as can be used in `seconds`, into a file for each thread of the load.
+    /// The names of the files start with `begin`.
     pub(crate) fn sign(&self, begin: &Path, seconds: u64) -> Result<(), Failed> {
         for thread in 0..THREADS {
             let mut list = BufWriter::new(File::create(format!("{}{thread}", begin.display()))?);
@@ -78,7 +92,9 @@ impl Garage {
                 writeln!(list, "{path}")?;
             }
             // With this, the disk has nothing left to write when the load begins.
-            list.into_inner().map_err(|error| error.into_error())?.sync_all()?;
+            list.into_inner()
+                .map_err(|error| error.into_error())?
+                .sync_all()?;
         }
         Ok(())
     }
@@ -93,18 +109,34 @@ impl Drop for Garage {
 }
 
 /// Makes `count` paths, each signed for one upload.
-fn signed(authority: &str, thread: usize, count: u64) -> Result<impl Iterator<Item = String>, Failed> {
+fn signed(
+    authority: &str,
+    thread: usize,
+    count: u64,
+) -> Result<impl Iterator<Item = String>, Failed> {
     const VALID: Duration = Duration::from_hours(24);
-    let bucket = Bucket::new(format!("http://{authority}").parse()?, UrlStyle::Path, BUCKET, REGION)?;
+    let bucket = Bucket::new(
+        format!("http://{authority}").parse()?,
+        UrlStyle::Path,
+        BUCKET,
+        REGION,
+    )?;
     let credentials = Credentials::new(KEY, SECRET);
     Ok((0..count).map(move |number| {
-        let url = bucket.put_object(Some(&credentials), &format!("{thread}-{number}")).sign(VALID);
+        let url = bucket
+            .put_object(Some(&credentials), &format!("{thread}-{number}"))
+            .sign(VALID);
         format!("{}?{}", url.path(), url.query().unwrap_or_default())
     }))
 }
 
 fn configured(folder: &Path, authority: &str) -> String {
-    format!(include_str!("garage.toml"), at = folder.display(), secret = SECRET, authority = authority)
+    format!(
+        include_str!("garage.toml"),
+        at = folder.display(),
+        secret = SECRET,
+        authority = authority
+    )
 }
 
 #[cfg(test)]
@@ -113,9 +145,17 @@ mod tests {
 
     #[test]
     fn every_upload_has_a_signed_path_of_its_own() {
-        let paths: Vec<String> = (0..THREADS).flat_map(|thread| signed("127.0.0.1:1", thread, 3).unwrap()).collect();
-        assert!(paths.iter().all(|path| path.starts_with("/benches/") && path.contains("&X-Amz-Signature=")), "{paths:?}");
-        let names: std::collections::BTreeSet<_> = paths.iter().map(|path| path.split('?').next()).collect();
+        let paths: Vec<String> = (0..THREADS)
+            .flat_map(|thread| signed("127.0.0.1:1", thread, 3).unwrap())
+            .collect();
+        assert!(
+            paths
+                .iter()
+                .all(|path| path.starts_with("/benches/") && path.contains("&X-Amz-Signature=")),
+            "{paths:?}"
+        );
+        let names: std::collections::BTreeSet<_> =
+            paths.iter().map(|path| path.split('?').next()).collect();
         assert_eq!(names.len(), 3 * THREADS);
     }
 }

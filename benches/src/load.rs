@@ -27,7 +27,16 @@ impl Load<'_> {
         go_on()?;
         let mut command = Command::new("wrk");
         let [threads, connections] = [THREADS, self.connections].map(|count| count.to_string());
-        command.args(["-t", &threads, "-c", &connections, "-d", &format!("{}s", self.seconds), "--timeout", "30s"]);
+        command.args([
+            "-t",
+            &threads,
+            "-c",
+            &connections,
+            "-d",
+            &format!("{}s", self.seconds),
+            "--timeout",
+            "30s",
+        ]);
         if let Some((script, _)) = self.script {
             command.arg("-s").arg(script);
         }
@@ -38,9 +47,16 @@ impl Load<'_> {
         if let Some((_, arguments)) = self.script {
             command.arg("--").args(arguments);
         }
-        let output = command.output().map_err(|error| Failed(format!("wrk: {error}: install the package wrk")))?;
+        let output = command
+            .output()
+            .map_err(|error| Failed(format!("wrk: {error}: install the package wrk")))?;
         let said = String::from_utf8_lossy(&output.stdout);
-        rate(&said).map_err(|why| Failed(format!("wrk at {url}: {why}: {said}{}", String::from_utf8_lossy(&output.stderr))))
+        rate(&said).map_err(|why| {
+            Failed(format!(
+                "wrk at {url}: {why}: {said}{}",
+                String::from_utf8_lossy(&output.stderr)
+            ))
+        })
     }
 }
 
@@ -52,16 +68,19 @@ fn rate(said: &str) -> Result<f64, &'static str> {
     if said.contains("Socket errors") {
         return Err("requests were broken");
     }
-    let rate = said.lines().find_map(|line| line.strip_prefix("Requests/sec:")?.trim().parse().ok());
-    rate.filter(|rate| *rate > 0.0).ok_or("nothing was answered")
+    let rate = said
+        .lines()
+        .find_map(|line| line.strip_prefix("Requests/sec:")?.trim().parse().ok());
+    rate.filter(|rate| *rate > 0.0)
+        .ok_or("nothing was answered")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const GOOD: &str =
-        "Running 1s test @ http://127.0.0.1/\n  2 threads and 32 connections\nRequests/sec:  73120.55\nTransfer/sec:     90.00MB\n";
+    const GOOD: &str = "Running 1s test @ http://127.0.0.1/\n  2 threads and 32 \
+                        connections\nRequests/sec:  73120.55\nTransfer/sec:     90.00MB\n";
 
     #[test]
     fn a_run_gives_its_requests_a_second() {
@@ -71,7 +90,12 @@ mod tests {
     #[test]
     fn a_run_in_which_a_request_failed_gives_none() {
         assert!(rate(&format!("{GOOD}  Non-2xx or 3xx responses: 1\n")).is_err());
-        assert!(rate(&format!("  Socket errors: connect 0, read 1, write 0, timeout 0\n{GOOD}")).is_err());
+        assert!(
+            rate(&format!(
+                "  Socket errors: connect 0, read 1, write 0, timeout 0\n{GOOD}"
+            ))
+            .is_err()
+        );
         assert!(rate("unable to connect to 127.0.0.1:1 Connection refused").is_err());
         assert!(rate("Requests/sec:      0.00\n").is_err());
     }

@@ -1,12 +1,18 @@
-//! Benchmarks a node's download and upload throughput, and compares it with nginx on the same machine.
+//! Benchmarks a node's download and upload throughput, and compares it with nginx on the same
+//! machine.
 //!
-//! 1. The benchmark runs the release binary from its own folder as shipped: with all headers and metrics, and logging
-//!    to a file at `info` level.
-//! 2. The node and nginx get the same load in turn. Each reported figure is the median of several runs.
+//! 1. The benchmark runs the release binary from its own folder as shipped: with all headers and
+//!    metrics, and logging to a file at `info` level.
+//! 2. The node and nginx get the same load in turn. Each reported figure is the median of several
+//!    runs.
 //! 3. A missed performance goal is only reported. A failed request is an error, with exit code 1.
-//! 4. All child processes are stopped and all temporary folders are removed, even after a failure or Ctrl-C.
+//! 4. All child processes are stopped and all temporary folders are removed, even after a failure
+//!    or Ctrl-C.
 
-#![expect(clippy::disallowed_methods, reason = "a measurement reads the clock, and waits on threads of its own")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "a measurement reads the clock, and waits on threads of its own"
+)]
 
 mod bytes;
 mod connections;
@@ -29,8 +35,8 @@ use clap::{Parser, Subcommand};
 use crate::served::Kind;
 use crate::table::Failed;
 
-/// Measures the release binaries. `cargo build --release -p gossip-cdn -p gossip-cdn-benches` builds them;
-/// `benches/run` builds and measures.
+/// Measures the release binaries. `cargo build --release -p gossip-cdn -p gossip-cdn-benches`
+/// builds them; `benches/run` builds and measures.
 #[derive(Debug, Parser)]
 #[command(name = "gossip-cdn-benches")]
 struct Arguments {
@@ -40,14 +46,14 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Downloads and uploads, beside nginx of the system's package, `dd`, and Garage if it is installed (`cargo install
-    /// garage`). Needs wrk, nginx, openssl, and 16 GB of disk.
+    /// Downloads and uploads, beside nginx of the system's package, `dd`, and Garage if it is
+    /// installed (`cargo install garage`). Needs wrk, nginx, openssl, and 16 GB of disk.
     Bytes(Bytes),
-    /// Ten thousand idle connections, slow readers and slow writers, and how long others wait meanwhile. Needs twice as
-    /// many open files, half of them in another process.
+    /// Ten thousand idle connections, slow readers and slow writers, and how long others wait
+    /// meanwhile. Needs twice as many open files, half of them in another process.
     Connections(connections::Connections),
-    /// Ten uploads and ten downloads of 1 GiB at once, and one upload of 10 GiB: how much memory a node has meanwhile.
-    /// Needs 13 GiB of disk.
+    /// Ten uploads and ten downloads of 1 GiB at once, and one upload of 10 GiB: how much memory a
+    /// node has meanwhile. Needs 13 GiB of disk.
     Memory(memory::Memory),
     /// Holds connections open; `connections` starts this.
     #[command(hide = true)]
@@ -90,8 +96,11 @@ fn main() -> ExitCode {
         What::Memory(memory) => memory::measure(&memory),
         What::Hold { authority, count } => connections::hold(&authority, count),
     });
-    // The harness panics when it cannot go on. By now the message is on stderr, and unwinding has ended all processes.
-    let Ok(measured) = measured else { return ExitCode::FAILURE };
+    // The harness panics when it cannot go on. By now the message is on stderr, and unwinding has
+    // ended all processes.
+    let Ok(measured) = measured else {
+        return ExitCode::FAILURE;
+    };
     match measured {
         Ok(()) => ExitCode::SUCCESS,
         Err(Failed(why)) => {

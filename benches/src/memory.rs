@@ -1,9 +1,11 @@
 //! Measures a node's memory use while large blobs are uploaded and downloaded.
 //!
-//! 1. Only resident memory counts, not the page cache. The benchmark reports the peak (VmHWM) and samples memory use
-//!    during an upload.
-//! 2. The client generates distinct blobs as it sends them, so it reads nothing from the disk that the node writes to.
-//! 3. The benchmark starts only if the disk has enough space for the blobs plus the node's free-space reserve.
+//! 1. Only resident memory counts, not the page cache. The benchmark reports the peak (VmHWM) and
+//!    samples memory use during an upload.
+//! 2. The client generates distinct blobs as it sends them, so it reads nothing from the disk that
+//!    the node writes to.
+//! 3. The benchmark starts only if the disk has enough space for the blobs plus the node's
+//!    free-space reserve.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -25,8 +27,8 @@ const SPARE: u64 = 2 * GIB;
 const MOST: u64 = 256 << 20;
 /// Pause between two looks at an upload.
 const LOOK: Duration = Duration::from_millis(100);
-/// How many more bytes may be resident in the second half of an upload than in the first. A guess at what an allocator
-/// does by itself.
+/// How many more bytes may be resident in the second half of an upload than in the first. A guess
+/// at what an allocator does by itself.
 const SLACK: u64 = 8 << 20;
 
 /// How many, how large, and where.
@@ -56,12 +58,18 @@ pub(crate) fn measure(how: &Memory) -> Result<(), Failed> {
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     if free < needed {
         let (free, needed) = (free / GIB, needed / GIB);
-        return Err(Failed(format!("{} has {free} GiB free, {needed} are needed: name another folder with --data", how.data.display())));
+        return Err(Failed(format!(
+            "{} has {free} GiB free, {needed} are needed: name another folder with --data",
+            how.data.display()
+        )));
     }
     let (idle, at_once) = at_once(how)?;
     let course = course(how)?;
     let mut out = io::stdout().lock();
-    writeln!(out, "| quantity | resident | goal | held |\n|---|---|---|---|")?;
+    writeln!(
+        out,
+        "| quantity | resident | goal | held |\n|---|---|---|---|"
+    )?;
     writeln!(out, "| a node that nobody asks | {} MiB | | |", mib(idle))?;
     let goal = format!("at most {} MiB", mib(MOST));
     let (many, each, long) = (how.many, how.each, how.long);
@@ -72,9 +80,18 @@ pub(crate) fn measure(how: &Memory) -> Result<(), Failed> {
         held(at_once <= MOST)
     )?;
     let [first, second] = course.halves();
-    let told = format!("first half up to {} MiB, second half up to {} MiB", mib(first), mib(second));
+    let told = format!(
+        "first half up to {} MiB, second half up to {} MiB",
+        mib(first),
+        mib(second)
+    );
     let flat = second <= first + SLACK && first <= MOST;
-    writeln!(out, "| one upload of {long} GiB, {} looks | {told} | {goal}, constant | {} |", course.0.len(), held(flat))?;
+    writeln!(
+        out,
+        "| one upload of {long} GiB, {} looks | {told} | {goal}, constant | {} |",
+        course.0.len(),
+        held(flat)
+    )?;
     Ok(())
 }
 
@@ -96,9 +113,15 @@ fn at_once(how: &Memory) -> Result<(u64, u64), Failed> {
     node.forget_peak()?;
     remark(&format!("{} uploads and as many downloads begin", how.many));
     scope(|scope| {
-        let uploads = (1..=how.many).map(|number| scope.spawn(move || plain::put_made(node, &path(number), size, number)));
-        let downloads = (1..=how.many).map(|_| scope.spawn(|| plain::get(authority, &path(0), size)));
-        let all: Vec<_> = uploads.collect::<Vec<_>>().into_iter().chain(downloads.collect::<Vec<_>>()).collect();
+        let uploads = (1..=how.many)
+            .map(|number| scope.spawn(move || plain::put_made(node, &path(number), size, number)));
+        let downloads =
+            (1..=how.many).map(|_| scope.spawn(|| plain::get(authority, &path(0), size)));
+        let all: Vec<_> = uploads
+            .collect::<Vec<_>>()
+            .into_iter()
+            .chain(downloads.collect::<Vec<_>>())
+            .collect();
         all.into_iter().try_for_each(|one| ended(one).map(drop))
     })?;
     Ok((idle, node.peak()?))
@@ -109,7 +132,8 @@ fn path(number: u64) -> String {
 }
 
 fn ended(load: ScopedJoinHandle<'_, Result<f64, Failed>>) -> Result<f64, Failed> {
-    load.join().map_err(|_| Failed("a client panicked".to_owned()))?
+    load.join()
+        .map_err(|_| Failed("a client panicked".to_owned()))?
 }
 
 /// The resident bytes, look by look.
@@ -158,8 +182,16 @@ mod tests {
     #[test]
     fn nothing_begins_without_room() {
         let data = TempDir::new().unwrap();
-        let how = Memory { node: Kind { closed: false }, data: data.path().to_owned(), many: 1 << 20, each: 1 << 10, long: 1 };
-        let Err(Failed(why)) = measure(&how) else { panic!("there are no pebibytes here") };
+        let how = Memory {
+            node: Kind { closed: false },
+            data: data.path().to_owned(),
+            many: 1 << 20,
+            each: 1 << 10,
+            long: 1,
+        };
+        let Err(Failed(why)) = measure(&how) else {
+            panic!("there are no pebibytes here")
+        };
         assert!(why.contains("GiB free"), "{why}");
         assert_eq!(std::fs::read_dir(data.path()).unwrap().count(), 0);
     }

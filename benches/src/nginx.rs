@@ -1,7 +1,7 @@
 //! Runs the system's nginx on a temporary folder, for comparison.
 //!
-//! The settings that affect performance are Debian's defaults: `sendfile` and `tcp_nopush` on, one worker per
-//! processor, and an access log file. The WebDAV module stores uploads, without fsync.
+//! The settings that affect performance are Debian's defaults: `sendfile` and `tcp_nopush` on, one
+//! worker per processor, and an access log file. The WebDAV module stores uploads, without fsync.
 
 use std::fs;
 use std::net::{TcpListener, TcpStream};
@@ -43,7 +43,11 @@ impl Nginx {
             .stdin(Stdio::null())
             .spawn()
             .map_err(|error| Failed(format!("nginx: {error}: install the package nginx")))?;
-        let nginx = Self { process, authority: format!("127.0.0.1:{port}"), files };
+        let nginx = Self {
+            process,
+            authority: format!("127.0.0.1:{port}"),
+            files,
+        };
         listens("nginx", &nginx.authority)?;
         Ok(nginx)
     }
@@ -65,7 +69,9 @@ pub(crate) fn listens(name: &str, authority: &str) -> Result<(), Failed> {
 impl Drop for Nginx {
     fn drop(&mut self) {
         // If the master were killed outright, its workers would stay.
-        let pid = i32::try_from(self.process.id()).ok().and_then(rustix::process::Pid::from_raw);
+        let pid = i32::try_from(self.process.id())
+            .ok()
+            .and_then(rustix::process::Pid::from_raw);
         if let Some(pid) = pid {
             // It may have ended already.
             rustix::process::kill_process(pid, rustix::process::Signal::TERM).ok();
@@ -74,15 +80,27 @@ impl Drop for Nginx {
     }
 }
 
-fn configured(folder: &Path, port: u16, certificate: Option<&Certificate>) -> Result<String, Failed> {
+fn configured(
+    folder: &Path,
+    port: u16,
+    certificate: Option<&Certificate>,
+) -> Result<String, Failed> {
     let folder = folder.canonicalize()?;
     let at = folder.display();
     // The workers give up the rights of root, and could then not write.
-    let user = if rustix::process::geteuid().is_root() { "user root;" } else { "" };
-    // By default nginx closes a connection after 1000 requests, and would pay for handshakes that the node does not.
+    let user = if rustix::process::geteuid().is_root() {
+        "user root;"
+    } else {
+        ""
+    };
+    // By default nginx closes a connection after 1000 requests, and would pay for handshakes that
+    // the node does not.
     let tls = certificate.map_or_else(String::new, |Certificate { chain, key }| {
         let (chain, key) = (chain.display(), key.display());
-        format!(" ssl; ssl_protocols TLSv1.3; ssl_certificate {chain}; ssl_certificate_key {key}; keepalive_requests 1000000000")
+        format!(
+            " ssl; ssl_protocols TLSv1.3; ssl_certificate {chain}; ssl_certificate_key {key}; \
+             keepalive_requests 1000000000"
+        )
     });
     Ok(format!(
         "{user}

@@ -1,4 +1,5 @@
-//! Defines the benchmark cases. Each case has a load and a performance goal, and is one row in the result table.
+//! Defines the benchmark cases. Each case has a load and a performance goal, and is one row in the
+//! result table.
 
 use crate::table::{Goal, Unit};
 
@@ -15,8 +16,8 @@ pub(crate) enum Work {
     PutLarge { size: u64 },
 }
 
-/// Uploads of smaller blobs leave so many files that these are removed only at the end. There is room for their few
-/// bytes.
+/// Uploads of smaller blobs leave so many files that these are removed only at the end. There is
+/// room for their few bytes.
 pub(crate) const SMALL: u64 = MIB;
 
 impl Work {
@@ -62,25 +63,53 @@ const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
 const fn get(what: &'static str, size: u64, blobs: usize, goal: f64) -> Plan {
-    Plan { what, work: Work::Get { size, blobs, tls: false }, goal: Goal::OfPeer(goal) }
+    Plan {
+        what,
+        work: Work::Get {
+            size,
+            blobs,
+            tls: false,
+        },
+        goal: Goal::OfPeer(goal),
+    }
 }
 
 const fn put(what: &'static str, size: u64, goal: f64, garage: f64) -> Plan {
-    Plan { what, work: Work::Put { size }, goal: Goal::OfGarage(goal, garage) }
+    Plan {
+        what,
+        work: Work::Put { size },
+        goal: Goal::OfGarage(goal, garage),
+    }
 }
 
-/// All rows. The figures of Garage 2.5 (LMDB, fsync on) were measured once on a machine of this kind with two
-/// processors. They count if Garage is not installed.
+/// All rows. The figures of Garage 2.5 (LMDB, fsync on) were measured once on a machine of this
+/// kind with two processors. They count if Garage is not installed.
 pub(crate) const ROWS: [Plan; 11] = [
     get("GET 1 KiB", KIB, 1, 0.75),
     get("GET 1 KiB, 10,000 blobs in turn", KIB, 10_000, 0.75),
     get("GET 16 KiB", 16 * KIB, 1, 0.5),
     get("GET 64 KiB", 64 * KIB, 1, 0.7),
     get("GET 1 MiB", MIB, 1, 0.8),
-    Plan { what: "GET 1 GiB, one client", work: Work::GetLarge { size: GIB }, goal: Goal::OfPeer(0.7) },
-    Plan { what: "TLS GET 64 KiB", work: Work::Get { size: 64 * KIB, blobs: 1, tls: true }, goal: Goal::OfPeer(0.7) },
+    Plan {
+        what: "GET 1 GiB, one client",
+        work: Work::GetLarge { size: GIB },
+        goal: Goal::OfPeer(0.7),
+    },
+    Plan {
+        what: "TLS GET 64 KiB",
+        work: Work::Get {
+            size: 64 * KIB,
+            blobs: 1,
+            tls: true,
+        },
+        goal: Goal::OfPeer(0.7),
+    },
     put("PUT 1 KiB, durable", KIB, 8.0, 1400.0),
     put("PUT 64 KiB, durable", 64 * KIB, 4.0, 370.0),
     put("PUT 1 MiB, durable", MIB, 1.4, 230.0),
-    Plan { what: "PUT 1 GiB, durable, one client", work: Work::PutLarge { size: GIB }, goal: Goal::OfPeer(0.9) },
+    Plan {
+        what: "PUT 1 GiB, durable, one client",
+        work: Work::PutLarge { size: GIB },
+        goal: Goal::OfPeer(0.9),
+    },
 ];

@@ -1,4 +1,5 @@
-//! Prints the result table, which compares the node with the other servers and with the performance goals.
+//! Prints the result table, which compares the node with the other servers and with the performance
+//! goals.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -37,8 +38,8 @@ impl Unit {
 pub(crate) enum Goal {
     /// This many times the peer's figure in the same run.
     OfPeer(f64),
-    /// This many times Garage's figure in the same run. If Garage is not in the run, the second number counts: the
-    /// requests a second of Garage 2.5, measured on a machine of this kind.
+    /// This many times Garage's figure in the same run. If Garage is not in the run, the second
+    /// number counts: the requests a second of Garage 2.5, measured on a machine of this kind.
     OfGarage(f64, f64),
 }
 
@@ -59,22 +60,41 @@ pub(crate) struct Row {
 
 impl Row {
     fn line(&self) -> String {
-        let (ours, peer) = (median(self.turns.iter().map(|turn| turn.0)), median(self.turns.iter().map(|turn| turn.1)));
+        let (ours, peer) = (
+            median(self.turns.iter().map(|turn| turn.0)),
+            median(self.turns.iter().map(|turn| turn.1)),
+        );
         let ratio = median(self.turns.iter().map(|(ours, peer)| ours / peer));
         let (held, goal) = match self.goal {
             Goal::OfPeer(factor) => (ratio >= factor, format!("{factor} x {}", self.peer)),
-            Goal::OfGarage(factor, recorded) if self.garage.is_empty() => {
-                (ours >= factor * recorded, format!("{factor} x Garage, recorded: {}", self.unit.show(factor * recorded)))
-            }
+            Goal::OfGarage(factor, recorded) if self.garage.is_empty() => (
+                ours >= factor * recorded,
+                format!(
+                    "{factor} x Garage, recorded: {}",
+                    self.unit.show(factor * recorded)
+                ),
+            ),
             Goal::OfGarage(factor, _) => {
-                let ratio = median(self.turns.iter().zip(&self.garage).map(|((ours, _), garage)| ours / garage));
+                let ratio = median(
+                    self.turns
+                        .iter()
+                        .zip(&self.garage)
+                        .map(|((ours, _), garage)| ours / garage),
+                );
                 let garage = self.unit.show(median(self.garage.iter().copied()));
-                (ratio >= factor, format!("{factor} x Garage, measured: {ratio:.2} x {garage}"))
+                (
+                    ratio >= factor,
+                    format!("{factor} x Garage, measured: {ratio:.2} x {garage}"),
+                )
             }
         };
         let (what, ours, theirs) = (&self.what, self.unit.show(ours), self.unit.show(peer));
         let held = if held { "yes" } else { "**no**" };
-        format!("| {what} | {ours} | {} {theirs} | {ratio:.2} | {goal} | {held} | {} MiB |", self.peer, self.memory >> 20)
+        format!(
+            "| {what} | {ours} | {} {theirs} | {ratio:.2} | {goal} | {held} | {} MiB |",
+            self.peer,
+            self.memory >> 20
+        )
     }
 }
 
@@ -92,8 +112,14 @@ impl Table {
     /// Prints all rows.
     pub(crate) fn print(&self) -> Result<(), Failed> {
         let mut out = io::stdout().lock();
-        writeln!(out, "| load | node | peer | ratio | goal | held | node's memory |\n|---|---|---|---|---|---|---|")?;
-        self.0.iter().try_for_each(|row| writeln!(out, "{}", row.line()))?;
+        writeln!(
+            out,
+            "| load | node | peer | ratio | goal | held | node's memory \
+             |\n|---|---|---|---|---|---|---|"
+        )?;
+        self.0
+            .iter()
+            .try_for_each(|row| writeln!(out, "{}", row.line()))?;
         Ok(())
     }
 }
@@ -102,7 +128,10 @@ impl Table {
 pub(crate) fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
-    match (values.get(values.len().saturating_sub(1) / 2), values.get(values.len() / 2)) {
+    match (
+        values.get(values.len().saturating_sub(1) / 2),
+        values.get(values.len() / 2),
+    ) {
         (Some(below), Some(above)) => f64::midpoint(*below, *above),
         _ => f64::NAN,
     }
@@ -120,25 +149,53 @@ mod tests {
 
     fn row(turns: &[(f64, f64)], garage: &[f64], goal: Goal) -> String {
         let (turns, garage) = (turns.to_vec(), garage.to_vec());
-        Row { what: "GET".into(), unit: Unit::Requests, turns, garage, peer: "nginx", goal, memory: 30 << 20 }.line()
+        Row {
+            what: "GET".into(),
+            unit: Unit::Requests,
+            turns,
+            garage,
+            peer: "nginx",
+            goal,
+            memory: 30 << 20,
+        }
+        .line()
     }
 
     #[test]
     fn the_ratio_is_the_median_of_pairs_and_not_of_lucky_turns() {
-        let line = row(&[(50.0, 100.0), (60.0, 100.0), (900.0, 1000.0)], &[], Goal::OfPeer(0.75));
-        assert_eq!(line, "| GET | 60/s | nginx 100/s | 0.60 | 0.75 x nginx | **no** | 30 MiB |");
+        let line = row(
+            &[(50.0, 100.0), (60.0, 100.0), (900.0, 1000.0)],
+            &[],
+            Goal::OfPeer(0.75),
+        );
+        assert_eq!(
+            line,
+            "| GET | 60/s | nginx 100/s | 0.60 | 0.75 x nginx | **no** | 30 MiB |"
+        );
     }
 
     #[test]
     fn what_was_recorded_elsewhere_is_called_so() {
         let line = row(&[(20_000.0, 2000.0)], &[], Goal::OfGarage(10.0, 1400.0));
-        assert_eq!(line, "| GET | 20.0k/s | nginx 2000/s | 10.00 | 10 x Garage, recorded: 14.0k/s | yes | 30 MiB |");
+        assert_eq!(
+            line,
+            "| GET | 20.0k/s | nginx 2000/s | 10.00 | 10 x Garage, recorded: 14.0k/s | yes | 30 \
+             MiB |"
+        );
     }
 
     #[test]
     fn garage_in_the_same_run_counts_and_not_what_was_recorded() {
-        let line = row(&[(900.0, 1000.0), (900.0, 1000.0), (9000.0, 1000.0)], &[100.0, 90.0, 1000.0], Goal::OfGarage(10.0, 1.0));
-        assert_eq!(line, "| GET | 900/s | nginx 1000/s | 0.90 | 10 x Garage, measured: 9.00 x 100/s | **no** | 30 MiB |");
+        let line = row(
+            &[(900.0, 1000.0), (900.0, 1000.0), (9000.0, 1000.0)],
+            &[100.0, 90.0, 1000.0],
+            Goal::OfGarage(10.0, 1.0),
+        );
+        assert_eq!(
+            line,
+            "| GET | 900/s | nginx 1000/s | 0.90 | 10 x Garage, measured: 9.00 x 100/s | **no** | \
+             30 MiB |"
+        );
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Creates a certificate for both the node and nginx, and checks that they negotiate the same TLS version and cipher.
+//! Creates a certificate for both the node and nginx, and checks that they negotiate the same TLS
+//! version and cipher.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -15,32 +16,59 @@ impl Certificate {
     /// Makes one in that folder.
     pub(crate) fn new(folder: &Path) -> Result<Self, Failed> {
         let folder = folder.canonicalize()?;
-        let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost -keyout key.pem -out chain.pem";
-        said_by(Command::new("openssl").args(request.split(' ')).current_dir(&folder))?;
-        Ok(Self { chain: folder.join("chain.pem"), key: folder.join("key.pem") })
+        let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj \
+                       /CN=localhost -keyout key.pem -out chain.pem";
+        said_by(
+            Command::new("openssl")
+                .args(request.split(' '))
+                .current_dir(&folder),
+        )?;
+        Ok(Self {
+            chain: folder.join("chain.pem"),
+            key: folder.join("key.pem"),
+        })
     }
 }
 
-/// Fails unless both servers agree on the same protocol and cipher with OpenSSL, which wrk uses too.
+/// Fails unless both servers agree on the same protocol and cipher with OpenSSL, which wrk uses
+/// too.
 pub(crate) fn check_alike(node: &str, nginx: &str) -> Result<(), Failed> {
     let (ours, theirs) = (agreed(node)?, agreed(nginx)?);
     if ours != theirs {
-        return Err(Failed(format!("the node speaks {ours}, but nginx {theirs}: check this machine's configuration of OpenSSL")));
+        return Err(Failed(format!(
+            "the node speaks {ours}, but nginx {theirs}: check this machine's configuration of \
+             OpenSSL"
+        )));
     }
     remark(&format!("node and nginx speak {ours}"));
     Ok(())
 }
 
 fn agreed(authority: &str) -> Result<String, Failed> {
-    let said = said_by(Command::new("openssl").args(["s_client", "-brief", "-connect", authority]))?;
-    let value =
-        |name| said.lines().find_map(|line| line.strip_prefix(name)).ok_or_else(|| Failed(format!("no TLS at {authority}: {said}")));
-    Ok(format!("{} with {}", value("Protocol version: ")?, value("Ciphersuite: ")?))
+    let said =
+        said_by(Command::new("openssl").args(["s_client", "-brief", "-connect", authority]))?;
+    let value = |name| {
+        said.lines()
+            .find_map(|line| line.strip_prefix(name))
+            .ok_or_else(|| Failed(format!("no TLS at {authority}: {said}")))
+    };
+    Ok(format!(
+        "{} with {}",
+        value("Protocol version: ")?,
+        value("Ciphersuite: ")?
+    ))
 }
 
 /// Runs openssl, and returns its standard error.
 fn said_by(openssl: &mut Command) -> Result<String, Failed> {
-    let output = openssl.stdin(Stdio::null()).output().map_err(|error| Failed(format!("openssl: {error}: install the package openssl")))?;
+    let output = openssl
+        .stdin(Stdio::null())
+        .output()
+        .map_err(|error| Failed(format!("openssl: {error}: install the package openssl")))?;
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    if output.status.success() { Ok(said) } else { Err(Failed(format!("openssl: {said}"))) }
+    if output.status.success() {
+        Ok(said)
+    } else {
+        Err(Failed(format!("openssl: {said}")))
+    }
 }

@@ -1,26 +1,32 @@
-//! Persists the bootstrap node's member list (the registry) in `DIR/registry.redb`, so that it survives a restart.
+//! Persists the bootstrap node's member list (the registry) in `DIR/registry.redb`, so that it
+//! survives a restart.
 //!
-//! 1. A member's registration is on disk before the bootstrap node responds to that member. If the disk fails, the
-//!    bootstrap node continues from memory and reports that it is not ready.
-//! 2. The folder must belong to this cluster and have a format that this release supports. Any other folder is refused
-//!    and left untouched.
+//! 1. A member's registration is on disk before the bootstrap node responds to that member. If the
+//!    disk fails, the bootstrap node continues from memory and reports that it is not ready.
+//! 2. The folder must belong to this cluster and have a format that this release supports. Any
+//!    other folder is refused and left untouched.
 
 use std::path::Path;
 use std::{fmt, fs, io};
 
 use gossip_cdn_protocol::NodeId;
-use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition};
+use redb::{
+    Database, DatabaseError, ReadableDatabase, ReadableTable, ReadableTableMetadata,
+    TableDefinition,
+};
 use uuid::Uuid;
 
 use crate::registry::{Saved, Unsaved};
 
 /// Node id -> JSON of [`Saved`].
 const MEMBERS: TableDefinition<&[u8; 16], &str> = TableDefinition::new("members_v1");
-/// `cluster` and `format` as text, `key` in 32 bytes, and `founder` in 16 bytes once a founder was named.
+/// `cluster` and `format` as text, `key` in 32 bytes, and `founder` in 16 bytes once a founder was
+/// named.
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta_v1");
 /// The format written by this release.
 const FORMAT: &str = "1";
-/// A small cache is enough, because the whole registry is in memory anyway. redb's default is 1 GiB.
+/// A small cache is enough, because the whole registry is in memory anyway. redb's default is 1
+/// GiB.
 const CACHE_BYTES: usize = 4 << 20;
 
 /// Why the registry in a folder cannot be opened. The texts are for operators.
@@ -33,13 +39,22 @@ pub enum OpenError {
     #[error("another bootstrap node uses this folder; stop it or choose another folder")]
     Locked,
     /// A later release wrote it, in this format.
-    #[error("the member registry has format {0}, but this release reads format {FORMAT}; use a newer release or another folder")]
+    #[error(
+        "the member registry has format {0}, but this release reads format {FORMAT}; use a newer \
+         release or another folder"
+    )]
     NewerFormat(String),
     /// It belongs to this other cluster.
-    #[error("the member registry belongs to the cluster {0:?}; start with --cluster {0:?} or choose another folder")]
+    #[error(
+        "the member registry belongs to the cluster {0:?}; start with --cluster {0:?} or choose \
+         another folder"
+    )]
     OtherCluster(String),
     /// It cannot be read.
-    #[error("the member registry cannot be opened: {0}; restore the folder from a backup or choose another one")]
+    #[error(
+        "the member registry cannot be opened: {0}; restore the folder from a backup or choose \
+         another one"
+    )]
     Broken(BoxedError),
 }
 
@@ -84,16 +99,24 @@ pub struct Found {
 
 impl Disk {
     /// Opens the registry in `dir`, or makes one with `fresh_key`.
-    pub fn open(dir: &Path, cluster: &str, fresh_key: [u8; 32]) -> Result<(Self, Found), OpenError> {
+    pub fn open(
+        dir: &Path,
+        cluster: &str,
+        fresh_key: [u8; 32],
+    ) -> Result<(Self, Found), OpenError> {
         fs::create_dir_all(dir).map_err(OpenError::Folder)?;
-        let database = match Database::builder().set_cache_size(CACHE_BYTES).create(dir.join("registry.redb")) {
+        let database = match Database::builder()
+            .set_cache_size(CACHE_BYTES)
+            .create(dir.join("registry.redb"))
+        {
             Ok(database) => database,
             Err(DatabaseError::DatabaseAlreadyOpen) => return Err(OpenError::Locked),
             Err(error) => return Err(OpenError::Broken(error.into())),
         };
         let disk = Self { database };
         disk.found(cluster, fresh_key)?;
-        let [format, of_cluster] = [disk.meta("format")?, disk.meta("cluster")?].map(|text| String::from_utf8_lossy(&text).into_owned());
+        let [format, of_cluster] = [disk.meta("format")?, disk.meta("cluster")?]
+            .map(|text| String::from_utf8_lossy(&text).into_owned());
         if format != FORMAT {
             return Err(OpenError::NewerFormat(format));
         }
@@ -108,13 +131,17 @@ impl Disk {
     pub fn write(&self, unsaved: &Unsaved) -> Result<(), BoxedError> {
         let transaction = self.database.begin_write()?;
         if let Some(founder) = unsaved.founder {
-            transaction.open_table(META)?.insert("founder", founder.0.as_bytes().as_slice())?;
+            transaction
+                .open_table(META)?
+                .insert("founder", founder.0.as_bytes().as_slice())?;
         }
         {
             let mut table = transaction.open_table(MEMBERS)?;
             for (id, row) in &unsaved.members {
                 match row {
-                    Some(saved) => _ = table.insert(id.0.as_bytes(), serde_json::to_string(saved)?.as_str())?,
+                    Some(saved) => {
+                        _ = table.insert(id.0.as_bytes(), serde_json::to_string(saved)?.as_str())?
+                    }
                     None => _ = table.remove(id.0.as_bytes())?,
                 }
             }
@@ -143,17 +170,28 @@ impl Disk {
     /// A value of [`META`]; empty if there is none.
     fn meta(&self, name: &str) -> Result<Vec<u8>, BoxedError> {
         let table = self.database.begin_read()?.open_table(META)?;
-        Ok(table.get(name)?.map(|value| value.value().to_vec()).unwrap_or_default())
+        Ok(table
+            .get(name)?
+            .map(|value| value.value().to_vec())
+            .unwrap_or_default())
     }
 
     fn read(&self) -> Result<Found, BoxedError> {
         let founder = self.meta("founder")?;
-        let founder = if founder.is_empty() { None } else { Some(NodeId(Uuid::from_slice(&founder)?)) };
+        let founder = if founder.is_empty() {
+            None
+        } else {
+            Some(NodeId(Uuid::from_slice(&founder)?))
+        };
         let mut members = Vec::new();
         for row in self.database.begin_read()?.open_table(MEMBERS)?.iter()? {
             members.push(serde_json::from_str(row?.1.value())?);
         }
-        Ok(Found { key: self.meta("key")?.as_slice().try_into()?, members, founder })
+        Ok(Found {
+            key: self.meta("key")?.as_slice().try_into()?,
+            members,
+            founder,
+        })
     }
 }
 
@@ -167,13 +205,25 @@ mod tests {
         drop(Disk::open(dir.path(), "a", [1; 32]).unwrap());
         let (disk, found) = Disk::open(dir.path(), "a", [2; 32]).unwrap();
         assert_eq!(found.key, [1; 32]);
-        assert!(matches!(Disk::open(dir.path(), "a", [3; 32]), Err(OpenError::Locked)));
+        assert!(matches!(
+            Disk::open(dir.path(), "a", [3; 32]),
+            Err(OpenError::Locked)
+        ));
         assert_eq!(found.founder, None);
         let founder = Some(NodeId::from_public_key(&[1; 32]));
-        disk.write(&Unsaved { founder, ..Unsaved::default() }).unwrap();
+        disk.write(&Unsaved {
+            founder,
+            ..Unsaved::default()
+        })
+        .unwrap();
         drop(disk);
-        assert_eq!(Disk::open(dir.path(), "a", [2; 32]).unwrap().1.founder, founder);
-        assert!(matches!(Disk::open(dir.path(), "b", [3; 32]), Err(OpenError::OtherCluster(found)) if found == "a"));
+        assert_eq!(
+            Disk::open(dir.path(), "a", [2; 32]).unwrap().1.founder,
+            founder
+        );
+        assert!(
+            matches!(Disk::open(dir.path(), "b", [3; 32]), Err(OpenError::OtherCluster(found)) if found == "a")
+        );
     }
 
     #[test]
@@ -181,17 +231,31 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (disk, _) = Disk::open(dir.path(), "a", [1; 32]).unwrap();
         let transaction = disk.database.begin_write().unwrap();
-        transaction.open_table(META).unwrap().insert("format", b"2".as_slice()).unwrap();
+        transaction
+            .open_table(META)
+            .unwrap()
+            .insert("format", b"2".as_slice())
+            .unwrap();
         transaction.commit().unwrap();
         drop(disk);
         let error = Disk::open(dir.path(), "a", [1; 32]).unwrap_err();
-        assert!(matches!(&error, OpenError::NewerFormat(found) if found == "2"), "{error}");
+        assert!(
+            matches!(&error, OpenError::NewerFormat(found) if found == "2"),
+            "{error}"
+        );
     }
 
     #[test]
     fn a_file_that_is_no_registry_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("registry.redb"), "not a database, but long enough to be looked at").unwrap();
-        assert!(matches!(Disk::open(dir.path(), "a", [1; 32]), Err(OpenError::Broken(_))));
+        fs::write(
+            dir.path().join("registry.redb"),
+            "not a database, but long enough to be looked at",
+        )
+        .unwrap();
+        assert!(matches!(
+            Disk::open(dir.path(), "a", [1; 32]),
+            Err(OpenError::Broken(_))
+        ));
     }
 }

@@ -1,5 +1,5 @@
-//! The server-sent events that report membership changes and gossip activity to the web page. Events carry only
-//! changes; `/-/network` returns the full state.
+//! The server-sent events that report membership changes and gossip activity to the web page.
+//! Events carry only changes; `/-/network` returns the full state.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,8 @@ pub enum Change {
         #[schema(value_type = String)]
         state: MemberState,
     },
-    /// A node renewed its registration and listed the peers that it has gossiped with since its last report.
+    /// A node renewed its registration and listed the peers that it has gossiped with since its
+    /// last report.
     Exchanges {
         /// The id of the reporting node.
         #[schema(value_type = String)]
@@ -38,8 +39,14 @@ pub enum Change {
 impl Change {
     /// The changes that follow from a claim with this outcome.
     pub fn of(join: &Join, taken: Taken) -> Vec<Self> {
-        let member = Self::Member { id: join.member.id, state: join.member.state };
-        let exchanges = Self::Exchanges { from: join.member.id, to: join.exchanged.clone() };
+        let member = Self::Member {
+            id: join.member.id,
+            state: join.member.state,
+        };
+        let exchanges = Self::Exchanges {
+            from: join.member.id,
+            to: join.exchanged.clone(),
+        };
         match taken {
             Taken::New | Taken::Changed => vec![member, exchanges],
             Taken::Renewed => vec![exchanges],
@@ -53,6 +60,10 @@ impl Change {
             Self::Member { .. } => "member",
             Self::Exchanges { .. } => "exchanges",
         };
-        Event { id: None, name, data: serde_json::to_string(self).unwrap_or_default() }
+        Event {
+            id: None,
+            name,
+            data: serde_json::to_string(self).unwrap_or_default(),
+        }
     }
 }

@@ -1,8 +1,8 @@
-//! The bootstrap node of Gossip CDN: a discovery service that tracks the members of a network and gives their addresses
-//! to new nodes.
+//! The bootstrap node of Gossip CDN: a discovery service that tracks the members of a network and
+//! gives their addresses to new nodes.
 //!
-//! Nodes need the bootstrap node only for initial peer discovery. Members that know each other keep working while it is
-//! down, and register again when it returns.
+//! Nodes need the bootstrap node only for initial peer discovery. Members that know each other keep
+//! working while it is down, and register again when it returns.
 //!
 //! | module | what |
 //! |---|---|
@@ -53,8 +53,8 @@ pub mod views;
 const SWEEP: Duration = Duration::from_secs(1);
 
 /// For who looks for blobs here.
-const HINT: &str =
-    "This is a bootstrap node: it only introduces nodes to each other. Request blobs from one of the nodes that GET /-/network lists.";
+const HINT: &str = "This is a bootstrap node: it only introduces nodes to each other. Request \
+                    blobs from one of the nodes that GET /-/network lists.";
 
 /// The settings of a bootstrap node. The field comments are the command-line help.
 #[derive(Debug, Clone, Args)]
@@ -63,16 +63,21 @@ pub struct Config {
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7700")]
     pub listen: SocketAddr,
     /// Data folder, which stores the member list; created if it is missing
-    #[arg(long, value_name = "DIR", default_value = "./gossip-cdn-data/bootstrap")]
+    #[arg(
+        long,
+        value_name = "DIR",
+        default_value = "./gossip-cdn-data/bootstrap"
+    )]
     pub data: PathBuf,
     /// Name of the cluster; nodes of other clusters are refused
     #[arg(long, value_name = "NAME", default_value = "gossip-cdn")]
     pub cluster: String,
-    /// Host name that clients may use for this node, besides IP addresses and localhost; may be repeated
+    /// Host name that clients may use for this node, besides IP addresses and localhost; may be
+    /// repeated
     #[arg(long = "host", value_name = "NAME")]
     pub hosts: Vec<String>,
-    /// File with an invitation to a closed network (see `gossip-cdn invite`). The invitation is made public, so anyone
-    /// can join with --bootstrap alone
+    /// File with an invitation to a closed network (see `gossip-cdn invite`). The invitation is
+    /// made public, so anyone can join with --bootstrap alone
     #[arg(long, value_name = "FILE", value_parser = PublicInvitation::read)]
     pub open: Option<PublicInvitation>,
 }
@@ -80,7 +85,13 @@ pub struct Config {
 impl Config {
     /// The defaults.
     pub fn new(listen: SocketAddr, data: impl Into<PathBuf>) -> Self {
-        Self { listen, data: data.into(), cluster: "gossip-cdn".to_owned(), hosts: Vec::new(), open: None }
+        Self {
+            listen,
+            data: data.into(),
+            cluster: "gossip-cdn".to_owned(),
+            hosts: Vec::new(),
+            open: None,
+        }
     }
 }
 
@@ -99,11 +110,14 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Whether the same start may succeed later without a change by the operator: when the network is up, say.
+    /// Whether the same start may succeed later without a change by the operator: when the network
+    /// is up, say.
     pub fn may_pass(&self) -> bool {
         match self {
             Self::Listen(error) => error.kind() == io::ErrorKind::AddrNotAvailable,
-            Self::Registry(_, OpenError::Folder(error)) => error.kind() == io::ErrorKind::StorageFull,
+            Self::Registry(_, OpenError::Folder(error)) => {
+                error.kind() == io::ErrorKind::StorageFull
+            }
             Self::Registry(..) => false,
             Self::System(_) => true,
         }
@@ -148,23 +162,48 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
     let address = listener.local_addr().map_err(StartError::Listen)?;
     let opened = Disk::open(&config.data, &config.cluster, clock::entropy()?);
     let (disk, found) = opened.map_err(|why| StartError::Registry(config.data, why))?;
-    let network = Arc::new(Network::new(config.cluster, Clock::new(), disk, found, clock::entropy()?));
+    let network = Arc::new(Network::new(
+        config.cluster,
+        Clock::new(),
+        disk,
+        found,
+        clock::entropy()?,
+    ));
     let streams = Streams::default();
-    let context = Context { network: Arc::clone(&network), metrics: Metrics::default(), streams: streams.clone(), open: config.open };
-    let guards = Data::new(Guards { hosts: Hosts::new(config.hosts), origins: Origins::default() });
+    let context = Context {
+        network: Arc::clone(&network),
+        metrics: Metrics::default(),
+        streams: streams.clone(),
+        open: config.open,
+    };
+    let guards = Data::new(Guards {
+        hosts: Hosts::new(config.hosts),
+        origins: Origins::default(),
+    });
 
     let app = move || {
-        let (app, api) = App::new().into_utoipa_app().openapi(description()).configure(routes::configure(&context)).split_for_parts();
+        let (app, api) = App::new()
+            .into_utoipa_app()
+            .openapi(description())
+            .configure(routes::configure(&context))
+            .split_for_parts();
         app.app_data(guards.clone())
             .app_data(Data::new(endpoints::Document::new(&api)))
-            .app_data(Data::new(problem::Routes::new(endpoints::routes(&api), HINT)))
+            .app_data(Data::new(problem::Routes::new(
+                endpoints::routes(&api),
+                HINT,
+            )))
             .configure(problem::configure)
             .default_service(web::to(problem::not_found))
             .wrap(from_fn(request::head_as_get))
             .wrap(from_fn(guard::keep_out))
             .wrap(from_fn(request::observe))
     };
-    let settings = serve::Settings { workers: Some(2), drain: Duration::from_secs(2), ..serve::Settings::default() };
+    let settings = serve::Settings {
+        workers: Some(2),
+        drain: Duration::from_secs(2),
+        ..serve::Settings::default()
+    };
     let server = serve::serve(listener, settings, app, |_, _| ())?;
     let handle = server.handle();
     let sweep = sweep(Arc::clone(&network));
@@ -174,9 +213,18 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
             () = sweep => Ok(()),
         }
     };
-    #[expect(clippy::disallowed_methods, reason = "the one task of a bootstrap node, which `Running` waits for")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the one task of a bootstrap node, which `Running` waits for"
+    )]
     let task = tokio::spawn(serving);
-    Ok(Running { address, server: handle, streams, task, network })
+    Ok(Running {
+        address,
+        server: handle,
+        streams,
+        task,
+        network,
+    })
 }
 
 /// Expires silent members and saves the registry once every [`SWEEP`], for ever.
@@ -195,7 +243,11 @@ async fn sweep(network: Arc<Network>) {
 
 fn description() -> OpenApi {
     let mut info = Info::new("Gossip CDN bootstrap node", env!("CARGO_PKG_VERSION"));
-    info.description = Some("A discovery service that tracks the members of a network and gives their addresses to new nodes.".to_owned());
+    info.description = Some(
+        "A discovery service that tracks the members of a network and gives their addresses to \
+         new nodes."
+            .to_owned(),
+    );
     OpenApiBuilder::new().info(info).build()
 }
 
@@ -207,9 +259,18 @@ mod tests {
     async fn one_that_was_stopped_can_start_again_in_the_same_process() {
         let dir = tempfile::tempdir().unwrap();
         for _ in 0..3 {
-            let running = start(Config::new(SocketAddr::from(([127, 0, 0, 1], 0)), dir.path())).await.unwrap();
+            let running = start(Config::new(
+                SocketAddr::from(([127, 0, 0, 1], 0)),
+                dir.path(),
+            ))
+            .await
+            .unwrap();
             assert!(matches!(
-                start(Config::new(SocketAddr::from(([127, 0, 0, 1], 0)), dir.path())).await,
+                start(Config::new(
+                    SocketAddr::from(([127, 0, 0, 1], 0)),
+                    dir.path()
+                ))
+                .await,
                 Err(StartError::Registry(_, OpenError::Locked))
             ));
             running.stop().await;

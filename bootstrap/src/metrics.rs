@@ -41,12 +41,26 @@ impl Metrics {
     /// The counters, and the members that `network` has now.
     pub fn registry(&self, network: &Network) -> Registry {
         for (state, count) in network.counts() {
-            self.members.get_or_create(&[("state", state.name())]).set(count);
+            self.members
+                .get_or_create(&[("state", state.name())])
+                .set(count);
         }
         let mut registry = Registry::with_prefix("gossip_cdn_bootstrap");
-        registry.register("joins", "Accepted join requests, by outcome", self.joins.clone());
-        registry.register("refusals", "Refused join requests, by type of error", self.refusals.clone());
-        registry.register("members", "Registered members, by state", self.members.clone());
+        registry.register(
+            "joins",
+            "Accepted join requests, by outcome",
+            self.joins.clone(),
+        );
+        registry.register(
+            "refusals",
+            "Refused join requests, by type of error",
+            self.refusals.clone(),
+        );
+        registry.register(
+            "members",
+            "Registered members, by state",
+            self.members.clone(),
+        );
         registry
     }
 }

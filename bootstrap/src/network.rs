@@ -1,11 +1,12 @@
-//! The state that all requests to the bootstrap node share: the registry of members, its file on disk, and the feed of
-//! change events.
+//! The state that all requests to the bootstrap node share: the registry of members, its file on
+//! disk, and the feed of change events.
 //!
-//! 1. A member that registers gets its response once its registration is durable. One group commit covers all waiting
-//!    members.
-//! 2. A commit always writes the latest in-memory state of each changed member, so it never overwrites newer data.
-//! 3. If the disk fails, the bootstrap node keeps introducing nodes to each other. The failure is logged once, and
-//!    `/readyz` reports it.
+//! 1. A member that registers gets its response once its registration is durable. One group commit
+//!    covers all waiting members.
+//! 2. A commit always writes the latest in-memory state of each changed member, so it never
+//!    overwrites newer data.
+//! 3. If the disk fails, the bootstrap node keeps introducing nodes to each other. The failure is
+//!    logged once, and `/readyz` reports it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -49,19 +50,36 @@ impl Network {
         }
     }
 
-    /// Applies a member's claim, and returns the outcome and the members to introduce to it. The change is not on disk
-    /// until [`Network::save`] returns.
+    /// Applies a member's claim, and returns the outcome and the members to introduce to it. The
+    /// change is not on disk until [`Network::save`] returns.
     pub fn join(&self, join: Join) -> (Taken, Envelope<Introduction>) {
         let now = self.clock.now();
         let (taken, body) = {
             let mut registry = self.registry.lock();
             let taken = registry.join(now, join.clone());
             let founder = registry.names(now.instant, &join, taken);
-            (taken, Introduction { members: registry.introduce(now.instant, &join.member, taken), founder })
+            (
+                taken,
+                Introduction {
+                    members: registry.introduce(now.instant, &join.member, taken),
+                    founder,
+                },
+            )
         };
-        Change::of(&join, taken).into_iter().for_each(|change| self.changes.announce(change));
+        Change::of(&join, taken)
+            .into_iter()
+            .for_each(|change| self.changes.announce(change));
         // The bootstrap node is not a member, so its incarnation stays 1.
-        (taken, Envelope { version: VERSION, cluster: self.cluster.clone(), sender: self.id, incarnation: 1, body })
+        (
+            taken,
+            Envelope {
+                version: VERSION,
+                cluster: self.cluster.clone(),
+                sender: self.id,
+                incarnation: 1,
+                body,
+            },
+        )
     }
 
     /// The limit for the numbers in a claim at this moment.
@@ -72,7 +90,12 @@ impl Network {
     /// Expires silent members, and sends an event for each one that died.
     pub fn expire(&self) {
         let died = self.registry.lock().expire(self.clock.now().instant);
-        died.into_iter().for_each(|id| self.changes.announce(Change::Member { id, state: MemberState::Dead }));
+        died.into_iter().for_each(|id| {
+            self.changes.announce(Change::Member {
+                id,
+                state: MemberState::Dead,
+            })
+        });
     }
 
     /// Whether there is nothing to write.
@@ -98,14 +121,17 @@ impl Network {
             Err(fault) => {
                 self.registry.lock().keep_unsaved(unsaved);
                 if !self.failed.swap(true, Ordering::Relaxed) {
-                    tracing::error!("the member registry cannot be written to disk and is kept in memory for now: {fault}");
+                    tracing::error!(
+                        "the member registry cannot be written to disk and is kept in memory for \
+                         now: {fault}"
+                    );
                 }
             }
         }
     }
 
-    /// Saves the registry and closes the file. Others may still hold this network, because the threads of a server end
-    /// a little after the server reports its end.
+    /// Saves the registry and closes the file. Others may still hold this network, because the
+    /// threads of a server end a little after the server reports its end.
     pub fn close(&self) {
         self.save();
         drop(self.disk.lock().take());
@@ -113,7 +139,11 @@ impl Network {
 
     /// An error while the registry cannot be written to disk.
     pub fn ready(&self) -> Result<(), String> {
-        if self.failed.load(Ordering::Relaxed) { Err("the member registry cannot be written to disk".to_owned()) } else { Ok(()) }
+        if self.failed.load(Ordering::Relaxed) {
+            Err("the member registry cannot be written to disk".to_owned())
+        } else {
+            Ok(())
+        }
     }
 
     /// All members.

@@ -1,10 +1,12 @@
-//! Renders the bootstrap node's web page: a table of members that works without JavaScript. With JavaScript, a live map
-//! of the network replaces the table.
+//! Renders the bootstrap node's web page: a table of members that works without JavaScript. With
+//! JavaScript, a live map of the network replaces the table.
 //!
-//! 1. Everything that members report about themselves is escaped. Only addresses become links, and they are validated
-//!    as base URLs.
-//! 2. The browser runs only the scripts that are embedded in the binary ([`gossip_cdn_server::page`]).
-//! 3. The table shows at most `ROWS` members, so the size of the page is bounded however large the network is.
+//! 1. Everything that members report about themselves is escaped. Only addresses become links, and
+//!    they are validated as base URLs.
+//! 2. The browser runs only the scripts that are embedded in the binary
+//!    ([`gossip_cdn_server::page`]).
+//! 3. The table shows at most `ROWS` members, so the size of the page is bounded however large the
+//!    network is.
 
 use actix_web::HttpResponse;
 use gossip_cdn_schema::map::{Map, NodeView};
@@ -19,27 +21,44 @@ pub const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
     "page.css" "icon.svg" "bootstrap.js" "api.js" "dom.js" "format.js" "live.js" "notices.js" "texts.js"
     "network/map.js" "network/marks.js" "network/members.js"));
 
-const FOOT: &str =
-    "<a href=\"/-/network\">Network</a><a href=\"/-/members\">Members</a><a href=\"/metrics\">Metrics</a><a href=\"/openapi.json\">API</a>";
+const FOOT: &str = "<a href=\"/-/network\">Network</a><a href=\"/-/members\">Members</a><a \
+                    href=\"/metrics\">Metrics</a><a href=\"/openapi.json\">API</a>";
 
 /// Answers with the page for `map`.
 pub fn respond(cluster: &str, map: &Map) -> HttpResponse {
     let whose = format!("{cluster} · bootstrap node");
     let body = content(&map.nodes);
-    Page { title: "Network · Gossip CDN", whose: &whose, script: Some("bootstrap.js"), body: &body, foot: FOOT, picture: None }
-        .respond(ASSETS, HttpResponse::Ok())
+    Page {
+        title: "Network · Gossip CDN",
+        whose: &whose,
+        script: Some("bootstrap.js"),
+        body: &body,
+        foot: FOOT,
+        picture: None,
+    }
+    .respond(ASSETS, HttpResponse::Ok())
 }
 
 fn content(nodes: &[NodeView]) -> String {
-    let count = |state: &str| nodes.iter().filter(|node| node.member.state.name() == state).count();
-    let counts = ["alive", "dead", "left"].map(|state| format!("<div><dt>{state}</dt><dd>{}</dd></div>\n", count(state))).concat();
+    let count = |state: &str| {
+        nodes
+            .iter()
+            .filter(|node| node.member.state.name() == state)
+            .count()
+    };
+    let counts = ["alive", "dead", "left"]
+        .map(|state| format!("<div><dt>{state}</dt><dd>{}</dd></div>\n", count(state)))
+        .concat();
     let members = if nodes.is_empty() {
-        "<p>No node has joined yet. Start one with <code>gossip-cdn node</code> and the address of this page as <code>--bootstrap</code>.</p>\n".to_owned()
+        "<p>No node has joined yet. Start one with <code>gossip-cdn node</code> and the address of \
+         this page as <code>--bootstrap</code>.</p>\n"
+            .to_owned()
     } else {
         table(nodes)
     };
     format!(
-        "<h1>Network</h1><p class=\"lead\">The network as its bootstrap node sees it.</p>\n<dl class=\"figures\">\n{counts}</dl>\n{members}"
+        "<h1>Network</h1><p class=\"lead\">The network as its bootstrap node sees it.</p>\n<dl \
+         class=\"figures\">\n{counts}</dl>\n{members}"
     )
 }
 
@@ -50,9 +69,13 @@ fn table(nodes: &[NodeView]) -> String {
         Some(more) => format!("<p>And {more} more: see <a href=\"/-/network\">network</a>.</p>\n"),
     };
     format!(
-        "<div class=\"card scroll\" tabindex=\"0\" role=\"group\" aria-label=\"Members\">\n<table>\n<caption>Members</caption>\n<thead><tr><th scope=\"col\">State</th><th scope=\"col\">Address</th>\
-         <th scope=\"col\">Version</th><th scope=\"col\" class=\"number\">Blobs</th><th scope=\"col\" class=\"number\">Bytes</th><th scope=\"col\" class=\"number\">Incarnation</th>\
-         <th scope=\"col\">Last seen</th><th scope=\"col\">Id</th></tr></thead>\n<tbody>\n{rows}</tbody>\n</table>\n</div>\n{rest}"
+        "<div class=\"card scroll\" tabindex=\"0\" role=\"group\" \
+         aria-label=\"Members\">\n<table>\n<caption>Members</caption>\n<thead><tr><th \
+         scope=\"col\">State</th><th scope=\"col\">Address</th><th scope=\"col\">Version</th><th \
+         scope=\"col\" class=\"number\">Blobs</th><th scope=\"col\" \
+         class=\"number\">Bytes</th><th scope=\"col\" class=\"number\">Incarnation</th><th \
+         scope=\"col\">Last seen</th><th \
+         scope=\"col\">Id</th></tr></thead>\n<tbody>\n{rows}</tbody>\n</table>\n</div>\n{rest}"
     )
 }
 
@@ -61,10 +84,13 @@ fn row(node: &NodeView) -> String {
     let state = member.state.name();
     let address = Text(&member.address);
     // A dash stands for a number that the member did not report.
-    let number = |number: Option<u64>| number.map_or_else(|| "–".to_owned(), |number| number.to_string());
+    let number =
+        |number: Option<u64>| number.map_or_else(|| "–".to_owned(), |number| number.to_string());
     format!(
-        "<tr><td><span class=\"state {state}\">{state}</span></td><td><a href=\"{address}\" rel=\"noreferrer\">{address}</a></td>\
-         <td>{}</td><td class=\"number\">{}</td><td class=\"number\">{}</td><td class=\"number\">{}</td><td>{}</td><td><code>{}</code></td></tr>\n",
+        "<tr><td><span class=\"state {state}\">{state}</span></td><td><a href=\"{address}\" \
+         rel=\"noreferrer\">{address}</a></td><td>{}</td><td class=\"number\">{}</td><td \
+         class=\"number\">{}</td><td \
+         class=\"number\">{}</td><td>{}</td><td><code>{}</code></td></tr>\n",
         Text(node.report.version.as_deref().unwrap_or("–")),
         number(node.report.blobs),
         number(node.report.payload_bytes),
@@ -90,7 +116,11 @@ mod tests {
             incarnation: 1,
             last_seen: Some("now".to_owned()),
         };
-        NodeView { member, is_self: false, report: Report::default() }
+        NodeView {
+            member,
+            is_self: false,
+            report: Report::default(),
+        }
     }
 
     fn content(nodes: Vec<NodeView>) -> String {
@@ -100,12 +130,19 @@ mod tests {
     #[test]
     fn what_strangers_say_is_text() {
         let page = content(vec![node(1, "\"><script>alert(1)</script>")]);
-        assert!(!page.contains("<script") && page.contains("&quot;&gt;&lt;script&gt;"), "{page}");
+        assert!(
+            !page.contains("<script") && page.contains("&quot;&gt;&lt;script&gt;"),
+            "{page}"
+        );
     }
 
     #[test]
     fn a_page_is_bounded_however_large_the_network() {
-        let page = content((0..10_000).map(|number| node(number, "http://127.0.0.1:7701")).collect());
+        let page = content(
+            (0..10_000)
+                .map(|number| node(number, "http://127.0.0.1:7701"))
+                .collect(),
+        );
         assert!(page.len() < 100_000, "{}", page.len());
         assert!(page.contains("And 9744 more"));
     }

@@ -1,24 +1,29 @@
-//! The bootstrap node's member list (the registry). It is a sans-I/O data structure: callers pass in the time.
+//! The bootstrap node's member list (the registry). It is a sans-I/O data structure: callers pass
+//! in the time.
 //!
-//! A member registers by sending a **claim**: its address, its incarnation number (which orders its claims, as in
-//! SWIM), and its state, `alive` or `left`. It renews the registration by sending the same claim again every few
-//! seconds.
+//! A member registers by sending a **claim**: its address, its incarnation number (which orders its
+//! claims, as in SWIM), and its state, `alive` or `left`. It renews the registration by sending the
+//! same claim again every few seconds.
 //!
-//! 1. The registry marks a member as dead if the member has not renewed for `SILENCE`. Only users see this state. It is
-//!    never sent to nodes, because they may still be able to reach the member.
-//! 2. A stored claim is replaced by a claim with a higher incarnation, or by a `left` claim with the same incarnation.
-//!    Outdated or conflicting claims are ignored, and their sender receives the stored claim. This lets a node detect
-//!    that another process runs on a copy of its data folder.
-//! 3. The registry never holds more than [`MAX_MEMBERS`] members. When it is full, it evicts the dead or departed
-//!    member that has been silent longest. If all members are alive, a new node is told about other members but is not
-//!    stored.
-//! 4. New claims, deaths and departures must be written to disk, and `unsaved` tracks them. Renewals are not written.
-//! 5. The registry chooses one member to create the log: the first member that offers to do so. No member is chosen if
-//!    one already has a log. The registry chooses again only if the chosen member dies or leaves before any member has
-//!    reported a log. It chooses nobody until [`JOIN_PERIOD`] after the first claim that this process has received,
-//!    because an empty registry may belong to an old network whose members have not called yet.
-//! 6. Timeouts use this process's monotonic clock, so a jump of the wall clock does not affect them. After a restart,
-//!    every member's timeout starts again.
+//! 1. The registry marks a member as dead if the member has not renewed for `SILENCE`. Only users
+//!    see this state. It is never sent to nodes, because they may still be able to reach the
+//!    member.
+//! 2. A stored claim is replaced by a claim with a higher incarnation, or by a `left` claim with
+//!    the same incarnation. Outdated or conflicting claims are ignored, and their sender receives
+//!    the stored claim. This lets a node detect that another process runs on a copy of its data
+//!    folder.
+//! 3. The registry never holds more than [`MAX_MEMBERS`] members. When it is full, it evicts the
+//!    dead or departed member that has been silent longest. If all members are alive, a new node is
+//!    told about other members but is not stored.
+//! 4. New claims, deaths and departures must be written to disk, and `unsaved` tracks them.
+//!    Renewals are not written.
+//! 5. The registry chooses one member to create the log: the first member that offers to do so. No
+//!    member is chosen if one already has a log. The registry chooses again only if the chosen
+//!    member dies or leaves before any member has reported a log. It chooses nobody until
+//!    [`JOIN_PERIOD`] after the first claim that this process has received, because an empty
+//!    registry may belong to an old network whose members have not called yet.
+//! 6. Timeouts use this process's monotonic clock, so a jump of the wall clock does not affect
+//!    them. After a restart, every member's timeout starts again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -44,8 +49,8 @@ pub const MAX_MEMBERS: usize = 10_000;
 pub const MAX_EXCHANGES: usize = 64;
 /// Most members told to a newcomer.
 pub const INTRODUCED: usize = 256;
-/// Members told at a renewal. A few random ones are enough for two halves of a network to find each other, and 10,000
-/// members that renew every 5 s cost 5 MB/s instead of 150.
+/// Members told at a renewal. A few random ones are enough for two halves of a network to find each
+/// other, and 10,000 members that renew every 5 s cost 5 MB/s instead of 150.
 pub const INTRODUCED_AGAIN: usize = 8;
 
 /// A member's row on disk.
@@ -110,9 +115,16 @@ impl Entry {
     fn state(&self, now: Instant) -> MemberState {
         match self.claim.state {
             MemberState::Left => MemberState::Left,
-            MemberState::Alive | MemberState::Suspect | MemberState::Dead | MemberState::Forgotten => {
+            MemberState::Alive
+            | MemberState::Suspect
+            | MemberState::Dead
+            | MemberState::Forgotten => {
                 let silent = self.dead || now.since(self.heard) >= SILENCE;
-                if silent { MemberState::Dead } else { MemberState::Alive }
+                if silent {
+                    MemberState::Dead
+                } else {
+                    MemberState::Alive
+                }
             }
         }
     }
@@ -142,8 +154,17 @@ impl Registry {
             report: Report::default(),
             exchanges: BTreeMap::new(),
         };
-        let members = saved.into_iter().map(|saved| (saved.claim.id, entry(saved))).collect();
-        Self { members, founder, first_claim: None, unsaved: BTreeSet::new(), random: ChaCha8Rng::from_seed(seed) }
+        let members = saved
+            .into_iter()
+            .map(|saved| (saved.claim.id, entry(saved)))
+            .collect();
+        Self {
+            members,
+            founder,
+            first_claim: None,
+            unsaved: BTreeSet::new(),
+            random: ChaCha8Rng::from_seed(seed),
+        }
     }
 
     /// Applies a member's claim. The claim has been validated.
@@ -158,10 +179,27 @@ impl Registry {
         if taken == Taken::New && !self.make_room(now.instant) {
             return Taken::Unremembered;
         }
-        let mut exchanges = self.members.remove(&id).map(|held| held.exchanges).unwrap_or_default();
-        let Join { member, records, payload_bytes, root, wanted, messages, program, exchanged, log, may_found: _ } = join;
+        let mut exchanges = self
+            .members
+            .remove(&id)
+            .map(|held| held.exchanges)
+            .unwrap_or_default();
+        let Join {
+            member,
+            records,
+            payload_bytes,
+            root,
+            wanted,
+            messages,
+            program,
+            exchanged,
+            log,
+            may_found: _,
+        } = join;
         remember_exchanges(&mut exchanges, now, exchanged);
-        let (version, blobs) = program.map(|program| (program.version, program.blobs)).unzip();
+        let (version, blobs) = program
+            .map(|program| (program.version, program.blobs))
+            .unzip();
         let report = Report {
             protocol: None,
             name: None,
@@ -176,7 +214,14 @@ impl Registry {
             unready: None,
             reported: Some(rfc3339(now.wall)),
         };
-        let entry = Entry { claim: member, dead: false, heard: now.instant, last_seen: now.wall, report, exchanges };
+        let entry = Entry {
+            claim: member,
+            dead: false,
+            heard: now.instant,
+            last_seen: now.wall,
+            report,
+            exchanges,
+        };
         self.members.insert(id, entry);
         if taken != Taken::Renewed {
             self.unsaved.insert(id);
@@ -188,43 +233,73 @@ impl Registry {
     pub fn names(&mut self, now: Instant, join: &Join, taken: Taken) -> bool {
         let remembered = !matches!(taken, Taken::Stale | Taken::Unremembered);
         // The named member was lost before another one joined its log.
-        let is_lost = |founder: NodeId| self.members.get(&founder).is_some_and(|held| !held.state(now).is_live());
-        if self.founder.is_some_and(is_lost) && self.members.values().all(|held| held.report.history.is_none()) {
+        let is_lost = |founder: NodeId| {
+            self.members
+                .get(&founder)
+                .is_some_and(|held| !held.state(now).is_live())
+        };
+        if self.founder.is_some_and(is_lost)
+            && self
+                .members
+                .values()
+                .all(|held| held.report.history.is_none())
+        {
             self.founder = None;
         }
         let has_heard_everybody = now.since(*self.first_claim.get_or_insert(now)) >= JOIN_PERIOD;
-        if self.founder.is_none() && remembered && (join.log.is_some() || join.may_found && has_heard_everybody) {
+        if self.founder.is_none()
+            && remembered
+            && (join.log.is_some() || join.may_found && has_heard_everybody)
+        {
             self.founder = Some(join.member.id);
             self.unsaved.insert(join.member.id);
         }
-        // An answer may have been lost, so the named member is told again until it belongs to a log.
+        // An answer may have been lost, so the named member is told again until it belongs to a
+        // log.
         self.founder == Some(join.member.id) && join.log.is_none()
     }
 
-    /// The members to introduce to `asking`: the claim about itself if it differs, then live members, then others. If
-    /// there are more than the bound, chance picks.
+    /// The members to introduce to `asking`: the claim about itself if it differs, then live
+    /// members, then others. If there are more than the bound, chance picks.
     pub fn introduce(&mut self, now: Instant, asking: &Member, taken: Taken) -> Vec<Member> {
         let bound = match taken {
             Taken::New | Taken::Changed | Taken::Stale | Taken::Unremembered => INTRODUCED,
             Taken::Renewed => INTRODUCED_AGAIN,
         };
-        let itself = self.members.get(&asking.id).filter(|held| held.claim != *asking).map(|held| held.claim.clone());
+        let itself = self
+            .members
+            .get(&asking.id)
+            .filter(|held| held.claim != *asking)
+            .map(|held| held.claim.clone());
         let mut introduced: Vec<Member> = itself.into_iter().collect();
         for live in [true, false] {
-            let others = self.members.values().filter(|held| held.claim.id != asking.id && held.state(now).is_live() == live);
+            let others = self
+                .members
+                .values()
+                .filter(|held| held.claim.id != asking.id && held.state(now).is_live() == live);
             let room = bound.saturating_sub(introduced.len());
-            introduced.extend(others.sample(&mut self.random, room).into_iter().map(|held| held.claim.clone()));
+            introduced.extend(
+                others
+                    .sample(&mut self.random, room)
+                    .into_iter()
+                    .map(|held| held.claim.clone()),
+            );
         }
         introduced
     }
 
-    /// Marks silent members as dead, and forgets those that were silent for [`MEMORY`]. Returns the members that died.
+    /// Marks silent members as dead, and forgets those that were silent for [`MEMORY`]. Returns the
+    /// members that died.
     pub fn expire(&mut self, now: Instant) -> Vec<NodeId> {
         let mut died = Vec::new();
-        let forgotten = self.members.extract_if(.., |_, held| now.since(held.heard) >= MEMORY).map(|(id, _)| id);
+        let forgotten = self
+            .members
+            .extract_if(.., |_, held| now.since(held.heard) >= MEMORY)
+            .map(|(id, _)| id);
         self.unsaved.extend(forgotten);
         for (id, held) in &mut self.members {
-            held.exchanges.retain(|_, said| now.since(said.instant) < EXCHANGE_RETENTION);
+            held.exchanges
+                .retain(|_, said| now.since(said.instant) < EXCHANGE_RETENTION);
             if held.state(now) == MemberState::Dead && !held.dead {
                 held.dead = true;
                 self.unsaved.insert(*id);
@@ -239,34 +314,66 @@ impl Registry {
         self.unsaved.is_empty()
     }
 
-    /// Takes the changes that must go to disk. If they cannot be written, give them back to [`Registry::keep_unsaved`].
+    /// Takes the changes that must go to disk. If they cannot be written, give them back to
+    /// [`Registry::keep_unsaved`].
     pub fn take_unsaved(&mut self) -> Unsaved {
-        let saved = |held: &Entry| Saved { claim: held.claim.clone(), dead: held.dead, last_seen: held.last_seen.0 };
-        let members = std::mem::take(&mut self.unsaved).into_iter().map(|id| (id, self.members.get(&id).map(saved))).collect();
-        Unsaved { members, founder: self.founder }
+        let saved = |held: &Entry| Saved {
+            claim: held.claim.clone(),
+            dead: held.dead,
+            last_seen: held.last_seen.0,
+        };
+        let members = std::mem::take(&mut self.unsaved)
+            .into_iter()
+            .map(|id| (id, self.members.get(&id).map(saved)))
+            .collect();
+        Unsaved {
+            members,
+            founder: self.founder,
+        }
     }
 
     /// Keeps changes that could not be written for the next attempt.
     pub fn keep_unsaved(&mut self, failed: Unsaved) {
-        self.unsaved.extend(failed.members.into_iter().map(|(id, _)| id));
+        self.unsaved
+            .extend(failed.members.into_iter().map(|(id, _)| id));
     }
 
     /// All members, in the order of their ids.
     pub fn shown(&self, now: Instant) -> Vec<Listing> {
         let fresh = |said: &Now| now.since(said.instant) < EXCHANGE_RETENTION;
         let shown = |held: &Entry| Listing {
-            member: Member { state: held.state(now), ..held.claim.clone() },
+            member: Member {
+                state: held.state(now),
+                ..held.claim.clone()
+            },
             report: held.report.clone(),
             last_seen: held.last_seen,
-            exchanges: held.exchanges.iter().filter(|(_, said)| fresh(said)).map(|(id, said)| (*id, said.wall)).collect(),
+            exchanges: held
+                .exchanges
+                .iter()
+                .filter(|(_, said)| fresh(said))
+                .map(|(id, said)| (*id, said.wall))
+                .collect(),
         };
         self.members.values().map(shown).collect()
     }
 
     /// How many members are alive, dead, and departed.
     pub fn counts(&self, now: Instant) -> [(MemberState, u64); 3] {
-        let count = |state| (state, self.members.values().map(|held| u64::from(held.state(now) == state)).sum());
-        [count(MemberState::Alive), count(MemberState::Dead), count(MemberState::Left)]
+        let count = |state| {
+            (
+                state,
+                self.members
+                    .values()
+                    .map(|held| u64::from(held.state(now) == state))
+                    .sum(),
+            )
+        };
+        [
+            count(MemberState::Alive),
+            count(MemberState::Dead),
+            count(MemberState::Left),
+        ]
     }
 
     /// Makes room for one more member. Returns false if all are alive.
@@ -274,8 +381,13 @@ impl Registry {
         if self.members.len() < MAX_MEMBERS {
             return true;
         }
-        let gone = self.members.values().filter(|held| !held.state(now).is_live());
-        let Some(longest) = gone.min_by_key(|held| held.heard).map(|held| held.claim.id) else { return false };
+        let gone = self
+            .members
+            .values()
+            .filter(|held| !held.state(now).is_live());
+        let Some(longest) = gone.min_by_key(|held| held.heard).map(|held| held.claim.id) else {
+            return false;
+        };
         self.members.remove(&longest);
         self.unsaved.insert(longest);
         true
@@ -288,10 +400,20 @@ fn is_stale(claim: &Member, held: &Member) -> bool {
     elsewhere || (claim.incarnation, claim.state) < (held.incarnation, held.state)
 }
 
-fn remember_exchanges(exchanges: &mut BTreeMap<NodeId, Now>, now: Now, exchanged: BTreeSet<NodeId>) {
+fn remember_exchanges(
+    exchanges: &mut BTreeMap<NodeId, Now>,
+    now: Now,
+    exchanged: BTreeSet<NodeId>,
+) {
     exchanges.extend(exchanged.into_iter().map(|peer| (peer, now)));
     while exchanges.len() > MAX_EXCHANGES {
-        let Some(oldest) = exchanges.iter().min_by_key(|(_, said)| said.instant).map(|(peer, _)| *peer) else { return };
+        let Some(oldest) = exchanges
+            .iter()
+            .min_by_key(|(_, said)| said.instant)
+            .map(|(peer, _)| *peer)
+        else {
+            return;
+        };
         exchanges.remove(&oldest);
     }
 }
@@ -305,7 +427,10 @@ mod tests {
     use super::*;
 
     fn at(seconds: u64) -> Now {
-        Now { instant: Instant(seconds * 1_000_000), wall: WallTime(1_700_000_000_000 + seconds * 1000) }
+        Now {
+            instant: Instant(seconds * 1_000_000),
+            wall: WallTime(1_700_000_000_000 + seconds * 1000),
+        }
     }
 
     fn member(number: u64) -> Member {
@@ -324,22 +449,42 @@ mod tests {
     fn claim(member: &Member) -> Join {
         let (root, exchanged) = (Root::default(), BTreeSet::new());
         let (member, program) = (member.clone(), None);
-        Join { member, records: 1, payload_bytes: 2, root, wanted: 0, messages: 0, program, exchanged, log: None, may_found: false }
+        Join {
+            member,
+            records: 1,
+            payload_bytes: 2,
+            root,
+            wanted: 0,
+            messages: 0,
+            program,
+            exchanged,
+            log: None,
+            may_found: false,
+        }
     }
 
     fn registry() -> Registry {
         Registry::new(at(0), Vec::new(), None, [7; 32])
     }
 
-    /// Registers a member at that second, and returns whether it is named founder. It offers that if it has no log.
+    /// Registers a member at that second, and returns whether it is named founder. It offers that
+    /// if it has no log.
     fn is_named(registry: &mut Registry, number: u64, second: u64, log: Option<Uuid>) -> bool {
-        let join = Join { log, may_found: log.is_none(), ..claim(&member(number)) };
+        let join = Join {
+            log,
+            may_found: log.is_none(),
+            ..claim(&member(number))
+        };
         let taken = registry.join(at(second), join.clone());
         registry.names(at(second).instant, &join, taken)
     }
 
     fn state(registry: &Registry, id: NodeId, now: u64) -> Option<MemberState> {
-        registry.shown(at(now).instant).into_iter().find(|shown| shown.member.id == id).map(|shown| shown.member.state)
+        registry
+            .shown(at(now).instant)
+            .into_iter()
+            .find(|shown| shown.member.id == id)
+            .map(|shown| shown.member.state)
     }
 
     fn saved(registry: &mut Registry) -> Vec<(NodeId, Option<Saved>)> {
@@ -352,10 +497,17 @@ mod tests {
         registry.join(at(0), claim(&node));
         assert_eq!(state(&registry, node.id, 14), Some(MemberState::Alive));
         assert_eq!(state(&registry, node.id, 15), Some(MemberState::Dead));
-        assert_eq!(registry.expire(at(15).instant), [node.id], "its death is told");
+        assert_eq!(
+            registry.expire(at(15).instant),
+            [node.id],
+            "its death is told"
+        );
         assert_eq!(registry.expire(at(16).instant), [], "once");
         registry.expire(at(24 * 3600 - 1).instant);
-        assert_eq!(state(&registry, node.id, 24 * 3600 - 1), Some(MemberState::Dead));
+        assert_eq!(
+            state(&registry, node.id, 24 * 3600 - 1),
+            Some(MemberState::Dead)
+        );
         registry.expire(at(24 * 3600).instant);
         assert_eq!(state(&registry, node.id, 24 * 3600), None);
     }
@@ -363,13 +515,23 @@ mod tests {
     #[test]
     fn the_first_that_may_is_named_founder_until_it_has_a_history_and_nobody_after_it() {
         let mut registry = registry();
-        assert!(!is_named(&mut registry, 3, 0, None), "the members of an old network may still call");
+        assert!(
+            !is_named(&mut registry, 3, 0, None),
+            "the members of an old network may still call"
+        );
         let mut asks = |number, log, may_found| {
-            let join = Join { log, may_found, ..claim(&member(number)) };
+            let join = Join {
+                log,
+                may_found,
+                ..claim(&member(number))
+            };
             let taken = registry.join(at(10), join.clone());
             registry.names(at(10).instant, &join, taken)
         };
-        assert!(!asks(1, None, false), "it has another bootstrap node before this one");
+        assert!(
+            !asks(1, None, false),
+            "it has another bootstrap node before this one"
+        );
         assert!(asks(2, None, true));
         assert!(!asks(3, None, true), "one is enough");
         assert!(asks(2, None, false), "the answer may not have come");
@@ -378,9 +540,17 @@ mod tests {
         assert_eq!(unsaved.founder, Some(member(2).id));
         assert_eq!(saved(&mut registry).len(), 0);
         registry.keep_unsaved(unsaved);
-        assert!(saved(&mut registry).iter().any(|(id, _)| *id == member(2).id), "what could not be written is written later");
+        assert!(
+            saved(&mut registry)
+                .iter()
+                .any(|(id, _)| *id == member(2).id),
+            "what could not be written is written later"
+        );
         let mut again = Registry::new(at(0), Vec::new(), Some(member(2).id), [7; 32]);
-        assert!(!is_named(&mut again, 4, 0, None) && !is_named(&mut again, 4, 10, None), "a name outlasts the process");
+        assert!(
+            !is_named(&mut again, 4, 0, None) && !is_named(&mut again, 4, 10, None),
+            "a name outlasts the process"
+        );
     }
 
     #[test]
@@ -392,7 +562,10 @@ mod tests {
             assert!(asks(1, 10, None));
             assert!(!asks(2, 24, log), "it may come back");
             assert_eq!(asks(3, 25, None), is_replaced);
-            assert!(!asks(1, 26, None) || !is_replaced, "it comes back and joins the others");
+            assert!(
+                !asks(1, 26, None) || !is_replaced,
+                "it comes back and joins the others"
+            );
         }
     }
 
@@ -406,9 +579,19 @@ mod tests {
     #[test]
     fn a_newcomer_that_calls_before_the_old_members_is_not_named() {
         // The second registry has kept its disk, where the founder of the old network is dead.
-        let dead = Saved { claim: member(1), dead: true, last_seen: 0 };
-        for mut registry in [registry(), Registry::new(at(0), vec![dead], Some(member(1).id), [7; 32])] {
-            assert!(!is_named(&mut registry, 4, 60, None), "nobody could reach it in its first minute");
+        let dead = Saved {
+            claim: member(1),
+            dead: true,
+            last_seen: 0,
+        };
+        for mut registry in [
+            registry(),
+            Registry::new(at(0), vec![dead], Some(member(1).id), [7; 32]),
+        ] {
+            assert!(
+                !is_named(&mut registry, 4, 60, None),
+                "nobody could reach it in its first minute"
+            );
             assert!(!is_named(&mut registry, 4, 69, None));
             assert!(!is_named(&mut registry, 2, 69, Some(Uuid::from_u128(1))));
             assert!(!is_named(&mut registry, 4, 74, None));
@@ -436,9 +619,15 @@ mod tests {
         registry.expire(at(20).instant);
         registry.expire(at(21).instant);
         let death = saved(&mut registry);
-        assert!(matches!(&death[..], [(id, Some(Saved { dead: true, .. }))] if *id == node.id), "{death:?}");
+        assert!(
+            matches!(&death[..], [(id, Some(Saved { dead: true, .. }))] if *id == node.id),
+            "{death:?}"
+        );
         assert_eq!(registry.join(at(22), claim(&node)), Taken::Changed);
-        assert!(matches!(&saved(&mut registry)[..], [(_, Some(Saved { dead: false, .. }))]));
+        assert!(matches!(
+            &saved(&mut registry)[..],
+            [(_, Some(Saved { dead: false, .. }))]
+        ));
         registry.expire(at(22 + 24 * 3600).instant);
         assert!(matches!(&saved(&mut registry)[..], [(_, None)]));
         assert_eq!(saved(&mut registry).len(), 0);
@@ -458,23 +647,40 @@ mod tests {
     #[test]
     fn a_new_incarnation_replaces_and_an_older_one_does_not() {
         let (mut registry, node) = (registry(), member(1));
-        let moved = Member { incarnation: 2, address: "http://10.0.0.1:80".to_owned(), ..node.clone() };
+        let moved = Member {
+            incarnation: 2,
+            address: "http://10.0.0.1:80".to_owned(),
+            ..node.clone()
+        };
         assert_eq!(registry.join(at(0), claim(&node)), Taken::New);
         assert_eq!(registry.join(at(1), claim(&moved)), Taken::Changed);
         assert_eq!(registry.join(at(2), claim(&node)), Taken::Stale);
         assert_eq!(registry.shown(at(2).instant)[0].member, moved);
-        assert_eq!(registry.introduce(at(2).instant, &node, Taken::Stale), [moved], "it learns what is said of it");
+        assert_eq!(
+            registry.introduce(at(2).instant, &node, Taken::Stale),
+            [moved],
+            "it learns what is said of it"
+        );
     }
 
     #[test]
     fn of_two_that_claim_one_life_the_second_learns_of_the_first() {
         let (mut registry, node) = (registry(), member(1));
-        let copy = Member { address: "http://10.0.0.1:80".to_owned(), ..node.clone() };
+        let copy = Member {
+            address: "http://10.0.0.1:80".to_owned(),
+            ..node.clone()
+        };
         assert_eq!(registry.join(at(0), claim(&node)), Taken::New);
         for state in [MemberState::Alive, MemberState::Left] {
-            let copy = Member { state, ..copy.clone() };
+            let copy = Member {
+                state,
+                ..copy.clone()
+            };
             assert_eq!(registry.join(at(1), claim(&copy)), Taken::Stale);
-            assert_eq!(registry.introduce(at(1).instant, &copy, Taken::Stale), std::slice::from_ref(&node));
+            assert_eq!(
+                registry.introduce(at(1).instant, &copy, Taken::Stale),
+                std::slice::from_ref(&node)
+            );
         }
         assert_eq!(registry.join(at(2), claim(&node)), Taken::Renewed);
     }
@@ -482,12 +688,22 @@ mod tests {
     #[test]
     fn who_left_stays_so_until_a_new_life() {
         let (mut registry, node) = (registry(), member(1));
-        let left = Member { state: MemberState::Left, ..node.clone() };
+        let left = Member {
+            state: MemberState::Left,
+            ..node.clone()
+        };
         registry.join(at(0), claim(&node));
         assert_eq!(registry.join(at(1), claim(&left)), Taken::Changed);
-        assert_eq!(registry.join(at(2), claim(&node)), Taken::Stale, "a renewal that was late");
+        assert_eq!(
+            registry.join(at(2), claim(&node)),
+            Taken::Stale,
+            "a renewal that was late"
+        );
         assert_eq!(state(&registry, node.id, 60), Some(MemberState::Left));
-        let again = Member { incarnation: 2, ..node.clone() };
+        let again = Member {
+            incarnation: 2,
+            ..node.clone()
+        };
         assert_eq!(registry.join(at(61), claim(&again)), Taken::Changed);
         assert_eq!(state(&registry, node.id, 62), Some(MemberState::Alive));
     }
@@ -499,7 +715,10 @@ mod tests {
         registry.expire(at(60).instant);
         let taken = registry.join(at(60), claim(&newcomer));
         assert_eq!(state(&registry, silent.id, 60), Some(MemberState::Dead));
-        assert_eq!(registry.introduce(at(60).instant, &newcomer, taken), [silent]);
+        assert_eq!(
+            registry.introduce(at(60).instant, &newcomer, taken),
+            [silent]
+        );
     }
 
     #[test]
@@ -512,8 +731,17 @@ mod tests {
         let living: BTreeSet<NodeId> = (100..400).map(|number| member(number).id).collect();
         assert_eq!(met.len(), INTRODUCED);
         assert!(met.iter().all(|member| living.contains(&member.id)));
-        assert_ne!(met, registry.introduce(at(21).instant, &newcomer, Taken::New), "a random choice");
-        assert_eq!(registry.introduce(at(21).instant, &newcomer, Taken::Renewed).len(), INTRODUCED_AGAIN);
+        assert_ne!(
+            met,
+            registry.introduce(at(21).instant, &newcomer, Taken::New),
+            "a random choice"
+        );
+        assert_eq!(
+            registry
+                .introduce(at(21).instant, &newcomer, Taken::Renewed)
+                .len(),
+            INTRODUCED_AGAIN
+        );
         let met = registry.introduce(at(60).instant, &newcomer, Taken::New);
         assert_eq!(met.len(), INTRODUCED, "the dead are better than nobody");
     }
@@ -523,27 +751,51 @@ mod tests {
         let mut registry = registry();
         let full = u64::try_from(MAX_MEMBERS).unwrap();
         (0..full).for_each(|number| _ = registry.join(at(number / 1000), claim(&member(number))));
-        assert_eq!(registry.join(at(10), claim(&member(full))), Taken::Unremembered, "all are alive");
         assert_eq!(
-            registry.introduce(at(10).instant, &member(full), Taken::Unremembered).len(),
+            registry.join(at(10), claim(&member(full))),
+            Taken::Unremembered,
+            "all are alive"
+        );
+        assert_eq!(
+            registry
+                .introduce(at(10).instant, &member(full), Taken::Unremembered)
+                .len(),
             INTRODUCED,
             "it is introduced all the same"
         );
         assert_eq!(registry.join(at(20), claim(&member(full))), Taken::New);
         assert_eq!(registry.shown(at(20).instant).len(), MAX_MEMBERS);
-        assert!((0..1000).any(|number| state(&registry, member(number).id, 20).is_none()), "one of the longest silent is gone");
+        assert!(
+            (0..1000).any(|number| state(&registry, member(number).id, 20).is_none()),
+            "one of the longest silent is gone"
+        );
     }
 
     #[test]
     fn exchanges_are_shown_for_a_minute_and_bounded() {
         let (mut registry, node) = (registry(), member(1));
         let peers: BTreeSet<NodeId> = (10..500).map(|number| member(number).id).collect();
-        registry.join(at(0), Join { exchanged: peers, ..claim(&node) });
-        registry.join(at(10), Join { exchanged: BTreeSet::from([member(2).id]), ..claim(&node) });
+        registry.join(
+            at(0),
+            Join {
+                exchanged: peers,
+                ..claim(&node)
+            },
+        );
+        registry.join(
+            at(10),
+            Join {
+                exchanged: BTreeSet::from([member(2).id]),
+                ..claim(&node)
+            },
+        );
         let exchanges = registry.shown(at(11).instant)[0].exchanges.clone();
         assert_eq!(exchanges.len(), MAX_EXCHANGES);
         assert!(exchanges.contains(&(member(2).id, at(10).wall)));
-        assert_eq!(registry.shown(at(65).instant)[0].exchanges, [(member(2).id, at(10).wall)]);
+        assert_eq!(
+            registry.shown(at(65).instant)[0].exchanges,
+            [(member(2).id, at(10).wall)]
+        );
         assert!(registry.shown(at(70).instant)[0].exchanges.is_empty());
     }
 
@@ -551,8 +803,14 @@ mod tests {
     fn after_a_restart_everybody_has_the_full_time_again() {
         let (mut registry, node) = (registry(), member(1));
         registry.join(at(0), claim(&node));
-        let rows = saved(&mut registry).into_iter().filter_map(|(_, row)| row).collect();
-        let later = Now { instant: Instant(0), wall: WallTime(at(1_000_000).wall.0) };
+        let rows = saved(&mut registry)
+            .into_iter()
+            .filter_map(|(_, row)| row)
+            .collect();
+        let later = Now {
+            instant: Instant(0),
+            wall: WallTime(at(1_000_000).wall.0),
+        };
         let mut restarted = Registry::new(later, rows, None, [8; 32]);
         restarted.expire(at(14).instant);
         assert_eq!(state(&restarted, node.id, 14), Some(MemberState::Alive));

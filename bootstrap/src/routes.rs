@@ -1,6 +1,11 @@
-//! HTTP handlers of the bootstrap node. `/openapi.json` lists exactly the routes that are mounted here.
+//! HTTP handlers of the bootstrap node. `/openapi.json` lists exactly the routes that are mounted
+//! here.
 
-#![expect(unreachable_pub, reason = "the routing macros put the handler, with the visibility of its route, into a function")]
+#![expect(
+    unreachable_pub,
+    reason = "the routing macros put the handler, with the visibility of its route, into a \
+              function"
+)]
 
 use std::sync::Arc;
 
@@ -9,7 +14,9 @@ use actix_web::web::{Bytes, Data, Json, Payload, PayloadConfig};
 use actix_web::{FromRequest as _, HttpMessage, HttpRequest, HttpResponse, get, post};
 use gossip_cdn_protocol::MemberState;
 use gossip_cdn_protocol::model::horizon::Horizon;
-use gossip_cdn_protocol::wire::{Envelope, EnvelopeHead, Join, Program, SMALL_CALL, VERSION, check_version};
+use gossip_cdn_protocol::wire::{
+    Envelope, EnvelopeHead, Join, Program, SMALL_CALL, VERSION, check_version,
+};
 use gossip_cdn_schema::map::Map;
 use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::problem::Problem;
@@ -26,7 +33,8 @@ use crate::page;
 use crate::registry::Taken;
 use crate::views::{self, Members};
 
-/// Largest body of a claim, in bytes: [`MAX_EXCHANGED`] ids of 39 bytes, and the fields around them.
+/// Largest body of a claim, in bytes: [`MAX_EXCHANGED`] ids of 39 bytes, and the fields around
+/// them.
 pub const MAX_BODY: usize = 64 << 10;
 /// Most exchanges in one claim. A node exchanges about once a second and renews every five.
 pub const MAX_EXCHANGED: usize = 1024;
@@ -70,8 +78,8 @@ pub fn configure(context: &Context) -> impl Fn(&mut ServiceConfig<'_>) {
 
 /// Registers a node, or renews its registration.
 ///
-/// The request describes the node, and the response lists members that it can contact. The proposals on serialisation
-/// and on the bootstrap node specify both formats.
+/// The request describes the node, and the response lists members that it can contact. The
+/// proposals on serialisation and on the bootstrap node specify both formats.
 #[utoipa::path(
     tag = "network",
     request_body(content = Object, content_type = "application/json", description = "A join request, at most 64 KiB"),
@@ -86,25 +94,45 @@ pub fn configure(context: &Context) -> impl Fn(&mut ServiceConfig<'_>) {
     )
 )]
 #[post("/join")]
-pub async fn join(request: HttpRequest, body: Payload, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub async fn join(
+    request: HttpRequest,
+    body: Payload,
+    context: Data<Context>,
+) -> Result<HttpResponse, Problem> {
     let refused = |problem: Problem| {
         context.metrics.refused(problem.kind());
         problem
     };
     // The sender gives its call up after that time.
-    let body = timeout(SMALL_CALL, Bytes::from_request(&request, &mut body.into_inner())).await.map_err(|_| refused(stalled()))?;
+    let body = timeout(
+        SMALL_CALL,
+        Bytes::from_request(&request, &mut body.into_inner()),
+    )
+    .await
+    .map_err(|_| refused(stalled()))?;
     let join = read_join(&request, body, &context.network).map_err(refused)?;
-    let join = if let Some(open) = &context.open { open.admit(join).map_err(refused)? } else { join };
-    let (id, address, incarnation) = (join.member.id, join.member.address.clone(), join.member.incarnation);
+    let join = if let Some(open) = &context.open {
+        open.admit(join).map_err(refused)?
+    } else {
+        join
+    };
+    let (id, address, incarnation) = (
+        join.member.id,
+        join.member.address.clone(),
+        join.member.incarnation,
+    );
     let (taken, mut answer) = context.network.join(join);
     context.metrics.joined(taken);
     if taken != Taken::Renewed {
         tracing::info!(%id, address, incarnation, ?taken, "received a join request from a member");
     }
-    // A renewal changes nothing on disk and does not wait. A founder must be on disk, or a second one could be named.
+    // A renewal changes nothing on disk and does not wait. A founder must be on disk, or a second
+    // one could be named.
     if !context.network.is_saved() {
         let network = Arc::clone(&context.network);
-        spawn_blocking(move || network.save()).await.map_err(Problem::internal)?;
+        spawn_blocking(move || network.save())
+            .await
+            .map_err(Problem::internal)?;
     }
     answer.body.founder &= context.network.ready().is_ok();
     if answer.body.founder {
@@ -114,68 +142,143 @@ pub async fn join(request: HttpRequest, body: Payload, context: Data<Context>) -
 }
 
 fn stalled() -> Problem {
-    Problem::new(StatusCode::REQUEST_TIMEOUT, "body-stalled", format!("The request body did not arrive within {} s.", SMALL_CALL.as_secs()))
+    Problem::new(
+        StatusCode::REQUEST_TIMEOUT,
+        "body-stalled",
+        format!(
+            "The request body did not arrive within {} s.",
+            SMALL_CALL.as_secs()
+        ),
+    )
 }
 
-/// Reads a claim. It checks version and cluster first, because the rest of a message of another version may be
-/// unreadable.
-fn read_join(request: &HttpRequest, body: Result<Bytes, actix_web::Error>, network: &Network) -> Result<Join, Problem> {
+/// Reads a claim. It checks version and cluster first, because the rest of a message of another
+/// version may be unreadable.
+fn read_join(
+    request: &HttpRequest,
+    body: Result<Bytes, actix_web::Error>,
+    network: &Network,
+) -> Result<Join, Problem> {
     let cluster = network.cluster.as_str();
     if request.content_type() != "application/json" {
-        return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "media-type", "Content-Type must be application/json."));
+        return Err(Problem::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "media-type",
+            "Content-Type must be application/json.",
+        ));
     }
     let body = body.map_err(|error| {
         let status = error.as_response_error().status_code();
-        let kind = if status == StatusCode::PAYLOAD_TOO_LARGE { "too-large" } else { "bad-body" };
-        Problem::new(status, kind, format!("The request body cannot be read: {error}. A join request is limited to {MAX_BODY} bytes."))
+        let kind = if status == StatusCode::PAYLOAD_TOO_LARGE {
+            "too-large"
+        } else {
+            "bad-body"
+        };
+        Problem::new(
+            status,
+            kind,
+            format!(
+                "The request body cannot be read: {error}. A join request is limited to \
+                 {MAX_BODY} bytes."
+            ),
+        )
     })?;
-    let malformed =
-        |why: &dyn std::fmt::Display| Problem::new(StatusCode::BAD_REQUEST, "malformed", format!("Invalid join request: {why}."));
+    let malformed = |why: &dyn std::fmt::Display| {
+        Problem::new(
+            StatusCode::BAD_REQUEST,
+            "malformed",
+            format!("Invalid join request: {why}."),
+        )
+    };
     let head: EnvelopeHead = serde_json::from_slice(&body).map_err(|error| malformed(&error))?;
     if let Err(error) = check_version(head.version) {
         let detail = format!("The bootstrap node refuses the request: {error}.");
-        return Err(Problem::new(StatusCode::UPGRADE_REQUIRED, "version", detail).header("Upgrade", format_args!("gossip-cdn/{VERSION}")));
+        return Err(
+            Problem::new(StatusCode::UPGRADE_REQUIRED, "version", detail)
+                .header("Upgrade", format_args!("gossip-cdn/{VERSION}")),
+        );
     }
     if head.cluster != cluster {
         let detail = format!(
-            "This bootstrap node belongs to cluster {cluster:?}; start the node with --cluster {cluster:?} or another --bootstrap."
+            "This bootstrap node belongs to cluster {cluster:?}; start the node with --cluster \
+             {cluster:?} or another --bootstrap."
         );
         return Err(Problem::new(StatusCode::CONFLICT, "cluster", detail));
     }
-    let Envelope { sender, incarnation, body, .. } = serde_json::from_slice::<Envelope<Join>>(&body).map_err(|error| malformed(&error))?;
+    let Envelope {
+        sender,
+        incarnation,
+        body,
+        ..
+    } = serde_json::from_slice::<Envelope<Join>>(&body).map_err(|error| malformed(&error))?;
     check(&body, network.horizon()).map_err(|why| malformed(&why))?;
     if (sender, incarnation) != (body.member.id, body.member.incarnation) {
-        return Err(malformed(&"the member's id or incarnation differs from the sender's"));
+        return Err(malformed(
+            &"the member's id or incarnation differs from the sender's",
+        ));
     }
     Ok(body)
 }
 
 fn check(claim: &Join, horizon: Horizon) -> Result<(), String> {
-    claim.member.validate(horizon).map_err(|why| why.to_string())?;
-    let Join { records, payload_bytes, root, wanted, messages, .. } = claim;
-    horizon.counts([*records, *payload_bytes, root.count, *wanted, *messages]).map_err(|why| why.to_string())?;
+    claim
+        .member
+        .validate(horizon)
+        .map_err(|why| why.to_string())?;
+    let Join {
+        records,
+        payload_bytes,
+        root,
+        wanted,
+        messages,
+        ..
+    } = claim;
+    horizon
+        .counts([*records, *payload_bytes, root.count, *wanted, *messages])
+        .map_err(|why| why.to_string())?;
     match claim.member.state {
         MemberState::Alive | MemberState::Left => {}
         MemberState::Suspect | MemberState::Dead | MemberState::Forgotten => {
             return Err("a node cannot report itself as suspect, dead or forgotten".to_owned());
         }
     }
-    if claim.program.as_ref().is_some_and(|program| !program.is_plain()) {
-        return Err(format!("the program version must be a single word of at most {} bytes", Program::MAX_VERSION));
+    if claim
+        .program
+        .as_ref()
+        .is_some_and(|program| !program.is_plain())
+    {
+        return Err(format!(
+            "the program version must be a single word of at most {} bytes",
+            Program::MAX_VERSION
+        ));
     }
     let found = claim.exchanged.len();
-    if found > MAX_EXCHANGED { Err(format!("too many gossip exchanges: {found} (at most {MAX_EXCHANGED})")) } else { Ok(()) }
+    if found > MAX_EXCHANGED {
+        Err(format!(
+            "too many gossip exchanges: {found} (at most {MAX_EXCHANGED})"
+        ))
+    } else {
+        Ok(())
+    }
 }
 
-/// Returns the network's public invitation, for `gossip-cdn node --join`. New nodes fetch it automatically.
+/// Returns the network's public invitation, for `gossip-cdn node --join`. New nodes fetch it
+/// automatically.
 #[utoipa::path(tag = "network", responses(
     (status = 200, description = "The invitation", body = String, content_type = "text/plain"),
     (status = 204, description = "This bootstrap node has no public invitation"),
     (status = 410, description = "The invitation has expired", content_type = "application/problem+json")))]
 #[get("/invitation")]
 pub async fn invitation(context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let Some(open) = &context.open else { return Ok(HttpResponse::NoContent().insert_header(("Cache-Control", "no-store")).finish()) };
-    Ok(HttpResponse::Ok().content_type("text/plain; charset=utf-8").insert_header(("Cache-Control", "no-store")).body(open.text()?))
+    let Some(open) = &context.open else {
+        return Ok(HttpResponse::NoContent()
+            .insert_header(("Cache-Control", "no-store"))
+            .finish());
+    };
+    Ok(HttpResponse::Ok()
+        .content_type("text/plain; charset=utf-8")
+        .insert_header(("Cache-Control", "no-store"))
+        .body(open.text()?))
 }
 
 /// Lists the members of the network.
@@ -185,7 +288,8 @@ pub async fn members(context: Data<Context>) -> Json<Members> {
     Json(views::members(&context.network.shown()))
 }
 
-/// Returns a map of the network: the nodes, their storage statistics, and their recent gossip exchanges.
+/// Returns a map of the network: the nodes, their storage statistics, and their recent gossip
+/// exchanges.
 #[utoipa::path(tag = "network", responses((status = 200, description = "The map of the network", body = Map)))]
 #[get("/-/network")]
 pub async fn network_map(context: Data<Context>) -> Json<Map> {
@@ -201,10 +305,14 @@ pub async fn events(context: Data<Context>) -> HttpResponse {
     context.streams.open(context.network.changes())
 }
 
-/// Returns metrics in the Prometheus text format, or in the OpenMetrics format if the client requests it.
+/// Returns metrics in the Prometheus text format, or in the OpenMetrics format if the client
+/// requests it.
 #[utoipa::path(tag = "service", responses((status = 200, description = "Metrics", content((String = "text/plain"), (String = "application/openmetrics-text")))))]
 #[get("/metrics")]
-pub async fn metrics(request: HttpRequest, context: Data<Context>) -> Result<HttpResponse, Problem> {
+pub async fn metrics(
+    request: HttpRequest,
+    context: Data<Context>,
+) -> Result<HttpResponse, Problem> {
     exposition::respond(&request, &context.metrics.registry(&context.network))
 }
 
@@ -212,5 +320,8 @@ pub async fn metrics(request: HttpRequest, context: Data<Context>) -> Result<Htt
 #[utoipa::path(tag = "network", responses((status = 200, description = "The page", body = String, content_type = "text/html")))]
 #[get("/")]
 pub async fn front(context: Data<Context>) -> HttpResponse {
-    page::respond(&context.network.cluster, &views::map(&context.network.shown()))
+    page::respond(
+        &context.network.cluster,
+        &views::map(&context.network.shown()),
+    )
 }

@@ -1,13 +1,14 @@
-//! The format of a compressed block (proposal 0062): Zstandard's seekable format, version 0.1.0, without checksums.
+//! The format of a compressed block (proposal 0062): Zstandard's seekable format, version 0.1.0,
+//! without checksums.
 //!
 //! ```text
 //!  frame | frame | ... | seek table: a skippable frame with the stored and the plain size of each frame
 //! ```
 //!
-//! 1. Each frame but the last holds [`FRAME`] plain bytes. So the plain size of a block says where its table is, and
-//!    which frames a range needs.
-//! 2. A block may come from a dishonest node. No frame is decoded beyond its expected size, or buffered beyond
-//!    [`MAX_STORED_FRAME`].
+//! 1. Each frame but the last holds [`FRAME`] plain bytes. So the plain size of a block says where
+//!    its table is, and which frames a range needs.
+//! 2. A block may come from a dishonest node. No frame is decoded beyond its expected size, or
+//!    buffered beyond [`MAX_STORED_FRAME`].
 
 use std::cell::RefCell;
 use std::io;
@@ -60,7 +61,8 @@ impl SeekTable {
     pub(crate) fn note(&mut self, plain: &[u8], frame: &[u8]) -> io::Result<()> {
         self.plain.update(plain);
         for length in [frame.len(), plain.len()] {
-            self.entries.put_u32_le(length.try_into().map_err(io::Error::other)?);
+            self.entries
+                .put_u32_le(length.try_into().map_err(io::Error::other)?);
         }
         Ok(())
     }
@@ -75,7 +77,13 @@ impl SeekTable {
         table.put_u32_le(u32::try_from(u64::from(length) / ENTRY).map_err(io::Error::other)?);
         table.put_u8(0);
         table.put_u32_le(SEEKABLE_MAGIC);
-        Ok((table.into(), Block { hash: ContentHash(self.plain.finalize().into()), size: self.plain.count() }))
+        Ok((
+            table.into(),
+            Block {
+                hash: ContentHash(self.plain.finalize().into()),
+                size: self.plain.count(),
+            },
+        ))
     }
 }
 
@@ -85,12 +93,25 @@ pub(crate) fn entries_of(segment: Segment) -> Range<u64> {
     end.saturating_sub(segment.plain.size.div_ceil(FRAME as u64) * ENTRY)..end
 }
 
-/// Where the frames of a plain range are in their block, according to the entries of its seek table.
-pub(crate) fn frames_of(segment: Segment, entries: &[u8], plain: &Range<u64>) -> io::Result<Range<u64>> {
-    let offset_of =
-        |frame: u64| -> u64 { (0..frame).zip(entries.as_chunks::<8>().0).map(|(_, entry)| u64::from(entry.as_slice().get_u32_le())).sum() };
+/// Where the frames of a plain range are in their block, according to the entries of its seek
+/// table.
+pub(crate) fn frames_of(
+    segment: Segment,
+    entries: &[u8],
+    plain: &Range<u64>,
+) -> io::Result<Range<u64>> {
+    let offset_of = |frame: u64| -> u64 {
+        (0..frame)
+            .zip(entries.as_chunks::<8>().0)
+            .map(|(_, entry)| u64::from(entry.as_slice().get_u32_le()))
+            .sum()
+    };
     let frames = offset_of(plain.start / FRAME as u64)..offset_of(plain.end.div_ceil(FRAME as u64));
-    if frames.end <= segment.block.size { Ok(frames) } else { Err(malformed()) }
+    if frames.end <= segment.block.size {
+        Ok(frames)
+    } else {
+        Err(malformed())
+    }
 }
 
 /// The length of the frame at the start of these bytes; `None` if more of it must come.
@@ -104,10 +125,18 @@ pub(crate) fn frame_length(stored: &[u8]) -> io::Result<Option<usize>> {
 
 /// Decodes a frame, which must have exactly `length` plain bytes.
 pub(crate) fn decompress(frame: &[u8], length: usize) -> io::Result<Bytes> {
-    let plain = DECOMPRESSOR.with_borrow_mut(|decompressor| decompressor.decompress(frame, length))?;
-    if plain.len() == length { Ok(plain.into()) } else { Err(malformed()) }
+    let plain =
+        DECOMPRESSOR.with_borrow_mut(|decompressor| decompressor.decompress(frame, length))?;
+    if plain.len() == length {
+        Ok(plain.into())
+    } else {
+        Err(malformed())
+    }
 }
 
 pub(crate) fn malformed() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "a compressed block does not match its description")
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        "a compressed block does not match its description",
+    )
 }

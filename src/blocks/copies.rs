@@ -13,7 +13,8 @@ use crate::{Blocks, Error};
 /// The copies of one file on the nodes that have answered.
 #[derive(Debug, Clone, Copy)]
 pub struct FileCopies {
-    /// Their number. Shards count as the copies that would survive as many losses. Cache does not count.
+    /// Their number. Shards count as the copies that would survive as many losses. Cache does not
+    /// count.
     pub copies: usize,
     /// Whether one of its blocks has none, is not in a cache, and has no suspect piece either.
     pub is_gone: bool,
@@ -21,7 +22,8 @@ pub struct FileCopies {
     pub suspect: Option<SuspectCause>,
     /// Whether one of its blocks has fewer than it should.
     pub is_short: bool,
-    /// The stored bytes of those blocks that do not have the code of the settings yet, or still have old pieces.
+    /// The stored bytes of those blocks that do not have the code of the settings yet, or still
+    /// have old pieces.
     pub converting_bytes: u64,
 }
 
@@ -44,24 +46,55 @@ impl FileCopies {
 impl Blocks {
     /// Whether all these blocks are at this node.
     pub fn has_all(&self, mut blocks: impl Iterator<Item = Block>) -> Result<bool, StoreError> {
-        blocks.try_fold(true, |is_here, block| Ok(is_here && self.store.holds(block.hash)?))
+        blocks.try_fold(true, |is_here, block| {
+            Ok(is_here && self.store.holds(block.hash)?)
+        })
     }
 
-    /// Asks the other nodes for their copies of these files, each of which comes with a record that names it.
-    pub async fn count(&self, files: &[(BlobId, Extent)], counting: Counting) -> Result<CopiesOfFiles, Error> {
+    /// Asks the other nodes for their copies of these files, each of which comes with a record that
+    /// names it.
+    pub async fn count(
+        &self,
+        files: &[(BlobId, Extent)],
+        counting: Counting,
+    ) -> Result<CopiesOfFiles, Error> {
         let missing = |(blob, extent): &(BlobId, Extent)| {
             let key = self.store.key(*blob);
-            Vec::from_iter(BTreeSet::from_iter(extent.blocks()).into_iter().map(|block| Missing::new(block, key)))
+            Vec::from_iter(
+                BTreeSet::from_iter(extent.blocks())
+                    .into_iter()
+                    .map(|block| Missing::new(block, key)),
+            )
         };
         let blocks: Vec<Vec<Missing>> = files.iter().map(missing).collect();
         let counts = self.driver.count(&blocks.concat(), counting).await?;
         let mut counted = counts.payloads.into_iter();
         let mut files = Vec::new();
         for blocks in blocks {
-            let mut file = FileCopies { copies: usize::MAX, is_gone: false, suspect: None, is_short: false, converting_bytes: 0 };
-            for (block, Redundancy { copies, wanted, is_cached, is_converting, suspect }) in blocks.iter().zip(&mut counted) {
+            let mut file = FileCopies {
+                copies: usize::MAX,
+                is_gone: false,
+                suspect: None,
+                is_short: false,
+                converting_bytes: 0,
+            };
+            for (
+                block,
+                Redundancy {
+                    copies,
+                    wanted,
+                    is_cached,
+                    is_converting,
+                    suspect,
+                },
+            ) in blocks.iter().zip(&mut counted)
+            {
                 file.is_short |= copies < wanted;
-                file.converting_bytes += if is_converting && copies > 0 { block.size } else { 0 };
+                file.converting_bytes += if is_converting && copies > 0 {
+                    block.size
+                } else {
+                    0
+                };
                 file.copies = file.copies.min(copies);
                 if copies == 0 && !is_cached && !self.store.holds(block.hash)? {
                     file.is_gone |= suspect.is_none();
@@ -70,6 +103,9 @@ impl Blocks {
             }
             files.push(file);
         }
-        Ok(CopiesOfFiles { files, is_complete: counts.is_complete })
+        Ok(CopiesOfFiles {
+            files,
+            is_complete: counts.is_complete,
+        })
     }
 }

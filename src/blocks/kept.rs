@@ -35,48 +35,76 @@ enum Keeper {
 
 impl Kept {
     pub(crate) fn here(extent: Extent, stored: Stored) -> Self {
-        Self { extent, sha256: None, most_copies: usize::MAX, keeper: Keeper::Here(stored) }
+        Self {
+            extent,
+            sha256: None,
+            most_copies: usize::MAX,
+            keeper: Keeper::Here(stored),
+        }
     }
 
     pub(crate) fn in_parts(extent: Extent, parts: Arc<Parts>, most_copies: usize) -> Self {
-        Self { extent, sha256: None, most_copies, keeper: Keeper::Parts(parts) }
+        Self {
+            extent,
+            sha256: None,
+            most_copies,
+            keeper: Keeper::Parts(parts),
+        }
     }
 
     /// Bytes that those records have. The write fails with `SourceGone` if they no longer do.
     pub fn by_records(extent: Extent, records: Vec<BlobId>) -> Self {
-        Self { extent, sha256: None, most_copies: usize::MAX, keeper: Keeper::Records(records) }
+        Self {
+            extent,
+            sha256: None,
+            most_copies: usize::MAX,
+            keeper: Keeper::Records(records),
+        }
     }
 
     /// The description of a file with these bytes.
     pub fn describe(&self, media_type: String, kind: PayloadKind) -> Payload {
-        Payload { sha256: self.sha256, ..Payload::new(self.extent.clone(), media_type, kind) }
+        Payload {
+            sha256: self.sha256,
+            ..Payload::new(self.extent.clone(), media_type, kind)
+        }
     }
 
     /// The [`gossip_cdn_protocol::io::Write::sources`] of its write.
     pub fn sources(&self) -> Vec<BlobId> {
         match &self.keeper {
             Keeper::Here(_) => Vec::new(),
-            Keeper::Parts(parts) => {
-                (1..=u16::MAX).zip(self.extent.blocks()).map(|(number, _)| parts.id.part(parts.owner, number)).collect()
-            }
+            Keeper::Parts(parts) => (1..=u16::MAX)
+                .zip(self.extent.blocks())
+                .map(|(number, _)| parts.id.part(parts.owner, number))
+                .collect(),
             Keeper::Records(records) => records.clone(),
         }
     }
 
     /// The generation of the store in which its write must happen, if it matters.
     pub fn generation(&self) -> Option<Generation> {
-        if let Keeper::Here(stored) = &self.keeper { Some(stored.generation) } else { None }
+        if let Keeper::Here(stored) = &self.keeper {
+            Some(stored.generation)
+        } else {
+            None
+        }
     }
 
     /// The GUID that its write must have, if its parts name one.
     pub fn target(&self) -> Option<BlobId> {
-        if let Keeper::Parts(parts) = &self.keeper { Some(parts.target) } else { None }
+        if let Keeper::Parts(parts) = &self.keeper {
+            Some(parts.target)
+        } else {
+            None
+        }
     }
 }
 
 impl Blocks {
-    /// Keeps the bytes of an existing file for another write, whatever happens to that file. They pass through this node
-    /// block by block, like an upload, but blocks that are here are not read.
+    /// Keeps the bytes of an existing file for another write, whatever happens to that file. They
+    /// pass through this node block by block, like an upload, but blocks that are here are not
+    /// read.
     pub async fn keep(&self, extent: &Extent, target: Target) -> Result<Kept, Error> {
         if let Some(segment) = extent.only_segment() {
             return Ok(Kept::here(extent.clone(), self.fetch(segment.block).await?));
@@ -84,13 +112,17 @@ impl Blocks {
         self.keep_in_parts(extent, target).await
     }
 
-    /// The same, but even a single block gets a part. So the write has sources, and can name further ones.
+    /// The same, but even a single block gets a part. So the write has sources, and can name
+    /// further ones.
     pub async fn keep_in_parts(&self, extent: &Extent, target: Target) -> Result<Kept, Error> {
         let mut parts = self.part_writer(target)?;
         for segment in extent.segments() {
             parts.add(segment, self.fetch(segment.block).await?).await?;
         }
-        Ok(Kept { extent: extent.clone(), ..parts.finish().await? })
+        Ok(Kept {
+            extent: extent.clone(),
+            ..parts.finish().await?
+        })
     }
 
     /// Pins a block, and fetches it if it is not here.
@@ -100,13 +132,19 @@ impl Blocks {
             return Ok(stored);
         }
         self.await_room(block.size).await?;
-        let key = self.store.claimants(block.hash, KeyHash(0), 1)?.pop().ok_or(Error::NoHolder)?;
+        let key = self
+            .store
+            .claimants(block.hash, KeyHash(0), 1)?
+            .pop()
+            .ok_or(Error::NoHolder)?;
         self.driver.want(Missing::new(block, key)).await.await?;
         self.reuse(block).await?.ok_or(Error::NoHolder)
     }
 
     async fn reuse(&self, block: Block) -> Result<Option<Stored>, Error> {
         let store = self.store.clone();
-        Ok(spawn_blocking(move || store.reuse(block)).await.map_err(|_| Error::Stopped)??)
+        Ok(spawn_blocking(move || store.reuse(block))
+            .await
+            .map_err(|_| Error::Stopped)??)
     }
 }

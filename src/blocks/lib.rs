@@ -1,4 +1,5 @@
-//! Moves the bytes of files, block by block (proposal 0061). This crate knows nothing of buckets, rights or quotas.
+//! Moves the bytes of files, block by block (proposal 0061). This crate knows nothing of buckets,
+//! rights or quotas.
 //!
 //! ```text
 //!  client ──> Receiver ──> block ──> part (a hidden record, on two disks) ──┐
@@ -57,7 +58,8 @@ pub struct Blocks {
     demand: Arc<read::ReadDemand>,
 }
 
-/// On how many nodes a write has to be durable, this one included, and how long to wait for the others.
+/// On how many nodes a write has to be durable, this one included, and how long to wait for the
+/// others.
 #[derive(Debug, Clone, Copy)]
 pub struct Copies {
     /// At least 1.
@@ -73,7 +75,8 @@ pub struct Target {
     pub blob: Option<BlobId>,
     /// Whether the log will order it.
     pub is_ordered: bool,
-    /// The copies that its client waits for. Without a number, that is a second one if a live node would keep it.
+    /// The copies that its client waits for. Without a number, that is a second one if a live node
+    /// would keep it.
     pub copies: Option<Copies>,
 }
 
@@ -105,7 +108,13 @@ pub enum Error {
 impl Blocks {
     /// The blocks of a store, whose core is behind `driver`.
     pub fn new(store: Store, driver: Handle, tasks: Tasks) -> Self {
-        Self { store, driver, tasks, running: Arc::default(), demand: Arc::new(read::ReadDemand::new()) }
+        Self {
+            store,
+            driver,
+            tasks,
+            running: Arc::default(),
+            demand: Arc::new(read::ReadDemand::new()),
+        }
     }
 }
 

@@ -1,8 +1,8 @@
 //! Cuts an upload into blocks while it arrives.
 //!
 //! 1. An upload of one block stays at this node until its write, which brings the block along.
-//! 2. Of a longer one, each block is sent on as a part as soon as it is complete. So this node needs room for only a
-//!    few blocks, and the client is slowed down if the other nodes lag.
+//! 2. Of a longer one, each block is sent on as a part as soon as it is complete. So this node
+//!    needs room for only a few blocks, and the client is slowed down if the other nodes lag.
 //! 3. The digests of the whole file are computed only if the caller asks for them.
 
 mod block_writer;
@@ -43,12 +43,25 @@ struct Hashers {
 }
 
 impl Blocks {
-    /// Begins an upload. If it `needs_digests`, it gets the BLAKE3 and the SHA-256 of all its bytes. `may_compress` is
-    /// asked for each block that is large enough.
-    pub fn receiver<'a>(&'a self, target: Target, cutting: Cutting, needs_digests: bool, may_compress: MayCompress<'a>) -> Receiver<'a> {
+    /// Begins an upload. If it `needs_digests`, it gets the BLAKE3 and the SHA-256 of all its
+    /// bytes. `may_compress` is asked for each block that is large enough.
+    pub fn receiver<'a>(
+        &'a self,
+        target: Target,
+        cutting: Cutting,
+        needs_digests: bool,
+        may_compress: MayCompress<'a>,
+    ) -> Receiver<'a> {
         let hashers = needs_digests.then(Arc::default);
         let last = BlockWriter::new(self, hashers.clone().map(observer), may_compress);
-        Receiver { blocks: self, target, cutting, last, parts: None, hashers }
+        Receiver {
+            blocks: self,
+            target,
+            cutting,
+            last,
+            parts: None,
+            hashers,
+        }
     }
 }
 
@@ -70,9 +83,15 @@ impl Receiver<'_> {
     pub async fn write(&mut self, mut bytes: Bytes) -> Result<(), Error> {
         while !bytes.is_empty() {
             let index = self.parts.as_ref().map_or(0, |parts| parts.count());
-            match usize::try_from(self.cutting.block_size(index) - self.last.plain_size()).unwrap_or(usize::MAX) {
+            match usize::try_from(self.cutting.block_size(index) - self.last.plain_size())
+                .unwrap_or(usize::MAX)
+            {
                 0 => Box::pin(self.send_on()).await?,
-                rest => self.last.write(bytes.split_to(rest.min(bytes.len()))).await?,
+                rest => {
+                    self.last
+                        .write(bytes.split_to(rest.min(bytes.len())))
+                        .await?
+                }
             }
         }
         Ok(())
@@ -84,7 +103,9 @@ impl Receiver<'_> {
         let (segment, stored) = std::mem::replace(&mut self.last, next).finish().await?;
         let parts = match &mut self.parts {
             Some(parts) => parts,
-            None => self.parts.insert(Box::new(self.blocks.part_writer(self.target)?)),
+            None => self
+                .parts
+                .insert(Box::new(self.blocks.part_writer(self.target)?)),
         };
         parts.add(segment, stored).await
     }

@@ -1,8 +1,10 @@
-//! The job that checks this node's suspect pieces again, and rebuilds those that the ordinary repair does not replace.
+//! The job that checks this node's suspect pieces again, and rebuilds those that the ordinary
+//! repair does not replace.
 //!
 //! 1. A suspect is checked soon after it was found, after each start, and then with growing pauses.
-//! 2. The ordinary repair goes first, because it keeps the repair rate and needs far fewer requests. But it needs
-//!    intact pieces and room for a second file, and it ignores a piece that this node no longer has to keep.
+//! 2. The ordinary repair goes first, because it keeps the repair rate and needs far fewer
+//!    requests. But it needs intact pieces and room for a second file, and it ignores a piece that
+//!    this node no longer has to keep.
 //! 3. One suspect is handled at a time.
 
 use std::collections::BTreeMap;
@@ -50,15 +52,27 @@ impl Reader {
         let mut after = None;
         loop {
             sleep(SHORTEST_PAUSE).await;
-            // The store reports its own failure. When it has opened again, every suspect deserves a new check.
-            let Ok(page) = self.blocks().store.suspects_after(after, PAGE) else { return Retries::new() };
+            // The store reports its own failure. When it has opened again, every suspect deserves a
+            // new check.
+            let Ok(page) = self.blocks().store.suspects_after(after, PAGE) else {
+                return Retries::new();
+            };
             for suspect in page.iter().filter(|suspect| !suspect.waits_for_disk()) {
-                let retry = earlier.get(&suspect.hash).copied().unwrap_or(Retry { at: Instant::now(), pause: SHORTEST_PAUSE });
+                let retry = earlier.get(&suspect.hash).copied().unwrap_or(Retry {
+                    at: Instant::now(),
+                    pause: SHORTEST_PAUSE,
+                });
                 if retry.at > Instant::now() {
                     retries.insert(suspect.hash, retry);
                 } else if let Err(error) = self.repair(suspect, retry.pause >= HEAD_START).await {
                     tracing::debug!(hash = %suspect.hash, %error, "a suspect piece is not repaired yet");
-                    retries.insert(suspect.hash, Retry { at: Instant::now() + retry.pause, pause: LONGEST_PAUSE.min(retry.pause * 2) });
+                    retries.insert(
+                        suspect.hash,
+                        Retry {
+                            at: Instant::now() + retry.pause,
+                            pause: LONGEST_PAUSE.min(retry.pause * 2),
+                        },
+                    );
                 }
             }
             match page.get(PAGE - 1) {
@@ -69,14 +83,25 @@ impl Reader {
     }
 
     async fn repair(&self, suspect: &Suspect, is_overdue: bool) -> io::Result<()> {
-        let Err(error) = suspect.check().await else { return Ok(()) };
-        let Some((block, _)) = suspect.piece().map_err(io::Error::other)? else { return Err(error) };
-        let combiner = self.at_any_member(block).await.map_err(|_| io::ErrorKind::Interrupted)?.combiner();
-        let can_be_fetched = combiner.search().await.copies() > 0 && self.blocks().store.room_for(suspect.size())?;
+        let Err(error) = suspect.check().await else {
+            return Ok(());
+        };
+        let Some((block, _)) = suspect.piece().map_err(io::Error::other)? else {
+            return Err(error);
+        };
+        let combiner = self
+            .at_any_member(block)
+            .await
+            .map_err(|_| io::ErrorKind::Interrupted)?
+            .combiner();
+        let can_be_fetched =
+            combiner.search().await.copies() > 0 && self.blocks().store.room_for(suspect.size())?;
         if can_be_fetched && !is_overdue {
             return Err(error);
         }
-        suspect.rebuild(async |number| combiner.stripe(number).await).await?;
+        suspect
+            .rebuild(async |number| combiner.stripe(number).await)
+            .await?;
         tracing::info!(hash = %suspect.hash, "rebuilt a damaged payload from the good parts of all its copies and shards");
         Ok(())
     }

@@ -1,8 +1,10 @@
-//! Compresses the text of sites and origins once, in the background, and serves the results (proposal 0050).
+//! Compresses the text of sites and origins once, in the background, and serves the results
+//! (proposal 0050).
 //!
-//! 1. The results are items of the cache, found by an id that only the same plain bytes have. Until they exist, the plain
-//!    bytes go out, and are collected on their way.
-//! 2. One body is compressed at a time, and those that wait have a bounded size, which is shared out by address.
+//! 1. The results are items of the cache, found by an id that only the same plain bytes have. Until
+//!    they exist, the plain bytes go out, and are collected on their way.
+//! 2. One body is compressed at a time, and those that wait have a bounded size, which is shared
+//!    out by address.
 //! 3. A range is always one of the plain bytes.
 
 use std::collections::HashSet;
@@ -31,7 +33,8 @@ use crate::{Cache, Worker};
 const MAX_PENDING: usize = 64 << 20;
 /// A body counts with at least so many bytes, which bounds their number.
 const LEAST_PENDING: usize = 16 << 10;
-/// Up to this size, in bytes, brotli uses its best quality, which takes about two seconds for each megabyte.
+/// Up to this size, in bytes, brotli uses its best quality, which takes about two seconds for each
+/// megabyte.
 const MAX_FOR_BEST: usize = 2 << 20;
 
 /// In the extensions of a response: which bytes its whole body has, and how many.
@@ -77,30 +80,57 @@ impl Compression {
     pub(crate) fn new(memory: usize) -> Self {
         // Few shards, because a result must fit into its shard.
         let hot = quick_cache::sync::Cache::with_weighter(64, memory as u64, ByLength);
-        Self { hot, pending: Mutex::default(), room: Pool::new(MAX_PENDING), turn: Semaphore::new(1) }
+        Self {
+            hot,
+            pending: Mutex::default(),
+            room: Pool::new(MAX_PENDING),
+            turn: Semaphore::new(1),
+        }
     }
 }
 
 impl Worker {
-    /// Gives a response that has a [`Content`] the best coding that the client accepts and this node has.
-    pub async fn compress(&self, request: &HttpRequest, mut response: HttpResponse) -> HttpResponse {
-        let content =
-            response.extensions().get::<Content>().copied().filter(|content| codings::is_compressible(response.headers(), content.1));
-        if (content.is_some() || response.status() == StatusCode::NOT_MODIFIED) && !codings::varies(response.headers()) {
-            response.headers_mut().append(header::VARY, HeaderValue::from_static("Accept-Encoding"));
+    /// Gives a response that has a [`Content`] the best coding that the client accepts and this
+    /// node has.
+    pub async fn compress(
+        &self,
+        request: &HttpRequest,
+        mut response: HttpResponse,
+    ) -> HttpResponse {
+        let content = response
+            .extensions()
+            .get::<Content>()
+            .copied()
+            .filter(|content| codings::is_compressible(response.headers(), content.1));
+        if (content.is_some() || response.status() == StatusCode::NOT_MODIFIED)
+            && !codings::varies(response.headers())
+        {
+            response
+                .headers_mut()
+                .append(header::VARY, HeaderValue::from_static("Accept-Encoding"));
         }
-        let Some(content) = content.filter(|_| response.status() == StatusCode::OK) else { return response };
-        if let Some(coding) = Coding::ALL.into_iter().find(|coding| coding.is_held(response.headers(), request.headers())) {
+        let Some(content) = content.filter(|_| response.status() == StatusCode::OK) else {
+            return response;
+        };
+        if let Some(coding) = Coding::ALL
+            .into_iter()
+            .find(|coding| coding.is_held(response.headers(), request.headers()))
+        {
             *response.status_mut() = StatusCode::NOT_MODIFIED;
             return encoded(response, coding, BoxBody::new(body::None::new()));
         }
-        for coding in Coding::ALL.into_iter().filter(|coding| coding.is_accepted(request.headers())) {
+        for coding in Coding::ALL
+            .into_iter()
+            .filter(|coding| coding.is_accepted(request.headers()))
+        {
             match self.cache.compressed(content.0.part(coding.number())).await {
                 Some(bytes) if bytes.is_empty() => {}
                 Some(bytes) => return encoded(response, coding, BoxBody::new(bytes)),
                 None if request.method() == Method::HEAD => {}
                 None => {
-                    if let Some(job) = Job::admit(&self.cache, content, Client::at(sender_of(request).address)) {
+                    if let Some(job) =
+                        Job::admit(&self.cache, content, Client::at(sender_of(request).address))
+                    {
                         return response.map_body(|_, body| self.collecting(body, job));
                     }
                 }
@@ -111,14 +141,18 @@ impl Worker {
 
     /// Passes a body on, and has it compressed if it arrives whole.
     fn collecting(&self, mut body: BoxBody, job: Job) -> BoxBody {
-        let BodySize::Sized(length) = body.size() else { return body };
+        let BodySize::Sized(length) = body.size() else {
+            return body;
+        };
         let (mut job, node) = (Some(job), self.id());
-        let chunks = stream::poll_fn(move |context| body.as_pin_mut().poll_next(context)).inspect_ok(move |chunk| {
-            job.iter_mut().for_each(|job| job.plain.extend_from_slice(chunk));
-            if let Some(job) = job.take_if(|job| job.plain.len() as u64 == length) {
-                actix_rt::spawn(job.run(node));
-            }
-        });
+        let chunks = stream::poll_fn(move |context| body.as_pin_mut().poll_next(context))
+            .inspect_ok(move |chunk| {
+                job.iter_mut()
+                    .for_each(|job| job.plain.extend_from_slice(chunk));
+                if let Some(job) = job.take_if(|job| job.plain.len() as u64 == length) {
+                    actix_rt::spawn(job.run(node));
+                }
+            });
         BoxBody::new(SizedStream::new(length, chunks))
     }
 }
@@ -132,14 +166,26 @@ impl Coding {
     fn encode(self, plain: &[u8]) -> std::io::Result<Vec<u8>> {
         match self {
             Self::Brotli => {
-                let (quality, mut encoded) = (if plain.len() <= MAX_FOR_BEST { 11 } else { 5 }, Vec::new());
-                // The encoder's memory grows with its window, which need not be larger than the text.
-                let lgwin = (plain.len() + 16).next_power_of_two().ilog2().clamp(16, 22).cast_signed();
-                let parameters = brotli::enc::BrotliEncoderParams { quality, lgwin, size_hint: plain.len(), ..Default::default() };
+                let (quality, mut encoded) =
+                    (if plain.len() <= MAX_FOR_BEST { 11 } else { 5 }, Vec::new());
+                // The encoder's memory grows with its window, which need not be larger than the
+                // text.
+                let lgwin = (plain.len() + 16)
+                    .next_power_of_two()
+                    .ilog2()
+                    .clamp(16, 22)
+                    .cast_signed();
+                let parameters = brotli::enc::BrotliEncoderParams {
+                    quality,
+                    lgwin,
+                    size_hint: plain.len(),
+                    ..Default::default()
+                };
                 brotli::BrotliCompress(&mut &*plain, &mut encoded, &parameters).map(|_| encoded)
             }
             Self::Gzip => {
-                let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
+                let mut encoder =
+                    flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
                 encoder.write_all(plain).and_then(|()| encoder.finish())
             }
         }
@@ -148,13 +194,27 @@ impl Coding {
 
 fn encoded(mut response: HttpResponse, coding: Coding, body: BoxBody) -> HttpResponse {
     let (has_body, headers) = (response.status() == StatusCode::OK, response.headers_mut());
-    let tag = coding.tag(headers).and_then(|tag| HeaderValue::try_from(tag).ok());
+    let tag = coding
+        .tag(headers)
+        .and_then(|tag| HeaderValue::try_from(tag).ok());
     // These describe the plain bytes.
-    for name in ["accept-ranges", "content-digest", "content-md5", "digest", "etag", "repr-digest"] {
+    for name in [
+        "accept-ranges",
+        "content-digest",
+        "content-md5",
+        "digest",
+        "etag",
+        "repr-digest",
+    ] {
         headers.remove(name);
     }
     tag.map(|tag| headers.insert(header::ETAG, tag));
-    has_body.then(|| headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(coding.name())));
+    has_body.then(|| {
+        headers.insert(
+            header::CONTENT_ENCODING,
+            HeaderValue::from_static(coding.name()),
+        )
+    });
     response.set_body(body)
 }
 
@@ -165,26 +225,43 @@ impl Cache {
             return hot;
         }
         let cache = Arc::clone(self);
-        spawn_blocking(move || cache.entries.disk.get(id)).await.ok()?.inspect(|bytes| self.compression.hot.insert(id, bytes.clone()))
+        spawn_blocking(move || cache.entries.disk.get(id))
+            .await
+            .ok()?
+            .inspect(|bytes| self.compression.hot.insert(id, bytes.clone()))
     }
 }
 
 impl Job {
     /// `None` if that body is pending already, or too many are.
     fn admit(cache: &Arc<Cache>, Content(id, length): Content, client: Client) -> Option<Self> {
-        let room = cache.compression.room.take(client, usize::try_from(length).ok()?.max(LEAST_PENDING))?;
+        let room = cache
+            .compression
+            .room
+            .take(client, usize::try_from(length).ok()?.max(LEAST_PENDING))?;
         let is_new = cache.compression.pending.lock().insert(id);
-        is_new.then(|| Self { cache: Arc::clone(cache), id, plain: Vec::new(), _room: room })
+        is_new.then(|| Self {
+            cache: Arc::clone(cache),
+            id,
+            plain: Vec::new(),
+            _room: room,
+        })
     }
 
-    /// The result in one coding; empty if that gains nothing. A query makes any URL new, so the same bytes may have
-    /// been compressed under another id.
+    /// The result in one coding; empty if that gains nothing. A query makes any URL new, so the
+    /// same bytes may have been compressed under another id.
     fn result(&self, coding: Coding) -> Bytes {
         let entries = &self.cache.entries;
         let by_content = Id::of([&self.plain]);
         let id = by_content.part(coding.number());
         entries.disk.get(id).unwrap_or_else(|| {
-            let bytes = Bytes::from(coding.encode(&self.plain).ok().filter(|bytes| bytes.len() < self.plain.len()).unwrap_or_default());
+            let bytes = Bytes::from(
+                coding
+                    .encode(&self.plain)
+                    .ok()
+                    .filter(|bytes| bytes.len() < self.plain.len())
+                    .unwrap_or_default(),
+            );
             if by_content != self.id {
                 entries.disk.put(id, &bytes, entries.allowance());
             }
@@ -196,7 +273,12 @@ impl Job {
         let cache = Arc::clone(&self.cache);
         let _turn = cache.compression.turn.acquire().await;
         let compress = move || {
-            let Cache { entries, compression, purges, .. } = &*self.cache;
+            let Cache {
+                entries,
+                compression,
+                purges,
+                ..
+            } = &*self.cache;
             purges.keep_folder(node);
             // gzip is ready in a moment.
             for coding in Coding::ALL.into_iter().rev() {

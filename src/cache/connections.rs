@@ -1,11 +1,14 @@
 //! One worker's connections to origins.
 //!
 //! 1. Each origin has a pool of its own, because a TLS connection is made for one name.
-//! 2. A request that may log in its connection gets a new one, which is closed after the response. It is not kept for
-//!    the client's next request either, because the client may be a proxy with many users.
-//! 3. The certificate of an origin may be valid for the public name, or for the name in the origin's URL.
+//! 2. A request that may log in its connection gets a new one, which is closed after the response.
+//!    It is not kept for the client's next request either, because the client may be a proxy with
+//!    many users.
+//! 3. The certificate of an origin may be valid for the public name, or for the name in the
+//!    origin's URL.
 //! 4. No connection gets a request after [`MAX_AGE`], so a new address in DNS is used by then.
-//! 5. A write gets a connection that is new or has barely been idle, because it cannot be repeated if that is closed.
+//! 5. A write gets a connection that is new or has barely been idle, because it cannot be repeated
+//!    if that is closed.
 
 mod resolver;
 
@@ -54,7 +57,8 @@ type Client = hyper_util::client::legacy::Client<Connector, Outgoing>;
 /// The connections of one thread.
 pub(crate) struct Connections {
     authorities: Arc<RootCertStore>,
-    /// By the address of the origin, which its clients keep from being used again, and by the names.
+    /// By the address of the origin, which its clients keep from being used again, and by the
+    /// names.
     clients: RefCell<HashMap<(*const Origin, Names), Clients>>,
     /// When they were last replaced.
     since: Cell<Instant>,
@@ -86,7 +90,8 @@ struct Clients {
     all: [Client; 3],
 }
 
-/// Accepts a certificate from a trusted authority for the name that was sent, or for one of `names`.
+/// Accepts a certificate from a trusted authority for the name that was sent, or for one of
+/// `names`.
 #[derive(Debug)]
 struct Verifier {
     authorities: Arc<RootCertStore>,
@@ -108,14 +113,20 @@ impl Names {
     pub(crate) fn request(&self, method: &str, url: &str) -> http1::request::Builder {
         let request = http1::Request::builder().method(method).uri(url);
         // Without this header, the client sends the name in the URL.
-        self.host.iter().fold(request, |request, host| request.header(http1::header::HOST, host))
+        self.host.iter().fold(request, |request, host| {
+            request.header(http1::header::HOST, host)
+        })
     }
 }
 
 impl Connections {
     /// This blocks while it reads the authorities that the machine trusts.
     pub(crate) fn new() -> Self {
-        Self { authorities: Arc::new(tls::authorities_here()), clients: RefCell::default(), since: Cell::new(Instant::now()) }
+        Self {
+            authorities: Arc::new(tls::authorities_here()),
+            clients: RefCell::default(),
+            since: Cell::new(Instant::now()),
+        }
     }
 
     /// The client that sends a request to an origin.
@@ -125,8 +136,17 @@ impl Connections {
             all.clear();
             self.since.set(Instant::now());
         }
-        let key = (Arc::as_ptr(origin), Names { host: None, ..names.clone() });
-        all.entry(key).or_insert_with(|| Clients::new(origin, &self.connector(origin, names))).all[reuse as usize].clone()
+        let key = (
+            Arc::as_ptr(origin),
+            Names {
+                host: None,
+                ..names.clone()
+            },
+        );
+        all.entry(key)
+            .or_insert_with(|| Clients::new(origin, &self.connector(origin, names)))
+            .all[reuse as usize]
+            .clone()
     }
 
     fn connector(&self, origin: &Origin, names: &Names) -> Connector {
@@ -144,8 +164,16 @@ impl Connections {
 
     fn tls_config(&self, origin: &Origin, names: &Names) -> ClientConfig {
         let public_name = ServerName::try_from(names.public.clone()).ok();
-        let own_name = origin.config.urls.iter().filter_map(|url| DefaultServerNameResolver::default().resolve(&url.parse().ok()?).ok());
-        let chosen = origin.config.ca.as_deref().map(|pem| Arc::new(authorities_in(pem).unwrap_or_else(RootCertStore::empty)));
+        let own_name = origin.config.urls.iter().filter_map(|url| {
+            DefaultServerNameResolver::default()
+                .resolve(&url.parse().ok()?)
+                .ok()
+        });
+        let chosen = origin
+            .config
+            .ca
+            .as_deref()
+            .map(|pem| Arc::new(authorities_in(pem).unwrap_or_else(RootCertStore::empty)));
         let provider = Arc::new(tls::provider());
         let verifier = Verifier {
             authorities: chosen.unwrap_or_else(|| Arc::clone(&self.authorities)),
@@ -166,11 +194,19 @@ impl Connections {
 impl Clients {
     fn new(origin: &Arc<Origin>, connector: &Connector) -> Self {
         let mut builder = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
-        builder.pool_timer(TokioTimer::new()).http1_title_case_headers(true).http1_max_buf_size(BUFFER);
+        builder
+            .pool_timer(TokioTimer::new())
+            .http1_title_case_headers(true)
+            .http1_max_buf_size(BUFFER);
         let any = builder.pool_idle_timeout(KEPT).build(connector.clone());
-        let barely_idle = builder.pool_idle_timeout(KEPT_FOR_WRITES).build(connector.clone());
+        let barely_idle = builder
+            .pool_idle_timeout(KEPT_FOR_WRITES)
+            .build(connector.clone());
         let never = builder.pool_max_idle_per_host(0).build(connector.clone());
-        Self { _origin: Arc::downgrade(origin), all: [any, barely_idle, never] }
+        Self {
+            _origin: Arc::downgrade(origin),
+            all: [any, barely_idle, never],
+        }
     }
 }
 
@@ -184,8 +220,18 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let certificate = ParsedCertificate::try_from(certificate)?;
-        verify_server_cert_signed_by_trust_anchor(&certificate, &self.authorities, intermediates, now, self.algorithms.all)?;
-        if !self.names.iter().any(|name| verify_server_name(&certificate, name).is_ok()) {
+        verify_server_cert_signed_by_trust_anchor(
+            &certificate,
+            &self.authorities,
+            intermediates,
+            now,
+            self.algorithms.all,
+        )?;
+        if !self
+            .names
+            .iter()
+            .any(|name| verify_server_name(&certificate, name).is_ok())
+        {
             verify_server_name(&certificate, sent_name)?;
         }
         Ok(ServerCertVerified::assertion())

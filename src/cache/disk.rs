@@ -1,14 +1,14 @@
-//! Stores items by their ids in append-only files (segments), with an index in memory. All calls but
-//! [`Disk::contains`], [`Disk::touch`] and those that end in `if_cached` may block.
+//! Stores items by their ids in append-only files (segments), with an index in memory. All calls
+//! but [`Disk::contains`], [`Disk::touch`] and those that end in `if_cached` may block.
 //!
-//! Eviction follows S3-FIFO (Yang et al., *FIFO Queues Are All You Need for Cache Eviction*, 2023), with segments as its
-//! unit and without the ghost queue:
+//! Eviction follows S3-FIFO (Yang et al., *FIFO Queues Are All You Need for Cache Eviction*, 2023),
+//! with segments as its unit and without the ghost queue:
 //!
 //! 1. A new item goes to the *probation* queue.
-//! 2. To make room, the oldest segment of a queue is deleted. Its items that were read meanwhile move to the
-//!    *protected* queue first.
-//! 3. The protected queue gives way only while it has more than two thirds of the bytes. So a crawl of cold URLs
-//!    displaces only itself.
+//! 2. To make room, the oldest segment of a queue is deleted. Its items that were read meanwhile
+//!    move to the *protected* queue first.
+//! 3. The protected queue gives way only while it has more than two thirds of the bytes. So a crawl
+//!    of cold URLs displaces only itself.
 
 mod segment;
 
@@ -29,10 +29,12 @@ use crate::id::Id;
 const MAX_ITEMS: usize = 3_000_000;
 /// The largest item, in bytes.
 const MAX_ITEM: usize = 4 << 20;
-/// The most segments whose items one write may move. Items that are read all the time could otherwise keep it busy.
+/// The most segments whose items one write may move. Items that are read all the time could
+/// otherwise keep it busy.
 const MAX_MOVES: usize = 8;
 
-/// The positions of the queues. The number of a segment is even in the first, and odd in the second.
+/// The positions of the queues. The number of a segment is even in the first, and odd in the
+/// second.
 const PROBATION: usize = 0;
 const PROTECTED: usize = 1;
 
@@ -67,17 +69,32 @@ struct Queue {
 impl Disk {
     /// Reads the indexes in a folder, which need not exist.
     pub(crate) fn open(folder: PathBuf) -> Self {
-        let (folder, mut index, mut queues) = (Folder::new(folder), HashMap::new(), Queues::default());
+        let (folder, mut index, mut queues) =
+            (Folder::new(folder), HashMap::new(), Queues::default());
         for (number, bytes) in folder.segments().unwrap_or_default() {
             // An item is there twice if the node stopped while it was being moved.
-            folder.rows(number).into_iter().filter_map(|(key, location)| index.insert(key, location)).for_each(|old| folder.erase(old));
+            folder
+                .rows(number)
+                .into_iter()
+                .filter_map(|(key, location)| index.insert(key, location))
+                .for_each(|old| folder.erase(old));
             let queue = &mut queues.both[number as usize % 2];
             queue.segments.push_back((number, bytes));
             queue.bytes += bytes;
             queues.next = (number | 1).wrapping_add(1);
         }
-        let bytes = queues.both.iter().map(|queue| queue.bytes).sum::<u64>().into();
-        Self { folder, index: Mutex::new(index), queues: Mutex::new(queues), bytes }
+        let bytes = queues
+            .both
+            .iter()
+            .map(|queue| queue.bytes)
+            .sum::<u64>()
+            .into();
+        Self {
+            folder,
+            index: Mutex::new(index),
+            queues: Mutex::new(queues),
+            bytes,
+        }
     }
 
     pub(crate) fn items(&self) -> usize {
@@ -90,16 +107,22 @@ impl Disk {
 
     /// Notes that a client wants an item again. Returns whether it is there.
     pub(crate) fn touch(&self, id: Id) -> bool {
-        self.index.lock().get_mut(&id.short()).map(|location| location.is_read = true).is_some()
+        self.index
+            .lock()
+            .get_mut(&id.short())
+            .map(|location| location.is_read = true)
+            .is_some()
     }
 
     /// A whole item.
     pub(crate) fn get(&self, id: Id) -> Option<Bytes> {
         self.read(id, |location| match location.blocks() {
             1 => self.folder.block(id, location, 0),
-            blocks => {
-                Ok((0..blocks).map(|number| self.folder.block(id, location, number)).collect::<io::Result<Vec<_>>>()?.concat().into())
-            }
+            blocks => Ok((0..blocks)
+                .map(|number| self.folder.block(id, location, number))
+                .collect::<io::Result<Vec<_>>>()?
+                .concat()
+                .into()),
         })
     }
 
@@ -110,7 +133,11 @@ impl Disk {
 
     /// A whole item, if it is small and can be had without blocking.
     pub(crate) fn get_if_cached(&self, id: Id) -> Option<Bytes> {
-        let location = *self.index.lock().get(&id.short()).filter(|location| location.blocks() == 1)?;
+        let location = *self
+            .index
+            .lock()
+            .get(&id.short())
+            .filter(|location| location.blocks() == 1)?;
         self.folder.block_if_cached(id, location, 0)
     }
 
@@ -135,22 +162,28 @@ impl Disk {
         }
     }
 
-    /// Stores an item in place of the one with that id, and keeps all files within `allowance` bytes. If it does not
-    /// fit or cannot be written, the id has no item afterwards.
+    /// Stores an item in place of the one with that id, and keeps all files within `allowance`
+    /// bytes. If it does not fit or cannot be written, the id has no item afterwards.
     pub(crate) fn put(&self, id: Id, bytes: &[u8], allowance: u64) {
         let (item, size) = (segment::encode(id, bytes), (allowance / 16).min(64 << 20));
         let mut queues = self.queues.lock();
         // While a segment's items move, they are on the disk twice.
-        let room = allowance.checked_sub(size + 2 * OpenSegment::cost(&item)).filter(|_| (1..=MAX_ITEM).contains(&item.len()));
+        let room = allowance
+            .checked_sub(size + 2 * OpenSegment::cost(&item))
+            .filter(|_| (1..=MAX_ITEM).contains(&item.len()));
         let Some(room) = room else {
             self.forget(id);
             return;
         };
         let mut moves = 0..MAX_MOVES;
-        while (self.bytes() > room || self.items() >= MAX_ITEMS) && self.evict(&mut queues, moves.next().map(|_| size)) {}
+        while (self.bytes() > room || self.items() >= MAX_ITEMS)
+            && self.evict(&mut queues, moves.next().map(|_| size))
+        {}
         let was_read = self.forget(id);
         if let Some(location) = self.append(&mut queues, PROBATION, id.short(), &item, size) {
-            self.index.lock().insert(id.short(), location.read(was_read));
+            self.index
+                .lock()
+                .insert(id.short(), location.read(was_read));
         }
     }
 
@@ -162,40 +195,85 @@ impl Disk {
     /// Returns whether the item had been read.
     fn forget(&self, id: Id) -> bool {
         let old = self.index.lock().remove(&id.short());
-        old.inspect(|old| self.folder.erase(*old)).is_some_and(|old| old.is_read)
+        old.inspect(|old| self.folder.erase(*old))
+            .is_some_and(|old| old.is_read)
     }
 
-    fn append(&self, queues: &mut Queues, which: usize, key: u64, item: &[u8], size: u64) -> Option<Location> {
-        let Queues { both, next, is_failing } = queues;
+    fn append(
+        &self,
+        queues: &mut Queues,
+        which: usize,
+        key: u64,
+        item: &[u8],
+        size: u64,
+    ) -> Option<Location> {
+        let Queues {
+            both,
+            next,
+            is_failing,
+        } = queues;
         let queue = &mut both[which];
-        let open = queue.open.take().filter(|open| !open.is_full(size)).map(Ok).unwrap_or_else(|| {
-            let number = std::mem::replace(next, next.wrapping_add(2)) | u32::from(which == PROTECTED);
-            self.folder.create(number).inspect(|_| queue.segments.push_back((number, 0))).inspect_err(|_| self.folder.delete(number))
-        });
+        let open = queue
+            .open
+            .take()
+            .filter(|open| !open.is_full(size))
+            .map(Ok)
+            .unwrap_or_else(|| {
+                let number =
+                    std::mem::replace(next, next.wrapping_add(2)) | u32::from(which == PROTECTED);
+                self.folder
+                    .create(number)
+                    .inspect(|_| queue.segments.push_back((number, 0)))
+                    .inspect_err(|_| self.folder.delete(number))
+            });
         let appended = open.and_then(|mut open| {
             // A write that fails may still have used the room.
             let cost = OpenSegment::cost(item);
-            queue.segments.back_mut().into_iter().for_each(|(_, bytes)| *bytes += cost);
+            queue
+                .segments
+                .back_mut()
+                .into_iter()
+                .for_each(|(_, bytes)| *bytes += cost);
             queue.bytes += cost;
             self.bytes.fetch_add(cost, Ordering::Relaxed);
             open.append(key, item).inspect(|_| queue.open = Some(open))
         });
         if let (Err(error), false) = (&appended, std::mem::replace(is_failing, appended.is_err())) {
-            tracing::warn!("cannot write to the HTTP cache, so responses are passed on without being stored: {error}");
+            tracing::warn!(
+                "cannot write to the HTTP cache, so responses are passed on without being stored: \
+                 {error}"
+            );
         }
         appended.ok()
     }
 
-    /// Deletes one segment; false if there is none. With the size for new segments, its items that were read stay.
+    /// Deletes one segment; false if there is none. With the size for new segments, its items that
+    /// were read stay.
     fn evict(&self, queues: &mut Queues, size: Option<u64>) -> bool {
         let [probation, protected] = &mut queues.both;
-        let queue = if protected.bytes > 2 * probation.bytes || probation.segments.is_empty() { protected } else { probation };
-        let Some((number, bytes)) = queue.segments.pop_front() else { return false };
+        let queue = if protected.bytes > 2 * probation.bytes || probation.segments.is_empty() {
+            protected
+        } else {
+            probation
+        };
+        let Some((number, bytes)) = queue.segments.pop_front() else {
+            return false;
+        };
         queue.bytes -= bytes;
         queue.open.take_if(|_| queue.segments.is_empty());
         for (key, row) in self.folder.rows(number) {
-            let Some(location) = self.index.lock().get(&key).copied().filter(|location| location.is_at(row)) else { continue };
-            let kept = size.filter(|_| location.is_read).and_then(|size| Some((size, self.folder.raw(location, MAX_ITEM).ok()?)));
+            let Some(location) = self
+                .index
+                .lock()
+                .get(&key)
+                .copied()
+                .filter(|location| location.is_at(row))
+            else {
+                continue;
+            };
+            let kept = size
+                .filter(|_| location.is_read)
+                .and_then(|size| Some((size, self.folder.raw(location, MAX_ITEM).ok()?)));
             match kept.and_then(|(size, item)| self.append(queues, PROTECTED, key, &item, size)) {
                 Some(moved) => self.index.lock().insert(key, moved),
                 None => self.index.lock().remove(&key),
@@ -236,12 +314,18 @@ mod tests {
     #[test]
     fn a_restart_keeps_the_last_of_each_item_and_none_that_was_removed() {
         let folder = tempfile::tempdir().unwrap();
-        let (disk, large) = (Disk::open(folder.path().into()), [vec![1; BLOCK], vec![2; 5]].concat());
+        let (disk, large) = (
+            Disk::open(folder.path().into()),
+            [vec![1; BLOCK], vec![2; 5]].concat(),
+        );
         fill(&disk, 0..3);
         disk.put(id(1), &large, 8 * ROOM);
         disk.remove(id(2));
         let again = Disk::open(folder.path().into());
-        assert_eq!((again.items(), again.bytes(), again.get(id(2))), (2, disk.bytes(), None));
+        assert_eq!(
+            (again.items(), again.bytes(), again.get(id(2))),
+            (2, disk.bytes(), None)
+        );
         assert!(again.get(id(1)).unwrap() == large && again.block(id(1), 1).unwrap() == [2; 5][..]);
     }
 
@@ -252,11 +336,24 @@ mod tests {
         fill(&disk, 0..100);
         assert!((0..100).all(|number| disk.touch(id(number))));
         fill(&disk, 100..3000);
-        assert!((0..100).all(|number| disk.get(id(number)).is_some_and(|item| item.starts_with(&number.to_le_bytes()))));
-        let on_disk: u64 = fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().metadata().unwrap().len()).sum();
-        assert!(on_disk == disk.bytes() && (ROOM / 2..ROOM).contains(&on_disk) && !disk.contains(id(100)));
+        assert!((0..100).all(|number| {
+            disk.get(id(number))
+                .is_some_and(|item| item.starts_with(&number.to_le_bytes()))
+        }));
+        let on_disk: u64 = fs::read_dir(folder.path())
+            .unwrap()
+            .map(|file| file.unwrap().metadata().unwrap().len())
+            .sum();
+        assert!(
+            on_disk == disk.bytes()
+                && (ROOM / 2..ROOM).contains(&on_disk)
+                && !disk.contains(id(100))
+        );
         disk.shrink_to(0);
-        assert_eq!((disk.items(), fs::read_dir(folder.path()).unwrap().count()), (0, 0));
+        assert_eq!(
+            (disk.items(), fs::read_dir(folder.path()).unwrap().count()),
+            (0, 0)
+        );
     }
 
     #[test]
@@ -268,7 +365,10 @@ mod tests {
         bytes[100] ^= 1;
         fs::write(&file, &bytes[..bytes.len() - 1]).unwrap();
         let disk = Disk::open(folder.path().into());
-        assert_eq!([0, 1, 2].map(|number| disk.get(id(number)).is_some()), [false, true, false]);
+        assert_eq!(
+            [0, 1, 2].map(|number| disk.get(id(number)).is_some()),
+            [false, true, false]
+        );
         assert_eq!(disk.items(), 1);
     }
 

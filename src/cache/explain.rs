@@ -22,12 +22,26 @@ use crate::visit::Destination;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sentences about a `GET` of that URL with those headers.
-pub async fn explain(worker: Data<Worker>, destination: Destination<'_>, url: &Uri, headers: &HeaderMap) -> Vec<String> {
-    let path = url.query().map_or(url.path().to_owned(), |query| format!("{}?{query}", url.path()));
-    let url = PublicUrl { is_https: url.scheme_str() == Some("https"), name: destination.name.to_owned(), port: url.port_u16(), path };
+pub async fn explain(
+    worker: Data<Worker>,
+    destination: Destination<'_>,
+    url: &Uri,
+    headers: &HeaderMap,
+) -> Vec<String> {
+    let path = url.query().map_or(url.path().to_owned(), |query| {
+        format!("{}?{query}", url.path())
+    });
+    let url = PublicUrl {
+        is_https: url.scheme_str() == Some("https"),
+        name: destination.name.to_owned(),
+        port: url.port_u16(),
+        path,
+    };
     let message = destination.message(Method::GET, url, headers, Ipv4Addr::LOCALHOST.into());
     let trial = match destination.plan(&message) {
-        Plan::Bypass(why) => return vec![format!("The request goes past the cache, because {why}.")],
+        Plan::Bypass(why) => {
+            return vec![format!("The request goes past the cache, because {why}.")];
+        }
         Plan::AsItCame => None,
         Plan::Trial(trial) => Some(trial),
     };
@@ -36,22 +50,47 @@ pub async fn explain(worker: Data<Worker>, destination: Destination<'_>, url: &U
         said.push(format!(
             "The request is first sent as {}{}.",
             trial.path,
-            if trial.drops_cookies { ", without its cookies" } else { "" }
+            if trial.drops_cookies {
+                ", without its cookies"
+            } else {
+                ""
+            }
         ));
     }
-    let request =
-        Request::new(worker, Arc::clone(destination.origin), message.shared(trial.as_ref()), Sender::Client, Departure::default());
-    let asking = timeout(TIMEOUT, request.ask_origin(Lane::Passing, &Method::GET, &request.headers));
+    let request = Request::new(
+        worker,
+        Arc::clone(destination.origin),
+        message.shared(trial.as_ref()),
+        Sender::Client,
+        Departure::default(),
+    );
+    let asking = timeout(
+        TIMEOUT,
+        request.ask_origin(Lane::Passing, &Method::GET, &request.headers),
+    );
     let head = match asking.await.unwrap_or(Err(CacheError::Timeout)) {
         Ok(response) => response.head,
-        Err(error) => return [said, vec![format!("The origin gives no response ({}).", error.problem().kind())]].concat(),
+        Err(error) => {
+            return [
+                said,
+                vec![format!(
+                    "The origin gives no response ({}).",
+                    error.problem().kind()
+                )],
+            ]
+            .concat();
+        }
     };
     said.push(format!("The origin answers {}.", head.status));
     let obstacle = storing::obstacle(&head, &request.headers);
     said.push(match obstacle {
         Some((_, why)) => format!("The response is not stored, because {why}."),
-        None if head.has_lifetime() => format!("The response is stored, and is fresh for {} s.", head.lifetime_in_seconds()),
-        None => "The response is stored, but has no lifetime, so the origin is asked each time.".to_owned(),
+        None if head.has_lifetime() => format!(
+            "The response is stored, and is fresh for {} s.",
+            head.lifetime_in_seconds()
+        ),
+        None => "The response is stored, but has no lifetime, so the origin is asked each time."
+            .to_owned(),
     });
     if trial.is_some_and(|trial| obstacle.is_some() || !trial.accepts(head.status, &head.headers)) {
         said.push("It is not used for this request, which is then repeated as it came.".to_owned());

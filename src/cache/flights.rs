@@ -1,4 +1,5 @@
-//! The fetches that are under way, so that concurrent requests for a URL share one (request collapsing).
+//! The fetches that are under way, so that concurrent requests for a URL share one (request
+//! collapsing).
 //!
 //! A fetch stays here until its response is stored, so a request always finds the one or the other.
 
@@ -16,7 +17,8 @@ use crate::fill::Fill;
 use crate::id::Id;
 use crate::status::CacheError;
 
-/// For how many milliseconds a node remembers that it could not store the response to a kind of request.
+/// For how many milliseconds a node remembers that it could not store the response to a kind of
+/// request.
 const REMEMBERED_FOR: u64 = 60_000;
 /// How many such kinds it remembers.
 const MAX_REMEMBERED: usize = 65_536;
@@ -78,7 +80,12 @@ impl Flight {
 
     pub(crate) async fn landed(&self) -> Landing {
         let mut landing = self.landing.subscribe();
-        landing.wait_for(Option::is_some).await.ok().and_then(|landing| landing.clone()).unwrap_or(Landing::NotStored)
+        landing
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|landing| landing.clone())
+            .unwrap_or(Landing::NotStored)
     }
 }
 
@@ -91,38 +98,69 @@ impl Lead {
 impl Drop for Lead {
     fn drop(&mut self) {
         let mut running = self.flights.running.lock();
-        running.entry(self.key).and_modify(|all| all.retain(|flight| !Arc::ptr_eq(flight, &self.flight)));
+        running
+            .entry(self.key)
+            .and_modify(|all| all.retain(|flight| !Arc::ptr_eq(flight, &self.flight)));
         if running.get(&self.key).is_some_and(Vec::is_empty) {
             running.remove(&self.key);
         }
-        self.flight.landing.send_modify(|landing| _ = landing.get_or_insert(Landing::NotStored));
+        self.flight
+            .landing
+            .send_modify(|landing| _ = landing.get_or_insert(Landing::NotStored));
     }
 }
 
 impl Flights {
     pub(crate) fn new() -> Arc<Self> {
-        Arc::new(Self { running: Mutex::default(), unstorable: quick_cache::sync::Cache::new(MAX_REMEMBERED) })
+        Arc::new(Self {
+            running: Mutex::default(),
+            unstorable: quick_cache::sync::Cache::new(MAX_REMEMBERED),
+        })
     }
 
     /// Follows a running fetch of that kind which `is_usable` accepts, or else begins one.
-    pub(crate) fn join(self: &Arc<Self>, key: Id, kind: Option<Id>, begun: PurgeNumber, is_usable: impl Fn(&Flight) -> bool) -> Role {
+    pub(crate) fn join(
+        self: &Arc<Self>,
+        key: Id,
+        kind: Option<Id>,
+        begun: PurgeNumber,
+        is_usable: impl Fn(&Flight) -> bool,
+    ) -> Role {
         let mut running = self.running.lock();
         let all = running.entry(key).or_default();
-        if let Some(flight) = all.iter().find(|flight| kind.is_some() && flight.kind == kind && !flight.is_void() && is_usable(flight)) {
+        if let Some(flight) = all.iter().find(|flight| {
+            kind.is_some() && flight.kind == kind && !flight.is_void() && is_usable(flight)
+        }) {
             return Role::Follow(Arc::clone(flight));
         }
-        let flight = Arc::new(Flight { kind, begun, is_void: false.into(), landing: watch::Sender::new(None) });
+        let flight = Arc::new(Flight {
+            kind,
+            begun,
+            is_void: false.into(),
+            landing: watch::Sender::new(None),
+        });
         all.push(Arc::clone(&flight));
-        Role::Lead(Lead { flights: Arc::clone(self), key, flight })
+        Role::Lead(Lead {
+            flights: Arc::clone(self),
+            key,
+            flight,
+        })
     }
 
     /// Keeps the running fetches of a URL from being stored or joined.
     pub(crate) fn void(&self, key: Id) {
-        self.running.lock().get(&key).into_iter().flatten().for_each(|flight| flight.is_void.store(true, Ordering::SeqCst));
+        self.running
+            .lock()
+            .get(&key)
+            .into_iter()
+            .flatten()
+            .for_each(|flight| flight.is_void.store(true, Ordering::SeqCst));
     }
 
     pub(crate) fn is_unstorable(&self, kind: Id, now: WallTime) -> bool {
-        self.unstorable.get(&kind).is_some_and(|since| now.0.abs_diff(since.0) < REMEMBERED_FOR)
+        self.unstorable
+            .get(&kind)
+            .is_some_and(|since| now.0.abs_diff(since.0) < REMEMBERED_FOR)
     }
 
     pub(crate) fn on_unstorable(&self, kind: Id, now: WallTime) {

@@ -1,12 +1,13 @@
-//! The HTTP cache: all nodes of an owner are one shared cache in front of other web servers, the *origins* (proposal
-//! 0049).
+//! The HTTP cache: all nodes of an owner are one shared cache in front of other web servers, the
+//! *origins* (proposal 0049).
 //!
 //! ```text
 //! client --> any node --miss--> the URL's home --miss--> origin
 //!            entries            entries
 //! ```
 //!
-//! The caller names the origin of each request, and what the rules of its site say. The cache knows no sites.
+//! The caller names the origin of each request, and what the rules of its site say. The cache knows
+//! no sites.
 //!
 //! | module | contents |
 //! |---|---|
@@ -76,7 +77,8 @@ use self::purges::PurgeLog;
 pub use self::rules::sharing::{Sharing, without_parameters};
 pub use self::visit::{Destination, serve};
 
-/// The memory for large chunks from the disk that are not sent yet, in bytes. A guess: 200 downloads at full speed.
+/// The memory for large chunks from the disk that are not sent yet, in bytes. A guess: 200
+/// downloads at full speed.
 const BUFFERS: usize = 64 << 20;
 
 /// The cache of a node, which all its workers share.
@@ -102,9 +104,15 @@ pub struct Worker {
 }
 
 impl Cache {
-    /// Opens the cache in a folder, which is created when it is first needed. `memory` is the room for popular
-    /// responses, and again for compressed ones, in bytes. This blocks while it reads the index.
-    pub fn open(folder: &Path, store: &Store, memory: usize, traffic: Arc<Traffic>) -> io::Result<Arc<Self>> {
+    /// Opens the cache in a folder, which is created when it is first needed. `memory` is the room
+    /// for popular responses, and again for compressed ones, in bytes. This blocks while it reads
+    /// the index.
+    pub fn open(
+        folder: &Path,
+        store: &Store,
+        memory: usize,
+        traffic: Arc<Traffic>,
+    ) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             is_in_use: watch::Sender::default(),
             purges: PurgeLog::open(folder, store.identity().id)?,
@@ -117,7 +125,8 @@ impl Cache {
         }))
     }
 
-    /// An origin with those settings. From the first one on, the node follows the purges of the others.
+    /// An origin with those settings. From the first one on, the node follows the purges of the
+    /// others.
     pub fn origin(&self, config: OriginConfig) -> Arc<Origin> {
         self.is_in_use.send_replace(true);
         Arc::new(Origin::new(config))
@@ -125,8 +134,20 @@ impl Cache {
 
     /// Its size, and the state of these origins.
     pub fn describe(&self, origins: &[Arc<Origin>]) -> CacheResponse {
-        let origins = origins.iter().map(|origin| (format!("{}/{}", origin.config.site, origin.config.name), origin.describe())).collect();
-        CacheResponse { bytes: self.entries.disk.bytes(), items: self.entries.disk.items(), origins }
+        let origins = origins
+            .iter()
+            .map(|origin| {
+                (
+                    format!("{}/{}", origin.config.site, origin.config.name),
+                    origin.describe(),
+                )
+            })
+            .collect();
+        CacheResponse {
+            bytes: self.entries.disk.bytes(),
+            items: self.entries.disk.items(),
+            origins,
+        }
     }
 
     /// Drops the entries of a URL, and what its running fetches would store.
@@ -139,7 +160,11 @@ impl Cache {
 impl Worker {
     /// The cache for the thread of that service.
     pub fn new(cache: Arc<Cache>, service: Data<Service>) -> Self {
-        Self { cache, service, connections: LazyCell::new(Connections::new) }
+        Self {
+            cache,
+            service,
+            connections: LazyCell::new(Connections::new),
+        }
     }
 
     fn id(&self) -> NodeId {

@@ -21,7 +21,8 @@ use crate::status::Outcome;
 
 /// The least time between two log lines about the errors of an origin.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// After a page that could not be shared, so many that could must follow before new pages go through their homes again.
+/// After a page that could not be shared, so many that could must follow before new pages go
+/// through their homes again.
 const PAGES_TO_TRUST: u8 = 9;
 
 /// The settings of an origin.
@@ -45,25 +46,29 @@ pub struct OriginConfig {
     pub ca: Option<String>,
     /// The zone whose nodes are the homes of its URLs.
     pub shield: Option<String>,
-    /// Whether it is a mirror: it gets its own name instead of the public one, and more of its responses are shared.
+    /// Whether it is a mirror: it gets its own name instead of the public one, and more of its
+    /// responses are shared.
     pub is_mirror: bool,
     /// The headers that an anonymous request may have besides the usual ones, in lowercase.
     pub anonymous_headers: Vec<String>,
 }
 
-/// What the rules of a site change about a request or the lifetime of its response. It is part of the key, so a
-/// response that was stored under other rules is not served.
+/// What the rules of a site change about a request or the lifetime of its response. It is part of
+/// the key, so a response that was stored under other rules is not served.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Terms {
     /// The lifetime of a response that says nothing about caching, in seconds.
     pub lifetime: Option<u64>,
     /// The default of `stale-if-error`, in seconds.
     pub stale: Option<u64>,
-    /// A hash of the list of private cookies. A response that was fetched with one must not outlast a change of it.
+    /// A hash of the list of private cookies. A response that was fetched with one must not outlast
+    /// a change of it.
     pub private_cookies: Option<u64>,
-    /// The headers that are set for the origin, with names in lowercase. An empty value removes one.
+    /// The headers that are set for the origin, with names in lowercase. An empty value removes
+    /// one.
     pub headers: Vec<(String, String)>,
-    /// The path and the query of a proxy rule. The origin gets them in place of the public ones, and its own name.
+    /// The path and the query of a proxy rule. The origin gets them in place of the public ones,
+    /// and its own name.
     pub target: Option<String>,
 }
 
@@ -102,15 +107,30 @@ pub struct Origin {
 impl PublicUrl {
     /// The name with the port, as in `Host`.
     pub(crate) fn host(&self) -> String {
-        self.port.map_or_else(|| self.name.clone(), |port| format!("{}:{port}", self.name))
+        self.port
+            .map_or_else(|| self.name.clone(), |port| format!("{}:{port}", self.name))
     }
 }
 
 impl Origin {
     pub(crate) fn new(config: OriginConfig) -> Self {
-        let OriginConfig { urls, host, sni, is_mirror, anonymous_headers, .. } = &config;
+        let OriginConfig {
+            urls,
+            host,
+            sni,
+            is_mirror,
+            anonymous_headers,
+            ..
+        } = &config;
         Self {
-            id: Id::of([serde_json::json!([urls.first(), host, sni, is_mirror, anonymous_headers]).to_string()]),
+            id: Id::of([serde_json::json!([
+                urls.first(),
+                host,
+                sni,
+                is_mirror,
+                anonymous_headers
+            ])
+            .to_string()]),
             servers: urls.iter().cloned().map(Server::new).collect(),
             lanes: Lanes::new(),
             distrust: AtomicU8::default(),
@@ -122,10 +142,12 @@ impl Origin {
         }
     }
 
-    /// The key of a URL. The origin learns the client's scheme and port, so these are part of the key.
+    /// The key of a URL. The origin learns the client's scheme and port, so these are part of the
+    /// key.
     pub(crate) fn key(&self, url: &PublicUrl, terms: &Terms) -> Id {
         let mut text = Vec::with_capacity(256);
-        serde_json::to_writer(&mut text, &(url, terms)).expect("these types are JSON, and a vector takes any bytes");
+        serde_json::to_writer(&mut text, &(url, terms))
+            .expect("these types are JSON, and a vector takes any bytes");
         Id::of([&self.id.bytes()[..], &text])
     }
 
@@ -141,7 +163,11 @@ impl Origin {
 
     /// Notes whether a page had a lifetime, and could be stored.
     pub(crate) fn on_page(&self, is_shared: bool) {
-        let left = if is_shared { self.distrust.load(Ordering::Relaxed).saturating_sub(1) } else { PAGES_TO_TRUST };
+        let left = if is_shared {
+            self.distrust.load(Ordering::Relaxed).saturating_sub(1)
+        } else {
+            PAGES_TO_TRUST
+        };
         self.distrust.store(left, Ordering::Relaxed);
     }
 
@@ -150,8 +176,15 @@ impl Origin {
         let mut logged = self.logged.lock();
         if logged.is_none_or(|logged| logged.elapsed() > LOG_INTERVAL) {
             *logged = Some(Instant::now());
-            let causes: Vec<_> = std::iter::successors(Some(error), |error| (*error).source()).map(ToString::to_string).collect();
-            tracing::warn!(site = self.config.site, origin = server.url, "a request to the origin got no response: {}", causes.join(": "));
+            let causes: Vec<_> = std::iter::successors(Some(error), |error| (*error).source())
+                .map(ToString::to_string)
+                .collect();
+            tracing::warn!(
+                site = self.config.site,
+                origin = server.url,
+                "a request to the origin got no response: {}",
+                causes.join(": ")
+            );
         }
     }
 
@@ -161,12 +194,22 @@ impl Origin {
 
     pub(crate) fn describe(&self) -> OriginResponse {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let requests: BTreeMap<_, _> = Outcome::ALL.map(str::to_owned).into_iter().zip(self.requests.iter().map(read)).collect();
-        let hit_rate = read(&self.requests[Outcome::Hit as usize]) as f64 / requests.values().sum::<u64>().max(1) as f64;
+        let requests: BTreeMap<_, _> = Outcome::ALL
+            .map(str::to_owned)
+            .into_iter()
+            .zip(self.requests.iter().map(read))
+            .collect();
+        let hit_rate = read(&self.requests[Outcome::Hit as usize]) as f64
+            / requests.values().sum::<u64>().max(1) as f64;
         OriginResponse {
             domain: self.config.domain.clone(),
             urls: self.config.urls.clone(),
-            down: self.servers.iter().filter(|server| server.is_down()).map(|server| server.url.clone()).collect(),
+            down: self
+                .servers
+                .iter()
+                .filter(|server| server.is_down())
+                .map(|server| server.url.clone())
+                .collect(),
             shield: self.config.shield.clone(),
             requests,
             hit_rate: (hit_rate * 1000.0).round() / 1000.0,

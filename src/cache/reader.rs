@@ -1,9 +1,12 @@
-//! Reads a range of a sliced body: from a fill, from the disk, or by fetching the slices that are missing.
+//! Reads a range of a sliced body: from a fill, from the disk, or by fetching the slices that are
+//! missing.
 //!
-//! 1. Missing slices are fetched with `If-Range`, and are used only if they have the same validator and length, and may
-//!    be stored. So no response mixes two versions, or has bytes that were meant for another client.
-//! 2. If the version has changed, the entry is dropped, and a response that has begun breaks off. To make that rare,
-//!    the first slice that is neither stored nor arriving is requested before a response begins.
+//! 1. Missing slices are fetched with `If-Range`, and are used only if they have the same validator
+//!    and length, and may be stored. So no response mixes two versions, or has bytes that were
+//!    meant for another client.
+//! 2. If the version has changed, the entry is dropped, and a response that has begun breaks off.
+//!    To make that rare, the first slice that is neither stored nor arriving is requested before a
+//!    response begins.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -34,7 +37,8 @@ const MAX_FETCHES: usize = 5;
 const PAUSE: Duration = Duration::from_secs(1);
 /// The chunk of a reader whose address has used up its share of the buffers, in bytes.
 const SMALL_CHUNK: usize = 16 << 10;
-/// How long a response waits for a probe (a guess). An origin that serves one request at a time cannot answer it yet.
+/// How long a response waits for a probe (a guess). An origin that serves one request at a time
+/// cannot answer it yet.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Reader {
@@ -75,23 +79,39 @@ impl Reader {
         if self.follower.is_some() {
             return Ok(false);
         }
-        let Some(gap) = self.request.cache().entries.first_gap(self.slices.id, &self.range) else { return Ok(false) };
+        let Some(gap) = self
+            .request
+            .cache()
+            .entries
+            .first_gap(self.slices.id, &self.range)
+        else {
+            return Ok(false);
+        };
         let mut follower = self.follow(gap)?;
         if !follower.is_open() {
             follower.opened().await?;
-        } else if timeout(PROBE_TIMEOUT, self.probe(follower.fill.end())).await == Ok(Err(CacheError::Changed)) {
-            // Other errors may be over when the slice is needed: the origin may only have refused a second connection.
+        } else if timeout(PROBE_TIMEOUT, self.probe(follower.fill.end())).await
+            == Ok(Err(CacheError::Changed))
+        {
+            // Other errors may be over when the slice is needed: the origin may only have refused a
+            // second connection.
             return Err(CacheError::Changed);
         }
         self.follower = Some(follower);
         Ok(true)
     }
 
-    /// Requests the first slice after `position` that is neither stored nor arriving, and waits for its response to
-    /// begin. Unlike the fills that began earlier, this shows whether the version is still available.
+    /// Requests the first slice after `position` that is neither stored nor arriving, and waits for
+    /// its response to begin. Unlike the fills that began earlier, this shows whether the version
+    /// is still available.
     async fn probe(&self, mut position: u64) -> Result<(), CacheError> {
         let entries = &self.request.cache().entries;
-        let gap_after = |position: u64| entries.first_gap(self.slices.id, &(position.checked_next_multiple_of(SLICE)?..self.range.end));
+        let gap_after = |position: u64| {
+            entries.first_gap(
+                self.slices.id,
+                &(position.checked_next_multiple_of(SLICE)?..self.range.end),
+            )
+        };
         while let Some(gap) = gap_after(position) {
             let mut follower = self.follow(gap.start..gap.start + SLICE)?;
             if !follower.is_open() {
@@ -103,14 +123,19 @@ impl Reader {
     }
 
     pub(crate) fn into_stream(self) -> Chunks {
-        stream::try_unfold(self, |mut reader| async move { Ok(reader.next().await?.map(|bytes| (bytes, reader))) }).boxed_local()
+        stream::try_unfold(self, |mut reader| async move {
+            Ok(reader.next().await?.map(|bytes| (bytes, reader)))
+        })
+        .boxed_local()
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, CacheError> {
         if self.range.is_empty() {
             return Ok(None);
         }
-        let Some(mut bytes) = self.read().await? else { return Ok(None) };
+        let Some(mut bytes) = self.read().await? else {
+            return Ok(None);
+        };
         bytes.truncate(usize::try_from(self.range.end - self.range.start).unwrap_or(usize::MAX));
         self.range.start += bytes.len() as u64;
         Ok(Some(bytes))
@@ -120,12 +145,22 @@ impl Reader {
         let (entries, position) = (Arc::clone(&self.request.cache().entries), self.range.start);
         let mut fetches = 0..MAX_FETCHES;
         loop {
-            let next = if let Some(follower) = &mut self.follower { follower.read(position).await } else { Next::Absent };
+            let next = if let Some(follower) = &mut self.follower {
+                follower.read(position).await
+            } else {
+                Next::Absent
+            };
             match next {
                 Next::Bytes(bytes) => return Ok(Some(bytes)),
                 Next::End(Ok(())) if self.slices.length.is_none() => return Ok(None),
-                Next::End(Err(failure)) if failure == CacheError::Changed || self.slices.validator.is_none() => return Err(failure),
-                Next::End(Err(CacheError::Unreachable | CacheError::Closed | CacheError::ServerError)) => sleep(PAUSE).await,
+                Next::End(Err(failure))
+                    if failure == CacheError::Changed || self.slices.validator.is_none() =>
+                {
+                    return Err(failure);
+                }
+                Next::End(Err(
+                    CacheError::Unreachable | CacheError::Closed | CacheError::ServerError,
+                )) => sleep(PAUSE).await,
                 Next::End(_) | Next::Absent => {}
             }
             if let Some(bytes) = entries.read(self.slices.id, position, self.is_hit).await {
@@ -133,25 +168,54 @@ impl Reader {
             }
             fetches.next().ok_or(CacheError::Truncated)?;
             let here = position - position % SLICE;
-            let gap = entries.first_gap(self.slices.id, &self.range).filter(|gap| gap.start == here);
+            let gap = entries
+                .first_gap(self.slices.id, &self.range)
+                .filter(|gap| gap.start == here);
             self.follower = Some(self.follow(gap.unwrap_or(here..here + SLICE))?);
         }
     }
 
     /// Charges a block to the client until it is sent, or else copies only its first bytes.
     fn within_share(&self, bytes: Bytes) -> Bytes {
-        match self.request.cache().buffers.take(self.request.payer(), BLOCK) {
-            Some(permit) => Bytes::from_owner(Charged { bytes, _permit: permit }),
+        match self
+            .request
+            .cache()
+            .buffers
+            .take(self.request.payer(), BLOCK)
+        {
+            Some(permit) => Bytes::from_owner(Charged {
+                bytes,
+                _permit: permit,
+            }),
             None => Bytes::copy_from_slice(&bytes[..bytes.len().min(SMALL_CHUNK)]),
         }
     }
 
     /// Follows a fill for a run of slices, which it begins if there is none.
     fn follow(&self, gap: Range<u64>) -> Result<Follower, CacheError> {
-        let length = self.slices.length.filter(|_| self.slices.validator.is_some()).ok_or(CacheError::Truncated)?;
-        let (range, except) = (gap.start..gap.end.min(length), self.follower.as_ref().map(|follower| &follower.fill));
-        let is_stored = || self.request.cache().entries.first_gap(self.slices.id, &(gap.start..gap.start + 1)).is_none();
-        let (follower, feeder) = self.request.cache().fills.join(self.slices.id, range.clone(), self.request.payer(), except, is_stored);
+        let length = self
+            .slices
+            .length
+            .filter(|_| self.slices.validator.is_some())
+            .ok_or(CacheError::Truncated)?;
+        let (range, except) = (
+            gap.start..gap.end.min(length),
+            self.follower.as_ref().map(|follower| &follower.fill),
+        );
+        let is_stored = || {
+            self.request
+                .cache()
+                .entries
+                .first_gap(self.slices.id, &(gap.start..gap.start + 1))
+                .is_none()
+        };
+        let (follower, feeder) = self.request.cache().fills.join(
+            self.slices.id,
+            range.clone(),
+            self.request.payer(),
+            except,
+            is_stored,
+        );
         if let Some(feeder) = feeder {
             actix_rt::spawn(Box::pin(
                 Gap {
@@ -176,7 +240,11 @@ impl Gap {
             feeder.store_slice(entries).await;
         } else if end == Err(CacheError::Changed) {
             let id = self.slices.id;
-            entries.remove(self.request.key, move |entry| entry.slices().is_some_and(|stored| stored.id == id)).await;
+            entries
+                .remove(self.request.key, move |entry| {
+                    entry.slices().is_some_and(|stored| stored.id == id)
+                })
+                .await;
         }
         feeder.finish(end);
     }
@@ -185,11 +253,18 @@ impl Gap {
         loop {
             let before = feeder.received;
             let end = match self.fetch(before).await {
-                Ok((body, start)) => feeder.receive(&self.request.cache().entries, body, start).await,
+                Ok((body, start)) => {
+                    feeder
+                        .receive(&self.request.cache().entries, body, start)
+                        .await
+                }
                 Err(failure) => Err(failure),
             };
             // Some origins send less than they are asked for.
-            if end != Err(CacheError::Truncated) || feeder.received == before || !feeder.has_readers() {
+            if end != Err(CacheError::Truncated)
+                || feeder.received == before
+                || !feeder.has_readers()
+            {
                 return end;
             }
         }
@@ -197,22 +272,47 @@ impl Gap {
 
     /// A body with the bytes from `first` on, and the position at which it begins.
     async fn fetch(&self, first: u64) -> Result<(Chunks, u64), CacheError> {
-        let (request, headers) = (&self.request, self.headers(first).ok_or(CacheError::Changed)?);
-        // The home may have an older version than this node. Only the origin can say that this one is outdated.
-        if let Some(Ok(found)) = request.ask_home(&headers, false).await.map(|answer| self.check(answer?, first)) {
+        let (request, headers) = (
+            &self.request,
+            self.headers(first).ok_or(CacheError::Changed)?,
+        );
+        // The home may have an older version than this node. Only the origin can say that this one
+        // is outdated.
+        if let Some(Ok(found)) = request
+            .ask_home(&headers, false)
+            .await
+            .map(|answer| self.check(answer?, first))
+        {
             return Ok(found);
         }
-        self.check(request.ask_origin(Lane::Caching, &Method::GET, &headers).await?, first)
+        self.check(
+            request
+                .ask_origin(Lane::Caching, &Method::GET, &headers)
+                .await?,
+            first,
+        )
     }
 
     fn headers(&self, first: u64) -> Option<HeaderMap> {
         let mut headers = conditions::unconditional(&self.request.headers);
-        headers.insert(header::RANGE, HeaderValue::try_from(format!("bytes={first}-{}", self.end - 1)).ok()?);
-        headers.insert(header::IF_RANGE, HeaderValue::try_from(self.slices.validator.as_ref()?).ok()?);
+        headers.insert(
+            header::RANGE,
+            HeaderValue::try_from(format!("bytes={first}-{}", self.end - 1)).ok()?,
+        );
+        headers.insert(
+            header::IF_RANGE,
+            HeaderValue::try_from(self.slices.validator.as_ref()?).ok()?,
+        );
         Some(headers)
     }
 
-    fn check(&self, Response { head, length, body, .. }: Response, first: u64) -> Result<(Chunks, u64), CacheError> {
+    fn check(
+        &self,
+        Response {
+            head, length, body, ..
+        }: Response,
+        first: u64,
+    ) -> Result<(Chunks, u64), CacheError> {
         let found = match head.status.as_u16() {
             200 => length.map(|length| (0, length)),
             206 => conditions::content_range(&head).map(|(part, length)| (part.start, length)),
@@ -221,12 +321,24 @@ impl Gap {
             // This client may have provoked the error, so the entry stays.
             _ => return Err(CacheError::NotShared),
         };
-        let is_same = self.slices.validator.as_ref().is_some_and(|validator| conditions::has_validator(&head, validator));
-        let (start, _) =
-            found.filter(|(start, length)| is_same && *start <= first && self.slices.length == Some(*length)).ok_or(CacheError::Changed)?;
+        let is_same = self
+            .slices
+            .validator
+            .as_ref()
+            .is_some_and(|validator| conditions::has_validator(&head, validator));
+        let (start, _) = found
+            .filter(|(start, length)| {
+                is_same && *start <= first && self.slices.length == Some(*length)
+            })
+            .ok_or(CacheError::Changed)?;
         let (whole, asked) = (conditions::whole(&head), &self.request.headers);
         // A 206 need not repeat `Content-Encoding`, which the variant may depend on.
-        let is_same_variant = [Id::default(), self.variant].contains(&storing::variant(&whole.headers, asked));
-        if is_same_variant && storing::may_store(&whole, asked) { Ok((body, start)) } else { Err(CacheError::NotShared) }
+        let is_same_variant =
+            [Id::default(), self.variant].contains(&storing::variant(&whole.headers, asked));
+        if is_same_variant && storing::may_store(&whole, asked) {
+            Ok((body, start))
+        } else {
+            Err(CacheError::NotShared)
+        }
     }
 }

@@ -24,7 +24,8 @@ use crate::{Cache, Worker};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sender {
     Client,
-    /// Another node, for which this one is the home. It goes to the origin, and never to a third node.
+    /// Another node, for which this one is the home. It goes to the origin, and never to a third
+    /// node.
     Node {
         /// Whether that node has a stale response that can replace an error.
         has_fallback: bool,
@@ -42,7 +43,8 @@ pub(crate) struct Message {
     pub(crate) terms: Terms,
     /// The visitor's address, also if the request comes from another node.
     pub(crate) client: IpAddr,
-    /// Whether parts of the visitor's request are left out, so that only a shared response can answer it.
+    /// Whether parts of the visitor's request are left out, so that only a shared response can
+    /// answer it.
     pub(crate) is_trial: bool,
 }
 
@@ -67,8 +69,22 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    pub(crate) fn new(worker: Data<Worker>, origin: Arc<Origin>, message: Message, sender: Sender, departure: Departure) -> Rc<Self> {
-        let Message { method, url, headers, codings, terms, client, is_trial } = message;
+    pub(crate) fn new(
+        worker: Data<Worker>,
+        origin: Arc<Origin>,
+        message: Message,
+        sender: Sender,
+        departure: Departure,
+    ) -> Rc<Self> {
+        let Message {
+            method,
+            url,
+            headers,
+            codings,
+            terms,
+            client,
+            is_trial,
+        } = message;
         let key = origin.key(&url, &terms);
         let context = Context::new(&url.path, &headers, site_terms(&origin, &terms));
         Rc::new(Self {
@@ -94,13 +110,23 @@ impl Request {
         let message = Message {
             method: Method::GET,
             url: self.url.clone(),
-            headers: storing::on_behalf_of_all(&entry.head, &self.headers, site_terms(&self.origin, &self.terms)),
+            headers: storing::on_behalf_of_all(
+                &entry.head,
+                &self.headers,
+                site_terms(&self.origin, &self.terms),
+            ),
             codings: None,
             terms: self.terms.clone(),
             client: self.client,
             is_trial: false,
         };
-        Self::new(Data::clone(&self.worker), Arc::clone(&self.origin), message, self.sender, Departure::default())
+        Self::new(
+            Data::clone(&self.worker),
+            Arc::clone(&self.origin),
+            message,
+            self.sender,
+            Departure::default(),
+        )
     }
 
     /// Whom the pools charge for it.
@@ -108,7 +134,8 @@ impl Request {
         Client::at(self.client)
     }
 
-    /// The headers for a response that is expected to be for this client alone, so that the origin may compress it.
+    /// The headers for a response that is expected to be for this client alone, so that the origin
+    /// may compress it.
     pub(crate) fn own_headers(&self) -> HeaderMap {
         let mut headers = self.headers.clone();
         if let Some(codings) = &self.codings {
@@ -130,11 +157,15 @@ impl Request {
         PurgeTarget::covering(&self.url.name, &self.url.path)
     }
 
-    /// Names the requests whose responses are likely to be as storable as this one's. A client with a cookie or a range
-    /// must not spoil the sharing for the others.
+    /// Names the requests whose responses are likely to be as storable as this one's. A client with
+    /// a cookie or a range must not spoil the sharing for the others.
     pub(crate) fn kind(&self) -> Id {
         let is_partial = conditions::widened_range(&self.headers).is_some();
-        let traits = [self.context.identity as u8, storing::forbids_storing(&self.headers).into(), is_partial.into()];
+        let traits = [
+            self.context.identity as u8,
+            storing::forbids_storing(&self.headers).into(),
+            is_partial.into(),
+        ];
         Id::of([&self.key.bytes()[..], &traits])
     }
 
@@ -146,5 +177,10 @@ impl Request {
 
 fn site_terms<'a>(origin: &'a Origin, terms: &Terms) -> SiteTerms<'a> {
     let config = &origin.config;
-    SiteTerms { is_mirror: config.is_mirror, anonymous_headers: &config.anonymous_headers, lifetime: terms.lifetime, stale: terms.stale }
+    SiteTerms {
+        is_mirror: config.is_mirror,
+        anonymous_headers: &config.anonymous_headers,
+        lifetime: terms.lifetime,
+        stale: terms.stale,
+    }
 }

@@ -46,10 +46,20 @@ pub(crate) mod examples {
 
     /// The response to an anonymous request for a static file.
     pub(crate) fn head(status: u16, lines: &str) -> Head {
-        head_in(Context::new("/a.css", &HeaderMap::new(), SiteTerms::default()), status, lines)
+        head_in(
+            Context::new("/a.css", &HeaderMap::new(), SiteTerms::default()),
+            status,
+            lines,
+        )
     }
 
     pub(crate) fn head_in(context: Context, status: u16, lines: &str) -> Head {
-        Head::new(StatusCode::from_u16(status).unwrap(), headers(lines), context, NOW, NOW)
+        Head::new(
+            StatusCode::from_u16(status).unwrap(),
+            headers(lines),
+            context,
+            NOW,
+            NOW,
+        )
     }
 }

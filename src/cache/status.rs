@@ -1,4 +1,5 @@
-//! What the cache has done with a request, for `Cache-Status` (RFC 9211), the metrics and error responses.
+//! What the cache has done with a request, for `Cache-Status` (RFC 9211), the metrics and error
+//! responses.
 
 use actix_web::http::StatusCode;
 use gossip_cdn_schema::site::misses::MissReason;
@@ -26,25 +27,44 @@ pub(crate) struct Status(pub(crate) Outcome, pub(crate) &'static str);
 
 impl Status {
     pub(crate) const HIT: Self = Self(Outcome::Hit, "gossip-cdn; hit");
-    pub(crate) const WHILE_REVALIDATING: Self = Self(Outcome::Stale, "gossip-cdn; hit; detail=stale-while-revalidate");
-    pub(crate) const IN_PLACE_OF_ERROR: Self = Self(Outcome::Stale, "gossip-cdn; fwd=stale; detail=stale-if-error");
-    pub(crate) const REVALIDATED: Self = Self(Outcome::Revalidated, "gossip-cdn; fwd=stale; fwd-status=304");
+    pub(crate) const WHILE_REVALIDATING: Self = Self(
+        Outcome::Stale,
+        "gossip-cdn; hit; detail=stale-while-revalidate",
+    );
+    pub(crate) const IN_PLACE_OF_ERROR: Self = Self(
+        Outcome::Stale,
+        "gossip-cdn; fwd=stale; detail=stale-if-error",
+    );
+    pub(crate) const REVALIDATED: Self = Self(
+        Outcome::Revalidated,
+        "gossip-cdn; fwd=stale; fwd-status=304",
+    );
     pub(crate) const STORED: Self = Self(Outcome::Miss, "gossip-cdn; fwd=miss; stored");
     pub(crate) const COLLAPSED: Self = Self(Outcome::Miss, "gossip-cdn; fwd=miss; collapsed");
     pub(crate) const PARTIAL: Self = Self(Outcome::Miss, "gossip-cdn; fwd=partial");
     pub(crate) const NOT_STORED: Self = Self(Outcome::Miss, "gossip-cdn; fwd=miss; stored=?0");
-    pub(crate) const NO_ROOM: Self = Self(Outcome::Miss, "gossip-cdn; fwd=miss; stored=?0; detail=busy");
+    pub(crate) const NO_ROOM: Self = Self(
+        Outcome::Miss,
+        "gossip-cdn; fwd=miss; stored=?0; detail=busy",
+    );
     pub(crate) const BYPASS: Self = Self(Outcome::Bypass, "gossip-cdn; fwd=bypass");
     pub(crate) const METHOD: Self = Self(Outcome::Bypass, "gossip-cdn; fwd=method");
 
-    /// Why a request with this status was a miss, if it was one. `found` is what its lookup or its response has shown.
-    pub(crate) fn reason(self, response: StatusCode, found: Option<MissReason>) -> Option<MissReason> {
+    /// Why a request with this status was a miss, if it was one. `found` is what its lookup or its
+    /// response has shown.
+    pub(crate) fn reason(
+        self,
+        response: StatusCode,
+        found: Option<MissReason>,
+    ) -> Option<MissReason> {
         Some(match self {
             Self::HIT | Self::WHILE_REVALIDATING => return None,
             Self::METHOD => MissReason::Method,
             Self::PARTIAL => MissReason::Partial,
             Self::NO_ROOM => MissReason::Busy,
-            _ if self == Self::IN_PLACE_OF_ERROR || response.is_server_error() => MissReason::OriginFailed,
+            _ if self == Self::IN_PLACE_OF_ERROR || response.is_server_error() => {
+                MissReason::OriginFailed
+            }
             _ => found.unwrap_or(MissReason::Request),
         })
     }
@@ -75,23 +95,44 @@ impl CacheError {
     /// The response for a client.
     pub(crate) fn problem(self) -> Problem {
         let (status, kind, detail) = match self {
-            Self::Unreachable | Self::Closed => {
-                (StatusCode::BAD_GATEWAY, "origin-unreachable", "The server behind this cache cannot be reached.")
-            }
-            Self::Timeout => (StatusCode::GATEWAY_TIMEOUT, "origin-timeout", "The server behind this cache did not respond in time."),
-            Self::Busy => (StatusCode::GATEWAY_TIMEOUT, "origin-busy", "Too many requests are waiting for the server behind this cache."),
-            Self::Changed => (StatusCode::BAD_GATEWAY, "origin-changed", "This file keeps changing at the server behind this cache."),
-            Self::ServerError | Self::Truncated | Self::NotShared => {
-                (StatusCode::BAD_GATEWAY, "origin-failed", "The server behind this cache has failed.")
-            }
+            Self::Unreachable | Self::Closed => (
+                StatusCode::BAD_GATEWAY,
+                "origin-unreachable",
+                "The server behind this cache cannot be reached.",
+            ),
+            Self::Timeout => (
+                StatusCode::GATEWAY_TIMEOUT,
+                "origin-timeout",
+                "The server behind this cache did not respond in time.",
+            ),
+            Self::Busy => (
+                StatusCode::GATEWAY_TIMEOUT,
+                "origin-busy",
+                "Too many requests are waiting for the server behind this cache.",
+            ),
+            Self::Changed => (
+                StatusCode::BAD_GATEWAY,
+                "origin-changed",
+                "This file keeps changing at the server behind this cache.",
+            ),
+            Self::ServerError | Self::Truncated | Self::NotShared => (
+                StatusCode::BAD_GATEWAY,
+                "origin-failed",
+                "The server behind this cache has failed.",
+            ),
         };
-        Problem::new(status, kind, format!("{detail} Try again later."))
-            .header("Cache-Status", format_args!("gossip-cdn; fwd=miss; detail={kind}"))
+        Problem::new(status, kind, format!("{detail} Try again later.")).header(
+            "Cache-Status",
+            format_args!("gossip-cdn; fwd=miss; detail={kind}"),
+        )
     }
 }
 
 impl From<CacheError> for std::io::Error {
     fn from(failure: CacheError) -> Self {
-        Self::other(format!("the response from an origin broke off: {}", failure.problem().kind()))
+        Self::other(format!(
+            "the response from an origin broke off: {}",
+            failure.problem().kind()
+        ))
     }
 }

@@ -1,7 +1,8 @@
 //! Answers a visitor's request: from the cache, or straight from the origin.
 //!
-//! Cookies and query parameters are left out only on *trial*. If the response to a trial cannot be shared, it is
-//! discarded with all its headers, and the request is repeated as it came. The second response is never stored.
+//! Cookies and query parameters are left out only on *trial*. If the response to a trial cannot be
+//! shared, it is discarded with all its headers, and the request is repeated as it came. The second
+//! response is never stored.
 
 use std::cell::Cell;
 use std::net::IpAddr;
@@ -45,7 +46,8 @@ pub struct Destination<'a> {
     pub sharing: Sharing<'a>,
     /// Whether `Authorization` has a password of the site, which the origin must not get.
     pub has_site_password: bool,
-    /// Whether the site allows the path in a header such as `X-Original-URL`. Otherwise that header is removed.
+    /// Whether the site allows the path in a header such as `X-Original-URL`. Otherwise that header
+    /// is removed.
     pub keeps_path_override: bool,
 }
 
@@ -57,34 +59,72 @@ pub async fn serve(
     body: Payload,
 ) -> Result<HttpResponse, Problem> {
     if forwarding::is_loop(client.headers(), destination.name) {
-        let why = "The origin of this site leads back to the cache; check it with `gossip-cdn site show`.";
+        let why = "The origin of this site leads back to the cache; check it with `gossip-cdn \
+                   site show`.";
         return Err(Problem::new(StatusCode::LOOP_DETECTED, "loop", why));
     }
-    let visit = Visit { worker: &worker, destination: &destination, client, departure: Departure::of(client), reason: Cell::default() };
+    let visit = Visit {
+        worker: &worker,
+        destination: &destination,
+        client,
+        departure: Departure::of(client),
+        reason: Cell::default(),
+    };
     // A write goes on without its client anyway.
-    let departure = if client.method().is_safe() { visit.departure.clone() } else { Departure::default() };
-    let answer = unless_departed(&departure, pin!(visit.answer(body))).await.unwrap_or(Err(CacheError::Timeout));
+    let departure = if client.method().is_safe() {
+        visit.departure.clone()
+    } else {
+        Departure::default()
+    };
+    let answer = unless_departed(&departure, pin!(visit.answer(body)))
+        .await
+        .unwrap_or(Err(CacheError::Timeout));
     let (outcome, reason) = match &answer {
-        Ok((response, status)) => (status.0, status.reason(response.status(), visit.reason.get())),
+        Ok((response, status)) => (
+            status.0,
+            status.reason(response.status(), visit.reason.get()),
+        ),
         Err(_) => (Outcome::Error, Some(MissReason::OriginFailed)),
     };
     destination.origin.count(outcome);
-    note(client, |details| details.cache = Some(CacheResult { name: Outcome::ALL[outcome as usize], reason }));
+    note(client, |details| {
+        details.cache = Some(CacheResult {
+            name: Outcome::ALL[outcome as usize],
+            reason,
+        })
+    });
     let (mut response, Status(_, status)) = answer.map_err(CacheError::problem)?;
     if client.version() < Version::HTTP_11 && response.body().size() == BodySize::Stream {
         // The server would send chunks, which this client cannot read.
         response.head_mut().no_chunking(true);
-        response.head_mut().set_connection_type(ConnectionType::Close);
+        response
+            .head_mut()
+            .set_connection_type(ConnectionType::Close);
     }
-    response.headers_mut().append(header::CACHE_STATUS, HeaderValue::from_static(status));
+    response
+        .headers_mut()
+        .append(header::CACHE_STATUS, HeaderValue::from_static(status));
     Ok(response)
 }
 
 impl Destination<'_> {
     /// A visitor's request as it would go to the origin.
-    pub(crate) fn message(&self, method: Method, url: PublicUrl, headers: &HeaderMap, client: IpAddr) -> Message {
-        let mut headers =
-            forwarding::for_origin(headers, &Forwarded { name: &url.name, host: &url.host(), client, is_https: url.is_https });
+    pub(crate) fn message(
+        &self,
+        method: Method,
+        url: PublicUrl,
+        headers: &HeaderMap,
+        client: IpAddr,
+    ) -> Message {
+        let mut headers = forwarding::for_origin(
+            headers,
+            &Forwarded {
+                name: &url.name,
+                host: &url.host(),
+                client,
+                is_https: url.is_https,
+            },
+        );
         headers.retain(|name, _| match Override::of(name.as_str()) {
             // Another host name may have other guards.
             Some(Override::Host) => false,
@@ -94,11 +134,23 @@ impl Destination<'_> {
         if self.has_site_password {
             headers.remove(header::AUTHORIZATION);
         }
-        Message { method, url, headers, codings: None, terms: self.terms.clone(), client, is_trial: false }
+        Message {
+            method,
+            url,
+            headers,
+            codings: None,
+            terms: self.terms.clone(),
+            client,
+            is_trial: false,
+        }
     }
 
     pub(crate) fn plan(&self, message: &Message) -> Plan {
-        self.sharing.plan(&message.url.path, &message.headers, self.origin.config.is_mirror)
+        self.sharing.plan(
+            &message.url.path,
+            &message.headers,
+            self.origin.config.is_mirror,
+        )
     }
 }
 
@@ -133,7 +185,10 @@ impl Visit<'_> {
         let client = self.client;
         let is_read = matches!(*client.method(), Method::GET | Method::HEAD);
         if client.method() == Method::GET && forwarding::is_websocket(client.headers()) {
-            return Ok((Box::pin(self.request(self.message()).tunnel(client, body)).await?, Status::BYPASS));
+            return Ok((
+                Box::pin(self.request(self.message()).tunnel(client, body)).await?,
+                Status::BYPASS,
+            ));
         }
         if is_read
             && !bypass::has_body(client)
@@ -147,7 +202,14 @@ impl Visit<'_> {
         let request = self.request(message);
         let response = Box::pin(request.bypass(client, body)).await?;
         self.reason.set(self.reason.get().or(request.reason.get()));
-        Ok((response, if is_read { Status::BYPASS } else { Status::METHOD }))
+        Ok((
+            response,
+            if is_read {
+                Status::BYPASS
+            } else {
+                Status::METHOD
+            },
+        ))
     }
 
     /// `None` if the request has to go past the cache.
@@ -155,7 +217,11 @@ impl Visit<'_> {
         let message = self.message();
         let trial = match self.destination.plan(&message) {
             Plan::Bypass(_) => {
-                self.reason.set(Some(if self.destination.sharing.bypass { MissReason::Rule } else { MissReason::PrivateCookie }));
+                self.reason.set(Some(if self.destination.sharing.bypass {
+                    MissReason::Rule
+                } else {
+                    MissReason::PrivateCookie
+                }));
                 return Ok(None);
             }
             Plan::AsItCame => None,
@@ -165,10 +231,14 @@ impl Visit<'_> {
         match (request.look_up().await, trial) {
             (Err(CacheError::NotShared), Some(_)) => Ok(None),
             (Ok((response, status)), Some(trial))
-                if status == Status::NOT_STORED || !trial.accepts(response.status(), response.headers()) =>
+                if status == Status::NOT_STORED
+                    || !trial.accepts(response.status(), response.headers()) =>
             {
                 if !response.status().is_server_error() {
-                    request.cache().flights.on_unstorable(request.kind_of_trial(), request.now());
+                    request
+                        .cache()
+                        .flights
+                        .on_unstorable(request.kind_of_trial(), request.now());
                 }
                 Ok(None)
             }
@@ -181,12 +251,32 @@ impl Visit<'_> {
 
     fn message(&self) -> Message {
         let client = self.client;
-        let path = client.uri().path_and_query().map_or("/", |path| path.as_str()).to_owned();
-        let url = PublicUrl { is_https: is_https(client), name: self.destination.name.to_owned(), port: host_port(client.head()), path };
-        self.destination.message(client.method().clone(), url, client.headers(), sender_of(client).address)
+        let path = client
+            .uri()
+            .path_and_query()
+            .map_or("/", |path| path.as_str())
+            .to_owned();
+        let url = PublicUrl {
+            is_https: is_https(client),
+            name: self.destination.name.to_owned(),
+            port: host_port(client.head()),
+            path,
+        };
+        self.destination.message(
+            client.method().clone(),
+            url,
+            client.headers(),
+            sender_of(client).address,
+        )
     }
 
     fn request(&self, message: Message) -> Rc<Request> {
-        Request::new(Data::clone(self.worker), Arc::clone(self.destination.origin), message, Sender::Client, self.departure.clone())
+        Request::new(
+            Data::clone(self.worker),
+            Arc::clone(self.destination.origin),
+            message,
+            Sender::Client,
+            self.departure.clone(),
+        )
     }
 }

@@ -30,10 +30,13 @@ pub struct KeyArgs {
 #[derive(Debug, Subcommand)]
 enum KeyCommand {
     /// Issue an access key; prints its id and secret as environment variables
-    #[command(after_help = "Example: gossip-cdn key create shop --bucket shop\n         \
-                            gossip-cdn key create restic --may read,create:backups --may delete:backups/locks/")]
+    #[command(
+        after_help = "Example: gossip-cdn key create shop --bucket shop\n         gossip-cdn key \
+                      create restic --may read,create:backups --may delete:backups/locks/"
+    )]
     Create(CreateArgs),
-    /// Save an access key for a node, and make that node the default; reads the key from the terminal or standard input
+    /// Save an access key for a node, and make that node the default; reads the key from the
+    /// terminal or standard input
     #[command(after_help = "Example: gossip-cdn key login https://files.example.org")]
     Login(login::LoginArgs),
     /// Remove a saved access key from this machine
@@ -64,9 +67,10 @@ struct CreateArgs {
     /// Let the key publish previews of this site, and nothing else; can be repeated
     #[arg(long, value_name = "SITE", conflicts_with = "may")]
     previews: Vec<String>,
-    /// Rights, comma-separated: read, get (download but not list), list, write, create (upload but not replace), delete,
-    /// destroy (remove versions), lock (set object locks), metrics, admin. Without a bucket, they apply to each --bucket,
-    /// or else to everything; can be repeated [default: read,write,delete]
+    /// Rights, comma-separated: read, get (download but not list), list, write, create (upload but
+    /// not replace), delete, destroy (remove versions), lock (set object locks), metrics, admin.
+    /// Without a bucket, they apply to each --bucket, or else to everything; can be repeated
+    /// [default: read,write,delete]
     #[arg(long, value_name = "RIGHTS[:BUCKET[/PREFIX]]")]
     may: Vec<String>,
     /// Read the id and the secret from the terminal or standard input, instead of generating them
@@ -88,34 +92,74 @@ pub(crate) async fn run(screen: &Screen, arguments: KeyArgs) -> Outcome {
         KeyCommand::Login(arguments) => login::login(screen, arguments).await,
         KeyCommand::Logout(arguments) => login::logout(screen, arguments),
         KeyCommand::Ls { connection } => {
-            let found: Verbatim<AccessKeysResponse> = connection.admin().await?.json("/-/keys").await?;
-            screen.show(&found.json, &rows(found.read.keys)).map(|()| Tally::default())
+            let found: Verbatim<AccessKeysResponse> =
+                connection.admin().await?.json("/-/keys").await?;
+            screen
+                .show(&found.json, &rows(found.read.keys))
+                .map(|()| Tally::default())
         }
         KeyCommand::Revoke { ids, connection } => {
-            delete(screen, &connection.admin().await?, "/-/keys", ids.iter().map(|id| escaped(id))).await
+            delete(
+                screen,
+                &connection.admin().await?,
+                "/-/keys",
+                ids.iter().map(|id| escaped(id)),
+            )
+            .await
         }
     }
 }
 
 async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
-    let CreateArgs { name, mut buckets, previews, may, given, span, bytes, connection } = arguments;
-    buckets.extend(previews.iter().map(|site| format!("{site}/{}", Series::Previews.prefix())));
+    let CreateArgs {
+        name,
+        mut buckets,
+        previews,
+        may,
+        given,
+        span,
+        bytes,
+        connection,
+    } = arguments;
+    buckets.extend(
+        previews
+            .iter()
+            .map(|site| format!("{site}/{}", Series::Previews.prefix())),
+    );
     let may = scope(may, &buckets);
     KeyScope::parse(&may).map_err(|bad| CommandError::Usage(bad.to_string()))?;
     let (seconds, bytes) = (span.map(|span| span.0.as_secs()), bytes.map(|size| size.0));
     let client = connection.admin().await?;
-    let (id, secret) = given.then(read_key).transpose()?.map(|key| (key.id, key.secret)).unzip();
-    let request = AccessKeyRequest { name: name.unwrap_or_default(), may, seconds, until: None, id, secret, bytes };
+    let (id, secret) = given
+        .then(read_key)
+        .transpose()?
+        .map(|key| (key.id, key.secret))
+        .unzip();
+    let request = AccessKeyRequest {
+        name: name.unwrap_or_default(),
+        may,
+        seconds,
+        until: None,
+        id,
+        secret,
+        bytes,
+    };
     let sent = client.write(Method::POST, "/-/keys").send_json(&request);
-    let key: Verbatim<AccessKeyResponse> = client.parse(&collect(client.success(sent).await?).await?)?;
+    let key: Verbatim<AccessKeyResponse> =
+        client.parse(&collect(client.success(sent).await?).await?)?;
     let id = printable(&key.read.id);
     let secret = printable(&key.read.secret.unwrap_or_default());
     let variables = format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}");
     screen.show(&key.json, if given { "" } else { &variables })?;
-    let once = if given { "" } else { "The secret is shown only once. " };
+    let once = if given {
+        ""
+    } else {
+        "The secret is shown only once. "
+    };
     screen.note(&format!(
         "{once}The key (permissions: {}) is valid on all your nodes until {}. Use its id and its \
-         secret in S3 clients, `curl -u ID:SECRET`, the console or `gossip-cdn login`. To revoke it: gossip-cdn key revoke {id}",
+         secret in S3 clients, `curl -u ID:SECRET`, the console or `gossip-cdn login`. To revoke \
+         it: gossip-cdn key revoke {id}",
         printable(&key.read.may.join(" ")),
         printable(key.read.until.as_deref().unwrap_or("it is revoked"))
     ));
@@ -124,22 +168,41 @@ async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
 
 /// The permissions that `--may` and `--bucket` stand for together.
 fn scope(may: Vec<String>, buckets: &[String]) -> Vec<String> {
-    let (placed, mut unplaced): (Vec<_>, Vec<_>) = may.into_iter().partition(|permission| permission.contains(':'));
+    let (placed, mut unplaced): (Vec<_>, Vec<_>) = may
+        .into_iter()
+        .partition(|permission| permission.contains(':'));
     if unplaced.is_empty() && (placed.is_empty() || !buckets.is_empty()) {
         unplaced.push(DEFAULT_RIGHTS.to_owned());
     }
     if !buckets.is_empty() {
-        unplaced = buckets.iter().map(|bucket| format!("{}:{bucket}", unplaced.join(","))).collect();
+        unplaced = buckets
+            .iter()
+            .map(|bucket| format!("{}:{bucket}", unplaced.join(",")))
+            .collect();
     }
     [unplaced, placed].concat()
 }
 
 fn rows(keys: Vec<AccessKeyResponse>) -> String {
-    let mut rows = vec![["ID", "NAME", "MAY", "UNTIL", "STATE", "USED"].map(String::from).to_vec()];
+    let mut rows = vec![
+        ["ID", "NAME", "MAY", "UNTIL", "STATE", "USED"]
+            .map(String::from)
+            .to_vec(),
+    ];
     for key in keys {
-        let used = key.used.zip(key.bytes).map(|(used, most)| format!("{} of {}", bytes(used), bytes(most)));
+        let used = key
+            .used
+            .zip(key.bytes)
+            .map(|(used, most)| format!("{} of {}", bytes(used), bytes(most)));
         let until = key.until.unwrap_or_else(|| "-".to_owned());
-        rows.push(vec![key.id, key.name, key.may.join(" "), until, key.state.name().to_owned(), used.unwrap_or_default()]);
+        rows.push(vec![
+            key.id,
+            key.name,
+            key.may.join(" "),
+            until,
+            key.state.name().to_owned(),
+            used.unwrap_or_default(),
+        ]);
     }
     table(&rows)
 }
@@ -153,13 +216,25 @@ mod tests {
         let words = |text: &str| Vec::from_iter(text.split_whitespace().map(String::from));
         for (may, buckets, expected) in [
             ("", "", "read,write,delete"),
-            ("", "app logs/a/", "read,write,delete:app read,write,delete:logs/a/"),
-            ("read create delete:app/locks/", "app", "read,create:app delete:app/locks/"),
+            (
+                "",
+                "app logs/a/",
+                "read,write,delete:app read,write,delete:logs/a/",
+            ),
+            (
+                "read create delete:app/locks/",
+                "app",
+                "read,create:app delete:app/locks/",
+            ),
             ("read:app", "", "read:app"),
             ("read:logs", "app", "read,write,delete:app read:logs"),
             ("metrics read:app", "", "metrics read:app"),
         ] {
-            assert_eq!(scope(words(may), &words(buckets)), words(expected), "--may {may} --bucket {buckets}");
+            assert_eq!(
+                scope(words(may), &words(buckets)),
+                words(expected),
+                "--may {may} --bucket {buckets}"
+            );
         }
     }
 }

@@ -9,7 +9,9 @@ use std::str::FromStr;
 use awc::http::{Method, Uri};
 use clap::{Args, Subcommand};
 use gossip_cdn_model::object::Object;
-use gossip_cdn_schema::buckets::{BucketResponse, BucketUsageResponse, BucketsResponse, KeysResponse};
+use gossip_cdn_schema::buckets::{
+    BucketResponse, BucketUsageResponse, BucketsResponse, KeysResponse,
+};
 use gossip_cdn_schema::keys::{escaped, is_folder};
 use gossip_cdn_schema::members::{MemberResponse, MemberStatus, Members};
 use gossip_cdn_schema::plural::counted;
@@ -67,7 +69,8 @@ enum BucketCommand {
         /// Only list the files that would be deleted
         #[arg(long, requires = "recursive")]
         dry_run: bool,
-        /// Do not ask before deleting the files. The command asks only if standard input is a terminal
+        /// Do not ask before deleting the files. The command asks only if standard input is a
+        /// terminal
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
@@ -78,7 +81,8 @@ enum BucketCommand {
         /// Bucket name, optionally followed by a folder such as img/; a missing final / is added
         #[arg(value_name = "BUCKET[/PREFIX]")]
         target: KeyRef,
-        /// Also allow anyone to list all public files of the bucket, and to download them as a zip archive
+        /// Also allow anyone to list all public files of the bucket, and to download them as a zip
+        /// archive
         #[arg(long)]
         list: bool,
         #[command(flatten)]
@@ -97,9 +101,10 @@ enum BucketCommand {
     },
     /// Show or change the consistency mode of a bucket; prints the mode
     ///
-    /// In a strong bucket, every read sees every acknowledged write, and requests fail while the node cannot reach a
-    /// majority of the voting nodes. An eventual bucket also works at a node that is cut off, but reads may be outdated,
-    /// and concurrent writes conflict. Only an empty bucket can become strong.
+    /// In a strong bucket, every read sees every acknowledged write, and requests fail while the
+    /// node cannot reach a majority of the voting nodes. An eventual bucket also works at a node
+    /// that is cut off, but reads may be outdated, and concurrent writes conflict. Only an empty
+    /// bucket can become strong.
     Consistency {
         /// Bucket name
         #[arg(value_parser = name)]
@@ -110,16 +115,19 @@ enum BucketCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Keep earlier versions of a bucket's files, limit its locks, allow public uploads, or turn compression off; prints
-    /// these settings
+    /// Keep earlier versions of a bucket's files, limit its locks, allow public uploads, or turn
+    /// compression off; prints these settings
     Set(versions::SetArgs),
     /// Put a folder back to an earlier time, in a bucket that keeps versions
     ///
-    /// Files get their earlier content as a new version, and files that did not exist then are deleted. All later
-    /// versions stay, so a restore can be undone by another one.
+    /// Files get their earlier content as a new version, and files that did not exist then are
+    /// deleted. All later versions stay, so a restore can be undone by another one.
     Restore(versions::RestoreArgs),
     /// Name the receivers of bucket events, and show their queues
-    #[command(subcommand, after_help = "Example: gossip-cdn bucket webhook set thumbnails https://app.example.org/events")]
+    #[command(
+        subcommand,
+        after_help = "Example: gossip-cdn bucket webhook set thumbnails https://app.example.org/events"
+    )]
     Webhook(webhooks::WebhookCommand),
     /// Limit how much a bucket may hold; prints its usage and its quota
     Quota {
@@ -149,8 +157,13 @@ impl FromStr for KeyRef {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (bucket, key) = text.split_once('/').unwrap_or((text, ""));
-        Object::new(bucket, key).validate().map_err(|bad| bad.to_string())?;
-        Ok(Self { bucket: bucket.to_owned(), key: key.to_owned() })
+        Object::new(bucket, key)
+            .validate()
+            .map_err(|bad| bad.to_string())?;
+        Ok(Self {
+            bucket: bucket.to_owned(),
+            key: key.to_owned(),
+        })
     }
 }
 
@@ -163,19 +176,36 @@ impl fmt::Display for KeyRef {
 impl KeyRef {
     /// The beginning of all keys in the folder of this name.
     pub(super) fn prefix(&self) -> String {
-        if is_folder(&self.key) { self.key.clone() } else { format!("{}/", self.key) }
+        if is_folder(&self.key) {
+            self.key.clone()
+        } else {
+            format!("{}/", self.key)
+        }
     }
 
     /// The list of that folder.
     pub(super) fn pages(&self, recursive: bool) -> Pages<KeysResponse> {
-        Pages::of(&format!("/-/buckets/{}", self.bucket), self.prefix(), recursive)
+        Pages::of(
+            &format!("/-/buckets/{}", self.bucket),
+            self.prefix(),
+            recursive,
+        )
     }
 
     /// A list with only the file of this name.
     pub(super) async fn file(&self, client: &Client) -> Result<KeysResponse, CommandError> {
-        let query = [("prefix", Some(self.key.clone())), ("limit", Some("1".into()))];
-        let page: KeysResponse = client.json(&with_query(&format!("/-/buckets/{}", self.bucket), &query)).await?;
-        if page.objects.first().is_some_and(|first| first.key == self.key) {
+        let query = [
+            ("prefix", Some(self.key.clone())),
+            ("limit", Some("1".into())),
+        ];
+        let page: KeysResponse = client
+            .json(&with_query(&format!("/-/buckets/{}", self.bucket), &query))
+            .await?;
+        if page
+            .objects
+            .first()
+            .is_some_and(|first| first.key == self.key)
+        {
             return Ok(KeysResponse { next: None, ..page });
         }
         Err(self.explain_absence(client).await)
@@ -184,14 +214,23 @@ impl KeyRef {
     /// Whether a folder has this name, and no file. False if the client may not list it.
     pub(super) async fn is_only_folder(&self, client: &Client) -> bool {
         self.has_files(client).await
-            && matches!(self.file(client).await, Err(CommandError::NotFound(_) | CommandError::Usage(_) | CommandError::Denied(_)))
+            && matches!(
+                self.file(client).await,
+                Err(CommandError::NotFound(_) | CommandError::Usage(_) | CommandError::Denied(_))
+            )
     }
 
-    /// Fails if both a file and a folder have this name. A repeated command would take the file after the folder.
+    /// Fails if both a file and a folder have this name. A repeated command would take the file
+    /// after the folder.
     pub(super) async fn refuse_ambiguity(&self, client: &Client) -> Result<(), CommandError> {
-        if self.key != self.prefix() && self.file(client).await.is_ok() && self.has_files(client).await {
+        if self.key != self.prefix()
+            && self.file(client).await.is_ok()
+            && self.has_files(client).await
+        {
             let advice = "add a slash for the folder, or leave out -r for the file";
-            return Err(CommandError::Usage(printable(&format!("{self} is both a file and a folder; {advice}"))));
+            return Err(CommandError::Usage(printable(&format!(
+                "{self} is both a file and a folder; {advice}"
+            ))));
         }
         Ok(())
     }
@@ -207,18 +246,29 @@ impl KeyRef {
                 CommandError::Usage(printable(&format!("{self} is a folder; add -r")))
             }
             Err(error @ CommandError::NotFound(_)) => error,
-            Ok(_) | Err(_) => CommandError::NotFound(printable(&format!("there is no file or folder {self}"))),
+            Ok(_) | Err(_) => {
+                CommandError::NotFound(printable(&format!("there is no file or folder {self}")))
+            }
         }
     }
 }
 
 pub(super) fn name(text: &str) -> Result<String, String> {
-    Object::new(text, "").validate().map(|()| text.to_owned()).map_err(|bad| bad.to_string())
+    Object::new(text, "")
+        .validate()
+        .map(|()| text.to_owned())
+        .map_err(|bad| bad.to_string())
 }
 
 /// A quota as the node expects it: a number or `none`.
 fn limit(text: &str, number: Result<u64, impl ToString>) -> Result<String, String> {
-    if text == "none" { Ok(text.to_owned()) } else { number.map(|number| number.to_string()).map_err(|why| why.to_string()) }
+    if text == "none" {
+        Ok(text.to_owned())
+    } else {
+        number
+            .map(|number| number.to_string())
+            .map_err(|why| why.to_string())
+    }
 }
 
 /// A page of a list of buckets or keys.
@@ -260,8 +310,13 @@ impl<P: Page> Pages<P> {
         }
     }
 
-    pub(super) async fn next(&mut self, client: &Client) -> Result<Option<Verbatim<P>>, CommandError> {
-        let Some(after) = self.after.take() else { return Ok(None) };
+    pub(super) async fn next(
+        &mut self,
+        client: &Client,
+    ) -> Result<Option<Verbatim<P>>, CommandError> {
+        let Some(after) = self.after.take() else {
+            return Ok(None);
+        };
         let query = [
             ("prefix", Some(self.prefix.clone())),
             ("delimiter", self.delimiter.clone()),
@@ -271,7 +326,10 @@ impl<P: Page> Pages<P> {
         let page: Verbatim<P> = client.json(&with_query(&self.path, &query)).await?;
         self.after = page.read.next();
         if self.after == Some(after) {
-            return Err(CommandError::Failed(format!("cannot continue the listing: {} returned the same page twice", client.node)));
+            return Err(CommandError::Failed(format!(
+                "cannot continue the listing: {} returned the same page twice",
+                client.node
+            )));
         }
         Ok(Some(page))
     }
@@ -279,43 +337,110 @@ impl<P: Page> Pages<P> {
 
 pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
     match arguments.command {
-        BucketCommand::Ls { staleness, connection } => list(screen, &connection.client().await?.reading(staleness.stale)).await?,
+        BucketCommand::Ls {
+            staleness,
+            connection,
+        } => list(screen, &connection.client().await?.reading(staleness.stale)).await?,
         BucketCommand::Webhook(command) => return webhooks::run(screen, command).await,
-        BucketCommand::Create { bucket: name, consistency, connection } => {
+        BucketCommand::Create {
+            bucket: name,
+            consistency,
+            connection,
+        } => {
             let bucket = make(&connection.client().await?, &name, consistency.clone()).await?;
             if let Some(wanted) = consistency.filter(|wanted| bucket.consistency.name() != wanted) {
                 let mode = bucket.consistency.name();
                 return Err(CommandError::Conflict(format!(
-                    "the bucket is {mode}; `gossip-cdn bucket consistency {name} {wanted}` changes that"
+                    "the bucket is {mode}; `gossip-cdn bucket consistency {name} {wanted}` \
+                     changes that"
                 )));
             }
             screen.show(&json!(bucket), &printable(&bucket.url))?;
         }
-        BucketCommand::Rm { bucket, recursive, dry_run, yes, connection } => {
-            remove(screen, &connection.client().await?, bucket, recursive, Consent::of_flags(dry_run, yes)).await?
+        BucketCommand::Rm {
+            bucket,
+            recursive,
+            dry_run,
+            yes,
+            connection,
+        } => {
+            remove(
+                screen,
+                &connection.client().await?,
+                bucket,
+                recursive,
+                Consent::of_flags(dry_run, yes),
+            )
+            .await?
         }
-        BucketCommand::Public { target, list, connection } => {
-            let bucket = configure(screen, &connection.admin().await?, &target, Some(true), list.then_some(true)).await?;
-            screen.show(&json!(bucket), &(printable(&bucket.url) + &escaped(&target.prefix())))?;
+        BucketCommand::Public {
+            target,
+            list,
+            connection,
+        } => {
+            let bucket = configure(
+                screen,
+                &connection.admin().await?,
+                &target,
+                Some(true),
+                list.then_some(true),
+            )
+            .await?;
+            screen.show(
+                &json!(bucket),
+                &(printable(&bucket.url) + &escaped(&target.prefix())),
+            )?;
         }
-        BucketCommand::Private { target, list, connection } => {
+        BucketCommand::Private {
+            target,
+            list,
+            connection,
+        } => {
             if list && !target.key.is_empty() {
-                return Err(CommandError::Usage("--list applies to a whole bucket: leave out the prefix".into()));
+                return Err(CommandError::Usage(
+                    "--list applies to a whole bucket: leave out the prefix".into(),
+                ));
             }
             let client = connection.admin().await?;
-            configure(screen, &client, &target, (!list).then_some(false), list.then_some(false)).await?;
+            configure(
+                screen,
+                &client,
+                &target,
+                (!list).then_some(false),
+                list.then_some(false),
+            )
+            .await?;
             if !client.is_locked().await? {
-                screen.note("this node is open, so anyone who can reach it can still read and list the bucket");
+                screen.note(
+                    "this node is open, so anyone who can reach it can still read and list the \
+                     bucket",
+                );
             }
         }
-        BucketCommand::Consistency { bucket, mode, connection } => {
-            let bucket = show_or_change(screen, connection, &bucket, &[("consistency", mode)]).await?;
+        BucketCommand::Consistency {
+            bucket,
+            mode,
+            connection,
+        } => {
+            let bucket =
+                show_or_change(screen, connection, &bucket, &[("consistency", mode)]).await?;
             screen.show(&json!(bucket), bucket.consistency.name())?;
         }
         BucketCommand::Set(arguments) => versions::set(screen, arguments).await?,
         BucketCommand::Restore(arguments) => versions::restore(screen, arguments).await?,
-        BucketCommand::Quota { bucket, bytes, objects, connection } => {
-            let bucket = show_or_change(screen, connection, &bucket, &[("max_bytes", bytes), ("max_objects", objects)]).await?;
+        BucketCommand::Quota {
+            bucket,
+            bytes,
+            objects,
+            connection,
+        } => {
+            let bucket = show_or_change(
+                screen,
+                connection,
+                &bucket,
+                &[("max_bytes", bytes), ("max_objects", objects)],
+            )
+            .await?;
             screen.show(&json!(bucket), &usage(&bucket).join(", "))?;
         }
     }
@@ -332,32 +457,73 @@ async fn show_or_change(
     if settings.iter().any(|(_, value)| value.is_some()) {
         return change(screen, &connection.admin().await?, bucket, settings).await;
     }
-    Ok(connection.client().await?.json::<KeysResponse>(&format!("/-/buckets/{bucket}?limit=1")).await?.bucket)
+    Ok(connection
+        .client()
+        .await?
+        .json::<KeysResponse>(&format!("/-/buckets/{bucket}?limit=1"))
+        .await?
+        .bucket)
 }
 
-/// Changes settings, and names the members that do not know of that yet. Returns the bucket's description.
+/// Changes settings, and names the members that do not know of that yet. Returns the bucket's
+/// description.
 async fn change(
     screen: &Screen,
     client: &Client,
     bucket: &str,
     settings: &[(&str, Option<String>)],
 ) -> Result<BucketResponse, CommandError> {
-    let changed = client.change(Method::PATCH, &with_query(&format!("/-/buckets/{bucket}"), settings)).await?;
+    let changed = client
+        .change(
+            Method::PATCH,
+            &with_query(&format!("/-/buckets/{bucket}"), settings),
+        )
+        .await?;
     let known: Members = client.json("/-/members").await.unwrap_or_default();
-    let is_down = |member: &&MemberResponse| matches!(member.state, MemberStatus::Suspect | MemberStatus::Dead | MemberStatus::Left);
-    let down = Vec::from_iter(known.members.iter().filter(is_down).map(|member| printable(&member.address)));
+    let is_down = |member: &&MemberResponse| {
+        matches!(
+            member.state,
+            MemberStatus::Suspect | MemberStatus::Dead | MemberStatus::Left
+        )
+    };
+    let down = Vec::from_iter(
+        known
+            .members
+            .iter()
+            .filter(is_down)
+            .map(|member| printable(&member.address)),
+    );
     if !down.is_empty() {
-        screen.note(&format!("these nodes are down or cut off, and use the old settings until they are back: {}", down.join(", ")));
+        screen.note(&format!(
+            "these nodes are down or cut off, and use the old settings until they are back: {}",
+            down.join(", ")
+        ));
     }
     Ok(changed)
 }
 
-/// The size of a bucket and its number of objects, each with its quota. Both are empty if the node does not show them.
+/// The size of a bucket and its number of objects, each with its quota. Both are empty if the node
+/// does not show them.
 fn usage(bucket: &BucketResponse) -> [String; 2] {
-    let Some(BucketUsageResponse { objects, bytes: size, max_objects, max_bytes, .. }) = bucket.usage else { return Default::default() };
+    let Some(BucketUsageResponse {
+        objects,
+        bytes: size,
+        max_objects,
+        max_bytes,
+        ..
+    }) = bucket.usage
+    else {
+        return Default::default();
+    };
     [
-        max_bytes.map_or_else(|| bytes(size), |most| format!("{} of {}", bytes(size), bytes(most))),
-        max_objects.map_or_else(|| counted(objects, "object"), |most| format!("{objects} of {}", counted(most, "object"))),
+        max_bytes.map_or_else(
+            || bytes(size),
+            |most| format!("{} of {}", bytes(size), bytes(most)),
+        ),
+        max_objects.map_or_else(
+            || counted(objects, "object"),
+            |most| format!("{objects} of {}", counted(most, "object")),
+        ),
     ]
 }
 
@@ -367,7 +533,10 @@ fn readers(bucket: &BucketResponse, is_locked: bool) -> String {
     if bucket.public {
         format!("public{listable}")
     } else if !bucket.public_prefixes.is_empty() {
-        format!("public under {}{listable}", bucket.public_prefixes.join(" "))
+        format!(
+            "public under {}{listable}",
+            bucket.public_prefixes.join(" ")
+        )
     } else if bucket.site {
         "site".to_owned()
     } else {
@@ -382,16 +551,29 @@ async fn list(screen: &Screen, client: &Client) -> Result<(), CommandError> {
         let row = |bucket: BucketResponse| {
             let [size, objects] = usage(&bucket);
             let readers = readers(&bucket, is_locked);
-            vec![bucket.created, size, objects, bucket.consistency.name().to_owned(), readers, bucket.name]
+            vec![
+                bucket.created,
+                size,
+                objects,
+                bucket.consistency.name().to_owned(),
+                readers,
+                bucket.name,
+            ]
         };
-        screen.show(&page.json, &table(&Vec::from_iter(page.read.buckets.into_iter().map(row))))?;
+        screen.show(
+            &page.json,
+            &table(&Vec::from_iter(page.read.buckets.into_iter().map(row))),
+        )?;
     }
     Ok(())
 }
 
 /// All buckets that the client may see.
 pub(super) async fn all(client: &Client) -> Result<Vec<BucketResponse>, CommandError> {
-    let (mut pages, mut buckets) = (Pages::<BucketsResponse>::of("/-/buckets", String::new(), true), Vec::new());
+    let (mut pages, mut buckets) = (
+        Pages::<BucketsResponse>::of("/-/buckets", String::new(), true),
+        Vec::new(),
+    );
     while let Some(page) = pages.next(client).await? {
         buckets.extend(page.read.buckets);
     }
@@ -399,11 +581,24 @@ pub(super) async fn all(client: &Client) -> Result<Vec<BucketResponse>, CommandE
 }
 
 /// Makes a bucket unless it is there, and returns its description.
-pub(super) async fn make(client: &Client, bucket: &str, consistency: Option<String>) -> Result<BucketResponse, CommandError> {
-    client.change(Method::PUT, &with_query(&format!("/-/buckets/{bucket}"), &[("consistency", consistency)])).await
+pub(super) async fn make(
+    client: &Client,
+    bucket: &str,
+    consistency: Option<String>,
+) -> Result<BucketResponse, CommandError> {
+    client
+        .change(
+            Method::PUT,
+            &with_query(
+                &format!("/-/buckets/{bucket}"),
+                &[("consistency", consistency)],
+            ),
+        )
+        .await
 }
 
-/// Changes who may read under the prefix `target.key`, and who may list the bucket. Returns the bucket's description.
+/// Changes who may read under the prefix `target.key`, and who may list the bucket. Returns the
+/// bucket's description.
 pub(super) async fn configure(
     screen: &Screen,
     client: &Client,
@@ -412,36 +607,88 @@ pub(super) async fn configure(
     listable: Option<bool>,
 ) -> Result<BucketResponse, CommandError> {
     let [public, listable] = [public, listable].map(|value| value.map(|value| value.to_string()));
-    let query = [("prefix", Some(target.prefix())), ("public", public), ("listable", listable)];
+    let query = [
+        ("prefix", Some(target.prefix())),
+        ("public", public),
+        ("listable", listable),
+    ];
     change(screen, client, &target.bucket, &query).await
 }
 
-/// The addresses of a bucket's site or of a preview, with the scheme and the port of the client's node.
-pub(crate) fn links(client: &Client, bucket: &BucketResponse, preview: Option<&str>) -> Vec<String> {
+/// The addresses of a bucket's site or of a preview, with the scheme and the port of the client's
+/// node.
+pub(crate) fn links(
+    client: &Client,
+    bucket: &BucketResponse,
+    preview: Option<&str>,
+) -> Vec<String> {
     let node: Uri = bucket.url.parse().unwrap_or_default();
-    let (scheme, port) = (node.scheme_str().unwrap_or(if client.node.is_https() { "https" } else { "http" }), node.port_u16());
-    let names = bucket.site_names.iter().filter_map(|name| match (name.strip_prefix('*'), preview) {
-        (None, None) => Some(name.to_owned()),
-        (Some(parent), Some(preview)) => Some(format!("{preview}{parent}")),
-        (Some(_), None) | (None, Some(_)) => None,
-    });
-    let (scheme, port) = if port == Some(443) { ("https", None) } else { (scheme, port) };
-    names.map(|name| printable(&format!("{scheme}://{name}{}/", port.map(|port| format!(":{port}")).unwrap_or_default()))).collect()
+    let (scheme, port) = (
+        node.scheme_str().unwrap_or(if client.node.is_https() {
+            "https"
+        } else {
+            "http"
+        }),
+        node.port_u16(),
+    );
+    let names =
+        bucket
+            .site_names
+            .iter()
+            .filter_map(|name| match (name.strip_prefix('*'), preview) {
+                (None, None) => Some(name.to_owned()),
+                (Some(parent), Some(preview)) => Some(format!("{preview}{parent}")),
+                (Some(_), None) | (None, Some(_)) => None,
+            });
+    let (scheme, port) = if port == Some(443) {
+        ("https", None)
+    } else {
+        (scheme, port)
+    };
+    names
+        .map(|name| {
+            printable(&format!(
+                "{scheme}://{name}{}/",
+                port.map(|port| format!(":{port}")).unwrap_or_default()
+            ))
+        })
+        .collect()
 }
 
-async fn remove(screen: &Screen, client: &Client, bucket: String, recursive: bool, consent: Consent) -> Result<(), CommandError> {
+async fn remove(
+    screen: &Screen,
+    client: &Client,
+    bucket: String,
+    recursive: bool,
+    consent: Consent,
+) -> Result<(), CommandError> {
     let path = format!("/-/buckets/{bucket}");
     if recursive {
         // No file is deleted if the bucket would have to stay, for example because it has a site.
-        client.perform(Method::DELETE, &format!("{path}?dry_run=true")).await?;
+        client
+            .perform(Method::DELETE, &format!("{path}?dry_run=true"))
+            .await?;
         let page: KeysResponse = client.json(&format!("{path}?limit=1")).await?;
         if page.bucket.keep_versions != "off" && !page.objects.is_empty() {
             return Err(CommandError::Conflict(format!(
-                "nothing was deleted, because {bucket} keeps versions; run `gossip-cdn rm -r {bucket}`, and remove the bucket when \
-                 they have expired"
+                "nothing was deleted, because {bucket} keeps versions; run `gossip-cdn rm -r \
+                 {bucket}`, and remove the bucket when they have expired"
             )));
         }
-        remove::folder(screen, client, &KeyRef { bucket, key: String::new() }, consent).await?;
+        remove::folder(
+            screen,
+            client,
+            &KeyRef {
+                bucket,
+                key: String::new(),
+            },
+            consent,
+        )
+        .await?;
     }
-    if consent == Consent::DryRun { Ok(()) } else { client.perform(Method::DELETE, &path).await.map(drop) }
+    if consent == Consent::DryRun {
+        Ok(())
+    } else {
+        client.perform(Method::DELETE, &path).await.map(drop)
+    }
 }

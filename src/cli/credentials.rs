@@ -6,10 +6,11 @@
 //! 2. the key that `login` saved for the node, unless the command needs the admin key and 4 has it;
 //! 3. an issued key in the AWS variables, unless the command manages the node ([`Purpose`]);
 //! 4. the admin key, if the node runs on this machine and this user can read the file;
-//! 5. the root key in `GOSSIP_CDN_ROOT_KEY` and `GOSSIP_CDN_ROOT_SECRET`, or else any key in the AWS variables.
+//! 5. the root key in `GOSSIP_CDN_ROOT_KEY` and `GOSSIP_CDN_ROOT_SECRET`, or else any key in the
+//!    AWS variables.
 //!
-//! The variables of 3 and 5 are often set for other programs. So they are sent only to a node that has said that it is
-//! locked, and never if they hold a key of AWS itself.
+//! The variables of 3 and 5 are often set for other programs. So they are sent only to a node that
+//! has said that it is locked, and never if they hold a key of AWS itself.
 
 pub(crate) mod environment;
 mod local_node;
@@ -44,8 +45,9 @@ const PROBE: Duration = Duration::from_secs(10);
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Connection")]
 pub struct Connection {
-    /// Base URL of the node to connect to. If the node is locked, set GOSSIP_CDN_KEY=ID:SECRET or use `gossip-cdn
-    /// login` [default: the node of the last login, or the one on this machine, usually http://127.0.0.1:7701]
+    /// Base URL of the node to connect to. If the node is locked, set GOSSIP_CDN_KEY=ID:SECRET or
+    /// use `gossip-cdn login` [default: the node of the last login, or the one on this machine,
+    /// usually http://127.0.0.1:7701]
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_NODE")]
     node: Option<NodeUrl>,
 }
@@ -53,14 +55,14 @@ pub struct Connection {
 /// Whether a command that reads from buckets accepts an outdated answer.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub(crate) struct Staleness {
-    /// Read buckets as the node knows them, without asking other nodes. This works without a majority, but may miss
-    /// recent changes
+    /// Read buckets as the node knows them, without asking other nodes. This works without a
+    /// majority, but may miss recent changes
     #[arg(long)]
     pub(crate) stale: bool,
 }
 
-/// What a command does. A user who exports an issued key to try it out expects its limits to apply to data, but must
-/// still be able to issue the next key.
+/// What a command does. A user who exports an issued key to try it out expects its limits to apply
+/// to data, but must still be able to issue the next key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Data,
@@ -98,25 +100,46 @@ impl Connection {
         with_key(client, &logins, Purpose::Ownership).await
     }
 
-    /// A client for a command that reads blobs, at the nodes in `from` or else at those in their links. If all of these
-    /// are other nodes, no key is needed, and the node of this connection is not contacted.
-    pub(crate) async fn reader(self, blobs: &[BlobName], from: &[NodeUrl]) -> Result<Client, CommandError> {
+    /// A client for a command that reads blobs, at the nodes in `from` or else at those in their
+    /// links. If all of these are other nodes, no key is needed, and the node of this connection is
+    /// not contacted.
+    pub(crate) async fn reader(
+        self,
+        blobs: &[BlobName],
+        from: &[NodeUrl],
+    ) -> Result<Client, CommandError> {
         let (client, logins) = self.without_key()?;
-        let is_here = |blob: &BlobName| blob.node().map_or(from.is_empty(), |node| *node == client.node);
+        let is_here = |blob: &BlobName| {
+            blob.node()
+                .map_or(from.is_empty(), |node| *node == client.node)
+        };
         let is_needed = from.contains(&client.node) || blobs.iter().any(is_here);
-        if is_needed { with_key(client, &logins, Purpose::Data).await } else { Ok(client) }
+        if is_needed {
+            with_key(client, &logins, Purpose::Data).await
+        } else {
+            Ok(client)
+        }
     }
 
     /// A client that sends no key, and the saved keys.
     pub(crate) fn without_key(self) -> Result<(Client, Logins), CommandError> {
         let logins = Logins::load()?;
-        let node = self.node.map_or_else(|| logins.default.clone().unwrap_or_else(local_node::url).parse(), Ok);
+        let node = self.node.map_or_else(
+            || {
+                logins
+                    .default
+                    .clone()
+                    .unwrap_or_else(local_node::url)
+                    .parse()
+            },
+            Ok,
+        );
         Ok((Client::new(node?), logins))
     }
 }
 
-/// A client for each of `nodes`. The node of `client` gets that client's key, and any other the key that `login` saved
-/// for it.
+/// A client for each of `nodes`. The node of `client` gets that client's key, and any other the key
+/// that `login` saved for it.
 pub(crate) fn clients_at(client: &Client, nodes: &[NodeUrl]) -> Result<Vec<Client>, CommandError> {
     let logins = Logins::load()?;
     let at = |node: &NodeUrl| match logins.key_for(node).filter(|_| *node != client.node) {
@@ -126,18 +149,30 @@ pub(crate) fn clients_at(client: &Client, nodes: &[NodeUrl]) -> Result<Vec<Clien
     nodes.iter().map(at).collect()
 }
 
-/// Whether the server says that it is a locked node. If it does not answer, the command's own request reports that.
+/// Whether the server says that it is a locked node. If it does not answer, the command's own
+/// request reports that.
 pub(crate) async fn asks_for_key(client: &Client) -> bool {
-    let Ok(Ok(response)) = tokio::time::timeout(PROBE, client.read("/-/whoami").send()).await else { return false };
-    let is_of_node = response.headers().get_all(header::WWW_AUTHENTICATE).any(|value| value.as_bytes().ends_with(b"realm=\"gossip-cdn\""));
+    let Ok(Ok(response)) = tokio::time::timeout(PROBE, client.read("/-/whoami").send()).await
+    else {
+        return false;
+    };
+    let is_of_node = response
+        .headers()
+        .get_all(header::WWW_AUTHENTICATE)
+        .any(|value| value.as_bytes().ends_with(b"realm=\"gossip-cdn\""));
     // The connection is reused only if the body was read.
     drop(super::client::collect(response).await);
     is_of_node
 }
 
-async fn with_key(mut client: Client, logins: &Logins, purpose: Purpose) -> Result<Client, CommandError> {
+async fn with_key(
+    mut client: Client,
+    logins: &Logins,
+    purpose: Purpose,
+) -> Result<Client, CommandError> {
     if let Some(text) = variable("GOSSIP_CDN_KEY") {
-        let malformed = || CommandError::Usage("GOSSIP_CDN_KEY must have the form ID:SECRET".into());
+        let malformed =
+            || CommandError::Usage("GOSSIP_CDN_KEY must have the form ID:SECRET".into());
         return client.with_key(Key::parse(&text, "GOSSIP_CDN_KEY").ok_or_else(malformed)?);
     }
     if let Some(key) = logins.key_for(&client.node) {
@@ -150,7 +185,9 @@ async fn with_key(mut client: Client, logins: &Logins, purpose: Purpose) -> Resu
         return client.with_key(key);
     }
     let aws = key_in_variables("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY");
-    let issued = aws.clone().filter(|key| purpose == Purpose::Data && key.id.parse::<KeyId>().is_ok());
+    let issued = aws
+        .clone()
+        .filter(|key| purpose == Purpose::Data && key.id.parse::<KeyId>().is_ok());
     let fallback = key_in_variables("GOSSIP_CDN_ROOT_KEY", "GOSSIP_CDN_ROOT_SECRET").or(aws);
     let is_local = client.node.is_on_this_machine();
     if !(is_local || fallback.is_some()) || !asks_for_key(&client).await {
@@ -168,18 +205,30 @@ async fn with_key(mut client: Client, logins: &Logins, purpose: Purpose) -> Resu
     }
 }
 
-/// Asks the node where its admin key is, and reads it. Any server can name any file, so the key is used only if it
-/// belongs to the TLS key that the server has proved. The error explains why a file that was named is not used.
+/// Asks the node where its admin key is, and reads it. Any server can name any file, so the key is
+/// used only if it belongs to the TLS key that the server has proved. The error explains why a file
+/// that was named is not used.
 async fn with_admin_key(client: &Client) -> Result<Client, Option<String>> {
     let pin = Pin::default();
-    let mut pinned = client.clone().pinned(Rc::clone(&pin)).map_err(|error| error.to_string())?;
+    let mut pinned = client
+        .clone()
+        .pinned(Rc::clone(&pin))
+        .map_err(|error| error.to_string())?;
     pinned.time_limit = PROBE;
     let AdminKeyResponse { file } = pinned.json("/-/admin-key").await.or(Err(None))?;
     let source = printable(&file);
-    let key = AdminKey::read(Path::new(&file)).ok_or_else(|| format!("this user cannot read the admin key in {source}"))?;
+    let key = AdminKey::read(Path::new(&file))
+        .ok_or_else(|| format!("this user cannot read the admin key in {source}"))?;
     if pin.get() != Some(&key.node) {
-        return Err(Some(format!("the admin key in {source} was not sent, because the server is not the node that wrote it")));
+        return Err(Some(format!(
+            "the admin key in {source} was not sent, because the server is not the node that \
+             wrote it"
+        )));
     }
     pinned.time_limit = client.time_limit;
-    Ok(pinned.sending(Key { id: key.id, secret: key.secret, source }))
+    Ok(pinned.sending(Key {
+        id: key.id,
+        secret: key.secret,
+        source,
+    }))
 }

@@ -26,10 +26,13 @@ pub enum DiskCommand {
     Ls(Connection),
     /// Add a disk to a running node, or change its size
     ///
-    /// Mount it first: the node writes a marker into that folder, and uses it only while the marker is there. The first
-    /// disk takes over the large files of the data folder. To keep using that file system too, add the data folder as
-    /// a disk.
-    #[command(after_help = "Example: gossip-cdn disk add /mnt/disk4\n         gossip-cdn disk add /mnt/shared=500GB")]
+    /// Mount it first: the node writes a marker into that folder, and uses it only while the marker
+    /// is there. The first disk takes over the large files of the data folder. To keep using that
+    /// file system too, add the data folder as a disk.
+    #[command(
+        after_help = "Example: gossip-cdn disk add /mnt/disk4\n         gossip-cdn disk add \
+                      /mnt/shared=500GB"
+    )]
     Add(AddArgs),
     /// Move the files of a disk to the node's other disks, and wait until it can be unmounted
     ///
@@ -41,11 +44,12 @@ pub enum DiskCommand {
 /// Arguments of `disk add`.
 #[derive(Debug, Args)]
 pub struct AddArgs {
-    /// Absolute path of the disk's folder on the node's machine, and perhaps the most that the node may store there
+    /// Absolute path of the disk's folder on the node's machine, and perhaps the most that the node
+    /// may store there
     #[arg(value_name = "PATH[=SIZE]")]
     disk: DiskArgument,
-    /// Replace the offline disk at that path; or take over the disk of an earlier node, and delete the files on it that
-    /// this node does not know
+    /// Replace the offline disk at that path; or take over the disk of an earlier node, and delete
+    /// the files on it that this node does not know
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -58,7 +62,8 @@ pub struct RemoveArgs {
     /// Absolute path of the disk's folder on the node's machine
     #[arg(value_name = "PATH")]
     disk: DiskArgument,
-    /// Forget the disk without moving its files, for example because it is broken. Nothing on it is deleted
+    /// Forget the disk without moving its files, for example because it is broken. Nothing on it is
+    /// deleted
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -71,13 +76,28 @@ pub(crate) async fn run(screen: &Screen, command: DiskCommand) -> Outcome {
             let disks: Verbatim<DisksResponse> = connection.admin().await?.json("/-/disks").await?;
             screen.show(&disks.json, &rows(&disks.read))?;
         }
-        DiskCommand::Add(AddArgs { disk, force, connection }) => add(screen, &connection.owner().await?, &disk, force).await?,
-        DiskCommand::Rm(RemoveArgs { disk, force, connection }) => {
+        DiskCommand::Add(AddArgs {
+            disk,
+            force,
+            connection,
+        }) => add(screen, &connection.owner().await?, &disk, force).await?,
+        DiskCommand::Rm(RemoveArgs {
+            disk,
+            force,
+            connection,
+        }) => {
             remove(screen, &connection.owner().await?, &disk, force).await?;
-            let outcome = if force { "is forgotten, and its files were not moved" } else { "can be unmounted" };
+            let outcome = if force {
+                "is forgotten, and its files were not moved"
+            } else {
+                "can be unmounted"
+            };
             screen.show(
                 &json!({ "removed": disk.path.display().to_string(), "files_moved": !force }),
-                &format!("{} {outcome}; remove it from the node's settings", disk.path.display()),
+                &format!(
+                    "{} {outcome}; remove it from the node's settings",
+                    disk.path.display()
+                ),
             )?;
         }
     }
@@ -90,36 +110,92 @@ async fn change(
     DiskArgument { path, size }: &DiskArgument,
     force: bool,
 ) -> Result<DisksResponse, CommandError> {
-    let disk = format!("{}{}", path.display(), size.map(|size| format!("={size}")).unwrap_or_default());
-    client.change(method, &with_query("/-/disks", &[("disk", Some(disk)), ("force", force.then(|| "true".to_owned()))])).await
+    let disk = format!(
+        "{}{}",
+        path.display(),
+        size.map(|size| format!("={size}")).unwrap_or_default()
+    );
+    client
+        .change(
+            method,
+            &with_query(
+                "/-/disks",
+                &[
+                    ("disk", Some(disk)),
+                    ("force", force.then(|| "true".to_owned())),
+                ],
+            ),
+        )
+        .await
 }
 
-async fn add(screen: &Screen, client: &Client, disk: &DiskArgument, force: bool) -> Result<(), CommandError> {
-    let (path, DisksResponse(before)) = (disk.path.display().to_string(), client.json("/-/disks").await?);
+async fn add(
+    screen: &Screen,
+    client: &Client,
+    disk: &DiskArgument,
+    force: bool,
+) -> Result<(), CommandError> {
+    let (path, DisksResponse(before)) = (
+        disk.path.display().to_string(),
+        client.json("/-/disks").await?,
+    );
     let after = change(client, Method::PUT, disk, force).await?;
     screen.show(&json!(after), &rows(&after))?;
-    if after.0.get(&path).is_some_and(DiskResponse::looks_unmounted) {
-        screen.note(&format!("{path} is on the root file system; if its disk is not mounted, remove it with `gossip-cdn disk rm`"));
+    if after
+        .0
+        .get(&path)
+        .is_some_and(DiskResponse::looks_unmounted)
+    {
+        screen.note(&format!(
+            "{path} is on the root file system; if its disk is not mounted, remove it with \
+             `gossip-cdn disk rm`"
+        ));
     }
-    if before.values().all(|disk| disk.state == DiskState::Unmarked) {
-        screen.note("the large files of the data folder now move to this disk; `gossip-cdn disk ls` shows them arrive");
+    if before
+        .values()
+        .all(|disk| disk.state == DiskState::Unmarked)
+    {
+        screen.note(
+            "the large files of the data folder now move to this disk; `gossip-cdn disk ls` shows \
+             them arrive",
+        );
     }
     if !before.contains_key(&path) {
-        screen.note("the node remembers this disk; name it with --disk too, so that it is found if the data folder is lost");
+        screen.note(
+            "the node remembers this disk; name it with --disk too, so that it is found if the \
+             data folder is lost",
+        );
     }
     Ok(())
 }
 
-async fn remove(screen: &Screen, client: &Client, disk: &DiskArgument, force: bool) -> Result<(), CommandError> {
+async fn remove(
+    screen: &Screen,
+    client: &Client,
+    disk: &DiskArgument,
+    force: bool,
+) -> Result<(), CommandError> {
     let (path, mut asked) = (disk.path.display().to_string(), 0);
-    while let Some(left) = change(client, Method::DELETE, disk, force).await?.0.remove(&path) {
+    while let Some(left) = change(client, Method::DELETE, disk, force)
+        .await?
+        .0
+        .remove(&path)
+    {
         if let Some(why) = left.reason {
-            let remedy = "The node keeps trying; add a disk, or run `gossip-cdn disk add` to use this one again";
-            return Err(CommandError::Failed(format!("the files of {path} cannot be moved: {}. {remedy}", printable(&why))));
+            let remedy = "The node keeps trying; add a disk, or run `gossip-cdn disk add` to use \
+                          this one again";
+            return Err(CommandError::Failed(format!(
+                "the files of {path} cannot be moved: {}. {remedy}",
+                printable(&why)
+            )));
         }
         asked += 1;
         if asked % REPORT_EVERY == 0 {
-            screen.note(&format!("{} ({}) left to move", counted(left.files, "file"), bytes(left.used)));
+            screen.note(&format!(
+                "{} ({}) left to move",
+                counted(left.files, "file"),
+                bytes(left.used)
+            ));
         }
         tokio::time::sleep(ASK).await;
     }
@@ -131,12 +207,24 @@ fn rows(DisksResponse(disks): &DisksResponse) -> String {
         return "this node keeps all files in its data folder\n".to_owned();
     }
     let row = |(path, disk): (&String, &DiskResponse)| {
-        let is_known = matches!(disk.state, DiskState::Online | DiskState::Emptying | DiskState::ReadOnly);
-        let figures = [disk.files.to_string(), bytes(disk.used), bytes(disk.free)].map(|text| if is_known { text } else { "-".to_owned() });
+        let is_known = matches!(
+            disk.state,
+            DiskState::Online | DiskState::Emptying | DiskState::ReadOnly
+        );
+        let figures = [disk.files.to_string(), bytes(disk.used), bytes(disk.free)]
+            .map(|text| if is_known { text } else { "-".to_owned() });
         let reason = printable(disk.reason.as_deref().unwrap_or_default());
         let limit = disk.limit.map_or("-".to_owned(), bytes);
-        [printable(path), disk.state.name().to_owned()].into_iter().chain(figures).chain([limit, reason]).collect()
+        [printable(path), disk.state.name().to_owned()]
+            .into_iter()
+            .chain(figures)
+            .chain([limit, reason])
+            .collect()
     };
-    let heading = ["PATH", "STATE", "FILES", "USED", "FREE", "LIMIT", "NOTE"].map(str::to_owned).to_vec();
-    table(&Vec::from_iter([heading].into_iter().chain(disks.iter().map(row))))
+    let heading = ["PATH", "STATE", "FILES", "USED", "FREE", "LIMIT", "NOTE"]
+        .map(str::to_owned)
+        .to_vec();
+    table(&Vec::from_iter(
+        [heading].into_iter().chain(disks.iter().map(row)),
+    ))
 }

@@ -37,8 +37,13 @@ impl Tally {
         self.first.get_or_insert(error);
     }
 
-    /// Reports the error of one step, and lets the command go on, unless no further step can succeed.
-    pub(crate) fn go_on(&mut self, screen: &Screen, step: Result<(), CommandError>) -> Result<(), CommandError> {
+    /// Reports the error of one step, and lets the command go on, unless no further step can
+    /// succeed.
+    pub(crate) fn go_on(
+        &mut self,
+        screen: &Screen,
+        step: Result<(), CommandError>,
+    ) -> Result<(), CommandError> {
         match step {
             Ok(()) | Err(CommandError::Unreachable(_) | CommandError::ReaderGone) => step,
             Err(error) => {
@@ -67,7 +72,12 @@ mod tests {
 
     #[test]
     fn each_status_has_its_exit_code() {
-        let code = |status: u16| exit_code(&CommandError::of_status(StatusCode::from_u16(status).unwrap(), String::new()));
+        let code = |status: u16| {
+            exit_code(&CommandError::of_status(
+                StatusCode::from_u16(status).unwrap(),
+                String::new(),
+            ))
+        };
         assert_eq!([404, 410].map(code), [3, 3]);
         assert_eq!([409, 412].map(code), [4, 4]);
         assert_eq!([400, 401, 403, 413, 429, 500, 503, 507].map(code), [1; 8]);
@@ -76,14 +86,29 @@ mod tests {
     #[test]
     fn a_node_that_does_not_answer_is_5_and_a_bad_address_2() {
         let node: NodeUrl = "http://127.0.0.1:1".parse().unwrap();
-        assert_eq!(exit_code(&CommandError::of_send(&node, &SendRequestError::Timeout)), 5);
-        assert_eq!(exit_code(&CommandError::of_send(&node, &SendRequestError::Url(awc::error::InvalidUrl::MissingHost))), 2);
+        assert_eq!(
+            exit_code(&CommandError::of_send(&node, &SendRequestError::Timeout)),
+            5
+        );
+        assert_eq!(
+            exit_code(&CommandError::of_send(
+                &node,
+                &SendRequestError::Url(awc::error::InvalidUrl::MissingHost)
+            )),
+            2
+        );
     }
 
     #[test]
     fn a_closed_pipe_is_no_failure() {
-        assert_eq!(exit_code(&CommandError::of_output(&io::ErrorKind::BrokenPipe.into())), 0);
-        assert_eq!(exit_code(&CommandError::of_output(&io::ErrorKind::StorageFull.into())), 1);
+        assert_eq!(
+            exit_code(&CommandError::of_output(&io::ErrorKind::BrokenPipe.into())),
+            0
+        );
+        assert_eq!(
+            exit_code(&CommandError::of_output(&io::ErrorKind::StorageFull.into())),
+            1
+        );
     }
 
     #[test]

@@ -1,7 +1,9 @@
-//! The commands for stored files, whether they are in a bucket or not: `ls`, `cp`, `mv`, `rm` and `du`.
+//! The commands for stored files, whether they are in a bucket or not: `ls`, `cp`, `mv`, `rm` and
+//! `du`.
 //!
 //! 1. A folder is the keys that begin with its name and a slash. So `a` never includes `ab`.
-//! 2. A command changes a whole folder only with `-r`, and says how much it has changed, even after an error.
+//! 2. A command changes a whole folder only with `-r`, and says how much it has changed, even after
+//!    an error.
 //! 3. A link to another network never stands for the file of that name in this one.
 
 pub(crate) mod copy;
@@ -33,7 +35,8 @@ pub(crate) const PAGE: u32 = 1000;
 /// How many files are copied or deleted at once.
 const AT_ONCE: usize = 16;
 
-/// What people write for a stored file or folder. A bucket whose name looks like a GUID needs a slash after it.
+/// What people write for a stored file or folder. A bucket whose name looks like a GUID needs a
+/// slash after it.
 #[derive(Debug, Clone)]
 pub(crate) enum Operand {
     Blob(BlobName),
@@ -45,7 +48,11 @@ impl FromStr for Operand {
 
     fn from_str(text: &str) -> Result<Self, String> {
         if text.starts_with(['.', '/', '~']) {
-            return Err("expected BUCKET/PATH; for files on this machine, use `gossip-cdn put` and `gossip-cdn get`".into());
+            return Err(
+                "expected BUCKET/PATH; for files on this machine, use `gossip-cdn put` and \
+                 `gossip-cdn get`"
+                    .into(),
+            );
         }
         let (first, _) = text.split_once('/').unwrap_or_default();
         match text.parse() {
@@ -56,8 +63,8 @@ impl FromStr for Operand {
     }
 }
 
-/// Finds a blob in the client's network. Paths, and the ids that follow from them, are the same in every network. So the
-/// node in such a link must have the same version there as the client's node.
+/// Finds a blob in the client's network. Paths, and the ids that follow from them, are the same in
+/// every network. So the node in such a link must have the same version there as the client's node.
 async fn resolve_here(client: &Client, name: &BlobName) -> Result<BlobRef, CommandError> {
     let blob = client.resolve(name).await?;
     let (linked, by_id) = (client.of(&blob), format!("/blobs/{}", blob.id));
@@ -68,20 +75,28 @@ async fn resolve_here(client: &Client, name: &BlobName) -> Result<BlobRef, Comma
         BlobName::Key { path, .. } => path.split('?').next().unwrap_or(path),
     };
     let version_at = async |client: &Client| {
-        let answer = client.answer(client.read(path).method(Method::HEAD).send()).await?;
+        let answer = client
+            .answer(client.read(path).method(Method::HEAD).send())
+            .await?;
         let is_that_blob = header(&answer, "blob") == Some(&blob.id.to_string());
-        Ok::<_, CommandError>(header(&answer, "version").filter(|_| is_that_blob).map(str::to_owned))
+        Ok::<_, CommandError>(
+            header(&answer, "version")
+                .filter(|_| is_that_blob)
+                .map(str::to_owned),
+        )
     };
     match version_at(client).await? {
         ours @ Some(_) if ours == version_at(&linked).await? => Ok(blob),
         Some(_) | None => Err(CommandError::Usage(printable(&format!(
-            "{} does not show the same file as {}; name your own file as BUCKET/PATH, or download the link with `gossip-cdn get`",
+            "{} does not show the same file as {}; name your own file as BUCKET/PATH, or download \
+             the link with `gossip-cdn get`",
             linked.node, client.node
         )))),
     }
 }
 
-/// Prints what has happened to one file. A reader that has ended, such as `head`, must not stop a change halfway.
+/// Prints what has happened to one file. A reader that has ended, such as `head`, must not stop a
+/// change halfway.
 pub(crate) fn announce(screen: &Screen, json: &Value, text: &str) -> Result<(), CommandError> {
     match screen.show(json, text) {
         Err(CommandError::ReaderGone) => Ok(()),
@@ -98,9 +113,15 @@ async fn for_each_version(
 ) -> Result<(), CommandError> {
     let (mut after, mut after_version) = (Some(String::new()), None);
     while after.is_some() {
-        let query =
-            [("prefix", Some(prefix.to_owned())), ("after", after), ("after_version", after_version), ("limit", Some(PAGE.to_string()))];
-        let page: ObjectVersionsResponse = client.json(&with_query(&format!("/-/versions/{bucket}"), &query)).await?;
+        let query = [
+            ("prefix", Some(prefix.to_owned())),
+            ("after", after),
+            ("after_version", after_version),
+            ("limit", Some(PAGE.to_string())),
+        ];
+        let page: ObjectVersionsResponse = client
+            .json(&with_query(&format!("/-/versions/{bucket}"), &query))
+            .await?;
         page.versions.into_iter().for_each(&mut visit);
         (after, after_version) = (page.next, page.next_version);
     }

@@ -1,7 +1,7 @@
 //! The client subcommands of `gossip-cdn`, such as `put`, `get` and `doctor`.
 //!
-//! They call a node through [`gossip_cdn_client`]. Results go to standard output; notes and progress bars go to
-//! standard error.
+//! They call a node through [`gossip_cdn_client`]. Results go to standard output; notes and
+//! progress bars go to standard error.
 //!
 //! | module | contents |
 //! |---|---|
@@ -64,8 +64,9 @@ pub enum ClientCommand {
     /// Upload files, folders or standard input; prints one link per line
     #[command(
         alias = "upload",
-        after_help = "Example: gossip-cdn put photo.jpg holidays/\n         gossip-cdn put holidays/ --to photos/2026\n         \
-                     tar c src | gossip-cdn put - --name src.tar --copies 2"
+        after_help = "Example: gossip-cdn put photo.jpg holidays/\n         gossip-cdn put \
+                      holidays/ --to photos/2026\n         tar c src | gossip-cdn put - --name \
+                      src.tar --copies 2"
     )]
     Put(put::PutArgs),
     /// Download and verify blobs or folders; a partial download is resumed
@@ -77,7 +78,11 @@ pub enum ClientCommand {
     )]
     Get(get::GetArgs),
     /// List a bucket or a folder; without a path, the buckets and the blobs outside them
-    #[command(alias = "list", after_help = "Example: gossip-cdn ls photos/2026\n         gossip-cdn ls --name photo --all")]
+    #[command(
+        alias = "list",
+        after_help = "Example: gossip-cdn ls photos/2026\n         gossip-cdn ls --name photo \
+                      --all"
+    )]
     Ls(files::list::LsArgs),
     /// Copy a stored file or folder into a bucket; for files on this machine, use `put` and `get`
     #[command(after_help = "Example: gossip-cdn cp -r photos/2026 archive/")]
@@ -86,37 +91,58 @@ pub enum ClientCommand {
     #[command(after_help = "Example: gossip-cdn mv photos/IMG_1.jpg photos/2026/beach.jpg")]
     Mv(files::copy::CopyArgs),
     /// Delete files or folders from all nodes
-    #[command(alias = "delete", after_help = "Example: gossip-cdn rm -r photos/2025 --dry-run")]
+    #[command(
+        alias = "delete",
+        after_help = "Example: gossip-cdn rm -r photos/2025 --dry-run"
+    )]
     Rm(files::remove::RmArgs),
     /// Show what uses the space; sizes are those of one uncompressed copy
     #[command(after_help = "Example: gossip-cdn du photos")]
     Du(files::space::DuArgs),
     /// List, create and remove buckets, and change their settings and webhooks
-    #[command(after_help = "Example: gossip-cdn bucket create photos\n         gossip-cdn bucket public photos")]
+    #[command(
+        after_help = "Example: gossip-cdn bucket create photos\n         gossip-cdn bucket public \
+                      photos"
+    )]
     Bucket(bucket::BucketArgs),
-    /// Publish a folder as the new release of a web site; switches all nodes at once, and prints the site's links
+    /// Publish a folder as the new release of a web site; switches all nodes at once, and prints
+    /// the site's links
     ///
-    /// Only changed files are sent. If the command fails or is interrupted, the site stays as it was. The files _redirects
-    /// and _headers in the folder, and the project's netlify.toml, set its rules.
-    #[command(after_help = "Example: gossip-cdn publish dist/ blog --domain www.example.org\n         \
-                            gossip-cdn publish dist/ blog --preview pr-7")]
+    /// Only changed files are sent. If the command fails or is interrupted, the site stays as it
+    /// was. The files _redirects and _headers in the folder, and the project's netlify.toml, set
+    /// its rules.
+    #[command(
+        after_help = "Example: gossip-cdn publish dist/ blog --domain www.example.org\n         \
+                      gossip-cdn publish dist/ blog --preview pr-7"
+    )]
     Publish(site::releases::PublishArgs),
-    /// Copy a running node into a folder, or encrypted to another S3 server; later runs copy only the contents that are new
+    /// Copy a running node into a folder, or encrypted to another S3 server; later runs copy only
+    /// the contents that are new
     ///
-    /// The backup shows one moment, and has all files, access keys and shared links. It contains secret keys, so a
-    /// locked node gives it only to its admin key: run the command on the node's machine. An interrupted run leaves the
-    /// previous backup intact. To use a backup, see `gossip-cdn restore`.
-    #[command(after_help = "Example: gossip-cdn backup /mnt/backups/node-1\n         \
-        gossip-cdn backup https://s3.example.org/backups/node-1 --recipient age1...")]
+    /// The backup shows one moment, and has all files, access keys and shared links. It contains
+    /// secret keys, so a locked node gives it only to its admin key: run the command on the node's
+    /// machine. An interrupted run leaves the previous backup intact. To use a backup, see
+    /// `gossip-cdn restore`.
+    #[command(
+        after_help = "Example: gossip-cdn backup /mnt/backups/node-1\n         \
+        gossip-cdn backup https://s3.example.org/backups/node-1 --recipient age1..."
+    )]
     Backup(backup::BackupArgs),
-    /// Copy the buckets of another S3 server, with their settings, versions, tags and locks; prints what is not kept
+    /// Copy the buckets of another S3 server, with their settings, versions, tags and locks; prints
+    /// what is not kept
     ///
-    /// It never writes to the other server, and never overwrites what a client has written here. The same command
-    /// resumes an import that was interrupted. Lifecycle rules and events take effect when the import has ended.
-    #[command(after_help = "Example: gossip-cdn import http://10.0.0.9:9000 --users iam.zip --follow")]
+    /// It never writes to the other server, and never overwrites what a client has written here.
+    /// The same command resumes an import that was interrupted. Lifecycle rules and events take
+    /// effect when the import has ended.
+    #[command(
+        after_help = "Example: gossip-cdn import http://10.0.0.9:9000 --users iam.zip --follow"
+    )]
     Import(import::ImportArgs),
     /// Keep the buckets, keys, sites and webhooks in a file, and set the host names of the APIs
-    #[command(subcommand, after_help = "Example: gossip-cdn setup apply setup.toml --dry-run")]
+    #[command(
+        subcommand,
+        after_help = "Example: gossip-cdn setup apply setup.toml --dry-run"
+    )]
     Setup(SetupCommand),
     /// Show the status of a node
     #[command(after_help = "Example: gossip-cdn status --node http://127.0.0.1:7702 --json")]
@@ -132,14 +158,21 @@ pub enum ClientCommand {
     /// Diagnose a node, and suggest a fix for each problem
     #[command(after_help = "Example: gossip-cdn doctor --node http://127.0.0.1:7702")]
     Doctor(doctor::DoctorArgs),
-    /// Put the nodes in front of a web server, and manage the rules, releases, cache, logs and DNS of sites
-    #[command(subcommand, after_help = "Example: gossip-cdn site create shop --domain shop.example.org --origin http://10.0.0.5:8080")]
+    /// Put the nodes in front of a web server, and manage the rules, releases, cache, logs and DNS
+    /// of sites
+    #[command(
+        subcommand,
+        after_help = "Example: gossip-cdn site create shop --domain shop.example.org --origin http://10.0.0.5:8080"
+    )]
     Site(site::SiteCommand),
     /// Show the requests, the hit rate, the reasons for misses and the top paths of all nodes
     #[command(after_help = "Example: gossip-cdn traffic www --since 24h")]
     Traffic(site::traffic::TrafficArgs),
     /// Send messages to all nodes, and read their history
-    #[command(subcommand, after_help = "Example: gossip-cdn message history --follow")]
+    #[command(
+        subcommand,
+        after_help = "Example: gossip-cdn message history --follow"
+    )]
     Message(MessageCommand),
     /// List, invite and remove the members of the network
     #[command(subcommand, after_help = "Example: gossip-cdn member ls --watch")]
@@ -157,31 +190,38 @@ pub enum ClientCommand {
 pub enum SetupCommand {
     /// Make the buckets, keys, sites and webhooks match a file; prints the difference
     ///
-    /// The command can be repeated. It never removes a bucket, and removes other things only with --prune. Write a
-    /// secret as { from_env = "NAME" } or { from_file = "PATH" }.
+    /// The command can be repeated. It never removes a bucket, and removes other things only with
+    /// --prune. Write a secret as { from_env = "NAME" } or { from_file = "PATH" }.
     #[command(after_help = "Example: gossip-cdn setup apply setup.toml --dry-run")]
     Apply(setup::ApplyArgs),
     /// Print the buckets, keys, sites and webhooks as a file for `apply`; it has no secrets
     #[command(after_help = "Example: gossip-cdn setup export > setup.toml")]
     Export(setup::ExportArgs),
     /// Set the host names under which all nodes serve the APIs and the console
-    #[command(subcommand, after_help = "Example: gossip-cdn setup host add s3.example.org")]
+    #[command(
+        subcommand,
+        after_help = "Example: gossip-cdn setup host add s3.example.org"
+    )]
     Host(site::hosts::HostCommand),
 }
 
 /// The subcommands of `message`.
 #[derive(Debug, Subcommand)]
 pub enum MessageCommand {
-    /// Send a message to all nodes, which keep it in their history permanently; prints the message's id
+    /// Send a message to all nodes, which keep it in their history permanently; prints the
+    /// message's id
     #[command(
-        after_help = "Example: gossip-cdn message say 'the release is out' --wait\n         gossip-cdn message say - --ordered --type application/json < decision.json"
+        after_help = "Example: gossip-cdn message say 'the release is out' --wait\n         \
+                      gossip-cdn message say - --ordered --type application/json < decision.json"
     )]
     Say(messages::SayArgs),
     /// Read the message history
     #[command(after_help = "Example: gossip-cdn message history --follow")]
     History(messages::HistoryArgs),
     /// Switch a node to another message history, for example after two networks were joined
-    #[command(after_help = "Example: gossip-cdn message adopt 67e55044-10b1-426f-9247-bb680e5fe0c8")]
+    #[command(
+        after_help = "Example: gossip-cdn message adopt 67e55044-10b1-426f-9247-bb680e5fe0c8"
+    )]
     Adopt(messages::AdoptArgs),
 }
 
@@ -196,19 +236,27 @@ pub enum MemberCommand {
     /// Asks GET /readyz, and needs no key. Use it as the health check of a container.
     #[command(after_help = "Example: gossip-cdn member ready --node http://127.0.0.1:7702")]
     Ready(network::ReadyArgs),
-    /// Print the settings with which nodes form a private network; without a running node, a new network secret
+    /// Print the settings with which nodes form a private network; without a running node, a new
+    /// network secret
     ///
-    /// On the machine of a running node, it prints that network's secret, its peers and the root key. Give these
-    /// settings to all nodes, also to those that run already.
-    #[command(after_help = "Example: gossip-cdn member secret b.example.org c.example.org\n         gossip-cdn member secret --new")]
+    /// On the machine of a running node, it prints that network's secret, its peers and the root
+    /// key. Give these settings to all nodes, also to those that run already.
+    #[command(
+        after_help = "Example: gossip-cdn member secret b.example.org c.example.org\n         \
+                      gossip-cdn member secret --new"
+    )]
     Secret(secret::SecretArgs),
-    /// Invite nodes or another owner to a closed network; prints the command to run on the new nodes
-    #[command(after_help = "Example: gossip-cdn member invite --nodes 5 --for 7d\n         gossip-cdn member invite --owner ada")]
+    /// Invite nodes or another owner to a closed network; prints the command to run on the new
+    /// nodes
+    #[command(
+        after_help = "Example: gossip-cdn member invite --nodes 5 --for 7d\n         gossip-cdn \
+                      member invite --owner ada"
+    )]
     Invite(owners::InviteArgs),
     /// Make a node call another one, and keep trying until it answers
     ///
-    /// Use it when a new node cannot reach the members that its invitation names, for example because they are behind
-    /// NAT. In a closed network, the other node still needs an invitation.
+    /// Use it when a new node cannot reach the members that its invitation names, for example
+    /// because they are behind NAT. In a closed network, the other node still needs an invitation.
     #[command(after_help = "Example: gossip-cdn member introduce http://203.0.113.7:7701")]
     Introduce(network::IntroduceArgs),
     /// Move a node's copies to the other nodes, and wait until it can be shut down
@@ -219,9 +267,10 @@ pub enum MemberCommand {
     Forget(network::ForgetArgs),
     /// Permanently expel nodes, or a guest owner and all its nodes, from a closed network
     ///
-    /// Use it for a stolen machine; for a broken one, use `forget`. An expelled node knows its owner's secrets. So
-    /// expelling one of your own nodes invalidates all your issued keys, and you must replace the network
-    /// secret and the root key. The command lists these keys, and asks for confirmation.
+    /// Use it for a stolen machine; for a broken one, use `forget`. An expelled node knows its
+    /// owner's secrets. So expelling one of your own nodes invalidates all your issued keys, and
+    /// you must replace the network secret and the root key. The command lists these keys, and asks
+    /// for confirmation.
     #[command(after_help = "Example: gossip-cdn member expel box41")]
     Expel(owners::ExpelArgs),
 }
@@ -229,11 +278,14 @@ pub enum MemberCommand {
 /// The subcommands of `data`.
 #[derive(Debug, Subcommand)]
 pub enum DataCommand {
-    /// Show or change the replication factor, the erasure code, and the delay before an offline node's data is rebuilt
+    /// Show or change the replication factor, the erasure code, and the delay before an offline
+    /// node's data is rebuilt
     #[command(after_help = "Example: gossip-cdn data settings copies=2 away=30m")]
     Settings(placement::SettingsArgs),
     /// List the current versions of a blob and explain which one is served
-    #[command(after_help = "Example: gossip-cdn data versions 67e55044-10b1-426f-9247-bb680e5fe0c8")]
+    #[command(
+        after_help = "Example: gossip-cdn data versions 67e55044-10b1-426f-9247-bb680e5fe0c8"
+    )]
     Versions(files::inspect::BlobArgs),
     /// List the nodes that have a durable copy of a blob
     #[command(after_help = "Example: gossip-cdn data holders 67e55044-10b1-426f-9247-bb680e5fe0c8")]
@@ -243,20 +295,23 @@ pub enum DataCommand {
     Scrub(scrub::ScrubArgs),
     /// Replace lost files with older versions whose content some node still has
     ///
-    /// A node keeps the content of an overwritten file until the new content has reached it. So if a file was lost soon
-    /// after an overwrite, the version before it often survives. Prints these versions, each with the time of its upload.
+    /// A node keeps the content of an overwritten file until the new content has reached it. So if
+    /// a file was lost soon after an overwrite, the version before it often survives. Prints these
+    /// versions, each with the time of its upload.
     #[command(after_help = "Example: gossip-cdn data salvage --yes")]
     Salvage(salvage::SalvageArgs),
     /// Let the remaining nodes go on after a majority of the voting nodes is lost for good
     ///
-    /// The live nodes merge what they know, and become the voters of a new history. Writes that only the lost nodes knew
-    /// may be lost. Prints the blobs and objects whose content is on no live node.
+    /// The live nodes merge what they know, and become the voters of a new history. Writes that
+    /// only the lost nodes knew may be lost. Prints the blobs and objects whose content is on no
+    /// live node.
     #[command(after_help = "Example: gossip-cdn data recover --node http://127.0.0.1:7702 --yes")]
     Recover(recover::RecoverArgs),
     /// Confirm that the time is right, so that files expire and locks end again
     ///
-    /// A node doubts the time after a clock has jumped, or after clocks have disagreed; `gossip-cdn doctor` reports that.
-    /// The command shows the time on this machine, and asks. The node refuses it if the voters have another time.
+    /// A node doubts the time after a clock has jumped, or after clocks have disagreed;
+    /// `gossip-cdn doctor` reports that. The command shows the time on this machine, and asks. The
+    /// node refuses it if the voters have another time.
     #[command(after_help = "Example: gossip-cdn data confirm-time")]
     ConfirmTime(health::time::ConfirmTimeArgs),
 }
@@ -270,36 +325,76 @@ pub async fn run(command: ClientCommand, is_json: bool) -> i32 {
         ClientCommand::Ls(arguments) => files::list::run(&screen, arguments).await,
         ClientCommand::Rm(arguments) => files::remove::run(&screen, arguments).await,
         ClientCommand::Cp(arguments) => files::copy::run(&screen, arguments, Originals::Keep).await,
-        ClientCommand::Mv(arguments) => files::copy::run(&screen, arguments, Originals::Delete).await,
+        ClientCommand::Mv(arguments) => {
+            files::copy::run(&screen, arguments, Originals::Delete).await
+        }
         ClientCommand::Du(arguments) => files::space::run(&screen, arguments).await,
         ClientCommand::Bucket(arguments) => bucket::run(&screen, arguments).await,
         ClientCommand::Publish(arguments) => site::releases::publish(&screen, arguments).await,
         ClientCommand::Site(command) => site::run(&screen, command).await,
         ClientCommand::Traffic(arguments) => site::traffic::run(&screen, arguments).await,
-        ClientCommand::Data(DataCommand::Versions(arguments)) => files::inspect::versions(&screen, arguments).await,
-        ClientCommand::Data(DataCommand::Holders(arguments)) => files::inspect::holders(&screen, arguments).await,
-        ClientCommand::Message(MessageCommand::Say(arguments)) => messages::say(&screen, arguments).await,
-        ClientCommand::Message(MessageCommand::History(arguments)) => messages::history(&screen, arguments).await,
-        ClientCommand::Message(MessageCommand::Adopt(arguments)) => messages::adopt(&screen, arguments).await,
-        ClientCommand::Data(DataCommand::ConfirmTime(arguments)) => health::time::confirm(&screen, arguments).await,
-        ClientCommand::Data(DataCommand::Recover(arguments)) => recover::run(&screen, arguments).await,
-        ClientCommand::Data(DataCommand::Salvage(arguments)) => salvage::run(&screen, arguments).await,
+        ClientCommand::Data(DataCommand::Versions(arguments)) => {
+            files::inspect::versions(&screen, arguments).await
+        }
+        ClientCommand::Data(DataCommand::Holders(arguments)) => {
+            files::inspect::holders(&screen, arguments).await
+        }
+        ClientCommand::Message(MessageCommand::Say(arguments)) => {
+            messages::say(&screen, arguments).await
+        }
+        ClientCommand::Message(MessageCommand::History(arguments)) => {
+            messages::history(&screen, arguments).await
+        }
+        ClientCommand::Message(MessageCommand::Adopt(arguments)) => {
+            messages::adopt(&screen, arguments).await
+        }
+        ClientCommand::Data(DataCommand::ConfirmTime(arguments)) => {
+            health::time::confirm(&screen, arguments).await
+        }
+        ClientCommand::Data(DataCommand::Recover(arguments)) => {
+            recover::run(&screen, arguments).await
+        }
+        ClientCommand::Data(DataCommand::Salvage(arguments)) => {
+            salvage::run(&screen, arguments).await
+        }
         ClientCommand::Backup(arguments) => backup::run(&screen, arguments).await,
-        ClientCommand::Setup(SetupCommand::Apply(arguments)) => setup::apply(&screen, arguments).await,
-        ClientCommand::Setup(SetupCommand::Export(arguments)) => setup::export(&screen, arguments).await,
-        ClientCommand::Setup(SetupCommand::Host(command)) => site::hosts::run(&screen, command).await,
+        ClientCommand::Setup(SetupCommand::Apply(arguments)) => {
+            setup::apply(&screen, arguments).await
+        }
+        ClientCommand::Setup(SetupCommand::Export(arguments)) => {
+            setup::export(&screen, arguments).await
+        }
+        ClientCommand::Setup(SetupCommand::Host(command)) => {
+            site::hosts::run(&screen, command).await
+        }
         ClientCommand::Import(arguments) => Box::pin(import::run(&screen, arguments)).await,
         ClientCommand::Status(arguments) => network::status(&screen, arguments).await,
         ClientCommand::Member(MemberCommand::Ready(arguments)) => network::ready(arguments).await,
-        ClientCommand::Member(MemberCommand::Ls(arguments)) => network::members(&screen, arguments).await,
-        ClientCommand::Member(MemberCommand::Introduce(arguments)) => network::introduce(&screen, arguments).await,
-        ClientCommand::Member(MemberCommand::Forget(arguments)) => network::forget(&screen, arguments).await,
-        ClientCommand::Member(MemberCommand::Secret(arguments)) => secret::run(&screen, arguments).await,
-        ClientCommand::Member(MemberCommand::Invite(arguments)) => owners::invite(&screen, arguments).await,
-        ClientCommand::Member(MemberCommand::Expel(arguments)) => owners::expel(&screen, arguments).await,
+        ClientCommand::Member(MemberCommand::Ls(arguments)) => {
+            network::members(&screen, arguments).await
+        }
+        ClientCommand::Member(MemberCommand::Introduce(arguments)) => {
+            network::introduce(&screen, arguments).await
+        }
+        ClientCommand::Member(MemberCommand::Forget(arguments)) => {
+            network::forget(&screen, arguments).await
+        }
+        ClientCommand::Member(MemberCommand::Secret(arguments)) => {
+            secret::run(&screen, arguments).await
+        }
+        ClientCommand::Member(MemberCommand::Invite(arguments)) => {
+            owners::invite(&screen, arguments).await
+        }
+        ClientCommand::Member(MemberCommand::Expel(arguments)) => {
+            owners::expel(&screen, arguments).await
+        }
         ClientCommand::Key(arguments) => access_keys::run(&screen, arguments).await,
-        ClientCommand::Data(DataCommand::Settings(arguments)) => placement::settings(&screen, arguments).await,
-        ClientCommand::Member(MemberCommand::Drain(arguments)) => placement::drain(&screen, arguments).await,
+        ClientCommand::Data(DataCommand::Settings(arguments)) => {
+            placement::settings(&screen, arguments).await
+        }
+        ClientCommand::Member(MemberCommand::Drain(arguments)) => {
+            placement::drain(&screen, arguments).await
+        }
         ClientCommand::Data(DataCommand::Scrub(arguments)) => scrub::run(&screen, arguments).await,
         ClientCommand::Disk(command) => disks::run(&screen, command).await,
         ClientCommand::Share(arguments) => shares::run(&screen, arguments).await,

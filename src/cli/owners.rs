@@ -1,4 +1,5 @@
-//! The commands that control who belongs to a closed (invitation-only) network: `invite` and `member expel`.
+//! The commands that control who belongs to a closed (invitation-only) network: `invite` and
+//! `member expel`.
 
 pub(crate) mod secret;
 
@@ -25,20 +26,27 @@ use super::{Connection, Outcome};
 #[derive(Debug, Args)]
 pub struct InviteArgs {
     /// How many nodes may join with this invitation
-    #[arg(long, alias = "uses", value_name = "N", default_value_t = 1, conflicts_with = "owner")]
+    #[arg(
+        long,
+        alias = "uses",
+        value_name = "N",
+        default_value_t = 1,
+        conflicts_with = "owner"
+    )]
     nodes: u32,
     /// How long the invitation is valid, such as 90m, 24h or 30d
     #[arg(long = "for", value_name = "TIME", default_value = "24h")]
     span: Span,
-    /// Invite another person as a guest owner. Guests can read all blobs and add their own nodes, but cannot change
-    /// your blobs
+    /// Invite another person as a guest owner. Guests can read all blobs and add their own nodes,
+    /// but cannot change your blobs
     #[arg(long, value_name = "NAME", value_parser = name)]
     owner: Option<String>,
-    /// Let the guest's nodes vote on the order of messages. One dishonest voter can fork or stop the message history
+    /// Let the guest's nodes vote on the order of messages. One dishonest voter can fork or stop
+    /// the message history
     #[arg(long, requires = "owner")]
     vote: bool,
-    /// The base URL that the new node will have. This node then calls it, which is necessary if all members are behind
-    /// NAT
+    /// The base URL that the new node will have. This node then calls it, which is necessary if all
+    /// members are behind NAT
     #[arg(long, value_name = "URL")]
     at: Option<NodeUrl>,
     #[command(flatten)]
@@ -68,9 +76,15 @@ enum Expelled {
 impl Expelled {
     /// The guest or the node that a word names. A word that names both is refused.
     fn find(word: &str, known: &Members, named: &NamedMembers) -> Result<Self, CommandError> {
-        let is_guest = is_name(word) && known.members.iter().any(|member| member.owner.as_deref() == Some(word));
+        let is_guest = is_name(word)
+            && known
+                .members
+                .iter()
+                .any(|member| member.owner.as_deref() == Some(word));
         match named.find(word) {
-            Ok(_) if is_guest => Err(CommandError::Usage(format!("{word} names a guest and a node; expel the nodes by their ids"))),
+            Ok(_) if is_guest => Err(CommandError::Usage(format!(
+                "{word} names a guest and a node; expel the nodes by their ids"
+            ))),
             Err(_) if is_guest => Ok(Self::Guest(word.to_owned())),
             found => found.map(Self::Node),
         }
@@ -88,34 +102,66 @@ impl Expelled {
 fn name(text: &str) -> Result<String, String> {
     let rule = || {
         format!(
-            "a name must start with a letter, have at most {MAX_NAME} lowercase letters, digits and hyphens, and \
-        not be `founder`"
+            "a name must start with a letter, have at most {MAX_NAME} lowercase letters, digits \
+             and hyphens, and not be `founder`"
         )
     };
     is_name(text).then(|| text.to_owned()).ok_or_else(rule)
 }
 
 pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
-    let InviteArgs { nodes, span, owner, vote, at, connection } = arguments;
+    let InviteArgs {
+        nodes,
+        span,
+        owner,
+        vote,
+        at,
+        connection,
+    } = arguments;
     let (whom, place) = match owner {
-        Some(owner) => (format!("owner={owner}&vote={vote}"), format!("the first node of {owner}")),
-        None => (format!("nodes={nodes}"), if nodes == 1 { "one new node".to_owned() } else { format!("{nodes} new nodes") }),
+        Some(owner) => (
+            format!("owner={owner}&vote={vote}"),
+            format!("the first node of {owner}"),
+        ),
+        None => (
+            format!("nodes={nodes}"),
+            if nodes == 1 {
+                "one new node".to_owned()
+            } else {
+                format!("{nodes} new nodes")
+            },
+        ),
     };
     let client = connection.owner().await?;
-    let answer: InvitationResponse = client.change(Method::POST, &format!("/-/invitations?{whom}&seconds={}", span.0.as_secs())).await?;
+    let answer: InvitationResponse = client
+        .change(
+            Method::POST,
+            &format!("/-/invitations?{whom}&seconds={}", span.0.as_secs()),
+        )
+        .await?;
     let invitation = printable(&answer.invitation);
     // `echo` is built into the shell, so the invitation does not appear in the process list.
-    screen.show(&json!(answer), &format!("echo {invitation} | gossip-cdn node --join -"))?;
+    screen.show(
+        &json!(answer),
+        &format!("echo {invitation} | gossip-cdn node --join -"),
+    )?;
     screen.note(&format!(
-        "Run this command on {place} before {}; --data chooses the data folder. For a service or a container, set \
-         GOSSIP_CDN_JOIN to the word after `echo` instead. A node that has joined stays a member until \
-         you expel it. Anyone who has the invitation can join, so send it over a private channel.",
+        "Run this command on {place} before {}; --data chooses the data folder. For a service or \
+         a container, set GOSSIP_CDN_JOIN to the word after `echo` instead. A node that has \
+         joined stays a member until you expel it. Anyone who has the invitation can join, so \
+         send it over a private channel.",
         printable(&answer.until)
     ));
-    if invitation.parse().is_ok_and(|parsed: Invitation| parsed.entrances.iter().all(|entrance| is_local(&entrance.address))) {
+    if invitation.parse().is_ok_and(|parsed: Invitation| {
+        parsed
+            .entrances
+            .iter()
+            .all(|entrance| is_local(&entrance.address))
+    }) {
         screen.note(
-            "This invitation works only on this node's machine, because the node advertises a loopback address. For other \
-             machines, restart the node with --listen 0.0.0.0:7701, and create a new invitation.",
+            "This invitation works only on this node's machine, because the node advertises a \
+             loopback address. For other machines, restart the node with --listen 0.0.0.0:7701, \
+             and create a new invitation.",
         );
     }
     match at {
@@ -124,33 +170,55 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
     }
 }
 
-pub(crate) async fn expel(screen: &Screen, ExpelArgs { expelled, yes, connection }: ExpelArgs) -> Outcome {
+pub(crate) async fn expel(
+    screen: &Screen,
+    ExpelArgs {
+        expelled,
+        yes,
+        connection,
+    }: ExpelArgs,
+) -> Outcome {
     let client = connection.owner().await?;
     let known: Members = client.json("/-/members").await?;
     let named = NamedMembers::ask(&client).await?;
-    let expelled: Vec<Expelled> = expelled.iter().map(|word| Expelled::find(word, &known, &named)).collect::<Result<_, _>>()?;
+    let expelled: Vec<Expelled> = expelled
+        .iter()
+        .map(|word| Expelled::find(word, &known, &named))
+        .collect::<Result<_, _>>()?;
     let nodes = Vec::from_iter(expelled.iter().flat_map(|target| target.nodes(&known)));
     let keys: AccessKeysResponse = client.json("/-/keys").await?;
-    let ends_keys = nodes.iter().any(|node| known.is_own(node) && node.state != MemberStatus::Expelled);
+    let ends_keys = nodes
+        .iter()
+        .any(|node| known.is_own(node) && node.state != MemberStatus::Expelled);
     screen.note(&consequences(&nodes, ends_keys.then_some(&keys)));
     if !yes && !screen.confirm("Expel?") {
-        return Err(CommandError::Usage("nothing was changed. To expel, run this command again with --yes".into()));
+        return Err(CommandError::Usage(
+            "nothing was changed. To expel, run this command again with --yes".into(),
+        ));
     }
     for target in &expelled {
         let (path, done) = match target {
-            Expelled::Node(id) => (format!("/-/members/{id}/expel"), format!("{id} is expelled.")),
+            Expelled::Node(id) => (
+                format!("/-/members/{id}/expel"),
+                format!("{id} is expelled."),
+            ),
             Expelled::Guest(name) => {
-                let numbers: BTreeSet<_> =
-                    target.nodes(&known).into_iter().filter_map(|node| node.owner_number.as_deref().map(printable)).collect();
+                let numbers: BTreeSet<_> = target
+                    .nodes(&known)
+                    .into_iter()
+                    .filter_map(|node| node.owner_number.as_deref().map(printable))
+                    .collect();
                 let done = format!(
-                    "All nodes of {name} are expelled. The blobs of {name} remain until you delete them; `gossip-cdn ls --all | grep \
-                     -e {}` lists them.",
+                    "All nodes of {name} are expelled. The blobs of {name} remain until you \
+                     delete them; `gossip-cdn ls --all | grep -e {}` lists them.",
                     Vec::from_iter(numbers).join(" -e ")
                 );
                 (format!("/-/owners/{name}/expel"), done)
             }
         };
-        client.success(client.write(Method::POST, &path).send()).await?;
+        client
+            .success(client.write(Method::POST, &path).send())
+            .await?;
         screen.note(&done);
     }
     if ends_keys {
@@ -161,9 +229,17 @@ pub(crate) async fn expel(screen: &Screen, ExpelArgs { expelled, yes, connection
 
 /// What has become of the secrets of an expelled node, and what is left for the operator.
 fn stolen_secrets() -> String {
-    let mut text = "All your issued keys are now invalid. Replace them with `gossip-cdn key create`. The node also held:".to_owned();
+    let mut text = "All your issued keys are now invalid. Replace them with `gossip-cdn key \
+                    create`. The node also held:"
+        .to_owned();
     for secret in SECRETS {
-        text += &format!("\n  {}: {}", secret.name, secret.remedy.unwrap_or("ended or replaced by the expulsion"));
+        text += &format!(
+            "\n  {}: {}",
+            secret.name,
+            secret
+                .remedy
+                .unwrap_or("ended or replaced by the expulsion")
+        );
     }
     text
 }
@@ -172,21 +248,35 @@ fn stolen_secrets() -> String {
 fn consequences(nodes: &[&MemberResponse], keys: Option<&AccessKeysResponse>) -> String {
     let row = |id: &str, label: &str| vec![String::new(), printable(id), printable(label)];
     let mut text = format!(
-        "these nodes will be expelled for good. Their invitations and the shared links that they signed will stop working, but \
-         their disks are not erased:\n{}",
-        table(&Vec::from_iter(nodes.iter().map(|node| row(&node.id, &node.address))))
+        "these nodes will be expelled for good. Their invitations and the shared links that they \
+         signed will stop working, but their disks are not erased:\n{}",
+        table(&Vec::from_iter(
+            nodes.iter().map(|node| row(&node.id, &node.address))
+        ))
     );
     if let Some(keys) = keys {
-        let valid = Vec::from_iter(keys.keys.iter().filter(|key| key.state == KeyState::Valid).map(|key| row(&key.id, &key.name)));
+        let valid = Vec::from_iter(
+            keys.keys
+                .iter()
+                .filter(|key| key.state == KeyState::Valid)
+                .map(|key| row(&key.id, &key.name)),
+        );
         if !valid.is_empty() {
-            text += &format!("Your nodes know the secrets of your access keys, so these keys will stop working:\n{}", table(&valid));
+            text += &format!(
+                "Your nodes know the secrets of your access keys, so these keys will stop \
+                 working:\n{}",
+                table(&valid)
+            );
         }
-        text += "If a machine is broken and not stolen, use `gossip-cdn member forget ID` instead, which leaves keys and links valid.\n";
+        text += "If a machine is broken and not stolen, use `gossip-cdn member forget ID` \
+                 instead, which leaves keys and links valid.\n";
     } else {
-        text += "Your own access keys stay valid. A guest that loses a node must replace its keys.\n";
+        text +=
+            "Your own access keys stay valid. A guest that loses a node must replace its keys.\n";
     }
     if nodes.iter().any(|node| node.has_owner_key) {
-        text += "The machine has the network secret, with which a thief can add nodes. Replace it too: see docs/failures.md.\n";
+        text += "The machine has the network secret, with which a thief can add nodes. Replace it \
+                 too: see docs/failures.md.\n";
     }
     text.trim_end().to_owned()
 }

@@ -1,7 +1,8 @@
 //! Terminal output: results go to standard output, everything else to standard error.
 //!
 //! 1. Standard output carries only links, data and tables, so that it can be piped.
-//! 2. Progress bars appear only on a terminal, on standard error, and never garble a line of output.
+//! 2. Progress bars appear only on a terminal, on standard error, and never garble a line of
+//!    output.
 //! 3. Control characters in untrusted text, especially file names, never reach a terminal.
 //! 4. Each result has a form for people and one in JSON, so `--json` works on every command.
 
@@ -18,7 +19,8 @@ use serde_json::Value;
 
 use super::error::CommandError;
 
-const BAR: &str = "{msg:30!} {bytes:>11} of {total_bytes:>11} {binary_bytes_per_sec:>13} {eta:>4} {wide_bar}";
+const BAR: &str =
+    "{msg:30!} {bytes:>11} of {total_bytes:>11} {binary_bytes_per_sec:>13} {eta:>4} {wide_bar}";
 const SPINNER: &str = "{msg:30!} {bytes:>11} {binary_bytes_per_sec:>13} {spinner}";
 
 /// Standard output and standard error.
@@ -31,7 +33,10 @@ pub(crate) struct Screen {
 
 impl Screen {
     pub(crate) fn new(is_json: bool) -> Self {
-        Self { bars: io::stderr().is_terminal().then(MultiProgress::new), is_json }
+        Self {
+            bars: io::stderr().is_terminal().then(MultiProgress::new),
+            is_json,
+        }
     }
 
     /// Writes a result in the form that the user has asked for, and ends its last line.
@@ -39,7 +44,9 @@ impl Screen {
         if self.is_json {
             return self.raw(&format!("{json}\n"));
         }
-        self.raw(&String::from_iter(text.lines().flat_map(|line| [line, "\n"])))
+        self.raw(&String::from_iter(
+            text.lines().flat_map(|line| [line, "\n"]),
+        ))
     }
 
     /// Writes a part of a result that already has the right form.
@@ -49,7 +56,8 @@ impl Screen {
             output.write_all(text.as_bytes())?;
             output.flush()
         };
-        self.aside(write).map_err(|error| CommandError::of_output(&error))
+        self.aside(write)
+            .map_err(|error| CommandError::of_output(&error))
     }
 
     /// Writes a note for people. Errors are ignored.
@@ -57,19 +65,28 @@ impl Screen {
         self.aside(|| writeln!(io::stderr(), "gossip-cdn: {text}").ok());
     }
 
-    /// Asks a question, and returns whether the user has agreed. Without a terminal, nobody is asked. Blocks.
+    /// Asks a question, and returns whether the user has agreed. Without a terminal, nobody is
+    /// asked. Blocks.
     pub(crate) fn confirm(&self, question: &str) -> bool {
         let mut answer = String::new();
         io::stdin().is_terminal()
-            && self.aside(|| write!(io::stderr(), "{question} [y/N] ").and_then(|()| io::stdin().read_line(&mut answer))).is_ok()
+            && self
+                .aside(|| {
+                    write!(io::stderr(), "{question} [y/N] ")
+                        .and_then(|()| io::stdin().read_line(&mut answer))
+                })
+                .is_ok()
             && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
     }
 
     /// A bar of `total` bytes, or a spinner if the total is unknown; invisible without a terminal.
     pub(crate) fn bar(&self, name: &str, total: Option<u64>) -> ProgressBar {
-        let Some(bars) = &self.bars else { return ProgressBar::hidden() };
+        let Some(bars) = &self.bars else {
+            return ProgressBar::hidden();
+        };
         let bar = bars.add(total.map_or_else(ProgressBar::no_length, ProgressBar::new));
-        if let Ok(style) = ProgressStyle::with_template(if total.is_some() { BAR } else { SPINNER }) {
+        if let Ok(style) = ProgressStyle::with_template(if total.is_some() { BAR } else { SPINNER })
+        {
             bar.set_style(style);
         }
         bar.set_message(printable(name));
@@ -91,8 +108,8 @@ pub(crate) fn is_watched() -> bool {
     io::stdout().is_terminal()
 }
 
-/// A node's answer as the schema reads it, and as it came. `--json` prints the latter, so that it also has the fields
-/// that only a newer node knows.
+/// A node's answer as the schema reads it, and as it came. `--json` prints the latter, so that it
+/// also has the fields that only a newer node knows.
 #[derive(Debug)]
 pub(crate) struct Verbatim<T> {
     pub(crate) read: T,
@@ -110,11 +127,21 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for Verbatim<T> {
 /// Rows with their columns aligned; the last column is not padded. Control characters are replaced.
 pub(crate) fn table(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max().unwrap_or(0);
+    let width = |column: usize| {
+        rows.iter()
+            .filter_map(|row| row.get(column))
+            .map(|cell| cell.chars().count())
+            .max()
+            .unwrap_or(0)
+    };
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let mut text = String::new();
     for row in rows {
-        let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, &width)| format!("{:width$}", printable(cell))).collect();
+        let cells: Vec<String> = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, &width)| format!("{:width$}", printable(cell)))
+            .collect();
         text.push_str(cells.join("  ").trim_end());
         text.push('\n');
     }
@@ -132,7 +159,10 @@ mod tests {
 
     #[test]
     fn names_of_strangers_cannot_steer_a_terminal() {
-        assert_eq!(printable("a\u{1b}[2Jb\u{202e}gpj.exe\n"), "a\u{fffd}[2Jb\u{fffd}gpj.exe\u{fffd}");
+        assert_eq!(
+            printable("a\u{1b}[2Jb\u{202e}gpj.exe\n"),
+            "a\u{fffd}[2Jb\u{fffd}gpj.exe\u{fffd}"
+        );
         assert_eq!(printable("été 夏.jpg"), "été 夏.jpg");
     }
 
@@ -148,7 +178,15 @@ mod tests {
     fn an_answer_keeps_the_fields_that_the_schema_does_not_know() {
         let read = serde_json::from_str::<Verbatim<gossip_cdn_schema::access::AdminKeyResponse>>;
         let answer = read(r#"{"file": "a", "later": 1}"#).unwrap();
-        assert_eq!((answer.read.file.as_str(), answer.json.to_string().as_str()), ("a", r#"{"file":"a","later":1}"#));
-        assert!(read(r#"{"later": 1}"#).unwrap_err().to_string().contains("missing field `file`"));
+        assert_eq!(
+            (answer.read.file.as_str(), answer.json.to_string().as_str()),
+            ("a", r#"{"file":"a","later":1}"#)
+        );
+        assert!(
+            read(r#"{"later": 1}"#)
+                .unwrap_err()
+                .to_string()
+                .contains("missing field `file`")
+        );
     }
 }

@@ -6,7 +6,9 @@ use awc::http::Method;
 use clap::{Args, Subcommand};
 use gossip_cdn_model::grant::Secret;
 use gossip_cdn_schema::keys::escaped;
-use gossip_cdn_schema::setup::webhooks::{StoredWebhookResponse, WebhookRequest, WebhookResponse, WebhooksResponse};
+use gossip_cdn_schema::setup::webhooks::{
+    StoredWebhookResponse, WebhookRequest, WebhookResponse, WebhooksResponse,
+};
 use serde_json::json;
 
 use super::client::collect;
@@ -18,7 +20,9 @@ use super::{Connection, Outcome};
 #[derive(Debug, Subcommand)]
 pub(crate) enum WebhookCommand {
     /// Add or change a webhook; prints its ARN, and the secret with which its requests are signed
-    #[command(after_help = "Example: gossip-cdn bucket webhook set thumbnails https://app.example.org/events --token-file token.txt")]
+    #[command(
+        after_help = "Example: gossip-cdn bucket webhook set thumbnails https://app.example.org/events --token-file token.txt"
+    )]
     Set(SetArgs),
     /// List the webhooks, and how many events wait for each
     #[command(after_help = "Example: gossip-cdn bucket webhook ls")]
@@ -62,10 +66,18 @@ pub(crate) async fn run(screen: &Screen, command: WebhookCommand) -> Outcome {
         WebhookCommand::Set(arguments) => set(screen, arguments).await?,
         WebhookCommand::Ls(arguments) => list(screen, arguments).await?,
         WebhookCommand::Rm(NameArgs { name, connection }) => {
-            connection.admin().await?.perform(Method::DELETE, &path_of(&name)).await?;
+            connection
+                .admin()
+                .await?
+                .perform(Method::DELETE, &path_of(&name))
+                .await?;
         }
         WebhookCommand::Reset(NameArgs { name, connection }) => {
-            connection.admin().await?.perform(Method::DELETE, &format!("{}/dropped", path_of(&name))).await?;
+            connection
+                .admin()
+                .await?
+                .perform(Method::DELETE, &format!("{}/dropped", path_of(&name)))
+                .await?;
         }
     }
     Ok(Tally::default())
@@ -75,22 +87,71 @@ fn path_of(name: &str) -> String {
     format!("/-/webhooks/{}", escaped(name))
 }
 
-async fn set(screen: &Screen, SetArgs { name, url, token_file, max_waiting, connection }: SetArgs) -> Result<(), CommandError> {
-    let read = |file: PathBuf| std::fs::read_to_string(&file).map_err(|error| CommandError::of_file("read", &file, &error));
-    let token = token_file.map(read).transpose()?.map(|text| Secret::new(text.trim()));
-    let request = WebhookRequest { url, token, secret: None, max_waiting };
+async fn set(
+    screen: &Screen,
+    SetArgs {
+        name,
+        url,
+        token_file,
+        max_waiting,
+        connection,
+    }: SetArgs,
+) -> Result<(), CommandError> {
+    let read = |file: PathBuf| {
+        std::fs::read_to_string(&file).map_err(|error| CommandError::of_file("read", &file, &error))
+    };
+    let token = token_file
+        .map(read)
+        .transpose()?
+        .map(|text| Secret::new(text.trim()));
+    let request = WebhookRequest {
+        url,
+        token,
+        secret: None,
+        max_waiting,
+    };
     let client = connection.admin().await?;
-    let response = client.persist(|| client.write(Method::PUT, &path_of(&name)).send_json(&request)).await?;
+    let response = client
+        .persist(|| {
+            client
+                .write(Method::PUT, &path_of(&name))
+                .send_json(&request)
+        })
+        .await?;
     let StoredWebhookResponse { arn, secret } = client.parse(&collect(response).await?)?;
-    screen
-        .show(&json!({ "arn": arn, "secret": secret }), &format!("WEBHOOK_ARN={}\nWEBHOOK_SECRET={}", printable(&arn), printable(&secret)))
+    screen.show(
+        &json!({ "arn": arn, "secret": secret }),
+        &format!(
+            "WEBHOOK_ARN={}\nWEBHOOK_SECRET={}",
+            printable(&arn),
+            printable(&secret)
+        ),
+    )
 }
 
 async fn list(screen: &Screen, connection: Connection) -> Result<(), CommandError> {
     let listed: Verbatim<WebhooksResponse> = connection.admin().await?.json("/-/webhooks").await?;
-    let mut rows = vec![["NAME", "WAITING", "DELAY", "DROPPED", "ERROR"].map(String::from).to_vec()];
-    for WebhookResponse { name, waiting, delay_seconds, dropped, error, .. } in listed.read.webhooks {
-        rows.push(vec![name, waiting.to_string(), format!("{delay_seconds}s"), dropped.to_string(), error.unwrap_or_default()]);
+    let mut rows = vec![
+        ["NAME", "WAITING", "DELAY", "DROPPED", "ERROR"]
+            .map(String::from)
+            .to_vec(),
+    ];
+    for WebhookResponse {
+        name,
+        waiting,
+        delay_seconds,
+        dropped,
+        error,
+        ..
+    } in listed.read.webhooks
+    {
+        rows.push(vec![
+            name,
+            waiting.to_string(),
+            format!("{delay_seconds}s"),
+            dropped.to_string(),
+            error.unwrap_or_default(),
+        ]);
     }
     screen.show(&listed.json, &table(&rows))
 }

@@ -29,14 +29,20 @@ impl NodeUrl {
     /// The authority, with the scheme's default port if it has none.
     pub fn host_and_port(&self) -> String {
         match self.authority() {
-            authority if authority.contains(':') && !authority.ends_with(']') => authority.to_owned(),
+            authority if authority.contains(':') && !authority.ends_with(']') => {
+                authority.to_owned()
+            }
             host => format!("{host}:{}", if self.is_https() { 443 } else { 80 }),
         }
     }
 
     /// Whether the host resolves to an address of this machine. Only such an address can be bound.
     pub fn is_on_this_machine(&self) -> bool {
-        self.host_and_port().to_socket_addrs().into_iter().flatten().any(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
+        self.host_and_port()
+            .to_socket_addrs()
+            .into_iter()
+            .flatten()
+            .any(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
     }
 }
 
@@ -52,12 +58,18 @@ impl FromStr for NodeUrl {
     fn from_str(text: &str) -> Result<Self, Error> {
         let base = text.trim_end_matches('/');
         // A proxy with TLS may stand before the node.
-        let without_tls = base.strip_prefix("https://").map(|rest| format!("http://{rest}"));
+        let without_tls = base
+            .strip_prefix("https://")
+            .map(|rest| format!("http://{rest}"));
         if is_base_url(without_tls.as_deref().unwrap_or(base)) {
             return Ok(Self(base.into()));
         }
         let guess = format!("http://{base}");
-        let hint = if !base.contains("://") && is_base_url(&guess) { guess } else { "http://127.0.0.1:7701".into() };
+        let hint = if !base.contains("://") && is_base_url(&guess) {
+            guess
+        } else {
+            "http://127.0.0.1:7701".into()
+        };
         Err(Error::Usage(format!("expected a node URL such as {hint}")))
     }
 }
@@ -79,22 +91,36 @@ impl FromStr for BlobRef {
 
     fn from_str(text: &str) -> Result<Self, String> {
         if !text.contains("://") {
-            return Ok(Self { node: None, id: parse_id(text)?, version: None, share: None });
+            return Ok(Self {
+                node: None,
+                id: parse_id(text)?,
+                version: None,
+                share: None,
+            });
         }
         let link = text.split('#').next().unwrap_or_default();
         let (path, query) = link.split_once('?').unwrap_or((link, ""));
-        let (node, id) = path.split_once("/blobs/").ok_or("expected a blob link such as http://127.0.0.1:7701/blobs/ID")?;
+        let (node, id) = path
+            .split_once("/blobs/")
+            .ok_or("expected a blob link such as http://127.0.0.1:7701/blobs/ID")?;
         // A link may end in the file's name.
         let (id, name) = id.split_once('/').unwrap_or((id, ""));
         if matches!(name, "holders" | "qr" | "versions") {
-            return Err(format!("this link points to the blob's {name}, not to the blob; remove /{name}"));
+            return Err(format!(
+                "this link points to the blob's {name}, not to the blob; remove /{name}"
+            ));
         }
-        let version = query.split('&').find_map(|pair| pair.strip_prefix("version="));
+        let version = query
+            .split('&')
+            .find_map(|pair| pair.strip_prefix("version="));
         Ok(Self {
             node: Some(parse_node(node)?),
             id: parse_id(id)?,
             share: share_token(link).map(|token| format!("{PARAMETER}={token}")),
-            version: version.map(str::parse).transpose().map_err(|bad: gossip_cdn_model::ids::NameError| bad.to_string())?,
+            version: version
+                .map(str::parse)
+                .transpose()
+                .map_err(|bad: gossip_cdn_model::ids::NameError| bad.to_string())?,
         })
     }
 }
@@ -126,11 +152,16 @@ impl FromStr for BlobName {
     fn from_str(text: &str) -> Result<Self, String> {
         let (node, path) = split_link(text);
         match keys::split(path.split('?').next().unwrap_or_default()) {
-            Some((.., key)) if !keys::is_folder(key) => Ok(Self::Key { node: parse_node(node)?, path: path.to_owned() }),
-            Some(_) if path.ends_with('/') || path.contains("/?") => {
-                Err("this link points to a folder; add ?zip (or &zip after a query) to download all its files with curl or a browser"
-                    .into())
-            }
+            Some((.., key)) if !keys::is_folder(key) => Ok(Self::Key {
+                node: parse_node(node)?,
+                path: path.to_owned(),
+            }),
+            Some(_) if path.ends_with('/') || path.contains("/?") => Err("this link points to a \
+                                                                          folder; add ?zip (or \
+                                                                          &zip after a query) to \
+                                                                          download all its files \
+                                                                          with curl or a browser"
+                .into()),
             Some(_) | None => text.parse().map(Self::Id),
         }
     }
@@ -139,12 +170,19 @@ impl FromStr for BlobName {
 /// Splits a link into its origin, and its path with the query.
 pub fn split_link(text: &str) -> (&str, &str) {
     let link = text.split('#').next().unwrap_or_default();
-    link.split_at(link.match_indices('/').nth(2).map_or(link.len(), |(at, _)| at))
+    link.split_at(
+        link.match_indices('/')
+            .nth(2)
+            .map_or(link.len(), |(at, _)| at),
+    )
 }
 
 /// The token in the query of a shared link.
 pub fn share_token(link: &str) -> Option<&str> {
-    link.split_once('?')?.1.split('&').find_map(|pair| pair.strip_prefix(PARAMETER)?.strip_prefix('='))
+    link.split_once('?')?
+        .1
+        .split('&')
+        .find_map(|pair| pair.strip_prefix(PARAMETER)?.strip_prefix('='))
 }
 
 fn parse_node(text: &str) -> Result<NodeUrl, String> {
@@ -152,7 +190,8 @@ fn parse_node(text: &str) -> Result<NodeUrl, String> {
 }
 
 fn parse_id(text: &str) -> Result<BlobId, String> {
-    text.parse().map_err(|bad: gossip_cdn_model::ids::NameError| bad.to_string())
+    text.parse()
+        .map_err(|bad: gossip_cdn_model::ids::NameError| bad.to_string())
 }
 
 #[cfg(test)]
@@ -164,11 +203,31 @@ mod tests {
 
     #[test]
     fn a_node_is_named_by_its_base_url() {
-        for good in ["http://127.0.0.1:7701", "http://localhost:7701/", "http://[::1]:7701", "https://files.example.org"] {
-            assert_eq!(good.parse::<NodeUrl>().unwrap().to_string(), good.trim_end_matches('/'));
+        for good in [
+            "http://127.0.0.1:7701",
+            "http://localhost:7701/",
+            "http://[::1]:7701",
+            "https://files.example.org",
+        ] {
+            assert_eq!(
+                good.parse::<NodeUrl>().unwrap().to_string(),
+                good.trim_end_matches('/')
+            );
         }
-        assert!("127.0.0.1:7701".parse::<NodeUrl>().unwrap_err().to_string().ends_with("http://127.0.0.1:7701"));
-        for bad in ["", "ftp://x", "http://a/b", "https://a/b", "https://http://a"] {
+        assert!(
+            "127.0.0.1:7701"
+                .parse::<NodeUrl>()
+                .unwrap_err()
+                .to_string()
+                .ends_with("http://127.0.0.1:7701")
+        );
+        for bad in [
+            "",
+            "ftp://x",
+            "http://a/b",
+            "https://a/b",
+            "https://http://a",
+        ] {
             assert!(bad.parse::<NodeUrl>().is_err(), "{bad}");
         }
     }
@@ -176,11 +235,18 @@ mod tests {
     #[test]
     fn a_blob_is_named_by_id_or_link() {
         let plain: BlobRef = ID.parse().unwrap();
-        assert_eq!((plain.node.clone(), plain.id.to_string().as_str()), (None, ID));
-        let link: BlobRef = format!("http://a:1/blobs/{ID}?download&version={VERSION}#top").parse().unwrap();
+        assert_eq!(
+            (plain.node.clone(), plain.id.to_string().as_str()),
+            (None, ID)
+        );
+        let link: BlobRef = format!("http://a:1/blobs/{ID}?download&version={VERSION}#top")
+            .parse()
+            .unwrap();
         assert_eq!(link.node.as_ref().unwrap().to_string(), "http://a:1");
         assert_eq!(link.version.unwrap().to_string(), VERSION);
-        let named: BlobRef = format!("http://a:1/blobs/{}/a%20b.txt", ID.to_uppercase()).parse().unwrap();
+        let named: BlobRef = format!("http://a:1/blobs/{}/a%20b.txt", ID.to_uppercase())
+            .parse()
+            .unwrap();
         assert_eq!(named.id, plain.id);
     }
 

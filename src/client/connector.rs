@@ -1,7 +1,8 @@
 //! Opens the connections that carry an access key, and closes those that could leak it.
 //!
-//! Both checks apply to each new connection before its first request, so it does not matter if a host name resolves to
-//! another address, or another process takes over the port, while a command runs.
+//! Both checks apply to each new connection before its first request, so it does not matter if a
+//! host name resolves to another address, or another process takes over the port, while a command
+//! runs.
 
 use std::cell::OnceCell;
 use std::io;
@@ -20,19 +21,27 @@ use gossip_cdn_platform::tls::{self, OwnKey};
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
-/// The fingerprint of the TLS key that a node must prove. If it is empty, the first connection sets it.
+/// The fingerprint of the TLS key that a node must prove. If it is empty, the first connection sets
+/// it.
 pub type Pin = Rc<OnceCell<NodeId>>;
 
 /// Why a connection was closed before the key was sent.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unsafe {
-    #[error("the address is public, and plain HTTP would let others read the secret; use https://, or a tunnel such as ssh -L")]
+    #[error(
+        "the address is public, and plain HTTP would let others read the secret; use https://, or \
+         a tunnel such as ssh -L"
+    )]
     Plain,
-    #[error("the server is not the node that wrote this admin key; use the admin-key file in that server's own data folder")]
+    #[error(
+        "the server is not the node that wrote this admin key; use the admin-key file in that \
+         server's own data folder"
+    )]
     AnotherNode,
     #[error(
-        "the server did not prove that it is the node that wrote this admin key ({0}); an admin key does not work through an \
-         HTTP proxy, so connect to the node directly, or use another key"
+        "the server did not prove that it is the node that wrote this admin key ({0}); an admin \
+         key does not work through an HTTP proxy, so connect to the node directly, or use another \
+         key"
     )]
     Unproven(io::Error),
 }
@@ -44,14 +53,23 @@ impl From<Unsafe> for ConnectError {
 }
 
 /// Connects without encryption, but only to this machine or to a private network.
-pub fn private() -> impl Service<ConnectInfo<Uri>, Response = Connection<Uri, Stream>, Error = ConnectError> + Clone {
+pub fn private()
+-> impl Service<ConnectInfo<Uri>, Response = Connection<Uri, Stream>, Error = ConnectError> + Clone
+{
     let tcp = connect::Connector::default().service();
     fn_service(move |to: ConnectInfo<Uri>| {
         let connecting = tcp.call(to);
         async move {
             let (tcp, url) = connecting.await?.into_parts();
-            let (ours, theirs) = (tcp.local_addr().map_err(ConnectError::Io)?.ip(), tcp.peer_addr().map_err(ConnectError::Io)?.ip());
-            if is_near(ours, theirs) { Ok(Connection::new(url, Stream::Plain(tcp))) } else { Err(ConnectError::from(Unsafe::Plain)) }
+            let (ours, theirs) = (
+                tcp.local_addr().map_err(ConnectError::Io)?.ip(),
+                tcp.peer_addr().map_err(ConnectError::Io)?.ip(),
+            );
+            if is_near(ours, theirs) {
+                Ok(Connection::new(url, Stream::Plain(tcp)))
+            } else {
+                Err(ConnectError::from(Unsafe::Plain))
+            }
         }
     })
 }
@@ -61,25 +79,41 @@ fn is_near(ours: IpAddr, theirs: IpAddr) -> bool {
     ours == theirs || theirs.to_canonical().is_loopback() || is_private(theirs)
 }
 
-/// Connects with the TLS that nodes use among themselves, and only to the pinned node. That TLS requires a key of the
-/// client too, so `seed` becomes one. It grants nothing.
+/// Connects with the TLS that nodes use among themselves, and only to the pinned node. That TLS
+/// requires a key of the client too, so `seed` becomes one. It grants nothing.
 pub fn pinned(
     pin: Pin,
     seed: [u8; 32],
-) -> impl Service<ConnectInfo<Uri>, Response = Connection<Uri, Stream>, Error = ConnectError> + Clone {
+) -> impl Service<ConnectInfo<Uri>, Response = Connection<Uri, Stream>, Error = ConnectError> + Clone
+{
     let mut config = OwnKey::new(move || seed).client();
     config.alpn_protocols = vec![admin_key::PROTOCOL.to_vec()];
-    let (tcp, secure) = (connect::Connector::default().service(), TlsConnector::from(Arc::new(config)));
+    let (tcp, secure) = (
+        connect::Connector::default().service(),
+        TlsConnector::from(Arc::new(config)),
+    );
     fn_service(move |to: ConnectInfo<Uri>| {
         let (connecting, secure, pin) = (tcp.call(to), secure.clone(), Rc::clone(&pin));
         async move {
             let (tcp, url) = connecting.await?.into_parts();
-            // Otherwise the first request waits for the acknowledgement of the handshake's last message.
+            // Otherwise the first request waits for the acknowledgement of the handshake's last
+            // message.
             tcp.set_nodelay(true).map_err(ConnectError::Io)?;
             let unchecked = ServerName::from(tcp.peer_addr().map_err(ConnectError::Io)?.ip());
-            let stream = Stream::Tls(Box::new(secure.connect(unchecked, tcp).await.map_err(Unsafe::Unproven)?.into()));
-            let is_expected = tls::peer(&stream).is_some_and(|found| *pin.get_or_init(|| found) == found);
-            if is_expected { Ok(Connection::new(url, stream)) } else { Err(ConnectError::from(Unsafe::AnotherNode)) }
+            let stream = Stream::Tls(Box::new(
+                secure
+                    .connect(unchecked, tcp)
+                    .await
+                    .map_err(Unsafe::Unproven)?
+                    .into(),
+            ));
+            let is_expected =
+                tls::peer(&stream).is_some_and(|found| *pin.get_or_init(|| found) == found);
+            if is_expected {
+                Ok(Connection::new(url, stream))
+            } else {
+                Err(ConnectError::from(Unsafe::AnotherNode))
+            }
         }
     })
 }
@@ -91,7 +125,10 @@ mod tests {
     #[test]
     fn plain_http_may_carry_a_key_to_a_public_address_only_if_that_is_this_machine() {
         let is_near = |theirs: &str| is_near([203, 0, 113, 1].into(), theirs.parse().unwrap());
-        assert_eq!(["127.0.0.2", "10.0.0.2", "fd00::2", "203.0.113.1"].map(is_near), [true; 4]);
+        assert_eq!(
+            ["127.0.0.2", "10.0.0.2", "fd00::2", "203.0.113.1"].map(is_near),
+            [true; 4]
+        );
         assert_eq!(["203.0.113.2", "2001:db8::2"].map(is_near), [false; 2]);
     }
 }

@@ -81,11 +81,15 @@ impl Error {
             && why.get_ref().is_some_and(|why| why.is::<rustls::Error>())
         {
             return Self::Unreachable(format!(
-                "cannot establish a TLS connection to {node}: {why}; if you trust the node, add its certificate \
-                 authority to this machine's trust store, or set SSL_CERT_FILE to a file that contains it"
+                "cannot establish a TLS connection to {node}: {why}; if you trust the node, add \
+                 its certificate authority to this machine's trust store, or set SSL_CERT_FILE to \
+                 a file that contains it"
             ));
         }
-        Self::Unreachable(format!("cannot reach {node}: {error}; is the node running? (--node URL or GOSSIP_CDN_NODE sets its address)"))
+        Self::Unreachable(format!(
+            "cannot reach {node}: {error}; is the node running? (--node URL or GOSSIP_CDN_NODE \
+             sets its address)"
+        ))
     }
 
     /// A local file that could not be used.

@@ -1,11 +1,11 @@
 //! Downloads blobs, verifies them, and resumes interrupted downloads.
 //!
-//! 1. A download is written to `NAME.part` (the part file). It is renamed to `NAME` only when its content matches the
-//!    hashes of the blocks in the node's list of versions.
-//! 2. A part file is always a prefix of the blob, even if several nodes send ranges in parallel, so a download resumes
-//!    at the end of the part file.
-//! 3. A failed download leaves the part file for the next attempt, and touches no other file. Only bytes that are known
-//!    to be wrong are removed.
+//! 1. A download is written to `NAME.part` (the part file). It is renamed to `NAME` only when its
+//!    content matches the hashes of the blocks in the node's list of versions.
+//! 2. A part file is always a prefix of the blob, even if several nodes send ranges in parallel, so
+//!    a download resumes at the end of the part file.
+//! 3. A failed download leaves the part file for the next attempt, and touches no other file. Only
+//!    bytes that are known to be wrong are removed.
 
 mod fetch;
 mod hasher;
@@ -26,19 +26,32 @@ use crate::address::BlobRef;
 use crate::{Client, Error};
 
 impl Client {
-    /// Downloads a blob or an object to the file `target`, which is replaced only after the hash has been verified.
+    /// Downloads a blob or an object to the file `target`, which is replaced only after the hash
+    /// has been verified.
     ///
-    /// The download is shared among this client's node and those of `others`, and succeeds as long as one of them
-    /// serves the blob. Each client sends its own access key. A failed download leaves `TARGET.part`, and the next call
-    /// resumes it. If the blob is replaced meanwhile, the error is [`Error::Conflict`].
-    pub async fn get(&self, id: BlobId, target: impl AsRef<Path>, others: &[Self]) -> Result<(), Error> {
-        self.download(id, others, async |nodes, wanted| into_file(nodes, wanted, target.as_ref(), &|_| {}).await).await
+    /// The download is shared among this client's node and those of `others`, and succeeds as long
+    /// as one of them serves the blob. Each client sends its own access key. A failed download
+    /// leaves `TARGET.part`, and the next call resumes it. If the blob is replaced meanwhile, the
+    /// error is [`Error::Conflict`].
+    pub async fn get(
+        &self,
+        id: BlobId,
+        target: impl AsRef<Path>,
+        others: &[Self],
+    ) -> Result<(), Error> {
+        self.download(id, others, async |nodes, wanted| {
+            into_file(nodes, wanted, target.as_ref(), &|_| {}).await
+        })
+        .await
     }
 
     /// Like [`Self::get`], but returns the verified content, which must fit into memory.
     pub async fn get_bytes(&self, id: BlobId, others: &[Self]) -> Result<Vec<u8>, Error> {
         let mut bytes = Vec::new();
-        self.download(id, others, async |nodes, wanted| through(nodes, wanted, Box::new(&mut bytes), &|_| {}).await).await?;
+        self.download(id, others, async |nodes, wanted| {
+            through(nodes, wanted, Box::new(&mut bytes), &|_| {}).await
+        })
+        .await?;
         Ok(bytes)
     }
 
@@ -49,7 +62,16 @@ impl Client {
         receive: impl AsyncFnOnce(&[Self], &WantedBlob) -> Result<(), Break>,
     ) -> Result<(), Error> {
         let nodes = [std::slice::from_ref(self), others].concat();
-        let wanted = describe(&nodes, &BlobRef { node: None, id, version: None, share: None }).await?;
+        let wanted = describe(
+            &nodes,
+            &BlobRef {
+                node: None,
+                id,
+                version: None,
+                share: None,
+            },
+        )
+        .await?;
         receive(&nodes, &wanted).await.map_err(|why| match why {
             Break::Changed => Error::Conflict(format!("{id} was replaced during the download")),
             Break::Fault(error) => error,
@@ -108,12 +130,14 @@ struct ListedBlock {
     size: u64,
 }
 
-/// Asks the nodes in turn, and believes the first that knows the blob. (Bytes that do not match its description are
-/// refused.)
+/// Asks the nodes in turn, and believes the first that knows the blob. (Bytes that do not match its
+/// description are refused.)
 pub async fn describe(nodes: &[Client], blob: &BlobRef) -> Result<WantedBlob, Error> {
     let mut first_fault = None;
     for node in nodes {
-        let listing = node.json::<VersionList>(&format!("/blobs/{}/versions", blob.id)).await;
+        let listing = node
+            .json::<VersionList>(&format!("/blobs/{}/versions", blob.id))
+            .await;
         match listing.and_then(|listing| WantedBlob::from_listing(blob, listing)) {
             Ok(wanted) => return Ok(wanted),
             Err(error) => first_fault.get_or_insert(error),
@@ -125,18 +149,39 @@ pub async fn describe(nodes: &[Client], blob: &BlobRef) -> Result<WantedBlob, Er
 impl WantedBlob {
     fn from_listing(blob: &BlobRef, listing: VersionList) -> Result<Self, Error> {
         let version = blob.version.unwrap_or(listing.winner);
-        let entry = listing.versions.into_iter().find(|entry| entry.version == version);
-        let entry = entry.ok_or_else(|| Error::NotFound(format!("version {version} of blob {} was replaced or never existed", blob.id)))?;
+        let entry = listing
+            .versions
+            .into_iter()
+            .find(|entry| entry.version == version);
+        let entry = entry.ok_or_else(|| {
+            Error::NotFound(format!(
+                "version {version} of blob {} was replaced or never existed",
+                blob.id
+            ))
+        })?;
         if entry.deleted {
-            return Err(Error::NotFound(format!("{} is deleted; `gossip-cdn data versions {}` lists its versions", blob.id, blob.id)));
+            return Err(Error::NotFound(format!(
+                "{} is deleted; `gossip-cdn data versions {}` lists its versions",
+                blob.id, blob.id
+            )));
         }
         let extent = if entry.blocks.is_empty() {
-            entry.blake3.zip(entry.size).map(|(hash, size)| Block { hash, size }.into())
+            entry
+                .blake3
+                .zip(entry.size)
+                .map(|(hash, size)| Block { hash, size }.into())
         } else {
-            Extent::join(entry.blocks.iter().map(|block| Block { hash: block.blake3, size: block.size })).ok()
+            Extent::join(entry.blocks.iter().map(|block| Block {
+                hash: block.blake3,
+                size: block.size,
+            }))
+            .ok()
         };
         let (Some(extent), Some(etag)) = (extent, entry.etag) else {
-            return Err(Error::Failed(format!("the node returned no metadata for {}", blob.id)));
+            return Err(Error::Failed(format!(
+                "the node returned no metadata for {}",
+                blob.id
+            )));
         };
         Ok(Self {
             id: blob.id,
@@ -144,7 +189,9 @@ impl WantedBlob {
             etag,
             extent,
             media_type: entry.media_type.unwrap_or_default(),
-            file_name: entry.file_name.or(entry.key.map(|key| base_name(&key).to_owned())),
+            file_name: entry
+                .file_name
+                .or(entry.key.map(|key| base_name(&key).to_owned())),
         })
     }
 
@@ -169,17 +216,28 @@ pub async fn through(
     let taken = pipe.taken;
     let hash = pipe.finish().map_err(|error| Error::of_output(&error));
     match fetched {
-        Err(Break::Changed) if taken > 0 => {
-            Err(Error::Conflict(format!("{} was replaced during the download: discard the output", wanted.id)).into())
-        }
+        Err(Break::Changed) if taken > 0 => Err(Error::Conflict(format!(
+            "{} was replaced during the download: discard the output",
+            wanted.id
+        ))
+        .into()),
         Err(error) => Err(error),
         Ok(()) if wanted.extent.hash == hash? => Ok(()),
-        Ok(()) => Err(Error::Failed(format!("the data of {} does not match its hash: discard the output", wanted.id)).into()),
+        Ok(()) => Err(Error::Failed(format!(
+            "the data of {} does not match its hash: discard the output",
+            wanted.id
+        ))
+        .into()),
     }
 }
 
 /// Downloads to `target` through its part file.
-pub async fn into_file(nodes: &[Client], wanted: &WantedBlob, target: &Path, progress: &dyn Fn(Progress)) -> Result<(), Break> {
+pub async fn into_file(
+    nodes: &[Client],
+    wanted: &WantedBlob,
+    target: &Path,
+    progress: &dyn Fn(Progress),
+) -> Result<(), Break> {
     if holds(target, wanted)? {
         progress(Progress::AlreadyComplete(target.into()));
         return Ok(());
@@ -200,13 +258,19 @@ pub async fn into_file(nodes: &[Client], wanted: &WantedBlob, target: &Path, pro
             }
             Ok(()) => {}
         }
-        let hash = pipe.finish().map_err(|error| Error::of_file("write", &part.path, &error))?;
+        let hash = pipe
+            .finish()
+            .map_err(|error| Error::of_file("write", &part.path, &error))?;
         if hash == wanted.extent.hash {
             return Ok(part.publish(target)?);
         }
         part.remove()?;
         if resumed == 0 {
-            return Err(Error::Failed(format!("the data of {} does not match its hash and was discarded", wanted.id)).into());
+            return Err(Error::Failed(format!(
+                "the data of {} does not match its hash and was discarded",
+                wanted.id
+            ))
+            .into());
         }
         progress(Progress::StartingOver(target.into()));
     }
@@ -214,7 +278,9 @@ pub async fn into_file(nodes: &[Client], wanted: &WantedBlob, target: &Path, pro
 
 /// Whether the file at `path` has the wanted bytes.
 pub fn holds(path: &Path, wanted: &WantedBlob) -> Result<bool, Error> {
-    let is_as_long = path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() == wanted.extent.size);
+    let is_as_long = path
+        .metadata()
+        .is_ok_and(|metadata| metadata.is_file() && metadata.len() == wanted.extent.size);
     Ok(is_as_long && part::hash_by(path, BlockHasher::like(&wanted.extent))? == wanted.extent.hash)
 }
 
@@ -241,9 +307,27 @@ mod tests {
     #[test]
     fn the_winner_is_wanted_unless_a_link_names_a_version() {
         assert_eq!(wanted().path(), format!("/blobs/{ID}"));
-        let link = |stamp: u8| format!("http://a:1/blobs/{ID}?version=000000000000000{stamp}.{ID}").parse::<BlobRef>().unwrap();
-        assert_eq!(WantedBlob::from_listing(&link(2), listing()).unwrap().path(), format!("/blobs/{ID}?version=0000000000000002.{ID}"));
-        assert!(matches!(WantedBlob::from_listing(&link(1), listing()), Err(Error::NotFound(_))), "a tombstone has no bytes");
-        assert!(matches!(WantedBlob::from_listing(&link(3), listing()), Err(Error::NotFound(_))));
+        let link = |stamp: u8| {
+            format!("http://a:1/blobs/{ID}?version=000000000000000{stamp}.{ID}")
+                .parse::<BlobRef>()
+                .unwrap()
+        };
+        assert_eq!(
+            WantedBlob::from_listing(&link(2), listing())
+                .unwrap()
+                .path(),
+            format!("/blobs/{ID}?version=0000000000000002.{ID}")
+        );
+        assert!(
+            matches!(
+                WantedBlob::from_listing(&link(1), listing()),
+                Err(Error::NotFound(_))
+            ),
+            "a tombstone has no bytes"
+        );
+        assert!(matches!(
+            WantedBlob::from_listing(&link(3), listing()),
+            Err(Error::NotFound(_))
+        ));
     }
 }

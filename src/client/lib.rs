@@ -1,5 +1,5 @@
-//! A client for Gossip CDN: verified uploads and downloads, lists, events, messages and releases of sites. Start with
-//! [`Client`].
+//! A client for Gossip CDN: verified uploads and downloads, lists, events, messages and releases of
+//! sites. Start with [`Client`].
 //!
 //! The futures are not `Send`. Run them in an actix system, or in a `LocalSet` of Tokio.
 //!

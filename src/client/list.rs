@@ -52,31 +52,62 @@ pub struct Page<T> {
 
 impl Client {
     /// Deletes objects of a bucket, several at a time. One that is gone already is no error.
-    pub async fn delete_objects(&self, bucket: &str, keys: impl Iterator<Item = &String>) -> Result<(), Error> {
-        let delete = async |key: &String| match self.perform(Method::DELETE, &path_of(bucket, key)).await {
-            Err(Error::NotFound(_)) => Ok(()),
-            deleted => deleted.map(drop),
-        };
-        stream::iter(keys).map(&delete).buffer_unordered(16).try_collect().await
+    pub async fn delete_objects(
+        &self,
+        bucket: &str,
+        keys: impl Iterator<Item = &String>,
+    ) -> Result<(), Error> {
+        let delete =
+            async |key: &String| match self.perform(Method::DELETE, &path_of(bucket, key)).await {
+                Err(Error::NotFound(_)) => Ok(()),
+                deleted => deleted.map(drop),
+            };
+        stream::iter(keys)
+            .map(&delete)
+            .buffer_unordered(16)
+            .try_collect()
+            .await
     }
 
     /// Lists the blobs that are in no bucket, newest first.
     pub async fn list(&self, after: Option<&str>) -> Result<Page<Blob>, Error> {
-        self.json(&with_query("/blobs", &[("after", after.map(Into::into))])).await
+        self.json(&with_query("/blobs", &[("after", after.map(Into::into))]))
+            .await
     }
 
     /// Lists the objects of a bucket whose keys begin with `prefix`, sorted by key.
-    pub async fn list_objects(&self, bucket: &str, prefix: &str, after: Option<&str>) -> Result<Page<Object>, Error> {
-        self.json(&with_query(&format!("/-/buckets/{bucket}"), &[("prefix", Some(prefix.into())), ("after", after.map(Into::into))])).await
+    pub async fn list_objects(
+        &self,
+        bucket: &str,
+        prefix: &str,
+        after: Option<&str>,
+    ) -> Result<Page<Object>, Error> {
+        self.json(&with_query(
+            &format!("/-/buckets/{bucket}"),
+            &[
+                ("prefix", Some(prefix.into())),
+                ("after", after.map(Into::into)),
+            ],
+        ))
+        .await
     }
 
     /// The GUID of the object with that key, by which it is downloaded and deleted.
     pub async fn find_object(&self, bucket: &str, key: &str) -> Result<BlobId, Error> {
-        Ok(self.resolve(&BlobName::Key { node: self.node.clone(), path: path_of(bucket, key) }).await?.id)
+        Ok(self
+            .resolve(&BlobName::Key {
+                node: self.node.clone(),
+                path: path_of(bucket, key),
+            })
+            .await?
+            .id)
     }
 
-    /// Deletes a blob or an object on all nodes. After [`Error::Undecided`], the deletion may still take effect.
+    /// Deletes a blob or an object on all nodes. After [`Error::Undecided`], the deletion may still
+    /// take effect.
     pub async fn delete(&self, id: BlobId) -> Result<(), Error> {
-        self.perform(Method::DELETE, &format!("/blobs/{id}")).await.map(drop)
+        self.perform(Method::DELETE, &format!("/blobs/{id}"))
+            .await
+            .map(drop)
     }
 }

@@ -34,26 +34,44 @@ pub struct Message {
 }
 
 impl Client {
-    /// Sends a text to all nodes, and returns the message's id once this node has accepted it for delivery.
+    /// Sends a text to all nodes, and returns the message's id once this node has accepted it for
+    /// delivery.
     pub async fn send_message(&self, text: &str, order: Order) -> Result<String, Error> {
         #[derive(Deserialize)]
         struct Accepted {
             id: String,
         }
-        let path = if order == Order::Total { "/-/messages?channel=ordered" } else { "/-/messages?channel=causal" };
-        let request = self.write(Method::POST, path).insert_header((header::CONTENT_TYPE, "text/plain; charset=utf-8"));
+        let path = if order == Order::Total {
+            "/-/messages?channel=ordered"
+        } else {
+            "/-/messages?channel=causal"
+        };
+        let request = self
+            .write(Method::POST, path)
+            .insert_header((header::CONTENT_TYPE, "text/plain; charset=utf-8"));
         let body = collect(self.success(request.send_body(text.to_owned())).await?).await?;
         self.parse(&body).map(|Accepted { id }| id)
     }
 
     /// Lists the delivered messages, oldest first.
     pub async fn history(&self, after: Option<&str>) -> Result<Page<Message>, Error> {
-        self.json(&with_query("/-/messages", &[("after", after.map(Into::into))])).await
+        self.json(&with_query(
+            "/-/messages",
+            &[("after", after.map(Into::into))],
+        ))
+        .await
     }
 
-    /// Follows the messages after a cursor, or else from the first one. If the stream ends, call this again with the
-    /// last cursor.
-    pub async fn follow(&self, after: Option<&str>) -> Result<impl Stream<Item = Result<Message, Error>> + Unpin, Error> {
-        Ok(EventReader::open(self, "/-/messages/stream", Some(after.unwrap_or("0"))).await?.parsed(self, "message"))
+    /// Follows the messages after a cursor, or else from the first one. If the stream ends, call
+    /// this again with the last cursor.
+    pub async fn follow(
+        &self,
+        after: Option<&str>,
+    ) -> Result<impl Stream<Item = Result<Message, Error>> + Unpin, Error> {
+        Ok(
+            EventReader::open(self, "/-/messages/stream", Some(after.unwrap_or("0")))
+                .await?
+                .parsed(self, "message"),
+        )
     }
 }

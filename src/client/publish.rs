@@ -68,42 +68,81 @@ pub struct Published {
 impl<'a> Publication<'a> {
     /// A live release of that site, which keeps the earlier ones.
     pub fn new(client: &'a Client, site: &'a str) -> Self {
-        Self { client, site, preview: None, message: None, withdraws: false, on_sent: &|_| {} }
+        Self {
+            client,
+            site,
+            preview: None,
+            message: None,
+            withdraws: false,
+            on_sent: &|_| {},
+        }
     }
 
-    /// Sends the files that the site lacks, and switches to them. If it fails or is interrupted, the site stays as it
-    /// was.
+    /// Sends the files that the site lacks, and switches to them. If it fails or is interrupted,
+    /// the site stays as it was.
     pub async fn publish(&self, build: &Build) -> Result<Published, Error> {
         let published = self.apply(build).await?;
         if self.withdraws && self.preview.is_none() {
-            self.withdraw_previews().await.map_err(|error| Error::Failed(format!("the release is live, but previews stay: {error}")))?;
+            self.withdraw_previews().await.map_err(|error| {
+                Error::Failed(format!("the release is live, but previews stay: {error}"))
+            })?;
         }
         Ok(published)
     }
 }
 
 impl Client {
-    /// Makes a new release with the files of an earlier one: by default, the one before the live one. It keeps the
-    /// passwords of all releases since then.
+    /// Makes a new release with the files of an earlier one: by default, the one before the live
+    /// one. It keeps the passwords of all releases since then.
     pub async fn roll_back(&self, site: &str, to: Option<u64>) -> Result<Release, Error> {
-        // The target is chosen once, so that two people who roll back at the same time do not go back twice.
-        let head = self.site_head(site, Series::Releases).await?.unwrap_or_default();
-        let none = || Error::NotFound(format!("{site} has no earlier release; see `gossip-cdn site releases {site}`"));
-        let to = to.or(head.previous().map(|release| release.number)).ok_or_else(none)?;
-        self.change(Method::POST, &format!("/-/sites/{site}/rollback?to={to}")).await
+        // The target is chosen once, so that two people who roll back at the same time do not go
+        // back twice.
+        let head = self
+            .site_head(site, Series::Releases)
+            .await?
+            .unwrap_or_default();
+        let none = || {
+            Error::NotFound(format!(
+                "{site} has no earlier release; see `gossip-cdn site releases {site}`"
+            ))
+        };
+        let to = to
+            .or(head.previous().map(|release| release.number))
+            .ok_or_else(none)?;
+        self.change(Method::POST, &format!("/-/sites/{site}/rollback?to={to}"))
+            .await
     }
 
     /// The releases or the previews of a site; `None` if it has never had any.
     pub async fn site_head(&self, site: &str, series: Series) -> Result<Option<SiteHead>, Error> {
-        Ok(release::read(self, site, &series.head()).await?.map(|(head, _)| head))
+        Ok(release::read(self, site, &series.head())
+            .await?
+            .map(|(head, _)| head))
     }
 
-    /// Waits until all live nodes serve a release or a preview, but for a minute at most. The result names the others.
-    pub async fn await_rollout(&self, site: &str, release: &Release, preview: Option<&str>) -> Result<RolloutResponse, Error> {
-        let query = [("release", preview.is_none().then(|| release.number.to_string())), ("preview", preview.map(str::to_owned))];
+    /// Waits until all live nodes serve a release or a preview, but for a minute at most. The
+    /// result names the others.
+    pub async fn await_rollout(
+        &self,
+        site: &str,
+        release: &Release,
+        preview: Option<&str>,
+    ) -> Result<RolloutResponse, Error> {
+        let query = [
+            (
+                "release",
+                preview.is_none().then(|| release.number.to_string()),
+            ),
+            ("preview", preview.map(str::to_owned)),
+        ];
         let deadline = Instant::now() + ROLLOUT;
         loop {
-            let rollout: RolloutResponse = self.change(Method::POST, &with_query(&format!("/-/sites/{site}/rollout"), &query)).await?;
+            let rollout: RolloutResponse = self
+                .change(
+                    Method::POST,
+                    &with_query(&format!("/-/sites/{site}/rollout"), &query),
+                )
+                .await?;
             if rollout.pending.is_empty() || Instant::now() > deadline {
                 return Ok(rollout);
             }

@@ -8,7 +8,8 @@ use gossip_cdn_protocol::NodeId;
 use crate::address::default_route;
 use crate::config::NodeConfig;
 
-/// What the operator needs to know about a node that answers requests. It may not have a network yet.
+/// What the operator needs to know about a node that answers requests. It may not have a network
+/// yet.
 #[derive(Debug)]
 pub struct Announcement {
     /// The node's id.
@@ -31,14 +32,23 @@ impl Announcer {
     pub(crate) fn new(config: NodeConfig, print: impl FnOnce(Announcement) + 'static) -> Self {
         Self(Some(Box::new(move |address, id| {
             let console = console_url(&config, address);
-            print(Announcement { id, address, console, folder: config.folder(address.port()), name: config.name });
+            print(Announcement {
+                id,
+                address,
+                console,
+                folder: config.folder(address.port()),
+                name: config.name,
+            });
         })))
     }
 
     pub(crate) fn announce(&mut self, address: SocketAddr, id: NodeId) {
-        let Some(announce) = self.0.take() else { return };
+        let Some(announce) = self.0.take() else {
+            return;
+        };
         announce(address, id);
-        // `systemctl start` returns only now, so the next command finds the node. Without systemd, this does nothing.
+        // `systemctl start` returns only now, so the next command finds the node. Without systemd,
+        // this does nothing.
         #[cfg(target_os = "linux")]
         if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
             tracing::warn!(%error, "cannot tell systemd that the node has started");
@@ -48,7 +58,11 @@ impl Announcer {
 
 /// The URL at which a browser most likely reaches a node that listens at `address`.
 fn console_url(config: &NodeConfig, address: SocketAddr) -> String {
-    let certified = config.acme.as_ref().and_then(|acme| acme.names.first()).map(|name| format!("https://{name}"));
+    let certified = config
+        .acme
+        .as_ref()
+        .and_then(|acme| acme.names.first())
+        .map(|name| format!("https://{name}"));
     if let Some(url) = config.public_url.clone().or(certified) {
         return url;
     }
@@ -70,12 +84,24 @@ mod tests {
     fn the_url_of_the_console_is_never_a_wildcard_address() {
         let everywhere = "0.0.0.0:443".parse().unwrap();
         let plain = NodeConfig::default();
-        assert_eq!(console_url(&plain, "127.0.0.1:7701".parse().unwrap()), "http://127.0.0.1:7701");
+        assert_eq!(
+            console_url(&plain, "127.0.0.1:7701".parse().unwrap()),
+            "http://127.0.0.1:7701"
+        );
         let found = console_url(&plain, everywhere);
-        assert!(!found.contains("//0.0.0.0") && found.ends_with(":443"), "{found}");
-        let advertised = NodeConfig { advertise: Some("http://a.example:443".into()), ..plain };
+        assert!(
+            !found.contains("//0.0.0.0") && found.ends_with(":443"),
+            "{found}"
+        );
+        let advertised = NodeConfig {
+            advertise: Some("http://a.example:443".into()),
+            ..plain
+        };
         assert_eq!(console_url(&advertised, everywhere), "http://a.example:443");
-        let public = NodeConfig { public_url: Some("https://cdn.example".into()), ..advertised };
+        let public = NodeConfig {
+            public_url: Some("https://cdn.example".into()),
+            ..advertised
+        };
         assert_eq!(console_url(&public, everywhere), "https://cdn.example");
     }
 }

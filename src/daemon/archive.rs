@@ -1,12 +1,12 @@
 //! Saves the messages of a history that this node has left to a file in its data folder.
 //!
-//! A node leaves its history by `message adopt`, by a recovery, or by following a later timeline. The API then shows
-//! only the new history, but the store keeps the old messages.
+//! A node leaves its history by `message adopt`, by a recovery, or by following a later timeline.
+//! The API then shows only the new history, but the store keeps the old messages.
 //!
 //! 1. The file `messages-<history id>.jsonl` has one delivered message a line, like
 //!    `gossip-cdn message history --json`.
-//! 2. A file gets its name only when it is complete. A missing file is written at the next start, so neither a crash
-//!    nor a full disk loses it.
+//! 2. A file gets its name only when it is complete. A missing file is written at the next start,
+//!    so neither a crash nor a full disk loses it.
 //! 3. A history without messages from users gets no file.
 
 use std::fs::{self, File};
@@ -27,8 +27,14 @@ const PAGE: usize = 1000;
 pub(crate) async fn run(store: Store, dir: PathBuf, mut joined: watch::Receiver<()>) {
     loop {
         let (store, dir) = (store.clone(), dir.clone());
-        if let Err(error) = spawn_blocking(move || save_missing(&store, &dir)).await.unwrap_or_else(|error| Err(error.into())) {
-            tracing::warn!("cannot save the messages of an earlier history to a file: {error}; the node will try again at its next start");
+        if let Err(error) = spawn_blocking(move || save_missing(&store, &dir))
+            .await
+            .unwrap_or_else(|error| Err(error.into()))
+        {
+            tracing::warn!(
+                "cannot save the messages of an earlier history to a file: {error}; the node will \
+                 try again at its next start"
+            );
         }
         if joined.changed().await.is_err() {
             return;
@@ -39,7 +45,9 @@ pub(crate) async fn run(store: Store, dir: PathBuf, mut joined: watch::Receiver<
 /// Writes the missing files of the histories that the node has left. Blocks.
 pub(crate) fn save_missing(store: &Store, dir: &Path) -> io::Result<()> {
     let left = store.logs_set_aside().map_err(io::Error::other)?;
-    left.into_iter().filter(|(_, size)| size.messages > 0).try_for_each(|(founding, _)| save(store, dir, founding))
+    left.into_iter()
+        .filter(|(_, size)| size.messages > 0)
+        .try_for_each(|(founding, _)| save(store, dir, founding))
 }
 
 /// Writes the file of one history, unless it exists. Blocks.
@@ -63,9 +71,13 @@ pub(crate) fn save(store: &Store, dir: &Path, founding: Founding) -> io::Result<
 fn write_messages(store: &Store, founding: Founding, file: &mut impl Write) -> io::Result<u64> {
     let (me, mut after, mut count) = (store.identity().id, 0, 0);
     loop {
-        let page = store.log_of(founding.id).and_then(|history| history.map_or(Ok(Vec::new()), |history| history.page(after, PAGE)));
+        let page = store.log_of(founding.id).and_then(|history| {
+            history.map_or(Ok(Vec::new()), |history| history.page(after, PAGE))
+        });
         let page = page.map_err(io::Error::other)?;
-        let Some((last, _)) = page.last() else { return Ok(count) };
+        let Some((last, _)) = page.last() else {
+            return Ok(count);
+        };
         after = last.index;
         for (place, message) in page {
             serde_json::to_writer(&mut *file, &describe(message, Some(place), me))?;

@@ -1,10 +1,12 @@
-//! Builds and validates a node's configuration. The sources are, from highest to lowest precedence: flags,
-//! `GOSSIP_CDN_*` environment variables, a TOML file, defaults.
+//! Builds and validates a node's configuration. The sources are, from highest to lowest precedence:
+//! flags, `GOSSIP_CDN_*` environment variables, a TOML file, defaults.
 //!
 //! 1. Only this module and the clap definition of the command line read the environment.
-//! 2. An invalid value is rejected before anything is opened or created: a one-sentence error gives the flag and the
-//!    remedy, and the process exits with code 2. An unknown key in the file is also rejected.
-//! 3. Keys in the file are the flag names, with `_` instead of `-`. A repeatable flag is a list in the file.
+//! 2. An invalid value is rejected before anything is opened or created: a one-sentence error gives
+//!    the flag and the remedy, and the process exits with code 2. An unknown key in the file is
+//!    also rejected.
+//! 3. Keys in the file are the flag names, with `_` instead of `-`. A repeatable flag is a list in
+//!    the file.
 
 mod demo;
 mod disks;
@@ -60,20 +62,22 @@ pub const BOOTSTRAP: &str = "http://127.0.0.1:7700";
 pub const CLUSTER: &str = "gossip-cdn";
 
 /// Where a node listens by default, unless it is locked and knows of a node on another machine.
-pub(crate) const LISTEN: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7701);
+pub(crate) const LISTEN: SocketAddr =
+    SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7701);
 /// Default limit of a blob's size: 64 GiB.
 const MAX_BLOB: Size = Size(64 << 30);
 /// Highest limit of a blob's size: 1 PiB. A guess; it keeps sums of sizes far from overflowing.
 const MAX_BLOB_MOST: Size = Size(1 << 50);
 const MAX_UPLOADS: usize = 256;
-/// Each upload uses a connection and perhaps an open file. With more of them, the process runs out of descriptors
-/// first.
+/// Each upload uses a connection and perhaps an open file. With more of them, the process runs out
+/// of descriptors first.
 const MAX_UPLOADS_MOST: usize = 10_000;
 /// The default limit of a locked node. Half of them may be idle, which takes roughly 100 MiB.
 const MAX_CONNECTIONS: usize = 8192;
 const MAX_CONNECTIONS_LEAST: usize = 16;
 const MAX_CONNECTIONS_MOST: usize = 1 << 24;
-/// Default memory for the database's pages: enough for the upper levels of its trees at a million records.
+/// Default memory for the database's pages: enough for the upper levels of its trees at a million
+/// records.
 const CACHE: Size = Size(64 << 20);
 const CACHE_LEAST: Size = Size(1 << 20);
 const CACHE_MOST: Size = Size(1 << 40);
@@ -95,7 +99,8 @@ pub struct ConfigError(String);
 pub struct NodeConfig {
     /// The name under which people see the node.
     pub name: String,
-    /// Whether the operator has chosen that name. Only then does it tell that the node replaces another one.
+    /// Whether the operator has chosen that name. Only then does it tell that the node replaces
+    /// another one.
     pub is_name_given: bool,
     /// Where to listen, if the operator has chosen that; port 0 takes a free one.
     pub listen: Option<SocketAddr>,
@@ -107,8 +112,8 @@ pub struct NodeConfig {
     pub bootstrap_unsaid: bool,
     /// Whether to found a closed network, if the node belongs to none.
     pub closed: bool,
-    /// The invitation to a closed network, or why `--join` cannot be used. A node that has joined does not need it any
-    /// more.
+    /// The invitation to a closed network, or why `--join` cannot be used. A node that has joined
+    /// does not need it any more.
     pub join: Option<Result<Invitation, ConfigError>>,
     /// The network secret, and the one that it replaces.
     pub secrets: Option<Secrets>,
@@ -120,7 +125,8 @@ pub struct NodeConfig {
     pub public_url: Option<String>,
     /// The files of the certificate for clients, and of its key.
     pub certificate: Option<(PathBuf, PathBuf)>,
-    /// The certificates that the node gets by itself instead. Without either, clients speak plain HTTP only.
+    /// The certificates that the node gets by itself instead. Without either, clients speak plain
+    /// HTTP only.
     pub acme: Option<AcmeSettings>,
     /// For how long browsers are to use only HTTPS for sites and origins.
     pub hsts: Option<Duration>,
@@ -130,7 +136,8 @@ pub struct NodeConfig {
     pub dns: DnsConfig,
     /// The cluster.
     pub cluster: String,
-    /// The group or broadcast address of heartbeats on the local network; none are exchanged if `None`.
+    /// The group or broadcast address of heartbeats on the local network; none are exchanged if
+    /// `None`.
     pub lan: Option<SocketAddrV4>,
     /// Whether to found a message history, if the node belongs to none.
     pub found: bool,
@@ -196,7 +203,8 @@ pub struct NodeConfig {
     pub log: String,
     /// Risks in the configuration, which the node logs when it starts.
     pub warnings: Vec<String>,
-    /// The URL of the demo's console, if the node is part of a demo. The node's own console links to it.
+    /// The URL of the demo's console, if the node is part of a demo. The node's own console links
+    /// to it.
     pub demo_console: Option<String>,
 }
 
@@ -207,14 +215,28 @@ impl Default for NodeConfig {
 }
 
 impl NodeConfig {
-    /// Merges the layers. `by_hand` gets the name of a flag's field and says whether the flag came from the command
-    /// line rather than from the environment.
+    /// Merges the layers. `by_hand` gets the name of a flag's field and says whether the flag came
+    /// from the command line rather than from the environment.
     pub fn resolve(flags: NodeArgs, by_hand: impl Fn(&str) -> bool) -> Result<Self, ConfigError> {
-        let file = flags.config.as_deref().map(read_file).transpose()?.unwrap_or_default();
+        let file = flags
+            .config
+            .as_deref()
+            .map(read_file)
+            .transpose()?
+            .unwrap_or_default();
         let closed = flags.closed || file.closed;
-        let remote_tier = flags.payloads.as_deref().or(file.payloads.as_deref()).map(RemoteTierConfig::new).transpose()?;
+        let remote_tier = flags
+            .payloads
+            .as_deref()
+            .or(file.payloads.as_deref())
+            .map(RemoteTierConfig::new)
+            .transpose()?;
         let key = root_key::find(&flags.key_variables, &file, remote_tier.is_some())?;
-        let join = flags.join.as_ref().or(file.join.as_ref()).map(|given| join::read(given));
+        let join = flags
+            .join
+            .as_ref()
+            .or(file.join.as_ref())
+            .map(|given| join::read(given));
         let secrets = secret::find(&flags.secret_variables, &file)?;
         let warnings = warnings(&flags, &by_hand, &file, key.is_some());
         let bootstrap = bootstraps(&flags, &by_hand, &file)?;
@@ -223,13 +245,31 @@ impl NodeConfig {
         let cluster = flags.cluster.or(file.cluster);
         let lan = flags.lan.or(file.lan).and_then(|lan| lan.0);
         if lan.is_some() && cluster.is_none() {
-            return Err(ConfigError("--lan requires --cluster, so that unrelated nodes on the local network do not join".into()));
+            return Err(ConfigError(
+                "--lan requires --cluster, so that unrelated nodes on the local network do not \
+                 join"
+                    .into(),
+            ));
         }
         let max_blob = flags.max_blob.or(file.max_blob).unwrap_or(MAX_BLOB);
-        let max_uploads = flags.max_uploads.or(file.max_uploads).unwrap_or(MAX_UPLOADS);
-        let client_idle = flags.client_idle.or(file.client_idle).unwrap_or(CLIENT_IDLE.as_secs());
-        let scrub_interval = flags.scrub_interval.or(file.scrub_interval).map_or(SCRUB_INTERVAL, |span| span.0);
-        let cache = within("--cache", flags.cache.or(file.cache).unwrap_or(CACHE), CACHE_LEAST, CACHE_MOST)?;
+        let max_uploads = flags
+            .max_uploads
+            .or(file.max_uploads)
+            .unwrap_or(MAX_UPLOADS);
+        let client_idle = flags
+            .client_idle
+            .or(file.client_idle)
+            .unwrap_or(CLIENT_IDLE.as_secs());
+        let scrub_interval = flags
+            .scrub_interval
+            .or(file.scrub_interval)
+            .map_or(SCRUB_INTERVAL, |span| span.0);
+        let cache = within(
+            "--cache",
+            flags.cache.or(file.cache).unwrap_or(CACHE),
+            CACHE_LEAST,
+            CACHE_MOST,
+        )?;
         let workers = flags.workers.or(file.workers);
         hosts::refuse_origins([flags.origin, flags.mirror, file.origin, file.mirror])?;
         let hosts = hosts::read(stronger(flags.host, file.host))?;
@@ -239,7 +279,10 @@ impl NodeConfig {
             name: node_name(name)?,
             listen,
             secrets,
-            peers: peers::read(&stronger(flags.peers, file.peers), listen.unwrap_or(LISTEN).port())?,
+            peers: peers::read(
+                &stronger(flags.peers, file.peers),
+                listen.unwrap_or(LISTEN).port(),
+            )?,
             data: flags.data.or(file.data),
             bootstrap_unsaid: bootstrap.is_none(),
             bootstrap: bootstrap.unwrap_or_else(|| vec![BOOTSTRAP.into()]),
@@ -247,10 +290,18 @@ impl NodeConfig {
             join,
             advertise: flags.advertise.or(file.advertise).map(|url| base(&url)),
             public_url: flags.public_url.or(file.public_url).map(|url| base(&url)),
-            certificate: match (flags.tls_cert.or(file.tls_cert), flags.tls_key.or(file.tls_key)) {
+            certificate: match (
+                flags.tls_cert.or(file.tls_cert),
+                flags.tls_key.or(file.tls_key),
+            ) {
                 (Some(certificate), Some(key)) => Some((certificate, key)),
                 (None, None) => None,
-                _ => return Err(ConfigError("--tls-cert and --tls-key must be used together: give both, or neither".into())),
+                _ => {
+                    return Err(ConfigError(
+                        "--tls-cert and --tls-key must be used together: give both, or neither"
+                            .into(),
+                    ));
+                }
             },
             acme: acme_settings(
                 flags.acme || file.acme,
@@ -264,31 +315,66 @@ impl NodeConfig {
             lan,
             found: flags.found || file.found || closed,
             relay_rate: rates.relay,
-            voters: within("--voters", flags.voters.or(file.voters).unwrap_or(MAX_VOTERS), 1, MAX_VOTERS)?,
+            voters: within(
+                "--voters",
+                flags.voters.or(file.voters).unwrap_or(MAX_VOTERS),
+                1,
+                MAX_VOTERS,
+            )?,
             votes: !(flags.no_vote || file.no_vote),
             hosts,
-            allow_origin: stronger(flags.allow_origin, file.allow_origin).iter().map(|url| base(url)).collect(),
+            allow_origin: stronger(flags.allow_origin, file.allow_origin)
+                .iter()
+                .map(|url| base(url))
+                .collect(),
             key,
-            buckets: stronger(flags.s3_bucket, file.s3_bucket).iter().flat_map(|names| names.split_whitespace()).map(Into::into).collect(),
+            buckets: stronger(flags.s3_bucket, file.s3_bucket)
+                .iter()
+                .flat_map(|names| names.split_whitespace())
+                .map(Into::into)
+                .collect(),
             public_blobs: flags.public_blobs || file.public_blobs,
             plain_keys: flags.plain_keys || file.plain_keys,
             encrypted_disks: flags.encrypted_disks || file.encrypted_disks,
-            setup: flags.apply.as_deref().or(file.apply.as_deref()).map(secret::read_setup).transpose()?,
+            setup: flags
+                .apply
+                .as_deref()
+                .or(file.apply.as_deref())
+                .map(secret::read_setup)
+                .transpose()?,
             new_key: flags.new_key,
             max_blob: within("--max-blob", max_blob, Size(1), MAX_BLOB_MOST)?.0,
             max_uploads: within("--max-uploads", max_uploads, 1, MAX_UPLOADS_MOST)?,
             max_connections: flags
                 .max_connections
                 .or(file.max_connections)
-                .map(|most| within("--max-connections", most, MAX_CONNECTIONS_LEAST, MAX_CONNECTIONS_MOST))
+                .map(|most| {
+                    within(
+                        "--max-connections",
+                        most,
+                        MAX_CONNECTIONS_LEAST,
+                        MAX_CONNECTIONS_MOST,
+                    )
+                })
                 .transpose()?,
-            failed_logins: flags.failed_logins.or(file.failed_logins).unwrap_or(FAILED_LOGINS),
+            failed_logins: flags
+                .failed_logins
+                .or(file.failed_logins)
+                .unwrap_or(FAILED_LOGINS),
             trusted_proxies: trusted_proxies(&stronger(flags.trusted_proxy, file.trusted_proxy))?,
             client_timeout: ClientTimeout {
-                idle: Duration::from_secs(within("--client-idle", client_idle, 1, CLIENT_IDLE_MOST)?),
+                idle: Duration::from_secs(within(
+                    "--client-idle",
+                    client_idle,
+                    1,
+                    CLIENT_IDLE_MOST,
+                )?),
                 rate: rates.min_upload,
             },
-            reserve: flags.reserve.or(file.reserve).map_or(Reserve::Usual, |size| Reserve::Bytes(size.0)),
+            reserve: flags
+                .reserve
+                .or(file.reserve)
+                .map_or(Reserve::Usual, |size| Reserve::Bytes(size.0)),
             space: flags.space.or(file.space).map(|size| size.0),
             disks: disks::read(&stronger(flags.disk, file.disk), remote_tier.is_some())?,
             remote_tier,
@@ -297,14 +383,25 @@ impl NodeConfig {
                 zone: flags.zone.or(file.zone),
                 repair_rate: rates.repair,
             },
-            retention: flags
-                .keep_tombstones
-                .or(file.keep_tombstones)
-                .map_or_else(Retention::default, |span| Retention { tombstones: span.0, ..Retention::default() }),
-            scrub: Pace { interval: Some(scrub_interval).filter(|interval| !interval.is_zero()), rate: rates.scrub },
-            cache_bytes: usize::try_from(cache.0)
-                .map_err(|_| ConfigError("--cache exceeds this machine's address space: use a smaller value".into()))?,
-            workers: workers.map(|workers| within("--workers", workers, 1, WORKERS_MOST)).transpose()?,
+            retention: flags.keep_tombstones.or(file.keep_tombstones).map_or_else(
+                Retention::default,
+                |span| Retention {
+                    tombstones: span.0,
+                    ..Retention::default()
+                },
+            ),
+            scrub: Pace {
+                interval: Some(scrub_interval).filter(|interval| !interval.is_zero()),
+                rate: rates.scrub,
+            },
+            cache_bytes: usize::try_from(cache.0).map_err(|_| {
+                ConfigError(
+                    "--cache exceeds this machine's address space: use a smaller value".into(),
+                )
+            })?,
+            workers: workers
+                .map(|workers| within("--workers", workers, 1, WORKERS_MOST))
+                .transpose()?,
             has_statistics: !(flags.no_statistics || file.no_statistics),
             log_format: flags.log_format.or(file.log_format).unwrap_or_default(),
             log: flags.log.or(file.log).unwrap_or_else(|| "info".into()),
@@ -321,22 +418,35 @@ impl NodeConfig {
 
     /// The data folder of a node that listens on that port.
     pub(crate) fn folder(&self, port: u16) -> PathBuf {
-        self.data.clone().unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{port}")))
+        self.data
+            .clone()
+            .unwrap_or_else(|| PathBuf::from(format!("gossip-cdn-data/node-{port}")))
     }
 
     /// The bootstrap nodes that the operator has named, without the default one.
     pub fn named_bootstraps(&self) -> &[String] {
-        if self.bootstrap_unsaid { &[] } else { &self.bootstrap }
+        if self.bootstrap_unsaid {
+            &[]
+        } else {
+            &self.bootstrap
+        }
     }
 
     /// The bootstrap nodes to contact. A locked node does not use the default one.
     pub(crate) fn bootstraps_in_use(&self, is_locked: bool) -> &[String] {
-        if is_locked { self.named_bootstraps() } else { &self.bootstrap }
+        if is_locked {
+            self.named_bootstraps()
+        } else {
+            &self.bootstrap
+        }
     }
 
-    /// Whether a locked node with these settings would begin a network of its own if its data folder were empty.
+    /// Whether a locked node with these settings would begin a network of its own if its data
+    /// folder were empty.
     fn founds_if_empty(&self) -> bool {
-        self.peers.is_empty() && self.join.is_none() && (self.locks() || self.named_bootstraps().is_empty())
+        self.peers.is_empty()
+            && self.join.is_none()
+            && (self.locks() || self.named_bootstraps().is_empty())
     }
 
     fn root_key(&self) -> Option<&RootKey> {
@@ -345,33 +455,71 @@ impl NodeConfig {
 
     /// Checks what a range alone cannot express.
     fn check(&self) -> Result<(), ConfigError> {
-        if self.data.as_ref().is_some_and(|data| data.as_os_str().is_empty()) {
+        if self
+            .data
+            .as_ref()
+            .is_some_and(|data| data.as_os_str().is_empty())
+        {
             return Err(ConfigError("--data is empty: specify a folder".into()));
         }
         check_names(&self.cluster, &self.hosts)?;
-        if let Some(name) = self.buckets.iter().find(|name| !object::is_bucket_name(name)) {
-            return Err(ConfigError(format!("--s3-bucket (S3_BUCKET) {name:?}: {}", object::ObjectError::Bucket)));
+        if let Some(name) = self
+            .buckets
+            .iter()
+            .find(|name| !object::is_bucket_name(name))
+        {
+            return Err(ConfigError(format!(
+                "--s3-bucket (S3_BUCKET) {name:?}: {}",
+                object::ObjectError::Bucket
+            )));
         }
-        if self.placement.zone.as_ref().is_some_and(|zone| !(1..=MAX_ZONE).contains(&zone.len())) {
-            return Err(ConfigError(format!("--zone must be a name of 1 to {MAX_ZONE} bytes: choose another")));
+        if self
+            .placement
+            .zone
+            .as_ref()
+            .is_some_and(|zone| !(1..=MAX_ZONE).contains(&zone.len()))
+        {
+            return Err(ConfigError(format!(
+                "--zone must be a name of 1 to {MAX_ZONE} bytes: choose another"
+            )));
         }
         if self.certificate.is_some() && self.acme.is_some() {
-            return Err(ConfigError("--tls-name and --acme obtain certificates, and --tls-cert provides one: use only one way".into()));
+            return Err(ConfigError(
+                "--tls-name and --acme obtain certificates, and --tls-cert provides one: use only \
+                 one way"
+                    .into(),
+            ));
         }
         if self.redirect_from.is_some() && self.certificate.is_none() && self.acme.is_none() {
-            return Err(ConfigError("--redirect-from leads to HTTPS, which needs --acme, --tls-name or --tls-cert: add one".into()));
+            return Err(ConfigError(
+                "--redirect-from leads to HTTPS, which needs --acme, --tls-name or --tls-cert: \
+                 add one"
+                    .into(),
+            ));
         }
         if self.closed && self.join.is_some() {
-            return Err(ConfigError("--closed creates a network, and --join joins one: use only one of them".into()));
+            return Err(ConfigError(
+                "--closed creates a network, and --join joins one: use only one of them".into(),
+            ));
         }
         if self.closed && !self.peers.is_empty() {
-            return Err(ConfigError("--closed creates a network alone, and --peers names other nodes: remove --closed".into()));
+            return Err(ConfigError(
+                "--closed creates a network alone, and --peers names other nodes: remove --closed"
+                    .into(),
+            ));
         }
         if self.secrets.is_some() && self.join.is_some() {
-            return Err(ConfigError("a node with the network secret needs no invitation: remove --join (GOSSIP_CDN_JOIN)".into()));
+            return Err(ConfigError(
+                "a node with the network secret needs no invitation: remove --join \
+                 (GOSSIP_CDN_JOIN)"
+                    .into(),
+            ));
         }
-        for (flag, url) in
-            self.bootstrap.iter().map(|url| ("--bootstrap", url)).chain(self.advertise.iter().map(|url| ("--advertise", url)))
+        for (flag, url) in self
+            .bootstrap
+            .iter()
+            .map(|url| ("--bootstrap", url))
+            .chain(self.advertise.iter().map(|url| ("--advertise", url)))
         {
             if !url.starts_with("http://") || !is_base_url(url) {
                 return Err(ConfigError(format!(
@@ -391,33 +539,55 @@ impl NodeConfig {
     }
 
     /// The settings of the public routes. `closed`: the node belongs to a closed network.
-    pub(crate) fn http_settings(&self, advertised: &Advertised, closed: bool, admin_key: Option<AdminKey>) -> Settings {
+    pub(crate) fn http_settings(
+        &self,
+        advertised: &Advertised,
+        closed: bool,
+        admin_key: Option<AdminKey>,
+    ) -> Settings {
         Settings {
             name: self.name.clone(),
             address: advertised.url.clone(),
             is_address_unknown: advertised.is_unknown,
             public_url: self.public_url.clone(),
             // The authority validates a name on port 443, so that port leads to the node.
-            https_url: self.acme.as_ref().and_then(|acme| acme.names.first()).map(|name| format!("https://{name}")),
+            https_url: self
+                .acme
+                .as_ref()
+                .and_then(|acme| acme.names.first())
+                .map(|name| format!("https://{name}")),
             cluster: self.cluster.clone(),
-            limits: gossip_cdn_service::blobs::Limits { max_blob: self.max_blob, max_uploads: self.max_uploads },
+            limits: gossip_cdn_service::blobs::Limits {
+                max_blob: self.max_blob,
+                max_uploads: self.max_uploads,
+            },
             admin_key,
             link_aliases: LinkAliases::default(),
             unconfirmed: Default::default(),
             unfilled: Default::default(),
-            max_requests: self.max_connections.or_else(|| closed.then(default_max_connections)).map(|most| most / 2),
+            max_requests: self
+                .max_connections
+                .or_else(|| closed.then(default_max_connections))
+                .map(|most| most / 2),
             failed_logins: self.failed_logins,
             is_locked: closed,
             peers: self.peers.clone(),
             has_configured_secret: self.secrets.is_some(),
             founds_if_empty: closed && self.founds_if_empty(),
-            is_exposed: !closed && self.listen.is_some_and(|listen| !listen.ip().to_canonical().is_loopback()),
+            is_exposed: !closed
+                && self
+                    .listen
+                    .is_some_and(|listen| !listen.ip().to_canonical().is_loopback()),
             public_blobs: self.public_blobs,
             root_key: self.root_key().cloned(),
             buckets: self.buckets.clone(),
             plain_keys: self.plain_keys,
             encrypted_disks: self.encrypted_disks,
-            unapplied: if self.setup.is_some() { crate::setup::closed_gate() } else { Default::default() },
+            unapplied: if self.setup.is_some() {
+                crate::setup::closed_gate()
+            } else {
+                Default::default()
+            },
             client_timeout: self.client_timeout,
             own_names: hosts::own(self, &advertised.url),
             demo_console: self.demo_console.clone(),
@@ -425,24 +595,44 @@ impl NodeConfig {
     }
 }
 
-/// The given name, or else the machine's host name. An unusual host name does not keep the node from starting.
+/// The given name, or else the machine's host name. An unusual host name does not keep the node
+/// from starting.
 fn node_name(given: Option<String>) -> Result<String, ConfigError> {
     match given {
         Some(name) if is_node_name(&name) => Ok(name),
-        Some(name) => Err(ConfigError(format!("--name {name:?} is not valid: use 1 to {MAX_NAME} ASCII letters, digits, '-', '_' or '.'"))),
-        None => Ok(rustix::system::uname().nodename().to_str().ok().filter(|name| is_node_name(name)).unwrap_or("unnamed").to_owned()),
+        Some(name) => Err(ConfigError(format!(
+            "--name {name:?} is not valid: use 1 to {MAX_NAME} ASCII letters, digits, '-', '_' or \
+             '.'"
+        ))),
+        None => Ok(rustix::system::uname()
+            .nodename()
+            .to_str()
+            .ok()
+            .filter(|name| is_node_name(name))
+            .unwrap_or("unnamed")
+            .to_owned()),
     }
 }
 
 /// Leaves half of the file descriptors for the files that connections read and write.
 fn default_max_connections() -> usize {
     let half = crate::open_files::limit().and_then(|limit| usize::try_from(limit / 2).ok());
-    half.map_or(MAX_CONNECTIONS, |half| half.clamp(MAX_CONNECTIONS_LEAST, MAX_CONNECTIONS))
+    half.map_or(MAX_CONNECTIONS, |half| {
+        half.clamp(MAX_CONNECTIONS_LEAST, MAX_CONNECTIONS)
+    })
 }
 
 fn trusted_proxies(ranges: &[String]) -> Result<TrustedProxies, ConfigError> {
-    let parse = |range: &String| range.parse().map_err(|why| ConfigError(format!("--trusted-proxy {range:?} is not valid: {why}")));
-    ranges.iter().map(parse).collect::<Result<_, _>>().map(TrustedProxies)
+    let parse = |range: &String| {
+        range
+            .parse()
+            .map_err(|why| ConfigError(format!("--trusted-proxy {range:?} is not valid: {why}")))
+    };
+    ranges
+        .iter()
+        .map(parse)
+        .collect::<Result<_, _>>()
+        .map(TrustedProxies)
 }
 
 /// A bootstrap node, and the log of its process.
@@ -466,38 +656,79 @@ impl BootstrapConfig {
     }
 }
 
-/// Warnings about secrets that other users of the machine can read, and about variables that do not lock the node.
-fn warnings(flags: &NodeArgs, by_hand: impl Fn(&str) -> bool, file: &NodeArgs, has_key: bool) -> Vec<String> {
-    let has_invitation = |layer: &NodeArgs| layer.join.as_deref().and_then(join::invitation_in).is_some();
-    let is_readable = |path: &&PathBuf| std::fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o004 != 0);
+/// Warnings about secrets that other users of the machine can read, and about variables that do not
+/// lock the node.
+fn warnings(
+    flags: &NodeArgs,
+    by_hand: impl Fn(&str) -> bool,
+    file: &NodeArgs,
+    has_key: bool,
+) -> Vec<String> {
+    let has_invitation = |layer: &NodeArgs| {
+        layer
+            .join
+            .as_deref()
+            .and_then(join::invitation_in)
+            .is_some()
+    };
+    let is_readable = |path: &&PathBuf| {
+        std::fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o004 != 0)
+    };
     let readable =
-        flags.config.as_ref().filter(is_readable).filter(|_| file.root_secret.is_some() || file.secret.is_some() || has_invitation(file));
-    let listed = "other users of this machine can see the invitation in the process list; pass it to --join in a file instead";
+        flags.config.as_ref().filter(is_readable).filter(|_| {
+            file.root_secret.is_some() || file.secret.is_some() || has_invitation(file)
+        });
+    let listed = "other users of this machine can see the invitation in the process list; pass it \
+                  to --join in a file instead";
     let warnings = [
-        readable
-            .map(|path| format!("{} contains a secret, and all users of this machine can read it; run chmod o-r on it", path.display())),
+        readable.map(|path| {
+            format!(
+                "{} contains a secret, and all users of this machine can read it; run chmod o-r \
+                 on it",
+                path.display()
+            )
+        }),
         (by_hand("join") && has_invitation(flags)).then(|| listed.to_owned()),
         (flags.key_variables.has_demo_key && !has_key)
             .then(|| "ignoring AWS_ACCESS_KEY_ID: the demo's key cannot be a root key".to_owned()),
-        flags.key_variables.names().filter(|_| !has_key).map(|names| {
-            format!(
-                "with --payloads, the node takes no root key from {names}; to set one, use GOSSIP_CDN_ROOT_KEY and GOSSIP_CDN_ROOT_SECRET"
-            )
-        }),
+        flags
+            .key_variables
+            .names()
+            .filter(|_| !has_key)
+            .map(|names| {
+                format!(
+                    "with --payloads, the node takes no root key from {names}; to set one, use \
+                     GOSSIP_CDN_ROOT_KEY and GOSSIP_CDN_ROOT_SECRET"
+                )
+            }),
     ];
     warnings.into_iter().flatten().collect()
 }
 
-/// The bootstrap nodes from the strongest layer that has `bootstrap` or `no_bootstrap`; `None` if none has.
-fn bootstraps(flags: &NodeArgs, by_hand: impl Fn(&str) -> bool, file: &NodeArgs) -> Result<Option<Vec<String>>, ConfigError> {
+/// The bootstrap nodes from the strongest layer that has `bootstrap` or `no_bootstrap`; `None` if
+/// none has.
+fn bootstraps(
+    flags: &NodeArgs,
+    by_hand: impl Fn(&str) -> bool,
+    file: &NodeArgs,
+) -> Result<Option<Vec<String>>, ConfigError> {
     let layer = |hand: bool| {
-        let urls = if by_hand("bootstrap") == hand { flags.bootstrap.as_slice() } else { &[] };
+        let urls = if by_hand("bootstrap") == hand {
+            flags.bootstrap.as_slice()
+        } else {
+            &[]
+        };
         (urls, flags.no_bootstrap && by_hand("no_bootstrap") == hand)
     };
     let in_file = (file.bootstrap.as_slice(), file.no_bootstrap);
     for (urls, none) in [layer(true), layer(false), in_file] {
         match (urls.is_empty(), none) {
-            (false, true) => return Err(ConfigError("--bootstrap and --no-bootstrap contradict each other: use only one of them".into())),
+            (false, true) => {
+                return Err(ConfigError(
+                    "--bootstrap and --no-bootstrap contradict each other: use only one of them"
+                        .into(),
+                ));
+            }
             (false, false) => return Ok(Some(urls.iter().map(|url| base(url)).collect())),
             (true, true) => return Ok(Some(Vec::new())),
             (true, false) => {}
@@ -507,27 +738,56 @@ fn bootstraps(flags: &NodeArgs, by_hand: impl Fn(&str) -> bool, file: &NodeArgs)
 }
 
 /// The certificates that the node is to get by itself.
-fn acme_settings(is_wanted: bool, names: Vec<String>, directory: Option<String>) -> Result<Option<AcmeSettings>, ConfigError> {
+fn acme_settings(
+    is_wanted: bool,
+    names: Vec<String>,
+    directory: Option<String>,
+) -> Result<Option<AcmeSettings>, ConfigError> {
     if !is_wanted && names.is_empty() {
-        return directory.map_or(Ok(None), |_| Err(ConfigError("--acme-directory requires --tls-name or --acme: give one of them".into())));
+        return directory.map_or(Ok(None), |_| {
+            Err(ConfigError(
+                "--acme-directory requires --tls-name or --acme: give one of them".into(),
+            ))
+        });
     }
-    if let Some(name) = names.iter().find(|name| DnsName::try_from(name.as_str()).is_err()) {
-        return Err(ConfigError(format!("--tls-name {name:?} is not a host name: use one such as cdn.example.org")));
+    if let Some(name) = names
+        .iter()
+        .find(|name| DnsName::try_from(name.as_str()).is_err())
+    {
+        return Err(ConfigError(format!(
+            "--tls-name {name:?} is not a host name: use one such as cdn.example.org"
+        )));
     }
     let directory = directory.unwrap_or_else(|| acme::DIRECTORY.into());
-    if !directory.parse::<awc::http::Uri>().is_ok_and(|url| url.scheme_str() == Some("https")) {
-        return Err(ConfigError(format!("--acme-directory {directory:?} is not an https:// URL: use one such as {}", acme::DIRECTORY)));
+    if !directory
+        .parse::<awc::http::Uri>()
+        .is_ok_and(|url| url.scheme_str() == Some("https"))
+    {
+        return Err(ConfigError(format!(
+            "--acme-directory {directory:?} is not an https:// URL: use one such as {}",
+            acme::DIRECTORY
+        )));
     }
-    Ok(Some(AcmeSettings { names: names.iter().map(|name| hosts::normal(name)).collect(), directory }))
+    Ok(Some(AcmeSettings {
+        names: names.iter().map(|name| hosts::normal(name)).collect(),
+        directory,
+    }))
 }
 
 /// Checks the name of the cluster and those of hosts.
 fn check_names(cluster: &str, hosts: &[String]) -> Result<(), ConfigError> {
     if cluster.is_empty() || cluster.len() > CLUSTER_MOST || cluster.chars().any(char::is_control) {
-        return Err(ConfigError(format!("--cluster must be a name of 1 to {CLUSTER_MOST} bytes on one line: choose another")));
+        return Err(ConfigError(format!(
+            "--cluster must be a name of 1 to {CLUSTER_MOST} bytes on one line: choose another"
+        )));
     }
-    match hosts.iter().find(|host| !is_base_url(&format!("http://{host}"))) {
-        Some(host) => Err(ConfigError(format!("--host {host:?} is not a host name: use one such as cdn.example.org"))),
+    match hosts
+        .iter()
+        .find(|host| !is_base_url(&format!("http://{host}")))
+    {
+        Some(host) => Err(ConfigError(format!(
+            "--host {host:?} is not a host name: use one such as cdn.example.org"
+        ))),
         None => Ok(()),
     }
 }
@@ -542,11 +802,18 @@ fn stronger(flags: Vec<String>, file: Vec<String>) -> Vec<String> {
     if flags.is_empty() { file } else { flags }
 }
 
-fn within<T: PartialOrd + Copy + fmt::Display>(flag: &str, value: T, least: T, most: T) -> Result<T, ConfigError> {
+fn within<T: PartialOrd + Copy + fmt::Display>(
+    flag: &str,
+    value: T,
+    least: T,
+    most: T,
+) -> Result<T, ConfigError> {
     if (least..=most).contains(&value) {
         return Ok(value);
     }
-    Err(ConfigError(format!("{flag} is {value} but must be between {least} and {most}: change it")))
+    Err(ConfigError(format!(
+        "{flag} is {value} but must be between {least} and {most}: change it"
+    )))
 }
 
 #[cfg(test)]
@@ -565,11 +832,14 @@ mod tests {
     fn resolve(line: &str) -> Result<NodeConfig, String> {
         let words = std::iter::once("node").chain(line.split(' ').filter(|word| !word.is_empty()));
         let command = Cli::command().mut_args(|argument| argument.env(None::<&str>));
-        let matches = command.try_get_matches_from(words).map_err(|error| error.to_string())?;
+        let matches = command
+            .try_get_matches_from(words)
+            .map_err(|error| error.to_string())?;
         let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.to_string())?;
         cli.node.key_variables = root_key::KeyVariables::default();
         cli.node.secret_variables = secret::SecretVariables::default();
-        let by_hand = |name: &str| matches.value_source(name) == Some(clap::parser::ValueSource::CommandLine);
+        let by_hand =
+            |name: &str| matches.value_source(name) == Some(clap::parser::ValueSource::CommandLine);
         NodeConfig::resolve(cli.node, by_hand).map_err(|error| error.to_string())
     }
 
@@ -584,43 +854,89 @@ mod tests {
     fn without_settings_the_defaults_hold() {
         let config = resolve("").unwrap();
         assert_eq!(config, NodeConfig::default());
-        assert_eq!((config.listen, config.bootstrap, config.cluster.as_str()), (None, vec![BOOTSTRAP.to_owned()], CLUSTER));
-        assert_eq!((config.max_blob, config.max_uploads, config.cache_bytes), (64 << 30, 256, 64 << 20));
-        assert_eq!((config.client_timeout, config.workers, config.log.as_str()), (ClientTimeout::default(), None, "info"));
+        assert_eq!(
+            (config.listen, config.bootstrap, config.cluster.as_str()),
+            (None, vec![BOOTSTRAP.to_owned()], CLUSTER)
+        );
+        assert_eq!(
+            (config.max_blob, config.max_uploads, config.cache_bytes),
+            (64 << 30, 256, 64 << 20)
+        );
+        assert_eq!(
+            (config.client_timeout, config.workers, config.log.as_str()),
+            (ClientTimeout::default(), None, "info")
+        );
     }
 
     #[test]
     fn a_flag_is_stronger_than_the_file_and_the_file_than_the_default() {
-        let toml = "listen = \"127.0.0.1:9000\"\nmax_blob = \"1GiB\"\ncache = 2097152\nhost = [\"a\", \"b\"]\nworkers = 3\nlog_format = \"json\"\n";
+        let toml = "listen = \"127.0.0.1:9000\"\nmax_blob = \"1GiB\"\ncache = 2097152\nhost = \
+                    [\"a\", \"b\"]\nworkers = 3\nlog_format = \"json\"\n";
         let config = with_file(toml, "--max-blob 2GiB --host c --log debug").unwrap();
         assert_eq!(config.listen.unwrap().port(), 9000);
         assert_eq!(config.max_blob, 2 << 30);
         assert_eq!(config.cache_bytes, 2 << 20);
         assert_eq!(config.hosts, ["c"]);
-        assert_eq!((config.workers, config.log_format, config.log.as_str()), (Some(3), LogFormat::Json, "debug"));
+        assert_eq!(
+            (config.workers, config.log_format, config.log.as_str()),
+            (Some(3), LogFormat::Json, "debug")
+        );
         assert_eq!(config.max_uploads, MAX_UPLOADS);
     }
 
     #[test]
     fn every_setting_of_a_node_can_come_from_the_environment_but_a_restore() {
-        for argument in Cli::command().get_arguments().filter(|argument| !["help", "new_key"].contains(&argument.get_id().as_str())) {
+        for argument in Cli::command()
+            .get_arguments()
+            .filter(|argument| !["help", "new_key"].contains(&argument.get_id().as_str()))
+        {
             let name = match argument.get_id().as_str() {
                 "s3_bucket" => "S3_BUCKET".to_owned(),
                 other => format!("GOSSIP_CDN_{}", other.to_uppercase()),
             };
-            assert_eq!(argument.get_env().and_then(|name| name.to_str()), Some(name.as_str()));
+            assert_eq!(
+                argument.get_env().and_then(|name| name.to_str()),
+                Some(name.as_str())
+            );
         }
     }
 
     #[test]
     fn a_certificate_is_ordered_for_a_host_name_and_by_https() {
-        let settings = AcmeSettings { names: vec!["cdn.example.org".into()], directory: acme::DIRECTORY.into() };
-        assert_eq!(with_file("tls_name = \"CDN.example.org.\"", "").unwrap().acme, Some(settings));
-        for bad in ["10.0.0.1", "*.example.org", "../a", "a.example:443", "a.example --tls-cert c --tls-key k"] {
-            assert!(resolve(&format!("--tls-name {bad}")).unwrap_err().contains("--tls-name"), "{bad}");
+        let settings = AcmeSettings {
+            names: vec!["cdn.example.org".into()],
+            directory: acme::DIRECTORY.into(),
+        };
+        assert_eq!(
+            with_file("tls_name = \"CDN.example.org.\"", "")
+                .unwrap()
+                .acme,
+            Some(settings)
+        );
+        for bad in [
+            "10.0.0.1",
+            "*.example.org",
+            "../a",
+            "a.example:443",
+            "a.example --tls-cert c --tls-key k",
+        ] {
+            assert!(
+                resolve(&format!("--tls-name {bad}"))
+                    .unwrap_err()
+                    .contains("--tls-name"),
+                "{bad}"
+            );
         }
-        for bad in ["https://a.example/dir", "http://a.example/dir --tls-name a.example"] {
-            assert!(resolve(&format!("--acme-directory {bad}")).unwrap_err().contains("--acme-directory"), "{bad}");
+        for bad in [
+            "https://a.example/dir",
+            "http://a.example/dir --tls-name a.example",
+        ] {
+            assert!(
+                resolve(&format!("--acme-directory {bad}"))
+                    .unwrap_err()
+                    .contains("--acme-directory"),
+                "{bad}"
+            );
         }
     }
 
@@ -632,25 +948,74 @@ mod tests {
         let config = with_file(toml, "").unwrap();
         assert_eq!(config.bootstrap, ["http://b:1"]);
         assert_eq!(config.reserve, Reserve::Bytes(0));
-        assert_eq!(config.scrub, Pace { interval: Some(Duration::from_secs(7 * 24 * 3600)), rate: 1 << 20 });
-        assert_eq!(config.client_timeout, ClientTimeout { idle: Duration::from_secs(5), rate: 0 });
+        assert_eq!(
+            config.scrub,
+            Pace {
+                interval: Some(Duration::from_secs(7 * 24 * 3600)),
+                rate: 1 << 20
+            }
+        );
+        assert_eq!(
+            config.client_timeout,
+            ClientTimeout {
+                idle: Duration::from_secs(5),
+                rate: 0
+            }
+        );
         assert!(config.lan.is_some() && !config.votes);
-        let keys: Vec<_> = toml.lines().filter_map(|line| line.split(' ').next()).collect();
+        let keys: Vec<_> = toml
+            .lines()
+            .filter_map(|line| line.split(' ').next())
+            .collect();
         let command = Cli::command();
-        let flags: Vec<_> = command.get_arguments().map(|argument| argument.get_id().as_str()).collect();
+        let flags: Vec<_> = command
+            .get_arguments()
+            .map(|argument| argument.get_id().as_str())
+            .collect();
         assert!(keys.iter().all(|key| flags.contains(key)), "{keys:?}");
     }
 
     #[test]
     fn the_strongest_layer_decides_about_bootstrap_nodes() {
-        assert_eq!(resolve("--no-bootstrap").unwrap().bootstrap, Vec::<String>::new());
-        assert_eq!(resolve("--bootstrap http://a:1,http://b:2 --bootstrap http://c:3").unwrap().bootstrap.len(), 3);
-        assert!(resolve("--bootstrap http://a:1 --no-bootstrap").unwrap_err().contains("contradict"));
-        assert_eq!(with_file("bootstrap = [\"http://a:1\"]", "--no-bootstrap").unwrap().bootstrap, Vec::<String>::new());
-        assert_eq!(with_file("no_bootstrap = true", "--bootstrap http://a:1").unwrap().bootstrap, ["http://a:1"]);
-        let environment = NodeArgs { bootstrap: vec!["http://a:1".into()], no_bootstrap: true, ..NodeArgs::default() };
-        let none_by_hand = NodeConfig::resolve(environment.clone(), |name| name == "no_bootstrap").unwrap();
-        assert!(none_by_hand.bootstrap.is_empty(), "the flag is stronger than the environment's list");
+        assert_eq!(
+            resolve("--no-bootstrap").unwrap().bootstrap,
+            Vec::<String>::new()
+        );
+        assert_eq!(
+            resolve("--bootstrap http://a:1,http://b:2 --bootstrap http://c:3")
+                .unwrap()
+                .bootstrap
+                .len(),
+            3
+        );
+        assert!(
+            resolve("--bootstrap http://a:1 --no-bootstrap")
+                .unwrap_err()
+                .contains("contradict")
+        );
+        assert_eq!(
+            with_file("bootstrap = [\"http://a:1\"]", "--no-bootstrap")
+                .unwrap()
+                .bootstrap,
+            Vec::<String>::new()
+        );
+        assert_eq!(
+            with_file("no_bootstrap = true", "--bootstrap http://a:1")
+                .unwrap()
+                .bootstrap,
+            ["http://a:1"]
+        );
+        let environment = NodeArgs {
+            bootstrap: vec!["http://a:1".into()],
+            no_bootstrap: true,
+            ..NodeArgs::default()
+        };
+        let none_by_hand =
+            NodeConfig::resolve(environment.clone(), |name| name == "no_bootstrap").unwrap();
+        assert!(
+            none_by_hand.bootstrap.is_empty(),
+            "the flag is stronger than the environment's list"
+        );
         assert!(NodeConfig::resolve(environment, |_| false).is_err());
     }
 
@@ -699,23 +1064,53 @@ mod tests {
 
     #[test]
     fn heartbeats_have_an_address_of_their_own_or_the_usual_one() {
-        let lan = |line: &str| resolve(line).unwrap().lan.map(|address| address.to_string());
+        let lan = |line: &str| {
+            resolve(line)
+                .unwrap()
+                .lan
+                .map(|address| address.to_string())
+        };
         assert_eq!(lan("--cluster c"), None);
-        assert_eq!(lan("--cluster c --lan").as_deref(), Some("239.255.77.1:7799"));
-        assert_eq!(lan("--lan --cluster c --log debug").as_deref(), Some("239.255.77.1:7799"));
-        assert_eq!(lan("--lan=10.0.0.255:7 --cluster c").as_deref(), Some("10.0.0.255:7"));
-        assert_eq!(with_file("cluster = \"c\"\nlan = \"10.0.0.255:7\"", "--lan=false").unwrap().lan, None);
-        assert!(with_file("lan = true", "").unwrap_err().contains("--cluster"));
+        assert_eq!(
+            lan("--cluster c --lan").as_deref(),
+            Some("239.255.77.1:7799")
+        );
+        assert_eq!(
+            lan("--lan --cluster c --log debug").as_deref(),
+            Some("239.255.77.1:7799")
+        );
+        assert_eq!(
+            lan("--lan=10.0.0.255:7 --cluster c").as_deref(),
+            Some("10.0.0.255:7")
+        );
+        assert_eq!(
+            with_file("cluster = \"c\"\nlan = \"10.0.0.255:7\"", "--lan=false")
+                .unwrap()
+                .lan,
+            None
+        );
+        assert!(
+            with_file("lan = true", "")
+                .unwrap_err()
+                .contains("--cluster")
+        );
     }
 
     #[test]
     fn a_key_that_nobody_knows_is_refused_with_its_line() {
         let error = with_file("cluster = \"x\"\nlisen = \"127.0.0.1:1\"\n", "").unwrap_err();
         assert!(
-            error.starts_with("--config ") && error.contains("line 2") && error.contains("lisen") && error.lines().count() == 1,
+            error.starts_with("--config ")
+                && error.contains("line 2")
+                && error.contains("lisen")
+                && error.lines().count() == 1,
             "{error}"
         );
-        assert!(with_file("max_blob = \"much\"", "").unwrap_err().contains("line 1"));
+        assert!(
+            with_file("max_blob = \"much\"", "")
+                .unwrap_err()
+                .contains("line 1")
+        );
     }
 
     #[test]
@@ -724,14 +1119,26 @@ mod tests {
         let warnings = |toml: &str, mode| {
             std::fs::write(&file, toml).unwrap();
             std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).unwrap();
-            resolve(&format!("--config {}", file.path().display())).unwrap().warnings.concat()
+            resolve(&format!("--config {}", file.path().display()))
+                .unwrap()
+                .warnings
+                .concat()
         };
-        for secret in ["root_key = \"root\"\nroot_secret = \"long-secret\"", "join = \"gcdn1x\""] {
+        for secret in [
+            "root_key = \"root\"\nroot_secret = \"long-secret\"",
+            "join = \"gcdn1x\"",
+        ] {
             assert!(warnings(secret, 0o644).contains("chmod"));
             assert_eq!(warnings(secret, 0o640), "");
         }
         assert_eq!(warnings("peers = [\"a\"]", 0o644), "");
-        assert!(resolve("--join gcdn1x").unwrap().warnings.concat().contains("process list"));
+        assert!(
+            resolve("--join gcdn1x")
+                .unwrap()
+                .warnings
+                .concat()
+                .contains("process list")
+        );
         assert_eq!(resolve("--join /invitation").unwrap().warnings.concat(), "");
     }
 }

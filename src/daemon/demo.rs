@@ -1,9 +1,13 @@
-//! The `demo` command: a bootstrap node and several nodes in one process, and a console to play with them.
+//! The `demo` command: a bootstrap node and several nodes in one process, and a console to play
+//! with them.
 //!
-//! 1. The nodes are ordinary nodes, each with its own data folder and port. The demo only starts and stops them, and
-//!    cuts their [uplinks](gossip_cdn_runtime::uplink). Whatever else happens is their own doing.
-//! 2. The controls are routes of a separate server, which stays up when nodes are stopped. No node has these routes.
-//! 3. A restart with the same folder continues where the demo stopped, with all nodes running and connected.
+//! 1. The nodes are ordinary nodes, each with its own data folder and port. The demo only starts
+//!    and stops them, and cuts their [uplinks](gossip_cdn_runtime::uplink). Whatever else happens
+//!    is their own doing.
+//! 2. The controls are routes of a separate server, which stays up when nodes are stopped. No node
+//!    has these routes.
+//! 3. A restart with the same folder continues where the demo stopped, with all nodes running and
+//!    connected.
 //!
 //! | module | contents |
 //! |---|---|
@@ -34,7 +38,8 @@ use self::view::Observer;
 use crate::config::DemoConfig;
 use crate::{RunError, StartError};
 
-/// How often the demo tries to create its site, and the pause in between. The nodes need a moment to form a network.
+/// How often the demo tries to create its site, and the pause in between. The nodes need a moment
+/// to form a network.
 const SITE_ATTEMPTS: usize = 300;
 const SITE_PAUSE: Duration = Duration::from_millis(200);
 /// Most requests of the console that wait for the demo's thread.
@@ -51,7 +56,8 @@ pub struct Addresses {
     pub nodes: Vec<(String, SocketAddr)>,
 }
 
-/// Runs the demo until SIGINT or SIGTERM, or until a node ends by itself. Calls `announce` when all nodes serve.
+/// Runs the demo until SIGINT or SIGTERM, or until a node ends by itself. Calls `announce` when all
+/// nodes serve.
 pub async fn run(config: DemoConfig, announce: impl FnOnce(&Addresses)) -> Result<(), RunError> {
     let shutdown = gossip_cdn_server::signals::shutdown().map_err(StartError::System)?;
     let listener = serve::listen(config.console_address()).map_err(StartError::Ports)?;
@@ -78,7 +84,10 @@ pub async fn run(config: DemoConfig, announce: impl FnOnce(&Addresses)) -> Resul
     result
 }
 
-async fn start_network(network: &mut Network, site: Option<SiteSettings>) -> Result<Addresses, StartError> {
+async fn start_network(
+    network: &mut Network,
+    site: Option<SiteSettings>,
+) -> Result<Addresses, StartError> {
     let addresses = network.start().await?;
     if let Some(site) = site {
         create_site(addresses.nodes[0].1, &site, addresses.nodes.len()).await?;
@@ -86,7 +95,8 @@ async fn start_network(network: &mut Network, site: Option<SiteSettings>) -> Res
     Ok(addresses)
 }
 
-/// Applies one control after the other. A signal takes effect between two, so that no node is left half started.
+/// Applies one control after the other. A signal takes effect between two, so that no node is left
+/// half started.
 async fn apply_controls(
     network: &mut Network,
     mut requests: mpsc::Receiver<ControlRequest>,
@@ -101,7 +111,11 @@ async fn apply_controls(
             Some(request) = requests.recv() => request,
         };
         // The client may have left.
-        drop(request.reply.send(Box::pin(network.apply(request.control)).await));
+        drop(
+            request
+                .reply
+                .send(Box::pin(network.apply(request.control)).await),
+        );
     }
 }
 
@@ -115,15 +129,28 @@ async fn answer_views(roster: Roster, mut requests: mpsc::Receiver<ViewRequest>)
 }
 
 /// Creates the site `cache` as a client would, and returns when so many nodes serve it.
-async fn create_site(node: SocketAddr, site: &SiteSettings, nodes: usize) -> Result<(), StartError> {
+async fn create_site(
+    node: SocketAddr,
+    site: &SiteSettings,
+    nodes: usize,
+) -> Result<(), StartError> {
     let client = awc::Client::builder().disable_timeout().finish();
     for _ in 0..SITE_ATTEMPTS {
-        if let Ok(mut response) = client.put(format!("http://{node}/-/sites/cache")).send_json(site).await
-            && response.json::<RolloutResponse>().await.is_ok_and(|rollout| rollout.confirmed >= nodes)
+        if let Ok(mut response) = client
+            .put(format!("http://{node}/-/sites/cache"))
+            .send_json(site)
+            .await
+            && response
+                .json::<RolloutResponse>()
+                .await
+                .is_ok_and(|rollout| rollout.confirmed >= nodes)
         {
             return Ok(());
         }
         tokio::time::sleep(SITE_PAUSE).await;
     }
-    Err(StartError::Config("--origin, --mirror: cannot create the site cache; try another folder with --data".to_owned()))
+    Err(StartError::Config(
+        "--origin, --mirror: cannot create the site cache; try another folder with --data"
+            .to_owned(),
+    ))
 }

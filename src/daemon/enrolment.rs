@@ -7,11 +7,12 @@
 //! | a secret without peers, a root key, or `--closed` | founds a closed network alone |
 //! | none of these | is open, unless its bootstrap node has a public invitation |
 //!
-//! 1. A folder of a closed network stays in that network. The configuration decides which key of that network counts.
-//! 2. A node with a root key or a secret never runs in an open network, and never accepts a public invitation by
-//!    itself.
-//! 3. Only `--closed` and an invitation move a folder out of an open network. A root key does not, because it may be in
-//!    the environment by accident, and the move cannot be undone.
+//! 1. A folder of a closed network stays in that network. The configuration decides which key of
+//!    that network counts.
+//! 2. A node with a root key or a secret never runs in an open network, and never accepts a public
+//!    invitation by itself.
+//! 3. Only `--closed` and an invitation move a folder out of an open network. A root key does not,
+//!    because it may be in the environment by accident, and the move cannot be undone.
 //! 4. A folder does not count as new for founding if the node's disks have files (`disks`).
 
 mod disks;
@@ -59,8 +60,17 @@ pub(super) async fn open(
         // An unmounted disk looks the same.
         tracing::info!(dir = %dir.display(), "no data folder was found; starting as a new node");
     }
-    set_aside::resume(dir).map_err(|source| OpenError::Io { path: dir.to_owned(), source })?;
-    let mut opening = Opening { config, dir, listener, announcer, fresh_key: clock::entropy()? };
+    set_aside::resume(dir).map_err(|source| OpenError::Io {
+        path: dir.to_owned(),
+        source,
+    })?;
+    let mut opening = Opening {
+        config,
+        dir,
+        listener,
+        announcer,
+        fresh_key: clock::entropy()?,
+    };
     let opened = match Box::pin(opening.open()).await {
         Err(StartError::Store(error @ OpenError::Database { .. })) => {
             Box::pin(opening.set_aside(error)).await?;
@@ -81,8 +91,10 @@ impl Opening<'_> {
             Some(secrets) => Some(self.entry_with_secret(secrets, earlier.as_ref()).await?),
             None => entry(config, Store::is_new(self.dir)).await?,
         };
-        let founds =
-            entry.as_ref().map_or(config.found || config.named_bootstraps().is_empty(), |entry| matches!(entry, Enrolment::Found(_)));
+        let founds = entry.as_ref().map_or(
+            config.found || config.named_bootstraps().is_empty(),
+            |entry| matches!(entry, Enrolment::Found(_)),
+        );
         if founds && earlier.is_some() {
             return Err(disks::refusal_to_found());
         }
@@ -105,16 +117,31 @@ impl Opening<'_> {
         Ok(opened)
     }
 
-    async fn entry_with_secret(&mut self, secrets: &Secrets, earlier: Option<&Owner>) -> Result<Enrolment, StartError> {
+    async fn entry_with_secret(
+        &mut self,
+        secrets: &Secrets,
+        earlier: Option<&Owner>,
+    ) -> Result<Enrolment, StartError> {
         let (secret, has_peers) = (secrets.current.clone(), !self.config.peers.is_empty());
         let is_new = Store::is_new(self.dir) || Joining::is_under_way(self.dir)?;
-        let in_network = |network| Some(Plan { network, voters: Vec::new() });
+        let in_network = |network| {
+            Some(Plan {
+                network,
+                voters: Vec::new(),
+            })
+        };
         let (plan, entrances) = match secret.network_of_guest() {
             Some(_) if is_new && !has_peers => {
-                return Err(StartError::Config("the secret of a guest needs --peers: set the list that `gossip-cdn secret` prints".into()));
+                return Err(StartError::Config(
+                    "the secret of a guest needs --peers: set the list that `gossip-cdn secret` \
+                     prints"
+                        .into(),
+                ));
             }
             Some(network) => (in_network(network), Vec::new()),
-            None if earlier.is_some_and(|owner| !has_peers || owner.network.is_none()) => return Err(disks::refusal_to_found()),
+            None if earlier.is_some_and(|owner| !has_peers || owner.network.is_none()) => {
+                return Err(disks::refusal_to_found());
+            }
             None if !has_peers => (in_network(new_network_id()?), Vec::new()),
             None if !is_new => (None, Vec::new()),
             None => {
@@ -130,7 +157,12 @@ impl Opening<'_> {
                 (Some(plan), entrances)
             }
         };
-        Ok(Enrolment::Configured(Box::new(Configured { secret, old_secret: secrets.old.clone(), plan, entrances })))
+        Ok(Enrolment::Configured(Box::new(Configured {
+            secret,
+            old_secret: secrets.old.clone(),
+            plan,
+            entrances,
+        })))
     }
 }
 
@@ -138,79 +170,133 @@ fn new_network_id() -> Result<NetworkId, StartError> {
     Ok(NetworkId::new(crate::wall().0, clock::entropy()?))
 }
 
-/// The other members of a closed network that the node has met. The old identity of a restored node is not one of them
-/// while it has only the entry of incarnation 0 that the restore has made.
+/// The other members of a closed network that the node has met. The old identity of a restored node
+/// is not one of them while it has only the entry of incarnation 0 that the restore has made.
 pub(super) fn known_members(store: &Store) -> Result<Vec<Member>, StartError> {
-    let (me, mut members) = (store.identity().id, store.members().map_err(StartError::Unreadable)?);
+    let (me, mut members) = (
+        store.identity().id,
+        store.members().map_err(StartError::Unreadable)?,
+    );
     members.retain(|member| member.id != me && member.proof.is_some() && member.incarnation > 0);
     Ok(members)
 }
 
-async fn open_store(config: &NodeConfig, dir: &Path, options: Options) -> Result<(Store, Writer), StartError> {
+async fn open_store(
+    config: &NodeConfig,
+    dir: &Path,
+    options: Options,
+) -> Result<(Store, Writer), StartError> {
     let dir = dir.to_owned();
-    let opened = spawn_blocking(move || Store::open(&dir, options)).await.map_err(std::io::Error::other)?;
-    let source = config.key.as_ref().map_or("the network secret".to_owned(), |key| format!("the key in {}", key.source));
+    let opened = spawn_blocking(move || Store::open(&dir, options))
+        .await
+        .map_err(std::io::Error::other)?;
+    let source = config
+        .key
+        .as_ref()
+        .map_or("the network secret".to_owned(), |key| {
+            format!("the key in {}", key.source)
+        });
     match opened {
         Err(error @ OpenError::OpenNetwork) => Err(StartError::Config(format!(
-            "{source} locks this node, but {error}; choose an empty folder with --data, or remove the key to stay open, or start \
-             once with --closed (or with the command from `gossip-cdn invite`) to move this node and its data into a closed network"
+            "{source} locks this node, but {error}; choose an empty folder with --data, or remove \
+             the key to stay open, or start once with --closed (or with the command from \
+             `gossip-cdn invite`) to move this node and its data into a closed network"
         ))),
         opened => Ok(opened?),
     }
 }
 
-/// How a node without the secret enters a closed network, if at all. Only a new node takes a public invitation, so a
-/// bootstrap node cannot move a node with data into another network.
+/// How a node without the secret enters a closed network, if at all. Only a new node takes a public
+/// invitation, so a bootstrap node cannot move a node with data into another network.
 async fn entry(config: &NodeConfig, is_new: bool) -> Result<Option<Enrolment>, StartError> {
     let invitation = match (&config.join, &config.key) {
         (Some(Ok(invitation)), _) => Some(invitation.clone()),
         (Some(Err(error)), _) if is_new => return Err(StartError::Config(error.to_string())),
         (Some(_), _) => None,
         (None, _) if is_new && !config.peers.is_empty() => {
-            let remedy = "set GOSSIP_CDN_SECRET to what `gossip-cdn secret` prints at a member, or to a new one for a new network";
-            return Err(StartError::Config(format!("--peers needs the network secret: {remedy}")));
+            let remedy = "set GOSSIP_CDN_SECRET to what `gossip-cdn secret` prints at a member, \
+                          or to a new one for a new network";
+            return Err(StartError::Config(format!(
+                "--peers needs the network secret: {remedy}"
+            )));
         }
         (None, Some(key)) if is_new && !config.closed && !config.named_bootstraps().is_empty() => {
             return Err(StartError::Config(format!(
-                "the key in {} locks this node, but --bootstrap leads to a network that anybody can join; remove --bootstrap to \
-                 create a private network, use --peers or --join to join one, or remove the key",
+                "the key in {} locks this node, but --bootstrap leads to a network that anybody \
+                 can join; remove --bootstrap to create a private network, use --peers or --join \
+                 to join one, or remove the key",
                 key.source
             )));
         }
-        (None, _) if config.locks() => return Ok(Some(Enrolment::Found(OwnerKey::of_founder(clock::entropy()?, new_network_id()?)))),
+        (None, _) if config.locks() => {
+            return Ok(Some(Enrolment::Found(OwnerKey::of_founder(
+                clock::entropy()?,
+                new_network_id()?,
+            ))));
+        }
         (None, _) if is_new => {
-            let answers = join_all(config.bootstrap.iter().map(|address| public_invitation(address))).await;
-            answers.into_iter().flatten().min_by_key(Result::is_err).transpose().map_err(StartError::Config)?
+            let answers = join_all(
+                config
+                    .bootstrap
+                    .iter()
+                    .map(|address| public_invitation(address)),
+            )
+            .await;
+            answers
+                .into_iter()
+                .flatten()
+                .min_by_key(Result::is_err)
+                .transpose()
+                .map_err(StartError::Config)?
         }
         (None, _) => None,
     };
     Ok(invitation.map(Enrolment::Invited))
 }
 
-/// Refuses a `--join` that cannot be used, unless the node has joined already. Warns if the node needs a new
-/// invitation, or if it has a root key although anybody can join its network.
+/// Refuses a `--join` that cannot be used, unless the node has joined already. Warns if the node
+/// needs a new invitation, or if it has a root key although anybody can join its network.
 async fn check_credentials(config: &NodeConfig, identity: &Identity) -> Result<(), StartError> {
     let Some(credentials) = &identity.node_credentials else {
         if !config.peers.is_empty() {
-            return Err(StartError::Config("--peers is for closed networks, and this node is open: use --bootstrap instead".into()));
+            return Err(StartError::Config(
+                "--peers is for closed networks, and this node is open: use --bootstrap instead"
+                    .into(),
+            ));
         }
-        return config.join.clone().transpose().map(|_| ()).map_err(|error| StartError::Config(error.to_string()));
+        return config
+            .join
+            .clone()
+            .transpose()
+            .map(|_| ())
+            .map_err(|error| StartError::Config(error.to_string()));
     };
     if !identity.is_admitted() {
         tracing::warn!(
-            "this node's key has changed, and the network does not recognise the new key: restart the node with the network secret or a new invitation (--join)"
+            "this node's key has changed, and the network does not recognise the new key: restart \
+             the node with the network secret or a new invitation (--join)"
         );
     }
     if credentials.former.is_some() {
         tracing::warn!(
-            "the old network secret still counts for known members; remove GOSSIP_CDN_OLD_SECRET when all nodes have the new one"
+            "the old network secret still counts for known members; remove GOSSIP_CDN_OLD_SECRET \
+             when all nodes have the new one"
         );
     }
-    let bootstraps = config.named_bootstraps().iter().filter(|_| config.key.is_some());
+    let bootstraps = config
+        .named_bootstraps()
+        .iter()
+        .filter(|_| config.key.is_some());
     let published = join_all(bootstraps.map(|address| public_invitation(address))).await;
-    if published.into_iter().flatten().flatten().any(|invitation| credentials.fit(&Enrolment::Invited(invitation))) {
+    if published
+        .into_iter()
+        .flatten()
+        .flatten()
+        .any(|invitation| credentials.fit(&Enrolment::Invited(invitation)))
+    {
         tracing::warn!(
-            "a bootstrap node publishes an invitation to this network, so anybody can add a node and read all data despite the root key"
+            "a bootstrap node publishes an invitation to this network, so anybody can add a node \
+             and read all data despite the root key"
         );
     }
     Ok(())

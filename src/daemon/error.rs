@@ -25,7 +25,10 @@ pub enum StartError {
     #[error(transparent)]
     Disks(#[from] DiskError),
     /// Heartbeats cannot use the local network.
-    #[error("--lan {0}: {1}; choose another multicast or broadcast address, choose another interface with --listen, or omit --lan")]
+    #[error(
+        "--lan {0}: {1}; choose another multicast or broadcast address, choose another interface \
+         with --listen, or omit --lan"
+    )]
     Lan(SocketAddrV4, std::io::Error),
     /// The configuration cannot work.
     #[error("{0}")]
@@ -39,8 +42,8 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Whether the same start may succeed later without a change by the operator: when the disk has room or can be
-    /// read again, or the network is up.
+    /// Whether the same start may succeed later without a change by the operator: when the disk has
+    /// room or can be read again, or the network is up.
     pub fn may_pass(&self) -> bool {
         match self {
             Self::Listen(error) => error.kind() == ErrorKind::AddrNotAvailable,
@@ -55,12 +58,21 @@ impl StartError {
     }
 }
 
-/// Whether an error of a file is one that only the operator can correct, as opposed to a fault of the disk.
+/// Whether an error of a file is one that only the operator can correct, as opposed to a fault of
+/// the disk.
 fn is_mistake(error: &std::io::Error) -> bool {
-    use ErrorKind::{AlreadyExists, InvalidFilename, IsADirectory, NotADirectory, NotFound, PermissionDenied, ReadOnlyFilesystem};
-    let is_wrong_path = matches!(error.kind(), AlreadyExists | InvalidFilename | IsADirectory | NotADirectory | NotFound);
+    use ErrorKind::{
+        AlreadyExists, InvalidFilename, IsADirectory, NotADirectory, NotFound, PermissionDenied,
+        ReadOnlyFilesystem,
+    };
+    let is_wrong_path = matches!(
+        error.kind(),
+        AlreadyExists | InvalidFilename | IsADirectory | NotADirectory | NotFound
+    );
     let is_wrong_content = error.raw_os_error().is_none() && error.kind() != ErrorKind::StorageFull;
-    is_wrong_path || is_wrong_content || matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem)
+    is_wrong_path
+        || is_wrong_content
+        || matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem)
 }
 
 /// Why a running node ended by itself.
@@ -69,8 +81,12 @@ pub enum RunError {
     /// It did not start.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// Its driver or the store's writer ended. After a restart the node continues from what is on disk.
-    #[error("{0}; the node has stopped, but no acknowledged write is lost: repair the disk and start the node again")]
+    /// Its driver or the store's writer ended. After a restart the node continues from what is on
+    /// disk.
+    #[error(
+        "{0}; the node has stopped, but no acknowledged write is lost: repair the disk and start \
+         the node again"
+    )]
     Store(#[from] StoreError),
     /// The bootstrap node's server ended.
     #[error("the bootstrap node's server has failed; start it again")]

@@ -27,21 +27,36 @@ pub(crate) struct Jobs {
 
 impl Jobs {
     pub(crate) fn new(arbiter: ArbiterHandle) -> Self {
-        Self { arbiter, states: JobStates::default() }
+        Self {
+            arbiter,
+            states: JobStates::default(),
+        }
     }
 
     /// Jobs on another thread, whose states appear with these.
     pub(crate) fn on(&self, arbiter: ArbiterHandle) -> Self {
-        Self { arbiter, states: self.states.clone() }
+        Self {
+            arbiter,
+            states: self.states.clone(),
+        }
     }
 
     /// Starts a job. `make` runs on the thread of the jobs, so the future need not be `Send`.
-    pub(crate) fn spawn<F: Future<Output = ()> + 'static>(&self, name: &'static str, make: impl FnOnce() -> F + Send + 'static) {
-        // With the boxes, the runtime's code for a task is compiled once, and not once for each job.
+    pub(crate) fn spawn<F: Future<Output = ()> + 'static>(
+        &self,
+        name: &'static str,
+        make: impl FnOnce() -> F + Send + 'static,
+    ) {
+        // With the boxes, the runtime's code for a task is compiled once, and not once for each
+        // job.
         self.spawn_boxed(name, Box::new(move || make().boxed_local()));
     }
 
-    fn spawn_boxed(&self, name: &'static str, make: Box<dyn FnOnce() -> LocalBoxFuture<'static, ()> + Send>) {
+    fn spawn_boxed(
+        &self,
+        name: &'static str,
+        make: Box<dyn FnOnce() -> LocalBoxFuture<'static, ()> + Send>,
+    ) {
         self.states.set(name, JobState::Running);
         let states = self.states.clone();
         let supervise = async move || {
@@ -49,29 +64,49 @@ impl Jobs {
             if job.catch_unwind().await.is_ok() {
                 states.set(name, JobState::Finished);
             } else {
-                tracing::error!(job = name, "a background job has crashed; restart the node, and report this bug");
+                tracing::error!(
+                    job = name,
+                    "a background job has crashed; restart the node, and report this bug"
+                );
                 states.set(name, JobState::Failed);
             }
         };
-        let spawned = self.arbiter.spawn_fn(move || drop(actix_rt::spawn(supervise())));
-        debug_assert!(spawned, "the thread of the jobs ends only when the node has stopped");
+        let spawned = self
+            .arbiter
+            .spawn_fn(move || drop(actix_rt::spawn(supervise())));
+        debug_assert!(
+            spawned,
+            "the thread of the jobs ends only when the node has stopped"
+        );
     }
 }
 
 /// Starts the background jobs of the store. Returns the handle of the scrub.
-pub(crate) fn spawn_store_jobs(jobs: &Jobs, store: &Store, driver: &Handle, config: &NodeConfig) -> Result<Scrub, StartError> {
-    let (scrubber, scrub) = Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
+pub(crate) fn spawn_store_jobs(
+    jobs: &Jobs,
+    store: &Store,
+    driver: &Handle,
+    config: &NodeConfig,
+) -> Result<Scrub, StartError> {
+    let (scrubber, scrub) =
+        Scrubber::new(store.clone(), wall, config.scrub).map_err(StartError::Unreadable)?;
     jobs.spawn("scrub", move || scrubber.run());
     let trimmer = Trimmer::new(store.clone());
     jobs.spawn("trim", move || trimmer.run());
     let (dropping, timekeeper) = (store.clone(), driver.clone());
-    jobs.spawn("dropped-objects", move || dropping.watch_dropped(move || timekeeper.reached_time()));
+    jobs.spawn("dropped-objects", move || {
+        dropping.watch_dropped(move || timekeeper.reached_time())
+    });
     let watched = store.clone();
     jobs.spawn("payload-files", move || watched.watch_disks());
     let (inheriting, driver) = (store.clone(), driver.clone());
-    jobs.spawn("inherited-files", move || release_inherited_files(inheriting, driver));
+    jobs.spawn("inherited-files", move || {
+        release_inherited_files(inheriting, driver)
+    });
     let expiring = store.clone();
-    jobs.spawn("overwritten-payloads", move || expire_covered_payloads(expiring));
+    jobs.spawn("overwritten-payloads", move || {
+        expire_covered_payloads(expiring)
+    });
     Ok(scrub)
 }
 
@@ -91,6 +126,9 @@ mod tests {
         jobs.spawn("brief", async || send.send(()).unwrap());
         received.await.unwrap();
         let states = jobs.states.all();
-        assert_eq!(["endless", "broken", "brief"].map(|name| states[name]), [JobState::Running, JobState::Failed, JobState::Finished]);
+        assert_eq!(
+            ["endless", "broken", "brief"].map(|name| states[name]),
+            [JobState::Running, JobState::Failed, JobState::Finished]
+        );
     }
 }

@@ -1,13 +1,15 @@
 //! Startup and shutdown: wires a node together, and stops its components in the right order.
 //!
-//! Besides the HTTP workers, a node starts three threads: the store's writer, the driver (the event loop of the
-//! protocol core), and one for the background jobs, such as transfers from peers. The writer starts another thread for
-//! each checkpoint, and the log and the name server each have a thread of their own.
+//! Besides the HTTP workers, a node starts three threads: the store's writer, the driver (the event
+//! loop of the protocol core), and one for the background jobs, such as transfers from peers. The
+//! writer starts another thread for each checkpoint, and the log and the name server each have a
+//! thread of their own.
 //!
-//! After a signal, a node first waits for its load balancers, its requests and its copies (`Shutdown`). It then stops
-//! in these steps. Requests that are waiting for other nodes, for example for more copies, get their response; ordered
-//! writes under way get two seconds to finish. The server stops accepting connections. The remaining requests finish,
-//! and then pending commits finish. The core tells other nodes that this node is leaving. Finally, the store is closed.
+//! After a signal, a node first waits for its load balancers, its requests and its copies
+//! (`Shutdown`). It then stops in these steps. Requests that are waiting for other nodes, for
+//! example for more copies, get their response; ordered writes under way get two seconds to finish.
+//! The server stops accepting connections. The remaining requests finish, and then pending commits
+//! finish. The core tells other nodes that this node is leaving. Finally, the store is closed.
 
 pub mod acme;
 mod address;
@@ -139,7 +141,10 @@ impl Health {
             return Err("The store of this node has failed; see its log.".into());
         }
         let degradation = |Degraded { why, .. }| {
-            format!("The store cannot be written: {why}. Reads still work; the node retries until writes work again, without a restart.")
+            format!(
+                "The store cannot be written: {why}. Reads still work; the node retries until \
+                 writes work again, without a restart."
+            )
         };
         degraded.map_or(Ok(()), |degraded| Err(degradation(degraded)))
     }
@@ -161,20 +166,32 @@ impl Drop for Vital {
 }
 
 impl RunningNode {
-    /// Resolves when the driver or the store's writer has ended. A disk fault alone does not end them. Call this once.
+    /// Resolves when the driver or the store's writer has ended. A disk fault alone does not end
+    /// them. Call this once.
     pub async fn failed(&mut self) -> StoreError {
         let fault = tokio::select! {
             _ = &mut self.ended => None,
             ended = &mut self.writer.ended => ended.ok().and_then(Result::err),
         };
-        fault.unwrap_or_else(|| StoreError("the protocol thread or the store's writer thread has stopped".to_owned()))
+        fault.unwrap_or_else(|| {
+            StoreError("the protocol thread or the store's writer thread has stopped".to_owned())
+        })
     }
 
     /// Waits for load balancers, requests and copies, or until another signal arrives.
     async fn prepare_to_stop(&self) {
         match gossip_cdn_server::signals::shutdown() {
-            Ok(second_signal) => Box::pin(self.service.shutdown.prepare(|| self.streams.end(), second_signal)).await,
-            Err(error) => tracing::warn!("cannot listen for a second signal, so the node stops without waiting: {error}"),
+            Ok(second_signal) => {
+                Box::pin(
+                    self.service
+                        .shutdown
+                        .prepare(|| self.streams.end(), second_signal),
+                )
+                .await
+            }
+            Err(error) => tracing::warn!(
+                "cannot listen for a second signal, so the node stops without waiting: {error}"
+            ),
         }
     }
 
@@ -182,9 +199,16 @@ impl RunningNode {
     pub async fn stop(self) {
         self.streams.end();
         drop(tokio::time::timeout(COMMITS, self.traffic.flush_logs(&self.service)).await);
-        // After this, the server only waits for bytes in flight. If the driver has ended, no client waits for it.
+        // After this, the server only waits for bytes in flight. If the driver has ended, no client
+        // waits for it.
         self.driver.conclude().await.ok();
-        join_all(self.redirector.iter().chain([&self.server]).map(|server| server.stop(true))).await;
+        join_all(
+            self.redirector
+                .iter()
+                .chain([&self.server])
+                .map(|server| server.stop(true)),
+        )
+        .await;
         self.tasks.close();
         drop(tokio::time::timeout(COMMITS, self.tasks.wait()).await);
         if self.driver.leave().await.is_ok() {
@@ -204,10 +228,14 @@ impl RunningNode {
     }
 }
 
-/// Runs one node until SIGINT or SIGTERM, or until its driver or writer ends. Calls `announce` when the node answers
-/// requests.
-pub async fn run_node(config: NodeConfig, announce: impl FnOnce(Announcement) + 'static) -> Result<(), RunError> {
-    let mut shutdown = std::pin::pin!(gossip_cdn_server::signals::shutdown().map_err(StartError::System)?);
+/// Runs one node until SIGINT or SIGTERM, or until its driver or writer ends. Calls `announce` when
+/// the node answers requests.
+pub async fn run_node(
+    config: NodeConfig,
+    announce: impl FnOnce(Announcement) + 'static,
+) -> Result<(), RunError> {
+    let mut shutdown =
+        std::pin::pin!(gossip_cdn_server::signals::shutdown().map_err(StartError::System)?);
     let mut announcer = Announcer::new(config.clone(), announce);
     // The start may wait for the network, so a signal can interrupt it.
     let mut node = tokio::select! {
@@ -237,18 +265,32 @@ pub async fn run_node(config: NodeConfig, announce: impl FnOnce(Announcement) + 
 /// Stops a node whose secret has an older network, and then refuses all requests at its address.
 async fn yield_to(older: NetworkId, node: RunningNode, config: &NodeConfig) -> std::io::Result<()> {
     let (identity, address) = (node.store.identity(), node.address);
-    let Some(own) = identity.node_credentials.as_ref().map(|credentials| credentials.network) else { return Ok(()) };
+    let Some(own) = identity
+        .node_credentials
+        .as_ref()
+        .map(|credentials| credentials.network)
+    else {
+        return Ok(());
+    };
     let meeting = SecondNetwork { own, older };
     let written = meeting.write(&node.dir);
     node.stop().await;
     written?;
-    match meeting.stand_still(config, &serve::listen(address)?, &identity).await? {}
+    match meeting
+        .stand_still(config, &serve::listen(address)?, &identity)
+        .await? {}
 }
 
-/// Runs a bootstrap node until SIGINT or SIGTERM, or until its server fails. Calls `announce` when it serves.
-pub async fn run_bootstrap(config: gossip_cdn_bootstrap::Config, announce: impl FnOnce(SocketAddr)) -> Result<(), RunError> {
+/// Runs a bootstrap node until SIGINT or SIGTERM, or until its server fails. Calls `announce` when
+/// it serves.
+pub async fn run_bootstrap(
+    config: gossip_cdn_bootstrap::Config,
+    announce: impl FnOnce(SocketAddr),
+) -> Result<(), RunError> {
     let shutdown = gossip_cdn_server::signals::shutdown().map_err(StartError::System)?;
-    let mut running = gossip_cdn_bootstrap::start(config).await.map_err(StartError::Bootstrap)?;
+    let mut running = gossip_cdn_bootstrap::start(config)
+        .await
+        .map_err(StartError::Bootstrap)?;
     announce(running.address);
     tokio::select! {
         () = shutdown => running.stop().await,
@@ -262,25 +304,50 @@ pub async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
     start_announcing(config, &mut Announcer::default()).await
 }
 
-async fn start_announcing(config: NodeConfig, announcer: &mut Announcer) -> Result<RunningNode, StartError> {
+async fn start_announcing(
+    config: NodeConfig,
+    announcer: &mut Announcer,
+) -> Result<RunningNode, StartError> {
     let open_files = open_files::raise();
-    let certificate = config.certificate.clone().map(|(chain, key)| Certificate::open(chain, key).map(Arc::new)).transpose();
-    let certificate = certificate.map_err(|error| StartError::Config(format!("--tls-cert, --tls-key: {error}")))?;
+    let certificate = config
+        .certificate
+        .clone()
+        .map(|(chain, key)| Certificate::open(chain, key).map(Arc::new))
+        .transpose();
+    let certificate = certificate
+        .map_err(|error| StartError::Config(format!("--tls-cert, --tls-key: {error}")))?;
     let listener = serve::listen(config.listen.unwrap_or(LISTEN)).map_err(StartError::Listen)?;
     let port = listener.local_addr()?.port();
-    let redirector = config.redirect_from.map(|address| https::redirect_from(address, port)).transpose();
-    let redirector = redirector.map_err(|error| StartError::Config(format!("--redirect-from: {error}")))?;
+    let redirector = config
+        .redirect_from
+        .map(|address| https::redirect_from(address, port))
+        .transpose();
+    let redirector =
+        redirector.map_err(|error| StartError::Config(format!("--redirect-from: {error}")))?;
     let dns = Dns::new(config.dns.clone());
     let name_server = NameServer::open(&dns).map_err(StartError::Config)?;
     let dir = config.folder(port);
     let restored = Marker::at_start(&dir)?;
-    let ((store, writer), Sockets { listener, advertised, lan }) = Box::pin(open(&config, listener, &dir, announcer)).await?;
+    let (
+        (store, writer),
+        Sockets {
+            listener,
+            advertised,
+            lan,
+        },
+    ) = Box::pin(open(&config, listener, &dir, announcer)).await?;
     let address = listener.local_addr()?;
     let credentials = store.identity().node_credentials;
-    let mut settings = config.http_settings(&advertised, credentials.is_some(), admin_key(&dir, &store.identity()));
+    let mut settings = config.http_settings(
+        &advertised,
+        credentials.is_some(),
+        admin_key(&dir, &store.identity()),
+    );
     if settings.is_exposed && name_server.is_some() {
         return Err(StartError::Config(
-            "--dns: anybody could join this open network and get its visitors; give the node a root key".into(),
+            "--dns: anybody could join this open network and get its visitors; give the node a \
+             root key"
+                .into(),
         ));
     }
     log_access(&config, &settings);
@@ -288,36 +355,78 @@ async fn start_announcing(config: NodeConfig, announcer: &mut Announcer) -> Resu
     let writer = spawn_writer(move || writer.run(), health.vital())?;
     let id = store.identity().id;
     let importing = store.clone();
-    spawn_blocking(move || importing.import_set_aside()).await.map_err(std::io::Error::other)?.map_err(StartError::Unreadable)?;
+    spawn_blocking(move || importing.import_set_aside())
+        .await
+        .map_err(std::io::Error::other)?
+        .map_err(StartError::Unreadable)?;
     let (handle, inbox) = driver::channel(store.clone());
-    let (transfers, transfer_worker) = Transfers::new(store.clone(), config.cluster.clone(), handle.routes().clone());
+    let (transfers, transfer_worker) = Transfers::new(
+        store.clone(),
+        config.cluster.clone(),
+        handle.routes().clone(),
+    );
     let mut arbiters = vec![Arbiter::new(), Arbiter::new()];
     let jobs = Jobs::new(arbiters[0].handle());
     remote_tier::attach(config.remote_tier.as_ref(), &store, &jobs).await?;
     jobs.spawn("transfers", move || transfer_worker.run());
     let scrub = spawn_store_jobs(&jobs, &store, &handle, &config)?;
     let is_newcomer = enrolment::newcomer::is_marked(&dir)?;
-    let core = core_config(&config, &store.identity(), advertised.url.clone(), lan.is_some(), is_newcomer, restored.as_ref());
+    let core = core_config(
+        &config,
+        &store.identity(),
+        advertised.url.clone(),
+        lan.is_some(),
+        is_newcomer,
+        restored.as_ref(),
+    );
     let read = store.clone();
-    let ended = run_driver(&arbiters[1].handle(), move || driver(core, read, transfers, lan, inbox), health.vital()).await?;
+    let ended = run_driver(
+        &arbiters[1].handle(),
+        move || driver(core, read, transfers, lan, inbox),
+        health.vital(),
+    )
+    .await?;
     let (archived, folder, joined) = (store.clone(), dir.clone(), handle.joined());
-    jobs.spawn("message-archive", move || archive::run(archived, folder, joined));
+    jobs.spawn("message-archive", move || {
+        archive::run(archived, folder, joined)
+    });
     settings.link_aliases = LinkAliases::renew(&dir, &settings, &handle).await?;
-    settings.unconfirmed = restored.map(|marker| marker.watch(&dir, &handle, &jobs)).unwrap_or_default();
+    settings.unconfirmed = restored
+        .map(|marker| marker.watch(&dir, &handle, &jobs))
+        .unwrap_or_default();
     if is_newcomer {
         settings.unfilled = enrolment::newcomer::watch(&dir, &handle, &jobs);
     }
     let tasks = TaskTracker::new();
-    let renewed = config.acme.clone().map(|settings| Certificates::new(settings, &dir));
+    let renewed = config
+        .acme
+        .clone()
+        .map(|settings| Certificates::new(settings, &dir));
     let edge = open_edge(&config, &dir, &store, dns).await?;
     let older_network = watch::Sender::new(None);
     spawn_seeds(&jobs, &config, &store, &handle, &older_network);
-    let stores = (&store, scrub, jobs.states.clone(), edge.clone(), older_network.clone());
-    let (server, streams, service, sites) =
-        serve(&config, (listener, certificate, renewed.clone()), settings, stores, &handle, &tasks, health)?;
+    let stores = (
+        &store,
+        scrub,
+        jobs.states.clone(),
+        edge.clone(),
+        older_network.clone(),
+    );
+    let (server, streams, service, sites) = serve(
+        &config,
+        (listener, certificate, renewed.clone()),
+        settings,
+        stores,
+        &handle,
+        &tasks,
+        health,
+    )?;
     let own_service = Rc::new(service());
     spawn_service_jobs(&jobs, &service, &edge, sites, renewed);
-    arbiters.extend(name_server.map(|server| spawn_name_server(&jobs, service.clone(), edge.dns, server, address)));
+    arbiters.extend(
+        name_server
+            .map(|server| spawn_name_server(&jobs, service.clone(), edge.dns, server, address)),
+    );
     if let Some(wanted) = config.setup.clone() {
         jobs.spawn("setup", move || setup::run(service(), wanted));
     }
@@ -352,7 +461,8 @@ fn core_config(
 ) -> node::Config {
     let credentials = identity.node_credentials.as_ref();
     let knows_of_others = config.join.is_some() || !config.peers.is_empty();
-    let is_alone = restored.is_some_and(|marker| marker.founds) || credentials.is_some_and(NodeCredentials::began_alone);
+    let is_alone = restored.is_some_and(|marker| marker.founds)
+        || credentials.is_some_and(NodeCredentials::began_alone);
     let name = config.is_name_given.then(|| config.name.clone());
     node::Config {
         bootstraps: config.bootstraps_in_use(credentials.is_some()).to_vec(),
@@ -366,19 +476,49 @@ fn core_config(
         votes: config.votes,
         retention: config.retention,
         is_newcomer,
-        credentials: identity.clone().credentials().map(|credentials| Credentials { name, ..credentials }),
+        credentials: identity
+            .clone()
+            .credentials()
+            .map(|credentials| Credentials {
+                name,
+                ..credentials
+            }),
     }
 }
 
 /// Starts the job that keeps the node in touch with the peers in its configuration, if it has any.
-fn spawn_seeds(jobs: &Jobs, config: &NodeConfig, store: &Store, driver: &Handle, older_network: &watch::Sender<Option<NetworkId>>) {
-    let Some(credentials) = store.identity().node_credentials.filter(|_| !config.peers.is_empty()) else { return };
-    let (network, key, head) = (credentials.network, own_key(store), head(store, &config.cluster));
-    let seeds = Seeds { peers: config.peers.clone(), network, driver: driver.clone(), older_network: older_network.clone() };
-    jobs.spawn("peers", move || seeds.run(Greeter::new(&key, head, network.key)));
+fn spawn_seeds(
+    jobs: &Jobs,
+    config: &NodeConfig,
+    store: &Store,
+    driver: &Handle,
+    older_network: &watch::Sender<Option<NetworkId>>,
+) {
+    let Some(credentials) = store
+        .identity()
+        .node_credentials
+        .filter(|_| !config.peers.is_empty())
+    else {
+        return;
+    };
+    let (network, key, head) = (
+        credentials.network,
+        own_key(store),
+        head(store, &config.cluster),
+    );
+    let seeds = Seeds {
+        peers: config.peers.clone(),
+        network,
+        driver: driver.clone(),
+        older_network: older_network.clone(),
+    };
+    jobs.spawn("peers", move || {
+        seeds.run(Greeter::new(&key, head, network.key))
+    });
 }
 
-/// Starts the background jobs that need the service or the HTTP cache. Each makes a service of its own.
+/// Starts the background jobs that need the service or the HTTP cache. Each makes a service of its
+/// own.
 fn spawn_service_jobs(
     jobs: &Jobs,
     service: &(impl Fn() -> Service + Clone + Send + 'static),
@@ -393,7 +533,9 @@ fn spawn_service_jobs(
     let make = service.clone();
     jobs.spawn("webhooks", move || webhooks::run(make()));
     let make = service.clone();
-    jobs.spawn("suspect-pieces", async move || make().repair_suspects().await);
+    jobs.spawn("suspect-pieces", async move || {
+        make().repair_suspects().await
+    });
     let make = service.clone();
     jobs.spawn("member-names", async move || make().learn_names().await);
     let make = service.clone();
@@ -402,24 +544,33 @@ fn spawn_service_jobs(
     jobs.spawn("domains", async move || make().follow_sites().await);
     let make = service.clone();
     let purged = Arc::clone(&edge.cache);
-    jobs.spawn("purges", async move || Worker::new(purged, Data::new(make())).follow_purges().await);
+    jobs.spawn("purges", async move || {
+        Worker::new(purged, Data::new(make())).follow_purges().await
+    });
     let make = service.clone();
     let traffic = Arc::clone(&edge.traffic);
-    jobs.spawn("statistics", async move || traffic.keep_statistics(&make()).await);
+    jobs.spawn("statistics", async move || {
+        traffic.keep_statistics(&make()).await
+    });
     let make = service.clone();
     let traffic = Arc::clone(&edge.traffic);
-    jobs.spawn("access-logs", async move || traffic.keep_logs(&make()).await);
+    jobs.spawn("access-logs", async move || {
+        traffic.keep_logs(&make()).await
+    });
     let make = service.clone();
     let kept = Arc::clone(&sites);
     jobs.spawn("releases", move || kept.run(make()));
     if let Some(certificates) = certificates {
         let make = service.clone();
         let dns = Arc::clone(&edge.dns);
-        jobs.spawn("certificates", move || acme::run(certificates, make(), dns, move || sites.certified_names()));
+        jobs.spawn("certificates", move || {
+            acme::run(certificates, make(), dns, move || sites.certified_names())
+        });
     }
 }
 
-/// Starts the name server of a node that listens at `address`. Returns its thread, which never waits for the disk.
+/// Starts the name server of a node that listens at `address`. Returns its thread, which never
+/// waits for the disk.
 fn spawn_name_server(
     jobs: &Jobs,
     service: impl Fn() -> Service + Clone + Send + 'static,
@@ -428,49 +579,92 @@ fn spawn_name_server(
     address: SocketAddr,
 ) -> Arbiter {
     let make = service.clone();
-    jobs.spawn("dns-settings", async move || dns.follow_settings(&make()).await);
+    jobs.spawn("dns-settings", async move || {
+        dns.follow_settings(&make()).await
+    });
     let arbiter = Arbiter::new();
-    jobs.on(arbiter.handle()).spawn("name-server", move || server.run(service(), address));
+    jobs.on(arbiter.handle())
+        .spawn("name-server", move || server.run(service(), address));
     arbiter
 }
 
 /// Opens the HTTP cache and the statistics in a data folder.
-async fn open_edge(config: &NodeConfig, data: &Path, store: &Store, dns: Arc<Dns>) -> std::io::Result<Edge> {
+async fn open_edge(
+    config: &NodeConfig,
+    data: &Path,
+    store: &Store,
+    dns: Arc<Dns>,
+) -> std::io::Result<Edge> {
     let traffic = Traffic::open(data, config.has_statistics);
     let folder = data.join("cache");
     let store = store.clone();
     let memory = config.cache_bytes / 2;
-    spawn_blocking(move || Ok(Edge { cache: Cache::open(&folder, &store, memory, Arc::clone(&traffic))?, dns, traffic })).await?
+    spawn_blocking(move || {
+        Ok(Edge {
+            cache: Cache::open(&folder, &store, memory, Arc::clone(&traffic))?,
+            dns,
+            traffic,
+        })
+    })
+    .await?
 }
 
-/// The sites of a node. No request under a site's name may reach an API, so they are read before the first one.
-fn open_sites(service: &Service, cache: &Arc<Cache>, certificates: Option<Arc<Certificates>>) -> Result<Arc<Sites>, StartError> {
+/// The sites of a node. No request under a site's name may reach an API, so they are read before
+/// the first one.
+fn open_sites(
+    service: &Service,
+    cache: &Arc<Cache>,
+    certificates: Option<Arc<Certificates>>,
+) -> Result<Arc<Sites>, StartError> {
     service.refresh_sites().map_err(StartError::Unreadable)?;
     let ordered = certificates.clone();
-    let lacks_certificate = move |name: &str| ordered.as_ref().is_some_and(|certificates| !certificates.is_valid(name, wall()));
-    let sites = Sites::new(Arc::clone(&service.sites), Arc::clone(cache), Box::new(lacks_certificate));
+    let lacks_certificate = move |name: &str| {
+        ordered
+            .as_ref()
+            .is_some_and(|certificates| !certificates.is_valid(name, wall()))
+    };
+    let sites = Sites::new(
+        Arc::clone(&service.sites),
+        Arc::clone(cache),
+        Box::new(lacks_certificate),
+    );
     if let Some(certificates) = certificates {
         certificates.set_names(sites.certified_names());
     }
     Ok(Arc::new(sites))
 }
 
-/// The admin key of a locked node. A node whose disk is full starts without one, because it can still serve reads.
+/// The admin key of a locked node. A node whose disk is full starts without one, because it can
+/// still serve reads.
 fn admin_key(dir: &Path, identity: &Identity) -> Option<AdminKey> {
     let current = identity.clone().credentials()?.key.public();
     let found = AdminKey::load_or_create(dir, NodeId::from_public_key(&current.0));
-    let (key, is_new) =
-        found.inspect_err(|error| tracing::warn!("cannot write the admin key: {error}; fix the disk and restart the node")).ok()?;
+    let (key, is_new) = found
+        .inspect_err(|error| {
+            tracing::warn!("cannot write the admin key: {error}; fix the disk and restart the node")
+        })
+        .ok()?;
     if is_new {
         tracing::info!(file = %key.file.display(), "wrote the admin key; the command line on this machine finds it automatically");
     }
     Some(key)
 }
 
-fn open_lan(address: SocketAddrV4, listening: SocketAddr, advertised: &str) -> Result<Lan, StartError> {
-    let no_ipv4 = || std::io::Error::new(ErrorKind::Unsupported, "this node listens on an IPv6 address, but heartbeats need IPv4");
+fn open_lan(
+    address: SocketAddrV4,
+    listening: SocketAddr,
+    advertised: &str,
+) -> Result<Lan, StartError> {
+    let no_ipv4 = || {
+        std::io::Error::new(
+            ErrorKind::Unsupported,
+            "this node listens on an IPv6 address, but heartbeats need IPv4",
+        )
+    };
     let segment = Segment::of(address, listening, advertised).ok_or_else(no_ipv4);
-    segment.and_then(Lan::open).map_err(|error| StartError::Lan(address, error))
+    segment
+        .and_then(Lan::open)
+        .map_err(|error| StartError::Lan(address, error))
 }
 
 /// The sockets of a node, and the address under which others find them.
@@ -492,16 +686,33 @@ async fn open(
         let listener = contacts.listener(config, listener).await?;
         let listening = listener.local_addr()?;
         let advertised = address::advertised(config, listening, contacts).await?;
-        let lan = config.lan.map(|lan| open_lan(lan, listening, &advertised.url)).transpose()?;
-        Ok::<_, StartError>(Sockets { listener, advertised, lan })
+        let lan = config
+            .lan
+            .map(|lan| open_lan(lan, listening, &advertised.url))
+            .transpose()?;
+        Ok::<_, StartError>(Sockets {
+            listener,
+            advertised,
+            lan,
+        })
     };
-    // The network comes first, so that a failed start creates no folder. The addresses of a node that has a folder
-    // depend on the members in it, and one with peers may have to answer them before their names resolve.
+    // The network comes first, so that a failed start creates no folder. The addresses of a node
+    // that has a folder depend on the members in it, and one with peers may have to answer them
+    // before their names resolve.
     if Store::is_new(dir) && config.peers.is_empty() {
         let sockets = network(listener, None).await?;
-        return Ok((enrolment::open(config, dir, &sockets.listener, announcer).await?, sockets));
+        return Ok((
+            enrolment::open(config, dir, &sockets.listener, announcer).await?,
+            sockets,
+        ));
     }
-    let listener = if config.peers.is_empty() { listener } else { Contacts::of(config, None)?.listener(config, listener).await? };
+    let listener = if config.peers.is_empty() {
+        listener
+    } else {
+        Contacts::of(config, None)?
+            .listener(config, listener)
+            .await?
+    };
     let opened = enrolment::open(config, dir, &listener, announcer).await?;
     let identity = opened.0.identity();
     if let Some(meeting) = SecondNetwork::read(dir, &identity)? {
@@ -515,8 +726,16 @@ async fn open(
 /// Logs who can use the node.
 fn log_access(config: &NodeConfig, settings: &Settings) {
     match &config.key {
-        Some(key) if key.root.is_some() => tracing::info!(id = key.id, "the node is locked; its root key is in {}", key.source),
-        Some(key) => tracing::warn!(id = key.id, "the key in {} is an issued key: it locks the node, but is not a root key", key.source),
+        Some(key) if key.root.is_some() => tracing::info!(
+            id = key.id,
+            "the node is locked; its root key is in {}",
+            key.source
+        ),
+        Some(key) => tracing::warn!(
+            id = key.id,
+            "the key in {} is an issued key: it locks the node, but is not a root key",
+            key.source
+        ),
         None => {}
     }
     for warning in &config.warnings {
@@ -530,24 +749,33 @@ fn log_access(config: &NodeConfig, settings: &Settings) {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "this is the place that makes threads")]
-fn spawn_writer(run: impl FnOnce() -> Result<(), StoreError> + Send + 'static, vital: Vital) -> std::io::Result<RunningWriter> {
+#[expect(
+    clippy::disallowed_methods,
+    reason = "this is the place that makes threads"
+)]
+fn spawn_writer(
+    run: impl FnOnce() -> Result<(), StoreError> + Send + 'static,
+    vital: Vital,
+) -> std::io::Result<RunningWriter> {
     let (end, ended) = oneshot::channel();
-    let thread = std::thread::Builder::new().name("store-writer".into()).spawn(move || {
-        // Dropped before the result is sent, and also after a panic.
-        let vital = vital;
-        let result = run();
-        if let Err(fault) = &result {
-            tracing::error!("the store's writer thread has stopped: {fault}");
-        }
-        drop(vital);
-        // The receiver may be gone, because the node is stopping.
-        drop(end.send(result));
-    })?;
+    let thread = std::thread::Builder::new()
+        .name("store-writer".into())
+        .spawn(move || {
+            // Dropped before the result is sent, and also after a panic.
+            let vital = vital;
+            let result = run();
+            if let Err(fault) = &result {
+                tracing::error!("the store's writer thread has stopped: {fault}");
+            }
+            drop(vital);
+            // The receiver may be gone, because the node is stopping.
+            drop(end.send(result));
+        })?;
     Ok(RunningWriter { thread, ended })
 }
 
-/// Builds and runs a driver on an arbiter's thread. Returns when it is built. The receiver resolves when it has ended.
+/// Builds and runs a driver on an arbiter's thread. Returns when it is built. The receiver resolves
+/// when it has ended.
 async fn run_driver(
     arbiter: &ArbiterHandle,
     build: impl FnOnce() -> Result<Driver, StoreError> + Send + 'static,
@@ -569,36 +797,90 @@ async fn run_driver(
     };
     let spawned = arbiter.spawn_fn(move || drop(actix_rt::spawn(run())));
     debug_assert!(spawned, "a newly created arbiter accepts tasks");
-    if let Ok(Err(fault)) = is_ready.await { Err(StartError::Unreadable(fault)) } else { Ok(ended) }
+    if let Ok(Err(fault)) = is_ready.await {
+        Err(StartError::Unreadable(fault))
+    } else {
+        Ok(ended)
+    }
 }
 
 /// The driver of a new core that reads from `store`.
-fn driver(core: node::Config, store: Store, transfers: Transfers, lan: Option<Lan>, inbox: driver::Inbox) -> Result<Driver, StoreError> {
+fn driver(
+    core: node::Config,
+    store: Store,
+    transfers: Transfers,
+    lan: Option<Lan>,
+    inbox: driver::Inbox,
+) -> Result<Driver, StoreError> {
     let (clock, read) = (Clock::new(), store.clone());
     let build = move || {
         let identity = read.identity();
-        let identity = node::Identity { key: PublicKey(identity.public), incarnation: identity.incarnation };
+        let identity = node::Identity {
+            key: PublicKey(identity.public),
+            incarnation: identity.incarnation,
+        };
         let (members, contacts) = (read.members()?, read.contacts()?);
         let seed = clock::entropy().map_err(|error| StoreError(error.to_string()))?;
-        let name = core.credentials.as_ref().and_then(|credentials| credentials.name.clone());
-        let credentials = read.identity().credentials().map(|credentials| Credentials { name, ..credentials });
-        let core = node::Config { credentials, ..core.clone() };
-        Node::new(core, identity, members, contacts, read.clone(), seed, clock.now())
+        let name = core
+            .credentials
+            .as_ref()
+            .and_then(|credentials| credentials.name.clone());
+        let credentials = read
+            .identity()
+            .credentials()
+            .map(|credentials| Credentials {
+                name,
+                ..credentials
+            });
+        let core = node::Config {
+            credentials,
+            ..core.clone()
+        };
+        Node::new(
+            core,
+            identity,
+            members,
+            contacts,
+            read.clone(),
+            seed,
+            clock.now(),
+        )
     };
-    let lan = lan.map(Lan::start).transpose().map_err(|error| StoreError(format!("cannot use the local network: {error}")))?;
+    let lan = lan
+        .map(Lan::start)
+        .transpose()
+        .map_err(|error| StoreError(format!("cannot use the local network: {error}")))?;
     let peers = Peers::new(&own_key(&store), inbox.routes());
     Driver::new(inbox, Box::new(build), clock, store, peers, transfers, lan)
 }
 
 fn serve(
     config: &NodeConfig,
-    (listener, certificate, renewed): (TcpListener, Option<Arc<Certificate>>, Option<Arc<Certificates>>),
+    (listener, certificate, renewed): (
+        TcpListener,
+        Option<Arc<Certificate>>,
+        Option<Arc<Certificates>>,
+    ),
     settings: Settings,
-    (store, scrub, jobs, edge, older_network): (&Store, Scrub, JobStates, Edge, watch::Sender<Option<NetworkId>>),
+    (store, scrub, jobs, edge, older_network): (
+        &Store,
+        Scrub,
+        JobStates,
+        Edge,
+        watch::Sender<Option<NetworkId>>,
+    ),
     driver: &Handle,
     tasks: &TaskTracker,
     health: Health,
-) -> Result<(ServerHandle, Streams, impl Fn() -> Service + Clone + Send + use<>, Arc<Sites>), StartError> {
+) -> Result<
+    (
+        ServerHandle,
+        Streams,
+        impl Fn() -> Service + Clone + Send + use<>,
+        Arc<Sites>,
+    ),
+    StartError,
+> {
     let spawning = tasks.clone();
     let tasks = Tasks::new(move |task| drop(spawning.spawn(task)));
     let max_waiting = settings.max_requests;
@@ -606,9 +888,18 @@ fn serve(
     let (own_service, proxies) = (service.clone(), config.trusted_proxies.clone());
     let relay = Relay::new(driver.clone(), config.relay_rate);
     let (tunnels, relayed) = tls::tunnels(store, Arc::clone(&relay));
-    actix_rt::spawn(keep_standbys(own_key(store), driver.routes().clone(), relayed));
+    actix_rt::spawn(keep_standbys(
+        own_key(store),
+        driver.routes().clone(),
+        relayed,
+    ));
     let uplink = driver.routes().uplink.clone();
-    let state = Data::new(http::State::new(scrub, jobs, relay, https::certificate_expiry(certificate.clone(), renewed.clone())));
+    let state = Data::new(http::State::new(
+        scrub,
+        jobs,
+        relay,
+        https::certificate_expiry(certificate.clone(), renewed.clone()),
+    ));
     let peers = Data::new(PeerContext::new(
         store.clone(),
         driver.clone(),
@@ -619,22 +910,43 @@ fn serve(
     ));
     let streams = state.streams.clone();
     let first = service();
-    let origins = Origins::new(config.allow_origin.iter().chain(&config.public_url).cloned());
-    let guards = Data::new(Guards { hosts: first.sites.api_names.clone(), origins });
+    let origins = Origins::new(
+        config
+            .allow_origin
+            .iter()
+            .chain(&config.public_url)
+            .cloned(),
+    );
+    let guards = Data::new(Guards {
+        hosts: first.sites.api_names.clone(),
+        origins,
+    });
     let watched = store.clone();
     let ready = Ready::new(move || health.check(watched.degraded()));
     edge.traffic.refresh_logs(&first);
     let sites = open_sites(&first, &edge.cache, renewed.clone())?;
     let (records, served) = (first.sites, Data::from(Arc::clone(&sites)));
-    let https = Data::new(Https { certificates: renewed.clone(), hsts: config.hsts });
+    let https = Data::new(Https {
+        certificates: renewed.clone(),
+        hsts: config.hsts,
+    });
     let is_for_visitors = move |name: &str| records.find(|| Some(name.to_owned())).is_some();
-    let tls = tls::chooser(store, Data::clone(&peers), certificate, renewed, is_for_visitors);
+    let tls = tls::chooser(
+        store,
+        Data::clone(&peers),
+        certificate,
+        renewed,
+        is_for_visitors,
+    );
     let app = move || {
         // Each server thread makes its own service, because only that thread may use it.
         let (peers, service) = (Data::clone(&peers), Data::new(service()));
         App::new()
             .configure(problem::configure)
-            .app_data(Data::new(Worker::new(Arc::clone(&edge.cache), Data::clone(&service))))
+            .app_data(Data::new(Worker::new(
+                Arc::clone(&edge.cache),
+                Data::clone(&service),
+            )))
             .app_data(Data::from(Arc::clone(&edge.dns)))
             .app_data(Data::from(Arc::clone(&edge.traffic)))
             .app_data(edge.traffic.tap(Data::clone(&service)))
@@ -685,12 +997,24 @@ mod tests {
 
     async fn ready(node: &RunningNode) -> u16 {
         let url = format!("http://{}/readyz", node.address);
-        awc::Client::new().get(url).send().await.unwrap().status().as_u16()
+        awc::Client::new()
+            .get(url)
+            .send()
+            .await
+            .unwrap()
+            .status()
+            .as_u16()
     }
 
     async fn node(dir: &Path) -> RunningNode {
         let listen = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
-        let config = NodeConfig { listen, data: Some(dir.to_owned()), bootstrap: vec![], workers: Some(1), ..NodeConfig::default() };
+        let config = NodeConfig {
+            listen,
+            data: Some(dir.to_owned()),
+            bootstrap: vec![],
+            workers: Some(1),
+            ..NodeConfig::default()
+        };
         start(config).await.unwrap()
     }
 
@@ -700,7 +1024,9 @@ mod tests {
         let mut node = node(dir.path()).await;
         assert_eq!(ready(&node).await, 200);
         node.store.close();
-        let fault = tokio::time::timeout(Duration::from_secs(30), node.failed()).await.unwrap();
+        let fault = tokio::time::timeout(Duration::from_secs(30), node.failed())
+            .await
+            .unwrap();
         assert!(fault.0.contains("writer"), "{fault}");
         assert_eq!(ready(&node).await, 503);
         node.stop().await;
@@ -713,7 +1039,15 @@ mod tests {
         // A node that is alone founds its history for the first barrier.
         node.driver.barrier(Barrier::Read).await.unwrap();
         let (body, wait) = (Body::Text("hello".into()), Some(Duration::from_secs(60)));
-        node.driver.say(Say { channel: Channel::Ordered, media_type: "text/plain".into(), body, wait }).await.unwrap();
+        node.driver
+            .say(Say {
+                channel: Channel::Ordered,
+                media_type: "text/plain".into(),
+                body,
+                wait,
+            })
+            .await
+            .unwrap();
         let left = node.driver.status().await.unwrap().log.founding.unwrap();
         assert!(node.driver.recover().await.unwrap().succeeds(&left));
         let path = dir.path().join(format!("messages-{}.jsonl", left.id));
@@ -722,9 +1056,15 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(60), saved).await.unwrap();
-        let line: serde_json::Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
-        assert_eq!((line["body"].as_str(), line["number"].as_u64()), (Some("hello"), Some(1)));
+        tokio::time::timeout(Duration::from_secs(60), saved)
+            .await
+            .unwrap();
+        let line: serde_json::Value =
+            serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+        assert_eq!(
+            (line["body"].as_str(), line["number"].as_u64()),
+            (Some("hello"), Some(1))
+        );
         node.stop().await;
     }
 
@@ -733,7 +1073,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut node = node(dir.path()).await;
         node.driver.leave().await.unwrap();
-        let fault = tokio::time::timeout(Duration::from_secs(30), node.failed()).await.unwrap();
+        let fault = tokio::time::timeout(Duration::from_secs(30), node.failed())
+            .await
+            .unwrap();
         assert!(fault.0.contains("protocol thread"), "{fault}");
         assert_eq!(ready(&node).await, 503);
         node.stop().await;
@@ -742,8 +1084,15 @@ mod tests {
     #[actix_web::test]
     async fn a_fault_of_the_writer_is_told_and_a_panic_is_noticed() {
         let health = Health::default();
-        let writer = spawn_writer(|| Err(StoreError("the disk is on fire".into())), health.vital()).unwrap();
-        assert_eq!(writer.ended.await.unwrap(), Err(StoreError("the disk is on fire".into())));
+        let writer = spawn_writer(
+            || Err(StoreError("the disk is on fire".into())),
+            health.vital(),
+        )
+        .unwrap();
+        assert_eq!(
+            writer.ended.await.unwrap(),
+            Err(StoreError("the disk is on fire".into()))
+        );
         assert!(health.check(None).is_err());
         let health = Health::default();
         let writer = spawn_writer(|| panic!("as a test of panics"), health.vital()).unwrap();

@@ -1,10 +1,10 @@
-//! Raises the process's limit on open files (`RLIMIT_NOFILE`). Each connection uses a file descriptor, as does each
-//! stored file being read.
+//! Raises the process's limit on open files (`RLIMIT_NOFILE`). Each connection uses a file
+//! descriptor, as does each stored file being read.
 
 /// Raises the soft limit to the hard limit and returns it; `None` if it is unknown or unlimited.
 ///
-/// Shells and service managers start programs with a limit of 1024, for those that use `select(2)`. This program does
-/// not.
+/// Shells and service managers start programs with a limit of 1024, for those that use `select(2)`.
+/// This program does not.
 pub(super) fn raise() -> Option<u64> {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -12,7 +12,13 @@ pub(super) fn raise() -> Option<u64> {
     if limit.current == limit.maximum {
         return limit.current;
     }
-    match setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }) {
+    match setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: limit.maximum,
+            maximum: limit.maximum,
+        },
+    ) {
         Ok(()) => limit.maximum,
         Err(error) => {
             tracing::warn!(%error, "cannot raise the open file limit");
@@ -33,7 +39,10 @@ mod tests {
     #[test]
     fn a_process_may_open_what_the_system_allows_and_no_more_is_asked_for_again() {
         let allowed = raise();
-        assert_eq!(allowed, rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum);
+        assert_eq!(
+            allowed,
+            rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum
+        );
         assert_eq!(raise(), allowed);
     }
 }

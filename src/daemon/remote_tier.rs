@@ -1,4 +1,5 @@
-//! Connects the node's local store to the external object store (the remote tier) that `--payloads` specifies.
+//! Connects the node's local store to the external object store (the remote tier) that `--payloads`
+//! specifies.
 
 #[cfg(feature = "object-store")]
 mod client;
@@ -10,25 +11,47 @@ use crate::config::RemoteTierConfig;
 use crate::jobs::Jobs;
 
 /// Attaches the remote tier, and runs its calls and its offloader as jobs.
-#[cfg_attr(not(feature = "object-store"), expect(unused_variables, reason = "this build refuses --payloads"))]
-pub(super) async fn attach(config: Option<&RemoteTierConfig>, store: &Store, jobs: &Jobs) -> Result<(), StartError> {
+#[cfg_attr(
+    not(feature = "object-store"),
+    expect(unused_variables, reason = "this build refuses --payloads")
+)]
+pub(super) async fn attach(
+    config: Option<&RemoteTierConfig>,
+    store: &Store,
+    jobs: &Jobs,
+) -> Result<(), StartError> {
     #[cfg(feature = "object-store")]
     if let Some(config) = config {
         use gossip_cdn_store::RemoteTierError;
 
         let refused = |fault| {
-            let hint = format!("; check the bucket and the {} variables", config.provider.variables());
-            let hint = if matches!(fault, RemoteTierError::Failed(_)) { &hint } else { "" };
+            let hint = format!(
+                "; check the bucket and the {} variables",
+                config.provider.variables()
+            );
+            let hint = if matches!(fault, RemoteTierError::Failed(_)) {
+                &hint
+            } else {
+                ""
+            };
             StartError::Config(format!("--payloads: {fault}{hint}"))
         };
-        let (remote_tier, calls) = client::BucketTier::new(config).map_err(|error| refused(RemoteTierError::Failed(error.to_string())))?;
+        let (remote_tier, calls) = client::BucketTier::new(config)
+            .map_err(|error| refused(RemoteTierError::Failed(error.to_string())))?;
         jobs.spawn("object-store", move || calls.run());
-        let offloader = store.attach(std::sync::Arc::new(remote_tier)).await.map_err(refused)?;
+        let offloader = store
+            .attach(std::sync::Arc::new(remote_tier))
+            .await
+            .map_err(refused)?;
         jobs.spawn("offload", move || offloader.run());
         return Ok(());
     }
     if store.usage().remote.is_some() {
-        return Err(StartError::Config("this node's blobs are kept in an external object store: specify its URL with --payloads".into()));
+        return Err(StartError::Config(
+            "this node's blobs are kept in an external object store: specify its URL with \
+             --payloads"
+                .into(),
+        ));
     }
     Ok(())
 }
@@ -51,14 +74,25 @@ mod tests {
 
     impl RemoteTier for MemoryTier {
         fn size(&self, name: &str) -> io::Result<Option<u64>> {
-            Ok(self.0.lock().unwrap().get(name).map(|bytes| bytes.len() as u64))
+            Ok(self
+                .0
+                .lock()
+                .unwrap()
+                .get(name)
+                .map(|bytes| bytes.len() as u64))
         }
 
         fn read(&self, name: &str, range: Range<u64>) -> io::Result<Bytes> {
-            Ok(self.0.lock().unwrap()[name].slice(usize::try_from(range.start).unwrap()..usize::try_from(range.end).unwrap()))
+            Ok(self.0.lock().unwrap()[name]
+                .slice(usize::try_from(range.start).unwrap()..usize::try_from(range.end).unwrap()))
         }
 
-        fn write(&self, name: &str, size: u64, source: &dyn Fn(Range<u64>) -> io::Result<Bytes>) -> io::Result<()> {
+        fn write(
+            &self,
+            name: &str,
+            size: u64,
+            source: &dyn Fn(Range<u64>) -> io::Result<Bytes>,
+        ) -> io::Result<()> {
             source(0..size).map(|bytes| drop(self.0.lock().unwrap().insert(name.to_owned(), bytes)))
         }
 
@@ -69,19 +103,36 @@ mod tests {
     }
 
     async fn put(node: &crate::RunningNode, body: impl MessageBody + 'static) -> u16 {
-        let request = awc::Client::builder().disable_timeout().finish().put(format!("http://{}/a.bin", node.address));
+        let request = awc::Client::builder()
+            .disable_timeout()
+            .finish()
+            .put(format!("http://{}/a.bin", node.address));
         request.send_body(body).await.unwrap().status().as_u16()
     }
 
     #[actix_web::test]
     async fn an_upload_waits_for_the_remote_tier_and_gets_507_only_if_no_room_will_come() {
-        let (dir, listen) = (tempfile::tempdir().unwrap(), Some(([127, 0, 0, 1], 0).into()));
-        let config = NodeConfig { listen, data: Some(dir.path().into()), bootstrap: vec![], space: Some(250_000), ..NodeConfig::default() };
+        let (dir, listen) = (
+            tempfile::tempdir().unwrap(),
+            Some(([127, 0, 0, 1], 0).into()),
+        );
+        let config = NodeConfig {
+            listen,
+            data: Some(dir.path().into()),
+            bootstrap: vec![],
+            space: Some(250_000),
+            ..NodeConfig::default()
+        };
         let node = crate::start(config).await.unwrap();
-        let offloader = node.store.attach(Arc::new(MemoryTier::default())).await.unwrap();
+        let offloader = node
+            .store
+            .attach(Arc::new(MemoryTier::default()))
+            .await
+            .unwrap();
         let file = |byte: u8| Bytes::from(vec![byte; 150_000]);
         assert_eq!(put(&node, file(1)).await, 201);
-        let of_unknown_length = BodyStream::new(futures_util::stream::iter([io::Result::Ok(file(2))]));
+        let of_unknown_length =
+            BodyStream::new(futures_util::stream::iter([io::Result::Ok(file(2))]));
         assert_eq!(put(&node, of_unknown_length).await, 503);
         assert_eq!(put(&node, vec![0; 260_000]).await, 507);
         actix_rt::spawn(offloader.run());

@@ -1,10 +1,12 @@
 //! The `restore` command: prepares a data folder from a backup, or from a copy of a data folder.
 //!
-//! 1. The restored node has a new key and a new id. So it cannot break a promise that the old node made as a voter, and
-//!    the old node may even keep running.
-//! 2. A node that was alone leaves its history behind, because only its old id could vote there. It founds a new one
-//!    at its start. If its network has grown since the backup, that history yields to the network's.
-//! 3. No node starts in a folder whose restore has not ended ([`marker`]). The command can then be repeated.
+//! 1. The restored node has a new key and a new id. So it cannot break a promise that the old node
+//!    made as a voter, and the old node may even keep running.
+//! 2. A node that was alone leaves its history behind, because only its old id could vote there. It
+//!    founds a new one at its start. If its network has grown since the backup, that history yields
+//!    to the network's.
+//! 3. No node starts in a folder whose restore has not ended ([`marker`]). The command can then be
+//!    repeated.
 //! 4. The backup is only read.
 
 pub(crate) mod marker;
@@ -40,13 +42,15 @@ pub struct RestoreArgs {
     /// Put the large files on this disk, as the node's --disk does; may be given several times
     #[arg(long, value_name = "PATH[=SIZE]", conflicts_with = "in_place")]
     disk: Vec<DiskArgument>,
-    /// Restore only the contents that the node itself stored, and not those that the backup has from other nodes
+    /// Restore only the contents that the node itself stored, and not those that the backup has
+    /// from other nodes
     #[arg(long, conflicts_with = "in_place")]
     local: bool,
     /// Restore the last backup from before the runs that lacked the contents of some files
     #[arg(long, conflicts_with = "in_place")]
     pub previous: bool,
-    /// Use no backup, because the data folder already holds a copy of a node's folder, such as a disk snapshot
+    /// Use no backup, because the data folder already holds a copy of a node's folder, such as a
+    /// disk snapshot
     #[arg(long, conflicts_with = "backup")]
     in_place: bool,
 }
@@ -81,23 +85,61 @@ pub struct Restored {
 }
 
 /// Prepares the data folder. Blocks.
-pub fn restore(RestoreArgs { backup, data, disk, local, previous, .. }: RestoreArgs) -> Result<Restored, RestoreError> {
+pub fn restore(
+    RestoreArgs {
+        backup,
+        data,
+        disk,
+        local,
+        previous,
+        ..
+    }: RestoreArgs,
+) -> Result<Restored, RestoreError> {
     if is_backup(&data) {
-        return Err(RestoreError::Usage(format!("{} is a backup; choose a new folder with --data", data.display())));
+        return Err(RestoreError::Usage(format!(
+            "{} is a backup; choose a new folder with --data",
+            data.display()
+        )));
     }
     let (restoration, old_id, mut notes, damaged) = match backup {
         Some(backup) => {
-            let (restoration, Manifest { node, name, time, unreadable, .. }, imported) =
-                import(&backup, (&data, &Vec::from_iter(disk.iter().map(setting))), local, previous)?;
-            let mut notes = vec![format!("read the backup of {name} (node {node}) from {time}")];
+            let (
+                restoration,
+                Manifest {
+                    node,
+                    name,
+                    time,
+                    unreadable,
+                    ..
+                },
+                imported,
+            ) = import(
+                &backup,
+                (&data, &Vec::from_iter(disk.iter().map(setting))),
+                local,
+                previous,
+            )?;
+            let mut notes = vec![format!(
+                "read the backup of {name} (node {node}) from {time}"
+            )];
             if unreadable > 0 && !previous && backup.join(PREVIOUS).exists() {
-                notes.push("that backup is incomplete; --previous restores an earlier one".to_owned());
+                notes.push(
+                    "that backup is incomplete; --previous restores an earlier one".to_owned(),
+                );
             }
             (restoration, node, notes, imported.damaged + unreadable)
         }
-        None if Store::is_new(&data) => return Err(RestoreError::Usage(format!("{} is not a data folder", data.display()))),
+        None if Store::is_new(&data) => {
+            return Err(RestoreError::Usage(format!(
+                "{} is not a data folder",
+                data.display()
+            )));
+        }
         None if Marker::read(&data)?.is_some_and(|marker| marker.predecessors.is_empty()) => {
-            return Err(RestoreError::Usage(format!("{} has an unfinished restore of a backup; repeat that one", data.display())));
+            return Err(RestoreError::Usage(format!(
+                "{} has an unfinished restore of a backup; repeat that one",
+                data.display()
+            )));
         }
         None => {
             let restoration = Restoration::of_copy(&data, clock::entropy()?)?;
@@ -114,13 +156,16 @@ pub fn restore(RestoreArgs { backup, data, disk, local, previous, .. }: RestoreA
     ));
     if damaged > 0 {
         notes.push(format!(
-            "the contents of {} are damaged or missing in the backup. The node will fetch them from other nodes if it can; \
-             `gossip-cdn ls --lost` will list the rest",
+            "the contents of {} are damaged or missing in the backup. The node will fetch them \
+             from other nodes if it can; `gossip-cdn ls --lost` will list the rest",
             counted(damaged, "file")
         ));
     }
     notes.extend(next_steps(&store)?.into_iter().map(str::to_owned));
-    Ok(Restored { notes, is_damaged: damaged > 0 })
+    Ok(Restored {
+        notes,
+        is_damaged: damaged > 0,
+    })
 }
 
 /// Whether `gossip-cdn backup` has written that folder.
@@ -141,37 +186,64 @@ fn import(
     Marker::begin(data)?;
     let source = |hash| match File::open(piece_path(backup, hash)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        opened => opened.map(Some).map_err(|error| io::Error::other(unreadable(error))),
+        opened => opened
+            .map(Some)
+            .map_err(|error| io::Error::other(unreadable(error))),
     };
-    let (restoration, imported) =
-        Restoration::of_dump((data, disks), &manifest.cluster, clock::entropy()?, BufReader::new(dump), &source, is_local)?;
+    let (restoration, imported) = Restoration::of_dump(
+        (data, disks),
+        &manifest.cluster,
+        clock::entropy()?,
+        BufReader::new(dump),
+        &source,
+        is_local,
+    )?;
     LinkAliases::import(data, &manifest.link_aliases)?;
     Ok((restoration, manifest, imported))
 }
 
-/// Keeps `gossip-cdn backup` from changing the folder. Read-only media may not support locks, and need none.
+/// Keeps `gossip-cdn backup` from changing the folder. Read-only media may not support locks, and
+/// need none.
 fn lock(backup: &Path) -> Result<Option<File>, RestoreError> {
     let file = File::open(backup.join(LOCK)).ok();
-    if matches!(file.as_ref().map(File::try_lock_shared), Some(Err(TryLockError::WouldBlock))) {
-        return Err(RestoreError::Usage(format!("a backup is being written to {}; wait until it has ended", backup.display())));
+    if matches!(
+        file.as_ref().map(File::try_lock_shared),
+        Some(Err(TryLockError::WouldBlock))
+    ) {
+        return Err(RestoreError::Usage(format!(
+            "a backup is being written to {}; wait until it has ended",
+            backup.display()
+        )));
     }
     Ok(file)
 }
 
 fn read_manifest(backup: &Path, is_previous: bool) -> Result<Manifest, RestoreError> {
-    let found = Manifest::parse(fs::read(backup.join(if is_previous { PREVIOUS } else { MANIFEST })))
-        .map_err(|error| RestoreError::Backup(backup.to_owned(), error))?;
+    let found = Manifest::parse(fs::read(backup.join(if is_previous {
+        PREVIOUS
+    } else {
+        MANIFEST
+    })))
+    .map_err(|error| RestoreError::Backup(backup.to_owned(), error))?;
     let why = match found {
         Some(manifest) if manifest.format == Snapshot::FORMAT => return Ok(manifest),
-        Some(Manifest { format, release, .. }) => format!(
-            "has the backup format {format}, but this release reads only format {}; nothing was changed. Restore it with the build \
-             that wrote it (release {release})",
+        Some(Manifest {
+            format, release, ..
+        }) => format!(
+            "has the backup format {format}, but this release reads only format {}; nothing was \
+             changed. Restore it with the build that wrote it (release {release})",
             Snapshot::FORMAT
         ),
-        None if is_previous && is_backup(backup) => "has no earlier backup than its last; omit --previous".to_owned(),
-        None if is_backup(backup) => "has no complete backup, because its first run was interrupted".to_owned(),
+        None if is_previous && is_backup(backup) => {
+            "has no earlier backup than its last; omit --previous".to_owned()
+        }
+        None if is_backup(backup) => {
+            "has no complete backup, because its first run was interrupted".to_owned()
+        }
         None if Store::is_new(backup) => "is not a backup".to_owned(),
-        None => "is a data folder; copy it to where the node will run, and use `gossip-cdn restore --in-place --data DIR`".to_owned(),
+        None => "is a data folder; copy it to where the node will run, and use `gossip-cdn \
+                 restore --in-place --data DIR`"
+            .to_owned(),
     };
     Err(RestoreError::Usage(format!("{} {why}", backup.display())))
 }
@@ -180,7 +252,9 @@ fn read_manifest(backup: &Path, is_previous: bool) -> Result<Manifest, RestoreEr
 fn open_dump(backup: &Path, manifest: &Manifest) -> io::Result<File> {
     let mut dump = File::open(piece_path(backup, manifest.database))?;
     if blake3::Hasher::new().update_reader(&dump)?.finalize() != manifest.database.0 {
-        return Err(io::Error::other("its copy of the database is corrupt; use another backup"));
+        return Err(io::Error::other(
+            "its copy of the database is corrupt; use another backup",
+        ));
     }
     dump.rewind().map(|()| dump)
 }
@@ -188,7 +262,11 @@ fn open_dump(backup: &Path, manifest: &Manifest) -> io::Result<File> {
 /// Makes the folder that of a new node, which may start.
 fn renew(restoration: Restoration, old_id: NodeId, data: &Path) -> Result<Store, RestoreError> {
     let (store, mut marker) = (restoration.store(), Marker::read(data)?.unwrap_or_default());
-    let history_to_leave = if is_alone(store)? { store.remembered()?.founding } else { None };
+    let history_to_leave = if is_alone(store)? {
+        store.remembered()?.founding
+    } else {
+        None
+    };
     marker.predecessors.push(old_id);
     (marker.founds, marker.is_complete) = (marker.founds || history_to_leave.is_some(), false);
     marker.write(data)?;
@@ -201,12 +279,19 @@ fn renew(restoration: Restoration, old_id: NodeId, data: &Path) -> Result<Store,
         AdminKey::load_or_create(data, store.identity().id)?;
         LinkAliases::inherit(data)?;
     }
-    Marker { is_complete: true, ..marker }.write(data)?;
+    Marker {
+        is_complete: true,
+        ..marker
+    }
+    .write(data)?;
     Ok(store)
 }
 
 fn is_alone(store: &Store) -> Result<bool, StoreError> {
-    Ok(store.members()?.iter().all(|member| member.state == MemberState::Forgotten))
+    Ok(store
+        .members()?
+        .iter()
+        .all(|member| member.state == MemberState::Forgotten))
 }
 
 fn next_steps(store: &Store) -> Result<Vec<&'static str>, StoreError> {
@@ -214,13 +299,20 @@ fn next_steps(store: &Store) -> Result<Vec<&'static str>, StoreError> {
     let start = if identity.node_credentials.is_none() || identity.is_admitted() {
         "start the node on that folder, with its usual settings"
     } else {
-        "start the node on that folder. It has to be admitted again: give it the network secret, or pass --join with a new \
-         invitation from `gossip-cdn invite`"
+        "start the node on that folder. It has to be admitted again: give it the network secret, \
+         or pass --join with a new invitation from `gossip-cdn invite`"
     };
-    let recover = "it serves clients once it has caught up with a majority of the voters. If half of them or more are lost, start all \
-                   restored nodes, and then run `gossip-cdn data recover --yes` at one";
-    let alone = "it was alone at its backup, so it will serve at once. If other nodes have joined since and still exist, start it with \
-                 --peers and their addresses. Otherwise it accepts keys that were revoked since, and \
-                 its writes replace theirs. With --peers it waits for a member; if all are lost, run `gossip-cdn data recover --yes`";
-    Ok(if is_alone(store)? { vec![start, alone] } else { vec![start, recover] })
+    let recover = "it serves clients once it has caught up with a majority of the voters. If half \
+                   of them or more are lost, start all restored nodes, and then run `gossip-cdn \
+                   data recover --yes` at one";
+    let alone = "it was alone at its backup, so it will serve at once. If other nodes have joined \
+                 since and still exist, start it with --peers and their addresses. Otherwise it \
+                 accepts keys that were revoked since, and its writes replace theirs. With \
+                 --peers it waits for a member; if all are lost, run `gossip-cdn data recover \
+                 --yes`";
+    Ok(if is_alone(store)? {
+        vec![start, alone]
+    } else {
+        vec![start, recover]
+    })
 }

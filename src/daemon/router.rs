@@ -34,14 +34,22 @@ pub(super) async fn route(
     request: ServiceRequest,
     next: Next<BoxBody>,
 ) -> actix_web::Result<ServiceResponse> {
-    if gossip::caller_of(request.request()).is_some() && request.app_data::<Uplink>().is_some_and(Uplink::is_cut) {
+    if gossip::caller_of(request.request()).is_some()
+        && request.app_data::<Uplink>().is_some_and(Uplink::is_cut)
+    {
         // The caller counts this status as no answer, like that of a proxy whose node is down.
-        return Ok(request.error_response(Problem::new(StatusCode::BAD_GATEWAY, "cut-off", "The demo has cut this node off.")));
+        return Ok(request.error_response(Problem::new(
+            StatusCode::BAD_GATEWAY,
+            "cut-off",
+            "The demo has cut this node off.",
+        )));
     }
     if let Some(call) = gossip::owner_call_of(request.request()) {
         return Box::pin(serve_own_node(call, worker, &sites, &https, request)).await;
     }
-    if request.conn_data::<Relayed>().is_some() && !Box::pin(is_between_nodes(request.request())).await {
+    if request.conn_data::<Relayed>().is_some()
+        && !Box::pin(is_between_nodes(request.request())).await
+    {
         return Ok(request.error_response(Problem::new(
             StatusCode::FORBIDDEN,
             "relayed",
@@ -49,7 +57,8 @@ pub(super) async fn route(
         )));
     }
     // Other nodes name this one by its address, whatever that is.
-    let site = site_of(request.request()).filter(|_| gossip::caller_of(request.request()).is_none());
+    let site =
+        site_of(request.request()).filter(|_| gossip::caller_of(request.request()).is_none());
     // A name such as `blog.localhost` may also be that of a bucket in the S3 API.
     if is_readiness_check(request.request()) && (site.is_some() || !s3::is_s3(request.request())) {
         http::note_kind(request.request());
@@ -67,36 +76,51 @@ pub(super) async fn route(
         if let Err(problem) = guard::check_host(request.head()) {
             return Ok(request.error_response(problem));
         }
-        if let Some(name) = guards.hosts.unreserved_name(request.head()).filter(|_| request.path() != "/healthz") {
+        if let Some(name) = guards
+            .hosts
+            .unreserved_name(request.head())
+            .filter(|_| request.path() != "/healthz")
+        {
             return Box::pin(serve_undeclared_name(&name, &guards, request, next)).await;
         }
     }
     serve_api(&guards, request, next).await
 }
 
-async fn serve_api(guards: &Guards, request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
+async fn serve_api(
+    guards: &Guards,
+    request: ServiceRequest,
+    next: Next<BoxBody>,
+) -> actix_web::Result<ServiceResponse> {
     if request.version() == Version::HTTP_2 {
-        // A browser reuses a connection for other names in its certificate. With this status, it opens a new one.
+        // A browser reuses a connection for other names in its certificate. With this status, it
+        // opens a new one.
         return Ok(request.error_response(Problem::new(
             StatusCode::MISDIRECTED_REQUEST,
             "host",
             "This host name needs its own connection.",
         )));
     }
-    let Some(cors) = s3::Cors::of(request.request()).map(Box::new) else { return dispatch(guards, request, next).await };
+    let Some(cors) = s3::Cors::of(request.request()).map(Box::new) else {
+        return dispatch(guards, request, next).await;
+    };
     let mut answer = match *request.method() {
         Method::OPTIONS => ServiceResponse::new(request.into_parts().0, cors.preflight()),
-        // The native API takes no writes from other origins, so this is an unsigned request of an S3 client.
-        _ if !request.method().is_safe() && guards.origins.check(request.head()).is_err() => Box::pin(s3::serve(request)).await?,
+        // The native API takes no writes from other origins, so this is an unsigned request of an
+        // S3 client.
+        _ if !request.method().is_safe() && guards.origins.check(request.head()).is_err() => {
+            Box::pin(s3::serve(request)).await?
+        }
         _ => Box::pin(dispatch(guards, request, next)).await?,
     };
     cors.apply(answer.headers_mut());
     Ok(answer)
 }
 
-/// Answers under a host name that is not declared for the API, so that a site could get it. A node with sites refuses,
-/// because a site's script could later read what the console has stored there. Any other node notes the name if the
-/// client has a key, so that the first site does not cut that client off.
+/// Answers under a host name that is not declared for the API, so that a site could get it. A node
+/// with sites refuses, because a site's script could later read what the console has stored there.
+/// Any other node notes the name if the client has a key, so that the first site does not cut that
+/// client off.
 async fn serve_undeclared_name(
     name: &str,
     guards: &Guards,
@@ -107,12 +131,18 @@ async fn serve_undeclared_name(
     let is_s3 = s3::is_s3(request.request());
     if service.sites.has_hosted() {
         let why = format!(
-            "Neither a site nor the API has the host name {name:.253}. An admin can give it to the API with `gossip-cdn host add`."
+            "Neither a site nor the API has the host name {name:.253}. An admin can give it to \
+             the API with `gossip-cdn host add`."
         );
-        return Ok(if is_s3 { request.into_response(s3::misdirected(&why)) } else { request.error_response(guard::misdirected(why)) });
+        return Ok(if is_s3 {
+            request.into_response(s3::misdirected(&why))
+        } else {
+            request.error_response(guard::misdirected(why))
+        });
     }
     let answer = serve_api(guards, request, next).await?;
-    // A presigned URL counts. A shared link does not, because its holder could send it under any name.
+    // A presigned URL counts. A shared link does not, because its holder could send it under any
+    // name.
     let has_own_key = is_s3 || matches!(client_of(answer.request()), Client::Key(_));
     if has_own_key && let Some(key) = key_of(answer.request()) {
         Box::pin(service.note_used_host(name, &key)).await;
@@ -134,7 +164,12 @@ async fn serve_own_node(
     let (request, _) = request.into_parts();
     let answer = match peers.admit(call, &request).await {
         Ok(caller) => match call {
-            OwnerCall::Cache => cache::answer_as_home(worker, &request, caller, |site, name| sites.origin(site, name)).await,
+            OwnerCall::Cache => {
+                cache::answer_as_home(worker, &request, caller, |site, name| {
+                    sites.origin(site, name)
+                })
+                .await
+            }
             OwnerCall::Rollout => sites.on_rollout(&service, body).await,
             OwnerCall::Purges => worker.on_purges(body).await,
             OwnerCall::Traffic => http::on_traffic(&request, body).await,
@@ -144,12 +179,18 @@ async fn serve_own_node(
         },
         Err(refusal) => Err(refusal),
     };
-    Ok(ServiceResponse::new(request, answer.unwrap_or_else(HttpResponse::from_error)))
+    Ok(ServiceResponse::new(
+        request,
+        answer.unwrap_or_else(HttpResponse::from_error),
+    ))
 }
 
 /// What the host name of a request leads to, if a site has it.
 fn site_of(request: &HttpRequest) -> Option<SiteName> {
-    request.app_data::<Data<Service>>()?.sites.find(|| guard::host_name(request.head()))
+    request
+        .app_data::<Data<Service>>()?
+        .sites
+        .find(|| guard::host_name(request.head()))
 }
 
 async fn serve_visitor(
@@ -161,7 +202,9 @@ async fn serve_visitor(
 ) -> actix_web::Result<ServiceResponse> {
     let body = request.extract::<Payload>().await?;
     let (request, _) = request.into_parts();
-    note(&request, |details| details.counted_for = Some(Subject::Site(name.record.name.clone())));
+    note(&request, |details| {
+        details.counted_for = Some(Subject::Site(name.record.name.clone()))
+    });
     let redirect = https.redirect(&request);
     let is_preflight = request.method() == Method::OPTIONS && redirect.is_none();
     let mut answer = match redirect {
@@ -181,35 +224,54 @@ async fn serve_visitor(
     Ok(ServiceResponse::new(request, answer))
 }
 
-async fn dispatch(guards: &Guards, request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
+async fn dispatch(
+    guards: &Guards,
+    request: ServiceRequest,
+    next: Next<BoxBody>,
+) -> actix_web::Result<ServiceResponse> {
     // The boxes keep the future of all other requests small.
     if s3::is_s3(request.request()) {
         return Box::pin(s3::serve(request)).await;
     }
     http::note_kind(request.request());
     // DNS rebinding gains nothing at a locked node, because the attacker's page has no key.
-    let is_locked = request.app_data::<Data<Service>>().is_some_and(|service| service.settings.is_locked);
-    if let Err(problem) = if is_locked { guards.origins.check(request.head()) } else { guards.check(request.head()) } {
+    let is_locked = request
+        .app_data::<Data<Service>>()
+        .is_some_and(|service| service.settings.is_locked);
+    if let Err(problem) = if is_locked {
+        guards.origins.check(request.head())
+    } else {
+        guards.check(request.head())
+    } {
         return Ok(request.error_response(problem));
     }
     http::admit(request, next).await
 }
 
-/// Whether a request is one that members send to each other. A relay must not open the clients' APIs of a hidden node.
+/// Whether a request is one that members send to each other. A relay must not open the clients'
+/// APIs of a hidden node.
 async fn is_between_nodes(request: &HttpRequest) -> bool {
-    let (Some(service), Some(caller)) = (request.app_data::<Data<Service>>(), gossip::caller_of(request)) else { return false };
+    let (Some(service), Some(caller)) = (
+        request.app_data::<Data<Service>>(),
+        gossip::caller_of(request),
+    ) else {
+        return false;
+    };
     let trusts = async || service.trusts(caller).await.ok().flatten();
     match (request.method(), request.path()) {
         _ if site_of(request).is_some() => false,
         _ if s3::is_s3(request) => s3::may_be_forwarded(request) && trusts().await == Some(true),
         // These routes check the caller themselves, and let a newcomer show its admission.
-        (&Method::POST, path) => path.strip_prefix("/gossip/").is_some_and(|name| gossip::route_names().any(|route| route == name)),
+        (&Method::POST, path) => path
+            .strip_prefix("/gossip/")
+            .is_some_and(|name| gossip::route_names().any(|route| route == name)),
         (&Method::GET, "/-/status" | "/readyz") => trusts().await.is_some(),
         _ => false,
     }
 }
 
-/// Load balancers check a node under the name that they serve, or under any other. The answer has no secret.
+/// Load balancers check a node under the name that they serve, or under any other. The answer has
+/// no secret.
 fn is_readiness_check(request: &HttpRequest) -> bool {
     request.path() == "/readyz" && matches!(*request.method(), Method::GET | Method::HEAD)
 }

@@ -1,5 +1,5 @@
-//! Applies the setup file of `--apply`. The node is not ready before that, so an application that waits for it finds
-//! its bucket and its key, and a rolling update stops at a file that is wrong.
+//! Applies the setup file of `--apply`. The node is not ready before that, so an application that
+//! waits for it finds its bucket and its key, and a rolling update stops at a file that is wrong.
 
 use std::time::Duration;
 
@@ -14,7 +14,13 @@ const PAUSE: Duration = Duration::from_millis(500);
 const AFTER_REFUSAL: Duration = Duration::from_secs(30);
 
 pub(crate) fn closed_gate() -> Gate {
-    Gate::closed(|| Error::Busy(1, "This node has not applied its setup file yet. If that lasts, its log says why.".to_owned()))
+    Gate::closed(|| {
+        Error::Busy(
+            1,
+            "This node has not applied its setup file yet. If that lasts, its log says why."
+                .to_owned(),
+        )
+    })
 }
 
 /// Runs the job, which ends when the setup is applied.
@@ -22,7 +28,9 @@ pub(crate) async fn run(service: Service, setup: Setup) {
     let mut logged = String::new();
     loop {
         let error = match Box::pin(apply_once(&service, &setup)).await {
-            Ok(changes) => break tracing::info!(changes = changes.join("; "), "the setup file is applied"),
+            Ok(changes) => {
+                break tracing::info!(changes = changes.join("; "), "the setup file is applied");
+            }
             Err(error) => error,
         };
         let (_, _, why) = error.describe();

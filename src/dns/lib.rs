@@ -55,7 +55,8 @@ pub struct DnsConfig {
     pub rate: u32,
     /// The geographic database of its name server, in the MaxMind DB format.
     pub geo_database: Option<PathBuf>,
-    /// The addresses at which visitors reach it. If there are none, they use the same as other nodes.
+    /// The addresses at which visitors reach it. If there are none, they use the same as other
+    /// nodes.
     pub public_addresses: Vec<IpAddr>,
     /// Its zone.
     pub zone: Option<String>,
@@ -82,13 +83,24 @@ pub struct Dns {
 impl Dns {
     /// The state of a node that starts now.
     pub fn new(config: DnsConfig) -> Arc<Self> {
-        Arc::new(Self { config, ..Self::default() })
+        Arc::new(Self {
+            config,
+            ..Self::default()
+        })
     }
 
     /// Adds the counters of the name server to a registry.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("dns_queries", "Messages that the name server has received", self.queries.clone());
-        registry.register("dns_limited", "Responses that the name server's rate limit has truncated or dropped", self.limited.clone());
+        registry.register(
+            "dns_queries",
+            "Messages that the name server has received",
+            self.queries.clone(),
+        );
+        registry.register(
+            "dns_limited",
+            "Responses that the name server's rate limit has truncated or dropped",
+            self.limited.clone(),
+        );
     }
 
     fn snapshot(&self) -> Option<Arc<Snapshot>> {

@@ -1,10 +1,13 @@
-//! Limits the responses over UDP to each network, so that forged queries cannot make the server flood it (response
-//! rate limiting; Vixie and Schryver, ISC-TN-2012-1).
+//! Limits the responses over UDP to each network, so that forged queries cannot make the server
+//! flood it (response rate limiting; Vixie and Schryver, ISC-TN-2012-1).
 //!
-//! 1. Every query counts, also one that is not answered. So a flood gets no whole response for as long as it lasts.
-//! 2. Beyond the limit, most queries get a truncated response, which is no larger than they are. A real resolver then
-//!    asks over TCP, whose sender cannot be forged. The others get none, so a flood gets back less than it sends.
-//! 3. The table has a fixed size, and forgets nothing early. Networks that share a slot share its limit.
+//! 1. Every query counts, also one that is not answered. So a flood gets no whole response for as
+//!    long as it lasts.
+//! 2. Beyond the limit, most queries get a truncated response, which is no larger than they are. A
+//!    real resolver then asks over TCP, whose sender cannot be forged. The others get none, so a
+//!    flood gets back less than it sends.
+//! 3. The table has a fixed size, and forgets nothing early. Networks that share a slot share its
+//!    limit.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
@@ -21,7 +24,8 @@ const SLOTS: u16 = u16::MAX;
 const BURST: Duration = Duration::from_millis(500);
 /// A flood is forgotten after this time.
 const MAX_DEBT: Duration = Duration::from_secs(5);
-/// One in so many queries beyond the limit gets no response. With more, resolvers would take the server for dead.
+/// One in so many queries beyond the limit gets no response. With more, resolvers would take the
+/// server for dead.
 const DROPPED: u32 = 5;
 
 /// What to do with a response.
@@ -44,7 +48,11 @@ impl Limiter {
     /// Allows each network so many responses a second, or any number if that is 0.
     pub(crate) fn new(rate: u32) -> Self {
         let cost = Duration::from_secs(1).checked_div(rate).unwrap_or_default();
-        Self { cost, spent: vec![Duration::ZERO; SLOTS.into()], hasher: RandomState::new() }
+        Self {
+            cost,
+            spent: vec![Duration::ZERO; SLOTS.into()],
+            hasher: RandomState::new(),
+        }
     }
 
     /// Counts a response of so many bytes. `now` is the time since any fixed start.
@@ -52,7 +60,9 @@ impl Limiter {
         let slot = self.hasher.hash_one(network_of(receiver)) % u64::from(SLOTS);
         let spent = &mut self.spent[usize::try_from(slot).unwrap_or_default()];
         let debt = spent.saturating_sub(now);
-        *spent = now + MAX_DEBT.min(debt + self.cost * u32::try_from(bytes.div_ceil(UNIT)).unwrap_or(u32::MAX));
+        *spent = now
+            + MAX_DEBT
+                .min(debt + self.cost * u32::try_from(bytes.div_ceil(UNIT)).unwrap_or(u32::MAX));
         if debt < BURST {
             Verdict::Send
         } else if rand::random_ratio(1, DROPPED) {
@@ -69,8 +79,14 @@ mod tests {
 
     /// How many of 2,000 responses to one network are sent.
     fn sent(limiter: &mut Limiter, bytes: usize, start: u64, pause: u64) -> usize {
-        let times = (0..2000).map(|number| Duration::from_secs(start) + Duration::from_millis(number * pause));
-        times.zip((0..=255).cycle()).filter(|(now, host)| limiter.judge([192, 0, 2, *host].into(), bytes, *now) == Verdict::Send).count()
+        let times = (0..2000)
+            .map(|number| Duration::from_secs(start) + Duration::from_millis(number * pause));
+        times
+            .zip((0..=255).cycle())
+            .filter(|(now, host)| {
+                limiter.judge([192, 0, 2, *host].into(), bytes, *now) == Verdict::Send
+            })
+            .count()
     }
 
     #[test]

@@ -1,8 +1,11 @@
 //! Probes the nodes, and makes the snapshot from which the name server answers.
 //!
-//! 1. Each name server probes each node of its owner, whatever gossip says: a node can gossip while its HTTP workers hang.
-//! 2. A node is left out while it says that it is not ready, or two of its last four probes got no answer.
-//! 3. Another thread reads the store and the core. If they hang, the probes go on with what was read last.
+//! 1. Each name server probes each node of its owner, whatever gossip says: a node can gossip while
+//!    its HTTP workers hang.
+//! 2. A node is left out while it says that it is not ready, or two of its last four probes got no
+//!    answer.
+//! 3. Another thread reads the store and the core. If they hang, the probes go on with what was
+//!    read last.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -70,7 +73,8 @@ impl Dns {
         }
     }
 
-    /// Keeps the snapshot up to date. `own_address` leads to this node's HTTP server. Never returns.
+    /// Keeps the snapshot up to date. `own_address` leads to this node's HTTP server. Never
+    /// returns.
     pub(crate) async fn monitor(&self, service: &Service, own_address: SocketAddr) {
         let mut nodes = BTreeMap::<NodeId, Health>::new();
         loop {
@@ -79,16 +83,26 @@ impl Dns {
                 continue;
             };
             let round = sleep(ROUND);
-            let others = inputs.others.iter().map(async |(id, target)| (*id, probe(service, target).await));
-            let (own, others) = join(self.probe_itself(service, own_address), join_all(others)).await;
+            let others = inputs
+                .others
+                .iter()
+                .map(async |(id, target)| (*id, probe(service, target).await));
+            let (own, others) =
+                join(self.probe_itself(service, own_address), join_all(others)).await;
             let mut before = std::mem::take(&mut nodes);
             for (id, answer) in others.into_iter().chain([(service.id(), own)]) {
-                let health = nodes.entry(id).or_insert(before.remove(&id).unwrap_or_default());
+                let health = nodes
+                    .entry(id)
+                    .or_insert(before.remove(&id).unwrap_or_default());
                 let was_ready = health.profile.obstacle.is_none();
                 health.on_probe(answer);
                 match (was_ready, &health.profile.obstacle) {
-                    (true, Some(why)) => tracing::info!(node = %id, why, "the name server leaves a node out"),
-                    (false, None) => tracing::info!(node = %id, "the name server finds a node ready again"),
+                    (true, Some(why)) => {
+                        tracing::info!(node = %id, why, "the name server leaves a node out")
+                    }
+                    (false, None) => {
+                        tracing::info!(node = %id, "the name server finds a node ready again")
+                    }
                     _ => {}
                 }
             }
@@ -99,10 +113,17 @@ impl Dns {
 
     async fn probe_itself(&self, service: &Service, address: SocketAddr) -> Option<Profile> {
         service.shutdown.on_probe();
-        let request = awc::Client::new().get(format!("http://{address}/readyz")).timeout(PROBE_TIMEOUT).force_close();
+        let request = awc::Client::new()
+            .get(format!("http://{address}/readyz"))
+            .timeout(PROBE_TIMEOUT)
+            .force_close();
         let (response, profile) = join(request.send(), self.profile_if_ready(service)).await;
-        let obstacle = (!response.ok()?.status().is_success()).then(|| "It is not ready.".to_owned());
-        Some(Profile { obstacle, ..profile })
+        let obstacle =
+            (!response.ok()?.status().is_success()).then(|| "It is not ready.".to_owned());
+        Some(Profile {
+            obstacle,
+            ..profile
+        })
     }
 }
 
@@ -112,8 +133,17 @@ async fn read_inputs(service: &Service) -> Result<Inputs, Error> {
     service.settings.unfilled.check()?;
     let settings = service.owner_settings()?;
     let hosts = Vec::from_iter(service.sites.by_domain().into_keys());
-    let domains = settings.domains.iter().filter_map(|(name, domain)| Domain::new(name, domain, &hosts).ok()).collect();
-    let mut inputs = Inputs { domains, others: BTreeMap::new(), outdated: BTreeSet::new(), withheld: settings.withheld };
+    let domains = settings
+        .domains
+        .iter()
+        .filter_map(|(name, domain)| Domain::new(name, domain, &hosts).ok())
+        .collect();
+    let mut inputs = Inputs {
+        domains,
+        others: BTreeMap::new(),
+        outdated: BTreeSet::new(),
+        withheld: settings.withheld,
+    };
     for (id, _, target) in service.own_members().await? {
         inputs.others.insert(id, target);
         if service.settings.is_locked && !service.shares_secrets(id).await? {
@@ -124,19 +154,41 @@ async fn read_inputs(service: &Service) -> Result<Inputs, Error> {
 }
 
 fn snapshot_of(nodes: &BTreeMap<NodeId, Health>, inputs: &Inputs) -> Snapshot {
-    let mut profiles = nodes.iter().map(|(id, health)| (*id, health.profile.clone())).collect();
+    let mut profiles = nodes
+        .iter()
+        .map(|(id, health)| (*id, health.profile.clone()))
+        .collect();
     keep_reachable_addresses(&mut profiles);
-    let mut snapshot = Snapshot { domains: Arc::clone(&inputs.domains), candidates: Vec::new(), challenges: BTreeSet::new() };
+    let mut snapshot = Snapshot {
+        domains: Arc::clone(&inputs.domains),
+        candidates: Vec::new(),
+        challenges: BTreeSet::new(),
+    };
     // If only withheld nodes are left, they are still better than those that do not work.
-    let can_withhold = profiles.iter().any(|(id, profile)| profile.why_left_out(inputs.withheld.contains(id)).is_none());
+    let can_withhold = profiles
+        .iter()
+        .any(|(id, profile)| profile.why_left_out(inputs.withheld.contains(id)).is_none());
     for (id, profile) in profiles {
-        let is_ready = profile.why_left_out(can_withhold && inputs.withheld.contains(&id)).is_none();
-        let Profile { addresses, zone, location, challenges, .. } = profile;
+        let is_ready = profile
+            .why_left_out(can_withhold && inputs.withheld.contains(&id))
+            .is_none();
+        let Profile {
+            addresses,
+            zone,
+            location,
+            challenges,
+            ..
+        } = profile;
         if !inputs.outdated.contains(&id) {
             snapshot.challenges.extend(challenges);
         }
         if !addresses.is_empty() {
-            snapshot.candidates.push(Candidate { addresses, zone, location, is_ready });
+            snapshot.candidates.push(Candidate {
+                addresses,
+                zone,
+                location,
+                is_ready,
+            });
         }
     }
     snapshot
@@ -151,7 +203,11 @@ mod tests {
         let mut health = Health::default();
         let verdict = |probe| {
             health.on_probe((probe == '+').then(Profile::default));
-            if health.profile.obstacle.is_none() { '+' } else { '-' }
+            if health.profile.obstacle.is_none() {
+                '+'
+            } else {
+                '-'
+            }
         };
         probes.chars().map(verdict).collect()
     }

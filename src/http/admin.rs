@@ -1,4 +1,5 @@
-//! HTTP routes for operators: monitoring, membership, access keys, replica placement, scrubs, backups and recovery.
+//! HTTP routes for operators: monitoring, membership, access keys, replica placement, scrubs,
+//! backups and recovery.
 
 pub(crate) mod access_keys;
 pub(crate) mod admin_key;

@@ -1,5 +1,6 @@
-//! Handles request bodies and multipart forms that are truncated, stalled or malformed, by converting each failure to a
-//! service error. Limits the memory and time of bodies that are buffered as a whole.
+//! Handles request bodies and multipart forms that are truncated, stalled or malformed, by
+//! converting each failure to a service error. Limits the memory and time of bodies that are
+//! buffered as a whole.
 
 pub(crate) mod content_md5;
 
@@ -30,10 +31,14 @@ const MAX_JSON: usize = 2 << 20;
 /// Reserves memory for a body that is buffered as a whole, and has at most `most` bytes.
 pub(crate) fn reserve(request: &HttpRequest, most: usize) -> Result<Permit, Error> {
     let length = content_length(request.headers()).and_then(|length| usize::try_from(length).ok());
-    service_of(request)?.pools.admit_body(client_of(request), length.map_or(most, |length| length.min(most)))
+    service_of(request)?.pools.admit_body(
+        client_of(request),
+        length.map_or(most, |length| length.min(most)),
+    )
 }
 
-/// Extracts a JSON body like [`Json`], but within the client's share of memory, and with a time limit.
+/// Extracts a JSON body like [`Json`], but within the client's share of memory, and with a time
+/// limit.
 pub(crate) struct JsonBody<T>(pub(crate) T);
 
 impl<T: DeserializeOwned + 'static> FromRequest for JsonBody<T> {
@@ -44,9 +49,17 @@ impl<T: DeserializeOwned + 'static> FromRequest for JsonBody<T> {
         let (request, mut payload) = (request.clone(), payload.take());
         Box::pin(async move {
             let _memory = reserve(&request, MAX_JSON).map_err(HttpError::from)?;
-            let limits = service_of(&request).map_err(HttpError::from)?.settings.client_timeout;
-            let json = tokio::time::timeout(limits.idle, Json::<T>::from_request(&request, &mut payload)).await;
-            Ok(Self(json.map_err(|_| HttpError::from(Error::BodyStalled(limits)))??.into_inner()))
+            let limits = service_of(&request)
+                .map_err(HttpError::from)?
+                .settings
+                .client_timeout;
+            let json =
+                tokio::time::timeout(limits.idle, Json::<T>::from_request(&request, &mut payload))
+                    .await;
+            Ok(Self(
+                json.map_err(|_| HttpError::from(Error::BodyStalled(limits)))??
+                    .into_inner(),
+            ))
         })
     }
 }
@@ -57,7 +70,10 @@ pub(crate) async fn finish(body: &mut Body, client_timeout: ClientTimeout) -> Re
     while let Some(chunk) = body.next().await {
         size += chunk.map_err(|error| cut(error, client_timeout))?.len() as u64;
         if size > MAX_EPILOGUE {
-            return Err(Error::Invalid("bad-form", "The form has too much data after its closing boundary.".to_owned()));
+            return Err(Error::Invalid(
+                "bad-form",
+                "The form has too much data after its closing boundary.".to_owned(),
+            ));
         }
     }
     Ok(())
@@ -68,8 +84,13 @@ pub(crate) fn cut(error: PayloadError, client_timeout: ClientTimeout) -> Error {
     if content_md5::is_mismatch(&error) {
         return Error::Digest("Content-MD5".to_owned());
     }
-    let stalled = matches!(&error, PayloadError::Io(error) if error.kind() == io::ErrorKind::TimedOut);
-    if stalled { Error::BodyStalled(client_timeout) } else { Error::BodyCut(error.to_string()) }
+    let stalled =
+        matches!(&error, PayloadError::Io(error) if error.kind() == io::ErrorKind::TimedOut);
+    if stalled {
+        Error::BodyStalled(client_timeout)
+    } else {
+        Error::BodyCut(error.to_string())
+    }
 }
 
 /// Why a form ended early, or cannot be read.
@@ -85,5 +106,10 @@ pub(crate) fn bad_form(error: MultipartError, client_timeout: ClientTimeout) -> 
 
 /// The length of the body that a request announces.
 pub(crate) fn content_length(headers: &HeaderMap) -> Option<u64> {
-    headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+    headers
+        .get(header::CONTENT_LENGTH)?
+        .to_str()
+        .ok()?
+        .parse()
+        .ok()
 }

@@ -11,7 +11,8 @@ use gossip_cdn_service::{Error, ErrorKind};
 use crate::{HINT, State};
 
 /// The headers that a script of another origin may read.
-pub(crate) const EXPOSED: &str = "Accept-Ranges, Blob, Cache-Status, Content-Disposition, Content-Length, Content-Range, ETag, Last-Modified, \
+pub(crate) const EXPOSED: &str = "Accept-Ranges, Blob, Cache-Status, Content-Disposition, \
+                                  Content-Length, Content-Range, ETag, Last-Modified, \
                                   Repr-Digest, Server-Timing, Version, X-Request-Id";
 
 /// The error of a route. Every error of the service converts to it.
@@ -34,23 +35,43 @@ impl From<HttpError> for actix_web::Error {
 pub(crate) fn problem(error: &Error) -> Problem {
     use ErrorKind as K;
     let (kind, code, sentence) = error.describe();
-    let new =
-        |status| Problem::new(status, code, if matches!(error, Error::UnknownPath) { format!("{sentence} {HINT}") } else { sentence });
+    let new = |status| {
+        Problem::new(
+            status,
+            code,
+            if matches!(error, Error::UnknownPath) {
+                format!("{sentence} {HINT}")
+            } else {
+                sentence
+            },
+        )
+    };
     let problem = match kind {
-        K::Invalid | K::InvalidObject(_) | K::InvalidPart | K::Digest | K::IncompleteBody => new(StatusCode::BAD_REQUEST),
-        K::Unauthenticated => new(StatusCode::UNAUTHORIZED).header("WWW-Authenticate", "Bearer realm=\"gossip-cdn\""),
+        K::Invalid | K::InvalidObject(_) | K::InvalidPart | K::Digest | K::IncompleteBody => {
+            new(StatusCode::BAD_REQUEST)
+        }
+        K::Unauthenticated => {
+            new(StatusCode::UNAUTHORIZED).header("WWW-Authenticate", "Bearer realm=\"gossip-cdn\"")
+        }
         K::Forbidden | K::QuotaExceeded => new(StatusCode::FORBIDDEN),
         K::NotFound | K::UnknownBucket | K::UnknownUpload => new(StatusCode::NOT_FOUND),
         K::Timeout => new(StatusCode::REQUEST_TIMEOUT),
         K::Conflict | K::BucketNotEmpty | K::BucketState => new(StatusCode::CONFLICT),
-        K::Deleted(version) => new(StatusCode::GONE).header("Version", version).member("version", version),
+        K::Deleted(version) => new(StatusCode::GONE)
+            .header("Version", version)
+            .member("version", version),
         K::Precondition(None) => new(StatusCode::PRECONDITION_FAILED),
-        K::Precondition(Some(current)) => new(StatusCode::PRECONDITION_FAILED).header("ETag", entity_tag(&current)),
+        K::Precondition(Some(current)) => {
+            new(StatusCode::PRECONDITION_FAILED).header("ETag", entity_tag(&current))
+        }
         K::TooLarge => new(StatusCode::PAYLOAD_TOO_LARGE),
         K::UnsupportedCoding => new(StatusCode::UNSUPPORTED_MEDIA_TYPE),
-        K::Range(size) => new(StatusCode::RANGE_NOT_SATISFIABLE).header("Content-Range", format!("bytes */{size}")),
+        K::Range(size) => new(StatusCode::RANGE_NOT_SATISFIABLE)
+            .header("Content-Range", format!("bytes */{size}")),
         K::Internal => new(StatusCode::INTERNAL_SERVER_ERROR),
-        K::Busy(seconds) | K::Unavailable(seconds) => new(StatusCode::SERVICE_UNAVAILABLE).header("Retry-After", seconds),
+        K::Busy(seconds) | K::Unavailable(seconds) => {
+            new(StatusCode::SERVICE_UNAVAILABLE).header("Retry-After", seconds)
+        }
         K::Throttled(seconds) => new(StatusCode::TOO_MANY_REQUESTS).header("Retry-After", seconds),
         K::Undecided => new(StatusCode::GATEWAY_TIMEOUT),
         K::Full => new(StatusCode::INSUFFICIENT_STORAGE),
@@ -60,12 +81,21 @@ pub(crate) fn problem(error: &Error) -> Problem {
 
 /// Lets scripts of other origins read the error.
 pub(crate) fn shared(error: Error) -> HttpError {
-    HttpError(problem(&error).header("Access-Control-Allow-Origin", "*").header("Access-Control-Expose-Headers", EXPOSED))
+    HttpError(
+        problem(&error)
+            .header("Access-Control-Allow-Origin", "*")
+            .header("Access-Control-Expose-Headers", EXPOSED),
+    )
 }
 
-/// The response for an error before the route runs. Scripts of other origins may read it if the path names a payload.
+/// The response for an error before the route runs. Scripts of other origins may read it if the
+/// path names a payload.
 pub(crate) fn of_request(request: &HttpRequest, error: Error) -> HttpError {
-    if is_payload(request.path()) { shared(error) } else { error.into() }
+    if is_payload(request.path()) {
+        shared(error)
+    } else {
+        error.into()
+    }
 }
 
 /// Refuses an upload or a message whose body may have been read only in part.
@@ -81,5 +111,10 @@ pub(crate) fn refuse_upload(request: &HttpRequest, error: Error, body: Body) -> 
 
 /// The name at the end of a link is not the blob's file name.
 pub(crate) fn other_name() -> Error {
-    Error::NotFound("other-name", "The file name at the end of the link does not match the blob. Remove the name from the link.".to_owned())
+    Error::NotFound(
+        "other-name",
+        "The file name at the end of the link does not match the blob. Remove the name from the \
+         link."
+            .to_owned(),
+    )
 }

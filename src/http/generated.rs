@@ -1,5 +1,5 @@
-//! The preconditions of a response that the node generates for a file or a folder, such as a list, a zip archive or a
-//! QR code. It has neither an entity tag nor a date.
+//! The preconditions of a response that the node generates for a file or a folder, such as a list,
+//! a zip archive or a QR code. It has neither an entity tag nor a date.
 
 use actix_web::HttpRequest;
 use gossip_cdn_schema::preconditions::ReadOutcome;

@@ -1,4 +1,5 @@
-//! Parses the bucket and key in a request's path. [`gossip_cdn_schema::keys`] lists the forms of such paths.
+//! Parses the bucket and key in a request's path. [`gossip_cdn_schema::keys`] lists the forms of
+//! such paths.
 //!
 //! The path is parsed once, so the access check and the route cannot interpret it differently.
 
@@ -22,18 +23,31 @@ pub(crate) struct KeyPath {
 impl KeyPath {
     /// Takes a key as a path has it.
     pub(crate) fn new(owner: OwnerId, bucket: &str, escaped: &str) -> Result<Self, Error> {
-        let not_text = |_| Error::Invalid("bad-path", "An object key must be valid UTF-8.".to_owned());
-        let key = percent_decode_str(escaped).decode_utf8().map_err(not_text)?.into_owned();
+        let not_text =
+            |_| Error::Invalid("bad-path", "An object key must be valid UTF-8.".to_owned());
+        let key = percent_decode_str(escaped)
+            .decode_utf8()
+            .map_err(not_text)?
+            .into_owned();
         if key.contains('\0') {
             // It could name an archived version.
             return Err(Error::Object(ObjectError::Key));
         }
-        Ok(Self { owner, bucket: bucket_name(bucket)?.to_owned(), key })
+        Ok(Self {
+            owner,
+            bucket: bucket_name(bucket)?.to_owned(),
+            key,
+        })
     }
 
     /// Reads the path of a request; `None` if it leads into no bucket.
-    pub(crate) async fn parse(request: &HttpRequest, service: &Service) -> Result<Option<Self>, Error> {
-        let Some((owner, bucket, key)) = split(request.path()) else { return Ok(None) };
+    pub(crate) async fn parse(
+        request: &HttpRequest,
+        service: &Service,
+    ) -> Result<Option<Self>, Error> {
+        let Some((owner, bucket, key)) = split(request.path()) else {
+            return Ok(None);
+        };
         let owner = match owner {
             Some(name) => service.owner_named(name.to_owned()).await?,
             None => service.buckets.owner,
@@ -43,12 +57,18 @@ impl KeyPath {
 
     /// Another key of the same bucket.
     pub(crate) fn with_key(&self, key: String) -> Self {
-        Self { owner: self.owner, bucket: self.bucket.clone(), key }
+        Self {
+            owner: self.owner,
+            bucket: self.bucket.clone(),
+            key,
+        }
     }
 
     /// The name of a folder, or of the bucket if it is the top one.
     pub(crate) fn folder_name(&self) -> &str {
-        Some(base_name(self.key.trim_end_matches('/'))).filter(|name| !name.is_empty()).unwrap_or(&self.bucket)
+        Some(base_name(self.key.trim_end_matches('/')))
+            .filter(|name| !name.is_empty())
+            .unwrap_or(&self.bucket)
     }
 
     pub(crate) fn id(&self) -> BlobId {
@@ -61,7 +81,10 @@ pub(crate) fn bucket_name(name: &str) -> Result<&str, Error> {
     if is_bucket_name(name) {
         Ok(name)
     } else {
-        Err(Error::Invalid("bad-bucket", format!("Invalid bucket name: {}.", ObjectError::Bucket)))
+        Err(Error::Invalid(
+            "bad-bucket",
+            format!("Invalid bucket name: {}.", ObjectError::Bucket),
+        ))
     }
 }
 
@@ -73,15 +96,29 @@ mod tests {
 
     #[test]
     fn a_path_leads_back_to_its_key() {
-        for (bucket, key) in [("assets", "css/a b+c%2F?#é"), ("blobs", "/a//b"), ("status", ""), ("metrics", ""), ("minio", "health/live")]
-        {
+        for (bucket, key) in [
+            ("assets", "css/a b+c%2F?#é"),
+            ("blobs", "/a//b"),
+            ("status", ""),
+            ("metrics", ""),
+            ("minio", "health/live"),
+        ] {
             let path = path_of(bucket, key);
             let (_, name, escaped) = split(&path).unwrap();
             let found = KeyPath::new(OwnerId::FOUNDER, name, escaped).unwrap();
             assert_eq!((found.bucket.as_str(), found.key.as_str()), (bucket, key));
         }
         assert_eq!(split("/%7Eada/blobs/a"), Some((Some("ada"), "blobs", "a")));
-        for route in ["/", "/blobs/a", "/%62lobs/a", "/gossip/a", "/metrics", "/-/assets/a", "/-/buckets/abc", "/~a.txt"] {
+        for route in [
+            "/",
+            "/blobs/a",
+            "/%62lobs/a",
+            "/gossip/a",
+            "/metrics",
+            "/-/assets/a",
+            "/-/buckets/abc",
+            "/~a.txt",
+        ] {
             assert_eq!(split(route), None, "{route}");
         }
     }

@@ -1,9 +1,10 @@
 //! The native HTTP API of a node, for browsers, curl and the command line.
 //!
-//! 1. The logic shared with the S3 API is in [`gossip_cdn_service`]. This crate translates HTTP requests into
-//!    calls of that service, and the results into responses.
+//! 1. The logic shared with the S3 API is in [`gossip_cdn_service`]. This crate translates HTTP
+//!    requests into calls of that service, and the results into responses.
 //! 2. Only `errors` maps errors to statuses, and only `auth` reads credentials.
-//! 3. `/openapi.json` is generated from the registered routes ([`configure`]), so the two always match.
+//! 3. `/openapi.json` is generated from the registered routes ([`configure`]), so the two always
+//!    match.
 //!
 //! | module | contents |
 //! |---|---|
@@ -63,8 +64,8 @@ use utoipa_actix_web::OpenApiFactory;
 pub use self::admin::dns::on_probe;
 pub use self::admin::traffic::{on_tail, on_traffic};
 use self::admin::{
-    access_keys, admin_key, backup, disks, events, health, invitations, members, metrics, network, placement, readiness, recovery, salvage,
-    scrub, sites, status,
+    access_keys, admin_key, backup, disks, events, health, invitations, members, metrics, network,
+    placement, readiness, recovery, salvage, scrub, sites, status,
 };
 use self::blobs::{delete, download, holders, list, upload, versions};
 use self::buckets::objects;
@@ -72,7 +73,8 @@ use self::key_path::KeyPath;
 pub use self::operations::note_kind;
 pub use self::site::serve_visitor;
 
-/// Tells when the node's certificate for clients expires; `None` if the node is not meant to have one.
+/// Tells when the node's certificate for clients expires; `None` if the node is not meant to have
+/// one.
 pub type CertificateExpiry = Box<dyn Fn() -> Option<WallTime> + Send + Sync>;
 
 /// The state that only this API needs. All workers share it.
@@ -93,13 +95,29 @@ pub struct State {
 
 impl State {
     /// The state of a node that starts now, and whose store has that scrub.
-    pub fn new(scrub: Scrub, jobs: JobStates, relay: Arc<Relay>, certificate_expiry: CertificateExpiry) -> Self {
+    pub fn new(
+        scrub: Scrub,
+        jobs: JobStates,
+        relay: Arc<Relay>,
+        certificate_expiry: CertificateExpiry,
+    ) -> Self {
         let (strangers, streams, requests, bodies_stalled) = Default::default();
-        Self { strangers, streams, requests, certificate_expiry, bodies_stalled, scrub, jobs, relay }
+        Self {
+            strangers,
+            streams,
+            requests,
+            certificate_expiry,
+            bodies_stalled,
+            scrub,
+            jobs,
+            relay,
+        }
     }
 
     fn of(request: &HttpRequest) -> Result<&Data<Self>, Error> {
-        request.app_data().ok_or_else(|| Error::internal("the HTTP API state is not registered with the application"))
+        request.app_data().ok_or_else(|| {
+            Error::internal("the HTTP API state is not registered with the application")
+        })
     }
 }
 
@@ -107,26 +125,37 @@ impl State {
 const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
 
 /// Shown to a client that asks for a path or a method that does not exist.
-const HINT: &str = "To upload, use PUT /NAME, PUT /BUCKET/KEY or POST /blobs. See /openapi.json for all paths.";
+const HINT: &str =
+    "To upload, use PUT /NAME, PUT /BUCKET/KEY or POST /blobs. See /openapi.json for all paths.";
 
-/// Mounts the routes and their OpenAPI description. The application adds a [`gossip_cdn_service::Service`], a
-/// [`gossip_cdn_cache::Worker`], [`gossip_cdn_sites::Sites`], the [`State`] and [`endpoints::Ready`] to its data, and
-/// [`problem::not_found`] as its default service.
+/// Mounts the routes and their OpenAPI description. The application adds a
+/// [`gossip_cdn_service::Service`], a [`gossip_cdn_cache::Worker`], [`gossip_cdn_sites::Sites`],
+/// the [`State`] and [`endpoints::Ready`] to its data, and [`problem::not_found`] as its default
+/// service.
 pub fn configure(config: &mut ServiceConfig) {
-    let mut routes = Routes { config, api: OpenApiBuilder::new().info(info()).paths(Paths::new()).build() };
+    let mut routes = Routes {
+        config,
+        api: OpenApiBuilder::new()
+            .info(info())
+            .paths(Paths::new())
+            .build(),
+    };
     mount(&mut routes);
     let Routes { config, mut api } = routes;
     config.app_data(Data::new(endpoints::Document::new(&api)));
-    // Almost any path accepts a PUT. Leave that out here, so that a mistyped /healthz gets 404 instead of 405.
+    // Almost any path accepts a PUT. Leave that out here, so that a mistyped /healthz gets 404
+    // instead of 405.
     api.paths.paths.remove(upload::NAMED);
     api.paths.paths.remove(objects::KEYED);
     let known = problem::Routes::new(endpoints::routes(&api).chain(gossip::routes()), HINT);
-    config.app_data(Data::new(known)).app_data(Data::new(page::ASSETS));
+    config
+        .app_data(Data::new(known))
+        .app_data(Data::new(page::ASSETS));
 }
 
 fn mount(routes: &mut Routes<'_>) {
-    // Routes are tried in this order, and a route with a parameter costs a pattern match. So frequent routes come
-    // first.
+    // Routes are tried in this order, and a route with a parameter costs a pattern match. So
+    // frequent routes come first.
     routes.add(messages::say);
     routes.add(page::page);
     routes.add(list::list);
@@ -232,8 +261,12 @@ fn mount(routes: &mut Routes<'_>) {
     routes.add(buckets::imports::put_import);
     routes.add(buckets::imports::compare);
     // Last, so that a key never hides another route.
-    routes.config.route("/{bucket}/{key:.*}", shares::uploads::upload_route());
-    routes.config.route("/{bucket}/{key:.*}", shares::uploads::form_route());
+    routes
+        .config
+        .route("/{bucket}/{key:.*}", shares::uploads::upload_route());
+    routes
+        .config
+        .route("/{bucket}/{key:.*}", shares::uploads::form_route());
     routes.add(objects::read_object);
     routes.add(objects::put_object);
     routes.add(objects::delete_object);
@@ -245,8 +278,8 @@ fn mount(routes: &mut Routes<'_>) {
 fn info() -> Info {
     let mut info = Info::new("Gossip CDN node", env!("CARGO_PKG_VERSION"));
     info.description = Some(
-        "Stores blobs by GUID: upload to any node, download from every node. Errors use the Problem Details \
-        format (RFC 9457)."
+        "Stores blobs by GUID: upload to any node, download from every node. Errors use the \
+         Problem Details format (RFC 9457)."
             .to_owned(),
     );
     info
@@ -263,16 +296,21 @@ impl Routes<'_> {
         self.api.paths.merge(route.paths());
         let mut schemas = Vec::new();
         route.schemas(&mut schemas);
-        self.api.components.get_or_insert_with(Components::new).schemas.extend(schemas);
+        self.api
+            .components
+            .get_or_insert_with(Components::new)
+            .schemas
+            .extend(schemas);
         self.config.service(route);
     }
 }
 
-/// Gives every connection a timeout for readers and a place for a body that is given up, and notes whether the
-/// connection is encrypted and whether the client is on this machine.
+/// Gives every connection a timeout for readers and a place for a body that is given up, and notes
+/// whether the connection is encrypted and whether the client is on this machine.
 ///
-/// The server does not poll a body while its reader takes nothing, so the body cannot notice it. The system can, with
-/// the option `TCP_USER_TIMEOUT` (RFC 5482), which also ends a connection whose window stays shut.
+/// The server does not poll a body while its reader takes nothing, so the body cannot notice it.
+/// The system can, with the option `TCP_USER_TIMEOUT` (RFC 5482), which also ends a connection
+/// whose window stays shut.
 pub fn on_connect(idle: Duration) -> impl Fn(&Stream, &mut Extensions) + Clone + Send + 'static {
     move |connection, data| {
         data.insert(GivenUp::default());
@@ -280,25 +318,35 @@ pub fn on_connect(idle: Duration) -> impl Fn(&Stream, &mut Extensions) + Clone +
         #[cfg(target_os = "linux")]
         {
             let millis = u32::try_from(idle.as_millis()).unwrap_or(u32::MAX);
-            if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(connection.tcp(), millis) {
+            if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(connection.tcp(), millis)
+            {
                 tracing::debug!(%error, "cannot set TCP_USER_TIMEOUT on a client connection");
             }
         }
     }
 }
 
-/// Passes a request to the routes, if its client may send it. Answers `HEAD` like `GET`, except for payloads, whose own
-/// `HEAD` reads none.
-pub async fn admit(mut request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
-    let examined = examine(request.request()).await.and_then(|()| body::content_md5::guard(&mut request));
+/// Passes a request to the routes, if its client may send it. Answers `HEAD` like `GET`, except for
+/// payloads, whose own `HEAD` reads none.
+pub async fn admit(
+    mut request: ServiceRequest,
+    next: Next<BoxBody>,
+) -> actix_web::Result<ServiceResponse> {
+    let examined = examine(request.request())
+        .await
+        .and_then(|()| body::content_md5::guard(&mut request));
     let mut answer = match examined {
-        Ok(()) if is_payload(request.path()) || request.extensions().contains::<KeyPath>() => next.call(request).await?,
+        Ok(()) if is_payload(request.path()) || request.extensions().contains::<KeyPath>() => {
+            next.call(request).await?
+        }
         Ok(()) => request::head_as_get(request, next).await?,
         Err(error) => {
             let problem = errors::of_request(request.request(), error);
             let payload = request.extract::<actix_web::web::Payload>().await?;
             let body = Body::new(request.request(), payload, ClientTimeout::default());
-            request.conn_data::<GivenUp>().inspect(|given_up| given_up.hold(body));
+            request
+                .conn_data::<GivenUp>()
+                .inspect(|given_up| given_up.hold(body));
             request.error_response(problem)
         }
     };
@@ -307,16 +355,25 @@ pub async fn admit(mut request: ServiceRequest, next: Next<BoxBody>) -> actix_we
     Ok(answer)
 }
 
-/// Parses the key or blob that a request names, and authenticates the request. Refuses preconditions on
-/// anything but a file, because no other route evaluates them.
+/// Parses the key or blob that a request names, and authenticates the request. Refuses
+/// preconditions on anything but a file, because no other route evaluates them.
 async fn examine(request: &HttpRequest) -> Result<(), Error> {
     let service = auth::service_of(request)?;
     let key = KeyPath::parse(request, service).await?;
     operations::note_subject(request, service, key.as_ref());
     // This is the path as the router sees it: `/%62lobs` is `/blobs`.
-    auth::admit(request, service, key, blob_in(request.match_info().as_str())?).await?;
-    if preconditions_of(request.headers()).must_be_evaluated(request.method().is_safe()) && !operations::is_for_file(request) {
-        let detail = "Only blobs and objects support preconditions such as If-Match; nothing was changed.";
+    auth::admit(
+        request,
+        service,
+        key,
+        blob_in(request.match_info().as_str())?,
+    )
+    .await?;
+    if preconditions_of(request.headers()).must_be_evaluated(request.method().is_safe())
+        && !operations::is_for_file(request)
+    {
+        let detail =
+            "Only blobs and objects support preconditions such as If-Match; nothing was changed.";
         return Err(Error::Invalid("bad-precondition", detail.to_owned()));
     }
     Ok(())

@@ -1,7 +1,8 @@
 //! Determines the base URL (scheme, host and port) for the links in a response.
 //!
-//! Behind a reverse proxy, links use the address in the `Forwarded`, `X-Forwarded-Proto` or `X-Forwarded-Host` header.
-//! These headers affect only the response to the request that carries them.
+//! Behind a reverse proxy, links use the address in the `Forwarded`, `X-Forwarded-Proto` or
+//! `X-Forwarded-Host` header. These headers affect only the response to the request that carries
+//! them.
 
 use actix_web::HttpRequest;
 use actix_web::http::header;
@@ -10,20 +11,26 @@ use gossip_cdn_runtime::gossip;
 use gossip_cdn_server::transport::Encrypted;
 use gossip_cdn_service::Settings;
 
-/// The base URL of links: the public one if the operator set it, else the one that the client uses, else the node's own
-/// address.
+/// The base URL of links: the public one if the operator set it, else the one that the client uses,
+/// else the node's own address.
 pub(crate) fn base_url_of(request: &HttpRequest, settings: &Settings) -> String {
-    settings.public_url.clone().unwrap_or_else(|| as_seen(request, &settings.address))
+    settings
+        .public_url
+        .clone()
+        .unwrap_or_else(|| as_seen(request, &settings.address))
 }
 
 fn as_seen(request: &HttpRequest, own: &str) -> String {
     let says = request.uri().authority().is_some() || request.headers().contains_key(header::HOST);
     let seen = request.connection_info();
     // The command line sends the admin key over node-to-node TLS, which browsers cannot use.
-    let is_https = request.conn_data::<Encrypted>().is_some() && gossip::caller_of(request).is_none();
+    let is_https =
+        request.conn_data::<Encrypted>().is_some() && gossip::caller_of(request).is_none();
     let scheme = if is_https { "https" } else { seen.scheme() };
     let base_url = says.then(|| format!("{scheme}://{}", seen.host()));
-    base_url.filter(|base_url| is_base_url(base_url)).unwrap_or_else(|| own.to_owned())
+    base_url
+        .filter(|base_url| is_base_url(base_url))
+        .unwrap_or_else(|| own.to_owned())
 }
 
 #[cfg(test)]
@@ -36,7 +43,14 @@ mod tests {
 
     #[test]
     fn links_are_under_the_host_of_the_request() {
-        let base_url = |host: &str| as_seen(&TestRequest::get().insert_header((header::HOST, host)).to_http_request(), OWN);
+        let base_url = |host: &str| {
+            as_seen(
+                &TestRequest::get()
+                    .insert_header((header::HOST, host))
+                    .to_http_request(),
+                OWN,
+            )
+        };
         assert_eq!(base_url("localhost:7701"), "http://localhost:7701");
         assert_eq!(base_url("[::1]:7701"), "http://[::1]:7701");
         assert_eq!(base_url("a/b"), OWN);
@@ -47,11 +61,19 @@ mod tests {
     #[test]
     fn links_are_as_the_client_of_a_proxy_sees_the_node() {
         let base_url = |name: &'static str, value: &str| {
-            let request = TestRequest::get().insert_header((header::HOST, "cdn.example")).insert_header((name, value));
+            let request = TestRequest::get()
+                .insert_header((header::HOST, "cdn.example"))
+                .insert_header((name, value));
             as_seen(&request.to_http_request(), OWN)
         };
-        assert_eq!(base_url("X-Forwarded-Proto", "https"), "https://cdn.example");
-        assert_eq!(base_url("Forwarded", "for=192.0.2.1;proto=https;host=other.example"), "https://other.example");
+        assert_eq!(
+            base_url("X-Forwarded-Proto", "https"),
+            "https://cdn.example"
+        );
+        assert_eq!(
+            base_url("Forwarded", "for=192.0.2.1;proto=https;host=other.example"),
+            "https://other.example"
+        );
         assert_eq!(base_url("X-Forwarded-Proto", "javascript"), OWN);
     }
 }

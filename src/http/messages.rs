@@ -1,4 +1,5 @@
-//! Routes that send and list messages in the message history, which is the network's replicated log.
+//! Routes that send and list messages in the message history, which is the network's replicated
+//! log.
 
 pub(crate) mod stream;
 
@@ -38,16 +39,17 @@ const MAX_TIMEOUT: f64 = 300.0;
 pub(crate) struct Manner {
     /// The ordering guarantee: `causal` (the default) or `ordered`.
     ///
-    /// Every node delivers a `causal` message after all messages that this node had already delivered, and after this
-    /// node's earlier causal messages.
+    /// Every node delivers a `causal` message after all messages that this node had already
+    /// delivered, and after this node's earlier causal messages.
     ///
-    /// An `ordered` message gets the same sequence number on every node. A causal message that is sent after the 201
-    /// response is delivered after the ordered message on every node.
+    /// An `ordered` message gets the same sequence number on every node. A causal message that is
+    /// sent after the 201 response is delivered after the ordered message on every node.
     channel: Option<String>,
-    /// Set to `delivered` to delay the response until this node has delivered the message. Ordered messages wait by
-    /// default.
+    /// Set to `delivered` to delay the response until this node has delivered the message. Ordered
+    /// messages wait by default.
     wait: Option<String>,
-    /// The maximum time to wait for delivery, in seconds. The default is 10, and 0 disables waiting.
+    /// The maximum time to wait for delivery, in seconds. The default is 10, and 0 disables
+    /// waiting.
     timeout: Option<f64>,
 }
 
@@ -55,7 +57,8 @@ pub(crate) struct Manner {
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct HistoryParams {
-    /// Lists the messages after this cursor. Use `next` from the previous page, or a message's `cursor`.
+    /// Lists the messages after this cursor. Use `next` from the previous page, or a message's
+    /// `cursor`.
     after: Option<String>,
     /// The page size, from 1 to 1000. The default is 100.
     limit: Option<usize>,
@@ -78,8 +81,12 @@ pub(crate) async fn say(
     body: Payload,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let declared = content_type(request.headers())?.filter(|declared| essence(declared) != "application/x-www-form-urlencoded");
-    let media_type = declared.map_or_else(|| Ok("text/plain; charset=utf-8".to_owned()), |declared| media_type(Some(declared), None))?;
+    let declared = content_type(request.headers())?
+        .filter(|declared| essence(declared) != "application/x-www-form-urlencoded");
+    let media_type = declared.map_or_else(
+        || Ok("text/plain; charset=utf-8".to_owned()),
+        |declared| media_type(Some(declared), None),
+    )?;
     let (channel, wait) = understand(&manner)?;
     if content_length(request.headers()).is_some_and(|length| length > MAX_BODY as u64) {
         return Err(Error::MessageTooLarge.into());
@@ -92,11 +99,31 @@ pub(crate) async fn say(
         Err(error) => return Ok(refuse_upload(&request, error, incoming)),
     };
     if matches!(body, Body::Base64(_)) && claims_text(&media_type) {
-        return Err(Error::Invalid("not-text", format!("The body is not valid UTF-8, which the media type {media_type} requires.")).into());
+        return Err(Error::Invalid(
+            "not-text",
+            format!("The body is not valid UTF-8, which the media type {media_type} requires."),
+        )
+        .into());
     }
-    let (said, delivered) = service.send_message(&auth::principal(&request), Say { channel, media_type, body, wait }).await?;
-    let status = if delivered { StatusCode::CREATED } else { StatusCode::ACCEPTED };
-    Ok(HttpResponse::build(status).insert_header((header::LOCATION, format!("/-/messages/{}", said.id))).json(said))
+    let (said, delivered) = service
+        .send_message(
+            &auth::principal(&request),
+            Say {
+                channel,
+                media_type,
+                body,
+                wait,
+            },
+        )
+        .await?;
+    let status = if delivered {
+        StatusCode::CREATED
+    } else {
+        StatusCode::ACCEPTED
+    };
+    Ok(HttpResponse::build(status)
+        .insert_header((header::LOCATION, format!("/-/messages/{}", said.id)))
+        .json(said))
 }
 
 fn understand(manner: &Manner) -> Result<(Channel, Option<Duration>), Error> {
@@ -140,12 +167,30 @@ async fn read(mut incoming: Incoming, client_timeout: ClientTimeout) -> Result<V
 #[utoipa::path(tag = "messages", params(HistoryParams), responses((status = 200, description = "A page of messages", body = HistoryPage),
     (status = 400, description = "The cursor is invalid or was issued by another node", content_type = "application/problem+json")))]
 #[get("/-/messages")]
-pub(crate) async fn list(_may: MayRead, params: Query<HistoryParams>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn list(
+    _may: MayRead,
+    params: Query<HistoryParams>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     let limit = page_limit(params.limit)?;
     let page = match params.status.as_deref() {
-        None | Some("delivered") => service.delivered_messages(params.after.as_deref(), limit).await?,
-        Some("pending") => service.pending_messages(params.after.as_deref(), limit).await?,
-        Some(_) => return Err(Error::Invalid("bad-query", "`status` must be `pending` or `delivered`.".to_owned()).into()),
+        None | Some("delivered") => {
+            service
+                .delivered_messages(params.after.as_deref(), limit)
+                .await?
+        }
+        Some("pending") => {
+            service
+                .pending_messages(params.after.as_deref(), limit)
+                .await?
+        }
+        Some(_) => {
+            return Err(Error::Invalid(
+                "bad-query",
+                "`status` must be `pending` or `delivered`.".to_owned(),
+            )
+            .into());
+        }
     };
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(page))
 }
@@ -156,22 +201,37 @@ pub(crate) async fn list(_may: MayRead, params: Query<HistoryParams>, service: D
     (status = 400, description = "The id is not a valid message id", content_type = "application/problem+json"),
     (status = 404, description = "This node does not know the message", content_type = "application/problem+json")))]
 #[get("/-/messages/{id}")]
-pub(crate) async fn one(_may: MayRead, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn one(
+    _may: MayRead,
+    id: Path<String>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     let message = service.message(id.parse()?).await?;
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(message))
 }
 
-/// Switches this node to another message history (message log) that it has discovered in the network.
+/// Switches this node to another message history (message log) that it has discovered in the
+/// network.
 ///
-/// The old history is archived. Messages that were still undelivered are sent again in the new history.
+/// The old history is archived. Messages that were still undelivered are sent again in the new
+/// history.
 #[utoipa::path(tag = "messages", params(("id" = String, Path, description = "The history's id, from `history.apart` in /-/status")), responses(
     (status = 204, description = "The node has joined the history and saved the change"),
     (status = 400, description = "The id is not a valid GUID", content_type = "application/problem+json"),
     (status = 404, description = "No known node uses that history", content_type = "application/problem+json"),
     (status = 409, description = "This node has previously left that history and cannot rejoin it", content_type = "application/problem+json")))]
 #[put("/-/messages/history/{id}")]
-pub(crate) async fn adopt(_may: MayAdmin<Membership>, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    let bad = |_| Error::Invalid("bad-name", "The history id must be a GUID. See `history.apart` in /-/status.".to_owned());
+pub(crate) async fn adopt(
+    _may: MayAdmin<Membership>,
+    id: Path<String>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let bad = |_| {
+        Error::Invalid(
+            "bad-name",
+            "The history id must be a GUID. See `history.apart` in /-/status.".to_owned(),
+        )
+    };
     let id = id.parse::<uuid::Uuid>().map_err(bad)?;
     service.adopt_log(id).await?;
     Ok(HttpResponse::NoContent().finish())
@@ -185,19 +245,45 @@ mod tests {
     fn what_is_not_understood_is_refused() {
         let manner = |channel: &str, wait: &str, timeout| {
             let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-            understand(&Manner { channel: text(channel), wait: text(wait), timeout }).ok()
+            understand(&Manner {
+                channel: text(channel),
+                wait: text(wait),
+                timeout,
+            })
+            .ok()
         };
         assert_eq!(manner("", "", None), Some((Channel::Causal, None)));
-        assert_eq!(manner("ordered", "delivered", Some(0.5)), Some((Channel::Ordered, Some(Duration::from_millis(500)))));
-        assert_eq!(manner("", "delivered", None), Some((Channel::Causal, Some(TIMEOUT))));
-        assert_eq!(manner("ordered", "", None), Some((Channel::Ordered, Some(TIMEOUT))));
-        assert_eq!((manner("fifo", "", None), manner("", "forever", None), manner("", "delivered", Some(-1.0))), (None, None, None));
+        assert_eq!(
+            manner("ordered", "delivered", Some(0.5)),
+            Some((Channel::Ordered, Some(Duration::from_millis(500))))
+        );
+        assert_eq!(
+            manner("", "delivered", None),
+            Some((Channel::Causal, Some(TIMEOUT)))
+        );
+        assert_eq!(
+            manner("ordered", "", None),
+            Some((Channel::Ordered, Some(TIMEOUT)))
+        );
+        assert_eq!(
+            (
+                manner("fifo", "", None),
+                manner("", "forever", None),
+                manner("", "delivered", Some(-1.0))
+            ),
+            (None, None, None)
+        );
         assert_eq!(manner("", "delivered", Some(f64::NAN)), None);
     }
 
     #[test]
     fn text_is_claimed_by_text_and_json() {
-        for text in ["text/plain; charset=utf-8", "TEXT/html", "application/json", "application/ld+json"] {
+        for text in [
+            "text/plain; charset=utf-8",
+            "TEXT/html",
+            "application/json",
+            "application/ld+json",
+        ] {
             assert!(claims_text(text), "{text}");
         }
         assert!(!claims_text("image/png") && !claims_text("application/octet-stream"));

@@ -1,9 +1,11 @@
-//! The console of a node. The server renders a page that works without JavaScript: it shows the status, an upload form,
-//! the newest blobs, the buckets and the members. The scripts in `web/` replace that page with a live view.
+//! The console of a node. The server renders a page that works without JavaScript: it shows the
+//! status, an upload form, the newest blobs, the buckets and the members. The scripts in `web/`
+//! replace that page with a live view.
 //!
 //! 1. File names and media types are untrusted input, so all text is escaped by [`Text`].
-//! 2. The browser runs only the scripts that are embedded in the binary ([`gossip_cdn_server::page`]). They total less
-//!    than 80 KB as they are sent. Each folder that is loaded on demand has up to 32 KB more.
+//! 2. The browser runs only the scripts that are embedded in the binary
+//!    ([`gossip_cdn_server::page`]). They total less than 80 KB as they are sent. Each folder that
+//!    is loaded on demand has up to 32 KB more.
 //! 3. A client without the read right gets a page that reveals nothing about the network.
 
 use std::fmt::Display;
@@ -45,14 +47,17 @@ pub(crate) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
     "traffic/panel.js" "traffic/texts.js" "traffic/uplot.js"));
 
 /// The content for a client that may not read.
-const LOCKED: &str = "<h1>Gossip CDN node</h1><p class=\"lead\">This node is private. To use this page, enable \
-    JavaScript and sign in with an access key.</p>";
+const LOCKED: &str = "<h1>Gossip CDN node</h1><p class=\"lead\">This node is private. To use this \
+                      page, enable JavaScript and sign in with an access key.</p>";
 
 /// The warning of an open node that listens beyond loopback.
-const EXPOSED: &str = "<p class=\"warning\">This node is open: anybody who can reach it can read, write and delete everything.</p>";
+const EXPOSED: &str = "<p class=\"warning\">This node is open: anybody who can reach it can read, \
+                       write and delete everything.</p>";
 
-const FOOT: &str = "<a href=\"/-/status\">Status</a><a href=\"/metrics\">Metrics</a><a href=\"/openapi.json\">API</a>";
-/// The footer of a locked node. A link cannot send a key, so the status and the metrics would not open.
+const FOOT: &str = "<a href=\"/-/status\">Status</a><a href=\"/metrics\">Metrics</a><a \
+                    href=\"/openapi.json\">API</a>";
+/// The footer of a locked node. A link cannot send a key, so the status and the metrics would not
+/// open.
 const LOCKED_FOOT: &str = "<a href=\"/openapi.json\">API</a>";
 
 /// Returns the node's console.
@@ -65,24 +70,53 @@ pub(crate) async fn page(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let (settings, origin) = (&service.settings, base_url_of(&request, &service.settings));
-    let content = if may_read.is_some() { content(&service, &origin).await? } else { LOCKED.to_owned() };
+    let content = if may_read.is_some() {
+        content(&service, &origin).await?
+    } else {
+        LOCKED.to_owned()
+    };
     // The modules look for these elements.
-    let (lock, foot) = if settings.is_locked { ("<div hidden data-locked></div>", LOCKED_FOOT) } else { ("", FOOT) };
-    let demo = settings.demo_console.as_ref().map(|url| format!("<div hidden data-demo=\"{}\"></div>", Text(url))).unwrap_or_default();
-    let host = origin.split_once("://").map_or(origin.as_str(), |(_, host)| host);
+    let (lock, foot) = if settings.is_locked {
+        ("<div hidden data-locked></div>", LOCKED_FOOT)
+    } else {
+        ("", FOOT)
+    };
+    let demo = settings
+        .demo_console
+        .as_ref()
+        .map(|url| format!("<div hidden data-demo=\"{}\"></div>", Text(url)))
+        .unwrap_or_default();
+    let host = origin
+        .split_once("://")
+        .map_or(origin.as_str(), |(_, host)| host);
     let whose = format!("{} · {host}", settings.cluster);
-    let page = Page { title: "Gossip CDN", whose: &whose, script: Some(SCRIPT), body: &(content + lock + &demo), foot, picture: None };
+    let page = Page {
+        title: "Gossip CDN",
+        whose: &whose,
+        script: Some(SCRIPT),
+        body: &(content + lock + &demo),
+        foot,
+        picture: None,
+    };
     Ok(page.respond(ASSETS, HttpResponse::Ok()))
 }
 
 async fn content(service: &Service, origin: &str) -> Result<String, Error> {
     let overview = service.overview(NEWEST).await?;
     let now = service.now();
-    let blobs: Vec<BlobResponse> =
-        overview.newest.entries.iter().filter_map(|(blob, record)| BlobResponse::of_record(origin, *blob, record, now)).collect();
+    let blobs: Vec<BlobResponse> = overview
+        .newest
+        .entries
+        .iter()
+        .filter_map(|(blob, record)| BlobResponse::of_record(origin, *blob, record, now))
+        .collect();
     let parts = [
         head(&overview.status, overview.blobs),
-        if service.settings.is_exposed { EXPOSED.to_owned() } else { String::new() },
+        if service.settings.is_exposed {
+            EXPOSED.to_owned()
+        } else {
+            String::new()
+        },
         form(service, origin),
         newest(&blobs, overview.newest.next.is_some()),
         buckets(service)?,
@@ -94,16 +128,30 @@ async fn content(service: &Service, origin: &str) -> Result<String, Error> {
 /// The answer to a form: a page with the links.
 pub(crate) fn uploaded(answer: HttpResponseBuilder, blobs: &[BlobResponse]) -> HttpResponse {
     let body = format!(
-        "<h1>Stored</h1><p class=\"lead\">Saved on this node and replicating to the others.</p><section \
-            class=\"card\">{}</section><p><a href=\"/\">Back to the node</a></p>",
+        "<h1>Stored</h1><p class=\"lead\">Saved on this node and replicating to the \
+         others.</p><section class=\"card\">{}</section><p><a href=\"/\">Back to the node</a></p>",
         blob_list(blobs)
     );
-    Page { title: "Stored · Gossip CDN", body: &body, foot: FOOT, ..Page::default() }.respond(ASSETS, answer)
+    Page {
+        title: "Stored · Gossip CDN",
+        body: &body,
+        foot: FOOT,
+        ..Page::default()
+    }
+    .respond(ASSETS, answer)
 }
 
 fn head(status: &Status, live: u64) -> String {
-    let Status { id, cluster, payload_bytes, live_members, wanted, .. } = status;
-    let figure = |name: &str, value: &dyn Display| format!("<div><dt>{name}</dt><dd>{value}</dd></div>");
+    let Status {
+        id,
+        cluster,
+        payload_bytes,
+        live_members,
+        wanted,
+        ..
+    } = status;
+    let figure =
+        |name: &str, value: &dyn Display| format!("<div><dt>{name}</dt><dd>{value}</dd></div>");
     let figures = [
         figure("Files", &live),
         figure("Data on this node", &Rounded(*payload_bytes)),
@@ -111,8 +159,9 @@ fn head(status: &Status, live: u64) -> String {
         figure("Live members", live_members),
     ];
     format!(
-        "<h1>Gossip CDN node</h1><p class=\"lead\">A node of the cluster <b>{}</b>. What you upload to one node can be downloaded \
-         from every node. Node <code>{id}</code></p><dl class=\"figures\">{}</dl>",
+        "<h1>Gossip CDN node</h1><p class=\"lead\">A node of the cluster <b>{}</b>. What you \
+         upload to one node can be downloaded from every node. Node <code>{id}</code></p><dl \
+         class=\"figures\">{}</dl>",
         Text(cluster),
         figures.concat()
     )
@@ -122,9 +171,10 @@ fn form(service: &Service, origin: &str) -> String {
     let origin = Text(origin);
     let form = if !service.settings.is_locked {
         format!(
-            "<form action=\"/blobs\" method=\"post\" enctype=\"multipart/form-data\"><label>Files\
-             <input type=\"file\" name=\"file\" multiple required></label><p class=\"row\"><button>Upload</button></p></form>\
-             <p class=\"soft\">Or from a terminal: <code>curl -T FILE {origin}/</code></p>"
+            "<form action=\"/blobs\" method=\"post\" \
+             enctype=\"multipart/form-data\"><label>Files<input type=\"file\" name=\"file\" \
+             multiple required></label><p class=\"row\"><button>Upload</button></p></form><p \
+             class=\"soft\">Or from a terminal: <code>curl -T FILE {origin}/</code></p>"
         )
     } else {
         // A plain form cannot send a header, and the key must not be in a cookie.
@@ -137,31 +187,70 @@ fn form(service: &Service, origin: &str) -> String {
 }
 
 fn newest(blobs: &[BlobResponse], more: bool) -> String {
-    let rest = if more { "<p class=\"soft\">All of them: <a href=\"/blobs\">/blobs</a></p>" } else { "" };
-    format!("<section class=\"card\"><h2>Newest files</h2>{}{rest}</section>", blob_list(blobs))
+    let rest = if more {
+        "<p class=\"soft\">All of them: <a href=\"/blobs\">/blobs</a></p>"
+    } else {
+        ""
+    };
+    format!(
+        "<section class=\"card\"><h2>Newest files</h2>{}{rest}</section>",
+        blob_list(blobs)
+    )
 }
 
 fn buckets(service: &Service) -> Result<String, Error> {
     let found = service.buckets.list_visible("", "", BUCKETS + 1)?;
-    let entry = |name: &str| format!("<li><a href=\"{}\">{}</a></li>", Text(&path_of(name, "")), Text(name));
-    let shown: String = found.iter().take(BUCKETS).map(|bucket| entry(&bucket.name)).collect();
-    let rest = if found.len() > BUCKETS { "<p class=\"soft\">All of them: <a href=\"/-/buckets\">/-/buckets</a></p>" } else { "" };
-    Ok(if found.is_empty() { shown } else { format!("<section class=\"card\"><h2>Buckets</h2><ul>{shown}</ul>{rest}</section>") })
+    let entry = |name: &str| {
+        format!(
+            "<li><a href=\"{}\">{}</a></li>",
+            Text(&path_of(name, "")),
+            Text(name)
+        )
+    };
+    let shown: String = found
+        .iter()
+        .take(BUCKETS)
+        .map(|bucket| entry(&bucket.name))
+        .collect();
+    let rest = if found.len() > BUCKETS {
+        "<p class=\"soft\">All of them: <a href=\"/-/buckets\">/-/buckets</a></p>"
+    } else {
+        ""
+    };
+    Ok(if found.is_empty() {
+        shown
+    } else {
+        format!("<section class=\"card\"><h2>Buckets</h2><ul>{shown}</ul>{rest}</section>")
+    })
 }
 
 fn people(members: &[MemberView]) -> String {
     let entry = |view: &MemberView| {
         let (address, state) = (Text(&view.member.address), view.member.state.name());
-        let notes = [(view.is_self, " (this node)"), (!view.member.relays().is_empty(), " (through a relay)")];
-        let note: String = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect();
+        let notes = [
+            (view.is_self, " (this node)"),
+            (!view.member.relays().is_empty(), " (through a relay)"),
+        ];
+        let note: String = notes
+            .into_iter()
+            .filter_map(|(applies, note)| applies.then_some(note))
+            .collect();
         format!(
-            "<li><a href=\"{address}/\" rel=\"noreferrer\">{address}</a><span>{} <b class=\"{state}\">{state}</b>{note}</span></li>",
+            "<li><a href=\"{address}/\" rel=\"noreferrer\">{address}</a><span>{} <b \
+             class=\"{state}\">{state}</b>{note}</span></li>",
             view.member.id
         )
     };
     let shown: String = members.iter().take(MEMBERS).map(entry).collect();
-    let all = format!("<p class=\"soft\">All {}: <a href=\"/-/members\">/-/members</a></p>", members.len());
-    let rest = if members.len() > MEMBERS { all.as_str() } else { "" };
+    let all = format!(
+        "<p class=\"soft\">All {}: <a href=\"/-/members\">/-/members</a></p>",
+        members.len()
+    );
+    let rest = if members.len() > MEMBERS {
+        all.as_str()
+    } else {
+        ""
+    };
     format!("<section class=\"card\"><h2>Members</h2><ul>{shown}</ul>{rest}</section>")
 }
 
@@ -170,9 +259,16 @@ fn blob_list(blobs: &[BlobResponse]) -> String {
         return "<p class=\"soft\">Nothing yet.</p>".to_owned();
     }
     let entry = |blob: &BlobResponse| {
-        let size = blob.size.map(|size| Rounded(size).to_string()).unwrap_or_default();
-        let (url, name, created, id) = (Text(&blob.url), Text(blob.name()), &blob.created, &blob.id);
-        format!("<li><a href=\"{url}\">{name}</a><span>{size} · <a href=\"/blobs/{id}/qr\">QR</a> · <time>{created}</time></span></li>")
+        let size = blob
+            .size
+            .map(|size| Rounded(size).to_string())
+            .unwrap_or_default();
+        let (url, name, created, id) =
+            (Text(&blob.url), Text(blob.name()), &blob.created, &blob.id);
+        format!(
+            "<li><a href=\"{url}\">{name}</a><span>{size} · <a href=\"/blobs/{id}/qr\">QR</a> · \
+             <time>{created}</time></span></li>"
+        )
     };
     format!("<ul>{}</ul>", blobs.iter().map(entry).collect::<String>())
 }
@@ -189,8 +285,21 @@ mod tests {
     #[test]
     fn the_page_is_small() {
         for folder in ASSETS.0.iter().map(|asset| asset.folder_on_demand()) {
-            let bytes: usize = ASSETS.0.iter().filter(|asset| asset.folder_on_demand() == folder).map(|asset| asset.gzipped().len()).sum();
-            assert!(bytes < if folder.is_some() { BUDGET_ON_DEMAND } else { BUDGET }, "{folder:?}: {bytes}");
+            let bytes: usize = ASSETS
+                .0
+                .iter()
+                .filter(|asset| asset.folder_on_demand() == folder)
+                .map(|asset| asset.gzipped().len())
+                .sum();
+            assert!(
+                bytes
+                    < if folder.is_some() {
+                        BUDGET_ON_DEMAND
+                    } else {
+                        BUDGET
+                    },
+                "{folder:?}: {bytes}"
+            );
         }
     }
 
@@ -198,19 +307,42 @@ mod tests {
     fn modules_import_what_is_embedded_and_nothing_from_elsewhere() {
         let known: Vec<&str> = ASSETS.0.iter().map(|asset| asset.name).collect();
         for asset in ASSETS.0.iter().filter(|asset| asset.name.ends_with(".js")) {
-            for import in asset.body.lines().filter(|line| line.starts_with("import ")) {
-                let from = import.rsplit_once("from '").map_or(import, |(_, from)| from).trim_end_matches("';");
+            for import in asset
+                .body
+                .lines()
+                .filter(|line| line.starts_with("import "))
+            {
+                let from = import
+                    .rsplit_once("from '")
+                    .map_or(import, |(_, from)| from)
+                    .trim_end_matches("';");
                 let folder = asset.name.trim_end_matches(|letter| letter != '/');
-                let name = from.strip_prefix("../").map(str::to_owned).or_else(|| Some(format!("{folder}{}", from.strip_prefix("./")?)));
-                assert!(name.is_some_and(|name| known.contains(&name.as_str())), "{}: {import}", asset.name);
+                let name = from
+                    .strip_prefix("../")
+                    .map(str::to_owned)
+                    .or_else(|| Some(format!("{folder}{}", from.strip_prefix("./")?)));
+                assert!(
+                    name.is_some_and(|name| known.contains(&name.as_str())),
+                    "{}: {import}",
+                    asset.name
+                );
             }
         }
     }
 
     #[test]
     fn nothing_is_ever_made_of_markup() {
-        let makers =
-            ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "DOMParser", "srcdoc", "eval(", "Function(", "style="];
+        let makers = [
+            "innerHTML",
+            "outerHTML",
+            "insertAdjacentHTML",
+            "document.write",
+            "DOMParser",
+            "srcdoc",
+            "eval(",
+            "Function(",
+            "style=",
+        ];
         for asset in ASSETS.0.iter().filter(|asset| asset.name.ends_with(".js")) {
             for maker in makers {
                 assert!(!asset.body.contains(maker), "{}: {maker}", asset.name);

@@ -1,11 +1,12 @@
 //! The blocks of a file (proposal 0061).
 //!
-//! A **block** is what a store keeps and what nodes send each other, named by the BLAKE3 hash of its bytes. A small
-//! file is one block. The version of a larger one lists its blocks, so a node learns which ones it needs in the same
-//! commit as the record.
+//! A **block** is what a store keeps and what nodes send each other, named by the BLAKE3 hash of
+//! its bytes. A small file is one block. The version of a larger one lists its blocks, so a node
+//! learns which ones it needs in the same commit as the record.
 //!
-//! A block may be compressed (proposal 0062). It is still named by its stored bytes, and only its [`Segment`] in the
-//! list knows the plain ones. The size and the hash of a file are those of its plain bytes.
+//! A block may be compressed (proposal 0062). It is still named by its stored bytes, and only its
+//! [`Segment`] in the list knows the plain ones. The size and the hash of a file are those of its
+//! plain bytes.
 
 pub mod upload;
 
@@ -24,7 +25,8 @@ use crate::text_serde;
 pub const MAX_BLOCKS: usize = 20_000;
 /// The size of the blocks of an ordinary file, in bytes.
 pub const BLOCK_SIZE: u64 = 16 << 20;
-/// Largest block of a part of a multipart upload, in bytes. So 10,000 parts of 1 TiB in all fit into a list.
+/// Largest block of a part of a multipart upload, in bytes. So 10,000 parts of 1 TiB in all fit
+/// into a list.
 const MAX_PART_BLOCK: u64 = 128 << 20;
 /// The size of the blocks doubles after this many.
 const BLOCKS_OF_ONE_SIZE: usize = 2048;
@@ -32,7 +34,8 @@ const BLOCKS_OF_ONE_SIZE: usize = 2048;
 const MAX_DOUBLINGS: usize = 6;
 /// The bytes of a packed block: its hash, and its size as a big-endian number.
 const PACKED: usize = 32 + 4;
-/// Set in the packed size of a compressed block. The hash and the size of its plain bytes follow it.
+/// Set in the packed size of a compressed block. The hash and the size of its plain bytes follow
+/// it.
 const COMPRESSED: u64 = 1 << 31;
 
 /// One block.
@@ -49,14 +52,16 @@ pub struct Block {
 pub struct Segment {
     /// The block, as it is stored.
     pub block: Block,
-    /// The hash and the size of the bytes that a client reads. They differ from the block's if that is compressed.
+    /// The hash and the size of the bytes that a client reads. They differ from the block's if that
+    /// is compressed.
     pub plain: Block,
 }
 
 /// The segments of a file, in their order. Its text is the base64 of the packed blocks.
 ///
-/// It is empty for a file of one plain block. Otherwise it has at most [`MAX_BLOCKS`] segments, each of at least one
-/// byte and less than 2 GiB. A compressed block exceeds its plain bytes by at most a thousandth.
+/// It is empty for a file of one plain block. Otherwise it has at most [`MAX_BLOCKS`] segments,
+/// each of at least one byte and less than 2 GiB. A compressed block exceeds its plain bytes by at
+/// most a thousandth.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BlockList(Option<Arc<[Segment]>>);
 
@@ -112,14 +117,18 @@ impl Segment {
 
 impl From<Block> for Segment {
     fn from(block: Block) -> Self {
-        Self { block, plain: block }
+        Self {
+            block,
+            plain: block,
+        }
     }
 }
 
 impl BlockList {
     fn new(segments: Vec<Segment>) -> Option<Self> {
         let is_needed = segments.len() > 1 || segments.iter().any(Segment::is_compressed);
-        (is_needed && segments.len() <= MAX_BLOCKS && segments.iter().all(Segment::is_valid)).then(|| Self(Some(segments.into())))
+        (is_needed && segments.len() <= MAX_BLOCKS && segments.iter().all(Segment::is_valid))
+            .then(|| Self(Some(segments.into())))
     }
 
     /// The segments.
@@ -133,34 +142,58 @@ impl BlockList {
     }
 
     /// The segments of a file with this list, that hash and that size.
-    pub fn or_whole(&self, hash: ContentHash, size: u64) -> impl DoubleEndedIterator<Item = Segment> + Clone {
-        self.is_empty().then(|| Block { hash, size }.into()).into_iter().chain(self.as_slice().iter().copied())
+    pub fn or_whole(
+        &self,
+        hash: ContentHash,
+        size: u64,
+    ) -> impl DoubleEndedIterator<Item = Segment> + Clone {
+        self.is_empty()
+            .then(|| Block { hash, size }.into())
+            .into_iter()
+            .chain(self.as_slice().iter().copied())
     }
 
     /// The segment of such a file, if it has only one.
     pub fn only(&self, hash: ContentHash, size: u64) -> Option<Segment> {
-        self.or_whole(hash, size).next().filter(|_| self.as_slice().len() <= 1)
+        self.or_whole(hash, size)
+            .next()
+            .filter(|_| self.as_slice().len() <= 1)
     }
 
     /// The list in binary.
     pub fn pack(&self) -> Vec<u8> {
         let entries = |segment: &Segment| {
-            let marked = Block { size: segment.block.size | COMPRESSED, ..segment.block };
-            segment.is_compressed().then_some(marked).into_iter().chain([segment.plain])
+            let marked = Block {
+                size: segment.block.size | COMPRESSED,
+                ..segment.block
+            };
+            segment
+                .is_compressed()
+                .then_some(marked)
+                .into_iter()
+                .chain([segment.plain])
         };
         pack(self.as_slice().iter().flat_map(entries))
     }
 
     /// The list that [`Self::pack`] has made these bytes of; `None` if it is empty or invalid.
     pub fn unpack(bytes: &[u8]) -> Option<Self> {
-        let (entries, []) = bytes.as_chunks::<PACKED>() else { return None };
+        let (entries, []) = bytes.as_chunks::<PACKED>() else {
+            return None;
+        };
         let mut segments = Vec::with_capacity(entries.len());
         let mut entries = entries.iter().filter_map(|entry| {
-            Some(Block { hash: ContentHash(*entry.first_chunk()?), size: u32::from_be_bytes(*entry.last_chunk()?).into() })
+            Some(Block {
+                hash: ContentHash(*entry.first_chunk()?),
+                size: u32::from_be_bytes(*entry.last_chunk()?).into(),
+            })
         });
         while let Some(entry) = entries.next() {
             segments.push(match entry.size.checked_sub(COMPRESSED) {
-                Some(size) => Segment { block: Block { size, ..entry }, plain: entries.next()? },
+                Some(size) => Segment {
+                    block: Block { size, ..entry },
+                    plain: entries.next()?,
+                },
                 None => entry.into(),
             });
         }
@@ -174,7 +207,11 @@ impl BlockList {
 
     /// The length of its text.
     pub fn text_size(&self) -> usize {
-        let compressed = self.as_slice().iter().filter(|segment| segment.is_compressed()).count();
+        let compressed = self
+            .as_slice()
+            .iter()
+            .filter(|segment| segment.is_compressed())
+            .count();
         (self.as_slice().len() + compressed) * PACKED / 3 * 4
     }
 }
@@ -189,21 +226,45 @@ fn pack(entries: impl Iterator<Item = Block>) -> Vec<u8> {
 }
 
 fn hash_of_list(packed: &[u8]) -> ContentHash {
-    ContentHash(blake3::derive_key("gossip-cdn 2026 a list of blocks", packed))
+    ContentHash(blake3::derive_key(
+        "gossip-cdn 2026 a list of blocks",
+        packed,
+    ))
 }
 
 impl Extent {
-    /// The file that consists of these segments or plain blocks. Empty ones are left out, unless the file is empty.
-    pub fn join(segments: impl IntoIterator<Item = impl Into<Segment>>) -> Result<Self, TooManyBlocks> {
-        let segments: Vec<Segment> = segments.into_iter().map(Into::into).filter(|segment| segment.plain.size > 0).collect();
+    /// The file that consists of these segments or plain blocks. Empty ones are left out, unless
+    /// the file is empty.
+    pub fn join(
+        segments: impl IntoIterator<Item = impl Into<Segment>>,
+    ) -> Result<Self, TooManyBlocks> {
+        let segments: Vec<Segment> = segments
+            .into_iter()
+            .map(Into::into)
+            .filter(|segment| segment.plain.size > 0)
+            .collect();
         let hash = match segments[..] {
-            [] => return Ok(Block { hash: ContentHash::of(b""), size: 0 }.into()),
+            [] => {
+                return Ok(Block {
+                    hash: ContentHash::of(b""),
+                    size: 0,
+                }
+                .into());
+            }
             [only] if !only.is_compressed() => return Ok(only.block.into()),
             [only] => only.plain.hash,
             _ => hash_of_list(&pack(segments.iter().map(|segment| segment.plain))),
         };
         let list = BlockList::new(segments).ok_or(TooManyBlocks)?;
-        Ok(Self { hash, size: list.as_slice().iter().map(|segment| segment.plain.size).sum(), list })
+        Ok(Self {
+            hash,
+            size: list
+                .as_slice()
+                .iter()
+                .map(|segment| segment.plain.size)
+                .sum(),
+            list,
+        })
     }
 
     /// Its segments, in their order.
@@ -227,13 +288,19 @@ impl Extent {
             *end += segment.plain.size;
             Some((segment, *end - segment.plain.size..*end))
         });
-        placed.skip_while(move |(_, range)| range.end <= wanted.start).take_while(move |(_, range)| range.start < wanted.end)
+        placed
+            .skip_while(move |(_, range)| range.end <= wanted.start)
+            .take_while(move |(_, range)| range.start < wanted.end)
     }
 }
 
 impl From<Block> for Extent {
     fn from(Block { hash, size }: Block) -> Self {
-        Self { hash, size, list: BlockList::default() }
+        Self {
+            hash,
+            size,
+            list: BlockList::default(),
+        }
     }
 }
 
@@ -247,7 +314,11 @@ impl FromStr for BlockList {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        STANDARD.decode(text).ok().and_then(|bytes| Self::unpack(&bytes)).ok_or_else(|| NameError::new(text, "a list of blocks"))
+        STANDARD
+            .decode(text)
+            .ok()
+            .and_then(|bytes| Self::unpack(&bytes))
+            .ok_or_else(|| NameError::new(text, "a list of blocks"))
     }
 }
 
@@ -258,12 +329,17 @@ mod tests {
     use super::*;
 
     fn block(size: u64) -> Block {
-        Block { hash: ContentHash::of(&size.to_be_bytes()), size }
+        Block {
+            hash: ContentHash::of(&size.to_be_bytes()),
+            size,
+        }
     }
 
     #[test]
     fn a_list_reads_back_as_it_was_written() {
-        let list = Extent::join([block(1), block((1 << 31) - 1), block(1)]).unwrap().list;
+        let list = Extent::join([block(1), block((1 << 31) - 1), block(1)])
+            .unwrap()
+            .list;
         assert_eq!(list.to_string().parse(), Ok(list.clone()));
         assert_eq!(list.to_string().len(), list.text_size());
         let packed = list.pack();
@@ -276,15 +352,30 @@ mod tests {
     #[test]
     fn a_file_has_a_list_only_if_it_has_several_blocks_with_bytes() {
         assert_eq!(Extent::join([block(5), block(0)]), Ok(block(5).into()));
-        assert_eq!(Extent::join([block(0), block(0)]).unwrap().hash, ContentHash::of(b""));
-        assert_eq!(Extent::join(vec![block(2); MAX_BLOCKS]).unwrap().size, 40_000);
-        assert_eq!(Extent::join(vec![block(2); MAX_BLOCKS + 1]), Err(TooManyBlocks));
+        assert_eq!(
+            Extent::join([block(0), block(0)]).unwrap().hash,
+            ContentHash::of(b"")
+        );
+        assert_eq!(
+            Extent::join(vec![block(2); MAX_BLOCKS]).unwrap().size,
+            40_000
+        );
+        assert_eq!(
+            Extent::join(vec![block(2); MAX_BLOCKS + 1]),
+            Err(TooManyBlocks)
+        );
     }
 
     #[test]
     fn compression_changes_neither_the_hash_nor_the_size_of_a_file() {
-        let compressed = Segment { block: block(3), plain: block(9) };
-        for segments in [vec![compressed], vec![block(5).into(), compressed, block(7).into()]] {
+        let compressed = Segment {
+            block: block(3),
+            plain: block(9),
+        };
+        for segments in [
+            vec![compressed],
+            vec![block(5).into(), compressed, block(7).into()],
+        ] {
             let plain = Extent::join(segments.iter().map(|segment| segment.plain)).unwrap();
             let Extent { hash, size, list } = Extent::join(segments).unwrap();
             assert_eq!((hash, size), (plain.hash, plain.size));
@@ -295,23 +386,53 @@ mod tests {
 
     #[test]
     fn a_compressed_block_needs_its_plain_bytes_and_cannot_be_much_larger() {
-        let packed = Extent::join([Segment { block: block(3), plain: block(9) }]).unwrap().list.pack();
+        let packed = Extent::join([Segment {
+            block: block(3),
+            plain: block(9),
+        }])
+        .unwrap()
+        .list
+        .pack();
         assert_eq!(BlockList::unpack(&packed[..PACKED]), None);
         assert_eq!(BlockList::unpack(&packed[..PACKED].repeat(2)), None);
-        assert_eq!(Extent::join([Segment { block: block(10), plain: block(9) }]), Err(TooManyBlocks));
+        assert_eq!(
+            Extent::join([Segment {
+                block: block(10),
+                plain: block(9)
+            }]),
+            Err(TooManyBlocks)
+        );
     }
 
     #[test]
     fn a_range_touches_exactly_the_blocks_that_have_its_bytes() {
         let file = Extent::join([block(2), block(3), block(4)]).unwrap();
-        let starts = |wanted| Vec::from_iter(file.segments_in(wanted).map(|(_, range)| range.start));
-        assert_eq!([starts(0..9), starts(2..5), starts(1..3), starts(8..9), starts(9..9)], [&[0, 2, 5][..], &[2], &[0, 2], &[5], &[]]);
+        let starts =
+            |wanted| Vec::from_iter(file.segments_in(wanted).map(|(_, range)| range.start));
+        assert_eq!(
+            [
+                starts(0..9),
+                starts(2..5),
+                starts(1..3),
+                starts(8..9),
+                starts(9..9)
+            ],
+            [&[0, 2, 5][..], &[2], &[0, 2], &[5], &[]]
+        );
     }
 
     #[test]
     fn the_largest_uploads_of_s3_fit_into_a_list() {
-        assert!((0..MAX_BLOCKS).map(|index| Cutting::File.block_size(index)).sum::<u64>() >= 5 << 40);
+        assert!(
+            (0..MAX_BLOCKS)
+                .map(|index| Cutting::File.block_size(index))
+                .sum::<u64>()
+                >= 5 << 40
+        );
         let count = |length: u64| length.div_ceil(Cutting::Part(Some(length)).block_size(0));
-        assert_eq!([1, MAX_PART_BLOCK, MAX_PART_BLOCK + 1, 5 << 30].map(count), [1, 1, 2, 40]);
+        assert_eq!(
+            [1, MAX_PART_BLOCK, MAX_PART_BLOCK + 1, 5 << 30].map(count),
+            [1, 1, 2, 40]
+        );
     }
 }

@@ -1,14 +1,17 @@
 //! Buckets. The record with the GUID of a bucket's empty key holds its settings.
 //!
-//! Changes of the settings are ordered. They can still be concurrent, after two logs have met or among the nodes
-//! of a guest without a vote. [`BucketSettings::of`] then decides, for the coordinator and the APIs alike:
+//! Changes of the settings are ordered. They can still be concurrent, after two logs have met or
+//! among the nodes of a guest without a vote. [`BucketSettings::of`] then decides, for the
+//! coordinator and the APIs alike:
 //!
 //! 1. A bucket whose winner is a tombstone has no settings, whatever other versions say.
 //! 2. Otherwise the stricter value of each setting applies.
-//! 3. Provisional settings give way to any others, because nobody has chosen them. Only the first bucket of a name has
-//!    provisional settings, so an old public version never opens a later bucket.
-//! 4. The bucket that was created last gives the incarnation and the settings that have no stricter value. So a late change
-//!    to a removed bucket revives no link, and expires no object of its successor.
+//! 3. Provisional settings give way to any others, because nobody has chosen them. Only the first
+//!    bucket of a name has provisional settings, so an old public version never opens a later
+//!    bucket.
+//! 4. The bucket that was created last gives the incarnation and the settings that have no stricter
+//!    value. So a late change to a removed bucket revives no link, and expires no object of its
+//!    successor.
 
 pub mod access;
 mod config;
@@ -26,12 +29,14 @@ use crate::record::Record;
 use crate::record::json::{self, is_default};
 use crate::time::WallTime;
 
-/// The largest [`BucketConfig`], in bytes of JSON, without its lifecycle rules. Most requests read these settings.
+/// The largest [`BucketConfig`], in bytes of JSON, without its lifecycle rules. Most requests read
+/// these settings.
 pub const MAX_CONFIG: usize = 8 << 10;
 /// The largest list of lifecycle rules, in bytes of JSON. It has room for S3's 1,000 rules.
 pub const MAX_LIFECYCLE: usize = 256 << 10;
 
-/// Distinguishes a bucket from earlier and later ones of the same name. Its creator draws it at random.
+/// Distinguishes a bucket from earlier and later ones of the same name. Its creator draws it at
+/// random.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);
 
@@ -46,7 +51,8 @@ pub struct BucketSettings {
     /// When the bucket was created; `None` in the version that creates it, whose stamp tells that.
     #[serde(default, skip_serializing_if = "is_default")]
     pub created: Option<WallTime>,
-    /// Whether this is the first bucket of its name, and was created with the defaults and never changed.
+    /// Whether this is the first bucket of its name, and was created with the defaults and never
+    /// changed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_provisional: bool,
     /// What clients can change.
@@ -56,18 +62,36 @@ pub struct BucketSettings {
 impl BucketSettings {
     /// The settings of a new bucket.
     pub fn new(name: &str, incarnation: Incarnation, config: BucketConfig) -> Self {
-        Self { name: name.to_owned(), incarnation, created: None, is_provisional: false, config }
+        Self {
+            name: name.to_owned(),
+            incarnation,
+            created: None,
+            is_provisional: false,
+            config,
+        }
     }
 
-    /// The settings in force, with the time of creation filled in; `None` if the bucket is unknown or removed.
+    /// The settings in force, with the time of creation filled in; `None` if the bucket is unknown
+    /// or removed.
     pub fn of(record: &Record) -> Option<Self> {
         record.winner()?.content.bucket()?;
-        let live = || record.versions().iter().filter_map(|version| Some((version.date().time, version.content.bucket()?)));
+        let live = || {
+            record
+                .versions()
+                .iter()
+                .filter_map(|version| Some((version.date().time, version.content.bucket()?)))
+        };
         let (_, first) = live().min_by_key(|(_, settings)| settings.is_provisional)?;
-        let rivals = || live().filter(|(_, settings)| settings.is_provisional == first.is_provisional);
-        let (created, incarnation) = rivals().map(|(written, settings)| (settings.created_by(written), settings.incarnation)).max()?;
+        let rivals =
+            || live().filter(|(_, settings)| settings.is_provisional == first.is_provisional);
+        let (created, incarnation) = rivals()
+            .map(|(written, settings)| (settings.created_by(written), settings.incarnation))
+            .max()?;
         let (_, newest) = rivals().find(|(_, settings)| settings.incarnation == incarnation)?;
-        let mut settings = Self { created: Some(created), ..newest.clone() };
+        let mut settings = Self {
+            created: Some(created),
+            ..newest.clone()
+        };
         for (_, other) in rivals().filter(|(_, other)| !other.is_provisional && *other != newest) {
             settings.config = settings.config.restricted_by(&other.config);
         }
@@ -80,16 +104,22 @@ impl BucketSettings {
         self.created.map_or(written, |created| created.min(written))
     }
 
-    /// Whether a record makes its bucket eventual. Among concurrent versions, strong wins even if it is provisional.
+    /// Whether a record makes its bucket eventual. Among concurrent versions, strong wins even if
+    /// it is provisional.
     pub fn is_eventual(record: &Record) -> bool {
-        let mut live = record.versions().iter().filter_map(|version| version.content.bucket());
+        let mut live = record
+            .versions()
+            .iter()
+            .filter_map(|version| version.content.bucket());
         record.is_live() && live.all(|settings| settings.config.is_eventual)
     }
 
     /// Checks the name and the limits.
     pub fn validate(&self) -> Result<(), ObjectError> {
         check_place(&self.name, "")?;
-        let has_control = |prefix: &String| prefix.contains(|letter: char| letter.is_ascii_control() && letter != '\t');
+        let has_control = |prefix: &String| {
+            prefix.contains(|letter: char| letter.is_ascii_control() && letter != '\t')
+        };
         let rules = json::size(&self.config.lifecycle);
         if rules > MAX_LIFECYCLE || json::size(&self.config) > MAX_CONFIG + rules {
             Err(ObjectError::SettingsTooLarge)
@@ -124,17 +154,33 @@ mod tests {
         for (number, settings) in (1..).zip(versions) {
             let writer = NodeId::from_public_key(&[number; 32]);
             let stamp = Stamp::at(WallTime(number.into()));
-            let content = settings.map_or(Content::Tombstone, |settings| Content::Bucket(settings.clone().into()));
-            record.insert(Version::new(stamp, writer, content, VectorClock::from_iter([(writer, stamp)])));
+            let content = settings.map_or(Content::Tombstone, |settings| {
+                Content::Bucket(settings.clone().into())
+            });
+            record.insert(Version::new(
+                stamp,
+                writer,
+                content,
+                VectorClock::from_iter([(writer, stamp)]),
+            ));
         }
         BucketSettings::of(&record)
     }
 
     #[test]
     fn provisional_settings_give_way_to_chosen_ones() {
-        let provisional = BucketSettings { is_provisional: true, ..bucket(2, false) };
-        let expected = BucketSettings { created: Some(WallTime(1)), ..bucket(1, true) };
-        assert_eq!(resolved(&[Some(&bucket(1, true)), Some(&provisional)]), Some(expected));
+        let provisional = BucketSettings {
+            is_provisional: true,
+            ..bucket(2, false)
+        };
+        let expected = BucketSettings {
+            created: Some(WallTime(1)),
+            ..bucket(1, true)
+        };
+        assert_eq!(
+            resolved(&[Some(&bucket(1, true)), Some(&provisional)]),
+            Some(expected)
+        );
     }
 
     #[test]
@@ -147,21 +193,42 @@ mod tests {
 
     #[test]
     fn a_late_change_to_a_removed_bucket_does_not_bring_its_incarnation_or_its_settings_back() {
-        let mut changed = BucketSettings { created: Some(WallTime(0)), ..bucket(2, true) };
+        let mut changed = BucketSettings {
+            created: Some(WallTime(0)),
+            ..bucket(2, true)
+        };
         changed.config.tags = Tags([("of".to_owned(), "the removed one".to_owned())].into());
-        let expected = BucketSettings { created: Some(WallTime(1)), ..bucket(1, false) };
-        assert_eq!(resolved(&[Some(&bucket(1, false)), Some(&changed)]), Some(expected));
+        let expected = BucketSettings {
+            created: Some(WallTime(1)),
+            ..bucket(1, false)
+        };
+        assert_eq!(
+            resolved(&[Some(&bucket(1, false)), Some(&changed)]),
+            Some(expected)
+        );
     }
 
     #[test]
     fn a_bucket_is_not_created_after_its_settings_were_written() {
-        let settings = BucketSettings { created: Some(WallTime(u64::MAX)), ..bucket(1, false) };
-        assert_eq!(resolved(&[Some(&settings)]).unwrap().created, Some(WallTime(1)));
+        let settings = BucketSettings {
+            created: Some(WallTime(u64::MAX)),
+            ..bucket(1, false)
+        };
+        assert_eq!(
+            resolved(&[Some(&settings)]).unwrap().created,
+            Some(WallTime(1))
+        );
     }
 
     #[test]
     fn settings_beyond_the_limit_are_refused() {
-        let config = BucketConfig { tags: Tags([("name".to_owned(), "x".repeat(MAX_CONFIG))].into()), ..BucketConfig::default() };
-        assert_eq!(BucketSettings::new("app", Incarnation(1), config).validate(), Err(ObjectError::SettingsTooLarge));
+        let config = BucketConfig {
+            tags: Tags([("name".to_owned(), "x".repeat(MAX_CONFIG))].into()),
+            ..BucketConfig::default()
+        };
+        assert_eq!(
+            BucketSettings::new("app", Incarnation(1), config).validate(),
+            Err(ObjectError::SettingsTooLarge)
+        );
     }
 }

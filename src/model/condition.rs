@@ -1,4 +1,5 @@
-//! Describes a write: the change to a blob, its preconditions such as `If-Match`, and the one function that judges it.
+//! Describes a write: the change to a blob, its preconditions such as `If-Match`, and the one
+//! function that judges it.
 //!
 //! Preconditions are data, so that they can travel to the coordinator, which judges ordered writes.
 
@@ -22,7 +23,8 @@ use crate::version::{Content, Payload, PayloadKind, VersionId};
 /// What a write does to a blob.
 #[derive(Debug, Clone)]
 pub enum Change {
-    /// Store these bytes. They are durable or on their way to disk ahead of the record, unless other records keep them.
+    /// Store these bytes. They are durable or on their way to disk ahead of the record, unless
+    /// other records keep them.
     Put(Payload),
     /// Create a bucket, or replace its settings.
     Configure(Arc<BucketSettings>),
@@ -48,7 +50,8 @@ pub enum Cause {
     Copy,
     /// A lifecycle rule.
     Lifecycle,
-    /// An import from another server. It gives way to every other write. With an insertion, it adds an earlier version.
+    /// An import from another server. It gives way to every other write. With an insertion, it adds
+    /// an earlier version.
     Import(Option<Insertion>),
 }
 
@@ -57,9 +60,15 @@ impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Put(payload) => write!(f, "put {}", payload.hash),
-            Self::Configure(settings) => write!(f, "configure {}", ContentHash::of(&json::to_bytes(settings))),
+            Self::Configure(settings) => write!(
+                f,
+                "configure {}",
+                ContentHash::of(&json::to_bytes(settings))
+            ),
             Self::Begin(upload) => write!(f, "begin {}", upload.id),
-            Self::System(record) => write!(f, "system {}", ContentHash::of(&json::to_bytes(record))),
+            Self::System(record) => {
+                write!(f, "system {}", ContentHash::of(&json::to_bytes(record)))
+            }
             Self::Delete => f.write_str("delete"),
             Self::Restore(version) => write!(f, "restore {version}"),
             Self::Edit(edit) => write!(f, "edit {:?}", edit.action),
@@ -71,7 +80,8 @@ impl fmt::Display for Change {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Tag {
-    /// The beginning of the hash ([`ContentHash::tag`]), which names a payload whatever its entity tag is.
+    /// The beginning of the hash ([`ContentHash::tag`]), which names a payload whatever its entity
+    /// tag is.
     Content([u8; 16]),
     /// See [`Payload::entity_tag`].
     S3(String),
@@ -93,19 +103,20 @@ pub enum Precondition {
     Size(u64),
     /// The blob is absent, or was written in this second since 1970.
     ModifiedAt(u64),
-    /// `If-Unmodified-Since`: the blob is absent, or was written in this second since 1970 or earlier.
+    /// `If-Unmodified-Since`: the blob is absent, or was written in this second since 1970 or
+    /// earlier.
     UnmodifiedSince(u64),
     /// The record has exactly this clock, so nothing was written since it was read.
     Clock(VectorClock),
     /// That version is live.
     HasVersion(VersionId),
-    /// The write replaces nothing but an equal payload. This is all that the create right allows, and it lets a client
-    /// repeat an upload whose answer was lost.
+    /// The write replaces nothing but an equal payload. This is all that the create right allows,
+    /// and it lets a client repeat an upload whose answer was lost.
     AbsentOrSame,
     /// The bucket of that name has no objects.
     BucketIsEmpty(String),
-    /// The blob's bucket has this incarnation, so it is not a later one of the same name. The coordinator checks this
-    /// in strong buckets, and answers [`Rejection::NoBucket`].
+    /// The blob's bucket has this incarnation, so it is not a later one of the same name. The
+    /// coordinator checks this in strong buckets, and answers [`Rejection::NoBucket`].
     Incarnation(Incarnation),
     /// The winner has this stamp.
     Unchanged(Stamp),
@@ -145,15 +156,17 @@ pub enum Rejection {
     Archived,
     /// The object's tags would exceed [`crate::object::MAX_HEADERS`].
     MetadataTooLarge,
-    /// The coordinator belongs to a guest, which cannot sign the versions that it would have to derive from the request.
+    /// The coordinator belongs to a guest, which cannot sign the versions that it would have to
+    /// derive from the request.
     GuestCoordinates,
     /// The write brings no bytes, and the records that were to keep them for it do not.
     SourceGone,
 }
 
 impl Payload {
-    /// Its entity tag at both APIs, without the quotation marks: the one that an S3 client's upload has given it, or
-    /// else `b3-` and the beginning of its hash. The hyphen tells clients that this is no MD5.
+    /// Its entity tag at both APIs, without the quotation marks: the one that an S3 client's upload
+    /// has given it, or else `b3-` and the beginning of its hash. The hyphen tells clients that
+    /// this is no MD5.
     pub fn entity_tag(&self) -> String {
         let noted = self.object().and_then(|object| object.etag.clone());
         noted.unwrap_or_else(|| format!("b3-{:032x}", u128::from_be_bytes(self.hash.tag())))
@@ -172,37 +185,70 @@ impl Tag {
 
 impl Precondition {
     fn check(&self, record: &Record, content: &Content) -> Result<(), Rejection> {
-        let live = record.winner().filter(|winner| !winner.content.is_tombstone());
+        let live = record
+            .winner()
+            .filter(|winner| !winner.content.is_tombstone());
         let payload = live.and_then(|winner| winner.content.payload());
         let written = live.map(|winner| winner.date().time.0 / 1000);
-        let has_tag = |tags: &[Tag]| payload.is_some_and(|payload| tags.iter().any(|tag| tag.names(payload)));
+        let has_tag =
+            |tags: &[Tag]| payload.is_some_and(|payload| tags.iter().any(|tag| tag.names(payload)));
         let holds = match self {
             Self::Exists => live.is_some(),
             Self::Absent => live.is_none(),
             Self::HasTag(tags) => has_tag(tags),
             Self::LacksTag(tags) => !has_tag(tags),
-            Self::Size(size) => live.is_none() || payload.map_or(0, |payload| payload.size) == *size,
+            Self::Size(size) => {
+                live.is_none() || payload.map_or(0, |payload| payload.size) == *size
+            }
             Self::ModifiedAt(second) => written.is_none_or(|written| written == *second),
             Self::UnmodifiedSince(second) => written.is_none_or(|written| written <= *second),
             Self::Unchanged(stamp) => record.winner().is_some_and(|winner| winner.stamp == *stamp),
             Self::Clock(clock) => *clock == record.join(),
-            Self::HasVersion(version) => return record.version(*version).map(drop).ok_or(Rejection::NoSuchVersion),
+            Self::HasVersion(version) => {
+                return record
+                    .version(*version)
+                    .map(drop)
+                    .ok_or(Rejection::NoSuchVersion);
+            }
             Self::AbsentOrSame => {
                 let is_same = |held: &Content| {
-                    held.is_tombstone() || held.payload().zip(content.payload()).is_some_and(|(held, new)| is_repeat(held, new))
+                    held.is_tombstone()
+                        || held
+                            .payload()
+                            .zip(content.payload())
+                            .is_some_and(|(held, new)| is_repeat(held, new))
                 };
-                return if record.versions().iter().all(|version| is_same(&version.content)) { Ok(()) } else { Err(Rejection::Exists) };
+                return if record
+                    .versions()
+                    .iter()
+                    .all(|version| is_same(&version.content))
+                {
+                    Ok(())
+                } else {
+                    Err(Rejection::Exists)
+                };
             }
             // The record does not tell: see `Condition::empty_bucket` and `Condition::fits_bucket`.
             Self::BucketIsEmpty(_) | Self::Incarnation(_) => true,
         };
-        if holds { Ok(()) } else { Err(Rejection::Unexpected(record.winning_hash())) }
+        if holds {
+            Ok(())
+        } else {
+            Err(Rejection::Unexpected(record.winning_hash()))
+        }
     }
 }
 
-/// Whether a new payload repeats the one that is held. A later attempt expires later, but never sooner.
+/// Whether a new payload repeats the one that is held. A later attempt expires later, but never
+/// sooner.
 fn is_repeat(held: &Payload, new: &Payload) -> bool {
-    let expiry = |payload: &Payload| if let PayloadKind::Blob(blob) = &payload.kind { blob.expires } else { None };
+    let expiry = |payload: &Payload| {
+        if let PayloadKind::Blob(blob) = &payload.kind {
+            blob.expires
+        } else {
+            None
+        }
+    };
     let keeps_expiry = match (expiry(held), expiry(new)) {
         (Some(held), Some(new)) => held <= new,
         (held, new) => held == new,
@@ -210,10 +256,13 @@ fn is_repeat(held: &Payload, new: &Payload) -> bool {
     keeps_expiry && without_attempt(held) == without_attempt(new)
 }
 
-/// Removes what differs between the attempts of a client: the multipart upload, the version id, the time of expiry
-/// and the compression.
+/// Removes what differs between the attempts of a client: the multipart upload, the version id, the
+/// time of expiry and the compression.
 fn without_attempt(payload: &Payload) -> Payload {
-    let mut payload = Payload { list: Default::default(), ..payload.clone() };
+    let mut payload = Payload {
+        list: Default::default(),
+        ..payload.clone()
+    };
     match &mut payload.kind {
         PayloadKind::Blob(blob) => blob.expires = None,
         PayloadKind::Part(_) => {}
@@ -234,19 +283,33 @@ impl Condition {
         self
     }
 
-    /// Whether a client relies on it as a compare-and-swap, so that the write must be ordered in any bucket. The other
-    /// preconditions guard the node's own decisions, and are judged wherever the write is.
+    /// Whether a client relies on it as a compare-and-swap, so that the write must be ordered in
+    /// any bucket. The other preconditions guard the node's own decisions, and are judged wherever
+    /// the write is.
     pub fn needs_order(&self) -> bool {
         let is_own = |precondition: &Precondition| {
             use Precondition as P;
-            matches!(precondition, P::Clock(_) | P::Unchanged(_) | P::AbsentOrSame | P::BucketIsEmpty(_) | P::Incarnation(_))
+            matches!(
+                precondition,
+                P::Clock(_)
+                    | P::Unchanged(_)
+                    | P::AbsentOrSame
+                    | P::BucketIsEmpty(_)
+                    | P::Incarnation(_)
+            )
         };
         !self.0.iter().all(is_own)
     }
 
     /// The bucket that must be empty. The caller of [`Self::judge`] looks that up in the store.
     pub fn empty_bucket(&self) -> Option<&str> {
-        self.0.iter().find_map(|precondition| if let Precondition::BucketIsEmpty(name) = precondition { Some(name.as_str()) } else { None })
+        self.0.iter().find_map(|precondition| {
+            if let Precondition::BucketIsEmpty(name) = precondition {
+                Some(name.as_str())
+            } else {
+                None
+            }
+        })
     }
 
     /// Whether the write may go into a bucket of that incarnation.
@@ -254,14 +317,18 @@ impl Condition {
         !self.0.iter().any(|precondition| matches!(precondition, Precondition::Incarnation(wanted) if *wanted != incarnation))
     }
 
-    /// Whether `blob`, whose record is `before`, may get that content. The preconditions are checked only if the write
-    /// could succeed otherwise (RFC 9110 section 13.2.1).
+    /// Whether `blob`, whose record is `before`, may get that content. The preconditions are
+    /// checked only if the write could succeed otherwise (RFC 9110 section 13.2.1).
     pub fn judge(&self, blob: BlobId, before: &Record, content: &Content) -> Result<(), Rejection> {
         if content.is_tombstone() {
             let winner = before.winner().ok_or(Rejection::Unknown)?;
-            // S3 clients cannot see a sibling behind a tombstone, so a delete is their only way to remove its bytes.
-            // Two logs can also leave a part there, which nothing else would ever remove.
-            let is_unfinished = before.versions().iter().any(|version| version.content.place_in_upload().is_some());
+            // S3 clients cannot see a sibling behind a tombstone, so a delete is their only way to
+            // remove its bytes. Two logs can also leave a part there, which nothing else would ever
+            // remove.
+            let is_unfinished = before
+                .versions()
+                .iter()
+                .any(|version| version.content.place_in_upload().is_some());
             let has_sibling = blob.is_of_key() && before.place().is_some() || is_unfinished;
             if winner.content.is_tombstone() && !has_sibling {
                 return Err(Rejection::Deleted(winner.id()));
@@ -270,16 +337,27 @@ impl Condition {
         self.check(before, content)
     }
 
-    /// Checks only the preconditions, so that an upload can be refused before its bytes have arrived.
+    /// Checks only the preconditions, so that an upload can be refused before its bytes have
+    /// arrived.
     pub fn check(&self, before: &Record, content: &Content) -> Result<(), Rejection> {
-        self.0.iter().try_for_each(|precondition| precondition.check(before, content))
+        self.0
+            .iter()
+            .try_for_each(|precondition| precondition.check(before, content))
     }
 
     /// About how many bytes of JSON it takes; never too few.
     pub fn weight(&self) -> usize {
-        let of_tag = |tag: &Tag| if let Tag::S3(text) = tag { 16 + 6 * text.len() } else { 96 };
+        let of_tag = |tag: &Tag| {
+            if let Tag::S3(text) = tag {
+                16 + 6 * text.len()
+            } else {
+                96
+            }
+        };
         let of_one = |precondition: &Precondition| match precondition {
-            Precondition::HasTag(tags) | Precondition::LacksTag(tags) => tags.iter().map(of_tag).sum(),
+            Precondition::HasTag(tags) | Precondition::LacksTag(tags) => {
+                tags.iter().map(of_tag).sum()
+            }
             Precondition::Clock(clock) => 64 * clock.iter().len(),
             Precondition::BucketIsEmpty(name) => 6 * name.len(),
             Precondition::Exists
@@ -292,7 +370,10 @@ impl Condition {
             | Precondition::Unchanged(_)
             | Precondition::AbsentOrSame => 0,
         };
-        self.0.iter().map(|precondition| 80 + of_one(precondition)).sum()
+        self.0
+            .iter()
+            .map(|precondition| 80 + of_one(precondition))
+            .sum()
     }
 }
 
@@ -305,10 +386,14 @@ impl Change {
             Self::Begin(upload) => Ok(Content::Upload(Arc::clone(upload))),
             Self::System(record) => Ok(Content::System(Arc::clone(record))),
             Self::Delete => Ok(Content::Tombstone),
-            Self::Edit(edit) => edit.annotated(before.winner().ok_or(Rejection::Unknown)?).map(Content::Payload),
+            Self::Edit(edit) => edit
+                .annotated(before.winner().ok_or(Rejection::Unknown)?)
+                .map(Content::Payload),
             Self::Restore(version) => {
                 before.winner().ok_or(Rejection::Unknown)?;
-                let source = before.version(*version).filter(|source| !source.content.is_tombstone());
+                let source = before
+                    .version(*version)
+                    .filter(|source| !source.content.is_tombstone());
                 Ok(source.ok_or(Rejection::NoSuchVersion)?.content.clone())
             }
         }
@@ -334,81 +419,169 @@ mod tests {
     }
 
     fn over(before: &Record, content: Content) -> Record {
-        Record::from(vec![write(before, node(1), Stamp::at(WallTime(SECOND * 1000 + 999)).0, content)])
+        Record::from(vec![write(
+            before,
+            node(1),
+            Stamp::at(WallTime(SECOND * 1000 + 999)).0,
+            content,
+        )])
     }
 
     fn object(etag: Option<&str>, upload: u128) -> Content {
         let object = Object {
             etag: etag.map(Into::into),
-            upload: Some(UploadId { uuid: uuid::Uuid::from_u128(upload), node: node(1) }),
+            upload: Some(UploadId {
+                uuid: uuid::Uuid::from_u128(upload),
+                node: node(1),
+            }),
             ..Object::new("app", "key")
         };
-        Content::Payload(Payload { kind: object.into(), ..payload(1).payload().unwrap().clone() })
+        Content::Payload(Payload {
+            kind: object.into(),
+            ..payload(1).payload().unwrap().clone()
+        })
     }
 
-    fn judge(precondition: Precondition, before: &Record, content: &Content) -> Result<(), Rejection> {
-        Condition::default().and(precondition).judge(key(), before, content)
+    fn judge(
+        precondition: Precondition,
+        before: &Record,
+        content: &Content,
+    ) -> Result<(), Rejection> {
+        Condition::default()
+            .and(precondition)
+            .judge(key(), before, content)
     }
 
     #[test]
     fn each_precondition_judges_an_unknown_a_live_and_a_deleted_blob() {
         let live = over(&Record::default(), payload(1));
-        let records = [Record::default(), live.clone(), over(&live, Content::Tombstone)];
+        let records = [
+            Record::default(),
+            live.clone(),
+            over(&live, Content::Tombstone),
+        ];
         let [own, other] = [1, 2].map(|n| Tag::Content(ContentHash::of(&[n]).tag()));
         for (precondition, holds) in [
             (Precondition::Exists, [false, true, false]),
             (Precondition::Absent, [true, false, true]),
-            (Precondition::HasTag(vec![other.clone(), own.clone()]), [false, true, false]),
+            (
+                Precondition::HasTag(vec![other.clone(), own.clone()]),
+                [false, true, false],
+            ),
             (Precondition::HasTag(vec![other.clone()]), [false; 3]),
-            (Precondition::LacksTag(vec![other.clone(), own]), [true, false, true]),
+            (
+                Precondition::LacksTag(vec![other.clone(), own]),
+                [true, false, true],
+            ),
             (Precondition::LacksTag(vec![other]), [true; 3]),
             (Precondition::Size(1), [true; 3]),
             (Precondition::Size(2), [true, false, true]),
             (Precondition::ModifiedAt(SECOND), [true; 3]),
             (Precondition::ModifiedAt(SECOND + 1), [true, false, true]),
             (Precondition::UnmodifiedSince(SECOND), [true; 3]),
-            (Precondition::UnmodifiedSince(SECOND - 1), [true, false, true]),
+            (
+                Precondition::UnmodifiedSince(SECOND - 1),
+                [true, false, true],
+            ),
             (Precondition::Clock(live.join()), [false, true, false]),
         ] {
             for (record, holds) in records.iter().zip(holds) {
-                let expected = if holds { Ok(()) } else { Err(Rejection::Unexpected(record.winning_hash())) };
-                assert_eq!(judge(precondition.clone(), record, &payload(9)), expected, "{precondition:?} of {record:?}");
+                let expected = if holds {
+                    Ok(())
+                } else {
+                    Err(Rejection::Unexpected(record.winning_hash()))
+                };
+                assert_eq!(
+                    judge(precondition.clone(), record, &payload(9)),
+                    expected,
+                    "{precondition:?} of {record:?}"
+                );
             }
         }
     }
 
     #[test]
     fn a_bucket_exists_although_it_has_no_payload() {
-        let bucket = Content::Bucket(BucketSettings::new("app", Incarnation(1), Default::default()).into());
+        let bucket =
+            Content::Bucket(BucketSettings::new("app", Incarnation(1), Default::default()).into());
         let live = over(&Record::default(), bucket.clone());
-        assert_eq!(judge(Precondition::Absent, &live, &bucket), Err(Rejection::Unexpected(None)));
-        assert_eq!(judge(Precondition::AbsentOrSame, &live, &payload(1)), Err(Rejection::Exists));
-        assert_eq!(judge(Precondition::Exists, &live, &Content::Tombstone), Ok(()));
+        assert_eq!(
+            judge(Precondition::Absent, &live, &bucket),
+            Err(Rejection::Unexpected(None))
+        );
+        assert_eq!(
+            judge(Precondition::AbsentOrSame, &live, &payload(1)),
+            Err(Rejection::Exists)
+        );
+        assert_eq!(
+            judge(Precondition::Exists, &live, &Content::Tombstone),
+            Ok(())
+        );
     }
 
     #[test]
     fn a_part_behind_a_tombstone_can_be_deleted() {
         let upload = UploadId::new(node(1), true, WallTime(1), [0; 10]);
-        let kind = PayloadKind::Part(UploadPart { upload, number: 1, target: key(), multipart: None }.into());
-        let part = write(&Record::default(), node(1), 1, Content::Payload(Payload { kind, ..payload(1).payload().unwrap().clone() }));
+        let kind = PayloadKind::Part(
+            UploadPart {
+                upload,
+                number: 1,
+                target: key(),
+                multipart: None,
+            }
+            .into(),
+        );
+        let part = write(
+            &Record::default(),
+            node(1),
+            1,
+            Content::Payload(Payload {
+                kind,
+                ..payload(1).payload().unwrap().clone()
+            }),
+        );
         let tombstone = write(&Record::default(), node(2), 2, Content::Tombstone);
-        let delete = |versions: Vec<_>| Condition::default().judge(upload.part(OwnerId::FOUNDER, 1), &versions.into(), &Content::Tombstone);
-        assert_eq!(delete(vec![tombstone.clone()]), Err(Rejection::Deleted(tombstone.id())));
+        let delete = |versions: Vec<_>| {
+            Condition::default().judge(
+                upload.part(OwnerId::FOUNDER, 1),
+                &versions.into(),
+                &Content::Tombstone,
+            )
+        };
+        assert_eq!(
+            delete(vec![tombstone.clone()]),
+            Err(Rejection::Deleted(tombstone.id()))
+        );
         assert_eq!(delete(vec![tombstone, part]), Ok(()));
     }
 
     #[test]
     fn all_preconditions_must_hold() {
         let live = over(&Record::default(), payload(1));
-        let holds = |size| Condition(vec![Precondition::Exists, Precondition::Size(size)]).judge(key(), &live, &payload(2)).is_ok();
+        let holds = |size| {
+            Condition(vec![Precondition::Exists, Precondition::Size(size)])
+                .judge(key(), &live, &payload(2))
+                .is_ok()
+        };
         assert_eq!([1, 2].map(holds), [true, false]);
     }
 
     #[test]
     fn an_s3_tag_is_the_noted_one_or_else_follows_from_the_bytes() {
-        let derived = format!("b3-{}", ContentHash::of(&[1]).tag().map(|byte| format!("{byte:02x}")).concat());
+        let derived = format!(
+            "b3-{}",
+            ContentHash::of(&[1])
+                .tag()
+                .map(|byte| format!("{byte:02x}"))
+                .concat()
+        );
         let has = |content: Content, tag: &str| {
-            judge(Precondition::HasTag(vec![Tag::S3(tag.into())]), &over(&Record::default(), content), &payload(9)).is_ok()
+            judge(
+                Precondition::HasTag(vec![Tag::S3(tag.into())]),
+                &over(&Record::default(), content),
+                &payload(9),
+            )
+            .is_ok()
         };
         assert!(has(object(Some("abc"), 1), "abc") && has(payload(1), &derived));
         assert!(!has(object(Some("abc"), 1), &derived) && !has(payload(1), "abc"));
@@ -419,7 +592,10 @@ mod tests {
         let first = over(&Record::default(), object(None, 1));
         let create = |before: &Record, content| judge(Precondition::AbsentOrSame, before, &content);
         assert_eq!(create(&first, object(None, 2)), Ok(()));
-        assert_eq!(create(&over(&first, Content::Tombstone), payload(2)), Ok(()));
+        assert_eq!(
+            create(&over(&first, Content::Tombstone), payload(2)),
+            Ok(())
+        );
         for content in [object(Some("one"), 1), payload(2), Content::Tombstone] {
             assert_eq!(create(&first, content), Err(Rejection::Exists));
         }
@@ -428,12 +604,31 @@ mod tests {
     #[test]
     fn a_write_that_may_only_create_neither_hastens_nor_removes_an_expiry() {
         let expiring = |at: Option<u64>| {
-            let kind = PayloadKind::Blob(Blob { expires: at.map(WallTime), ..Blob::default() });
-            Content::Payload(Payload { kind, ..payload(1).payload().unwrap().clone() })
+            let kind = PayloadKind::Blob(Blob {
+                expires: at.map(WallTime),
+                ..Blob::default()
+            });
+            Content::Payload(Payload {
+                kind,
+                ..payload(1).payload().unwrap().clone()
+            })
         };
-        let repeats = |(held, new)| judge(Precondition::AbsentOrSame, &over(&Record::default(), expiring(held)), &expiring(new)).is_ok();
-        assert_eq!([(None, None), (Some(5), Some(5)), (Some(5), Some(6))].map(repeats), [true; 3]);
-        assert_eq!([(None, Some(5)), (Some(5), Some(4)), (Some(5), None)].map(repeats), [false; 3]);
+        let repeats = |(held, new)| {
+            judge(
+                Precondition::AbsentOrSame,
+                &over(&Record::default(), expiring(held)),
+                &expiring(new),
+            )
+            .is_ok()
+        };
+        assert_eq!(
+            [(None, None), (Some(5), Some(5)), (Some(5), Some(6))].map(repeats),
+            [true; 3]
+        );
+        assert_eq!(
+            [(None, Some(5)), (Some(5), Some(4)), (Some(5), None)].map(repeats),
+            [false; 3]
+        );
     }
 
     #[test]
@@ -441,15 +636,25 @@ mod tests {
         let deleted = over(&over(&Record::default(), payload(1)), Content::Tombstone);
         let delete = |before: &Record| judge(Precondition::Exists, before, &Content::Tombstone);
         assert_eq!(delete(&Record::default()), Err(Rejection::Unknown));
-        assert_eq!(delete(&deleted), Err(Rejection::Deleted(deleted.winner().unwrap().id())));
+        assert_eq!(
+            delete(&deleted),
+            Err(Rejection::Deleted(deleted.winner().unwrap().id()))
+        );
     }
 
     #[test]
     fn a_sibling_behind_a_tombstone_can_be_deleted_only_under_a_key() {
         let mut record = over(&Record::default(), Content::Tombstone);
         record.insert(write(&Record::default(), node(2), 1, object(None, 1)));
-        let delete = |blob| Condition::default().judge(blob, &record, &Content::Tombstone).is_ok();
-        assert_eq!([key(), BlobId::random(OwnerId::FOUNDER, [0; 16])].map(delete), [true, false]);
+        let delete = |blob| {
+            Condition::default()
+                .judge(blob, &record, &Content::Tombstone)
+                .is_ok()
+        };
+        assert_eq!(
+            [key(), BlobId::random(OwnerId::FOUNDER, [0; 16])].map(delete),
+            [true, false]
+        );
     }
 
     #[test]
@@ -458,17 +663,39 @@ mod tests {
         let deleted = over(&first, Content::Tombstone);
         let [old, tombstone] = [&first, &deleted].map(|record| record.winner().unwrap().id());
         assert_eq!(Change::Restore(old).content(&first), Ok(payload(1)));
-        assert_eq!(Change::Restore(old).content(&Record::default()), Err(Rejection::Unknown));
-        assert_eq!([old, tombstone].map(|id| Change::Restore(id).content(&deleted).err()), [Some(Rejection::NoSuchVersion); 2]);
+        assert_eq!(
+            Change::Restore(old).content(&Record::default()),
+            Err(Rejection::Unknown)
+        );
+        assert_eq!(
+            [old, tombstone].map(|id| Change::Restore(id).content(&deleted).err()),
+            [Some(Rejection::NoSuchVersion); 2]
+        );
         let guarded = |record| judge(Precondition::HasVersion(old), record, &payload(1));
-        assert_eq!([&first, &deleted].map(guarded), [Ok(()), Err(Rejection::NoSuchVersion)]);
+        assert_eq!(
+            [&first, &deleted].map(guarded),
+            [Ok(()), Err(Rejection::NoSuchVersion)]
+        );
     }
 
     #[test]
     fn only_the_precondition_of_a_client_needs_an_order() {
-        let own = vec![Precondition::Clock(VectorClock::default()), Precondition::AbsentOrSame, Precondition::BucketIsEmpty("app".into())];
-        assert_eq!((Condition(own.clone()).needs_order(), Condition(own.clone()).empty_bucket()), (false, Some("app")));
-        assert!(Condition(own).and(Precondition::Absent).needs_order() && !Condition::default().needs_order());
+        let own = vec![
+            Precondition::Clock(VectorClock::default()),
+            Precondition::AbsentOrSame,
+            Precondition::BucketIsEmpty("app".into()),
+        ];
+        assert_eq!(
+            (
+                Condition(own.clone()).needs_order(),
+                Condition(own.clone()).empty_bucket()
+            ),
+            (false, Some("app"))
+        );
+        assert!(
+            Condition(own).and(Precondition::Absent).needs_order()
+                && !Condition::default().needs_order()
+        );
     }
 
     #[test]
@@ -481,7 +708,10 @@ mod tests {
             Precondition::UnmodifiedSince(u64::MAX),
         ] {
             let condition = Condition(vec![precondition; 3]);
-            assert!(condition.weight() >= serde_json::to_vec(&condition).unwrap().len(), "{condition:?}");
+            assert!(
+                condition.weight() >= serde_json::to_vec(&condition).unwrap().len(),
+                "{condition:?}"
+            );
         }
     }
 }

@@ -1,10 +1,12 @@
 //! Access keys: the credentials that the nodes of a closed network issue to clients.
 //!
-//! 1. A key has an id, a secret and a [`scope`], which lists what the key may do and in which buckets.
-//! 2. The nodes of one owner replicate their keys in the [`ledger`], so a key works on all of these nodes. The ledger
-//!    includes the secrets, because a node needs the secret to verify an S3 signature.
-//! 3. A key is valid until it expires or is revoked. It also becomes invalid when any node of its owner is expelled,
-//!    because that node knows the secret.
+//! 1. A key has an id, a secret and a [`scope`], which lists what the key may do and in which
+//!    buckets.
+//! 2. The nodes of one owner replicate their keys in the [`ledger`], so a key works on all of these
+//!    nodes. The ledger includes the secrets, because a node needs the secret to verify an S3
+//!    signature.
+//! 3. A key is valid until it expires or is revoked. It also becomes invalid when any node of its
+//!    owner is expelled, because that node knows the secret.
 //! 4. A key can create a shared [`link`], which opens one blob or folder without a key.
 
 pub mod ledger;
@@ -31,7 +33,8 @@ pub const MAX_SECRET: usize = 128;
 /// The prefix by which the id of an issued key is recognised.
 const ID_PREFIX: &str = "GCDN";
 
-/// The id of an issued key or of a shared link. It is not secret. Its text is `GCDN` and 16 hexadecimal digits.
+/// The id of an issued key or of a shared link. It is not secret. Its text is `GCDN` and 16
+/// hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyId(pub u64);
 
@@ -40,7 +43,8 @@ pub struct KeyId(pub u64);
 pub struct IssuedKey {
     /// The id, which S3 calls the access key id, unless the key has a chosen one.
     pub id: KeyId,
-    /// The id that clients send, if the operator has chosen it and the secret: see [`is_chosen_id`].
+    /// The id that clients send, if the operator has chosen it and the secret: see
+    /// [`is_chosen_id`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chosen_id: Option<String>,
     /// The secret.
@@ -55,9 +59,11 @@ pub struct IssuedKey {
     pub bytes: Option<u64>,
     /// The node that issued the key.
     pub issuer: NodeId,
-    /// How many nodes of the owner had been expelled when the key was issued. The next expulsion invalidates the key.
+    /// How many nodes of the owner had been expelled when the key was issued. The next expulsion
+    /// invalidates the key.
     pub expulsions: usize,
-    /// The fingerprint of the owner's key at that time. The key ends with the secret from which that was made.
+    /// The fingerprint of the owner's key at that time. The key ends with the secret from which
+    /// that was made.
     pub owner_key: u32,
 }
 
@@ -76,7 +82,8 @@ pub enum Invalid {
     Expired(WallTime),
     /// It was revoked.
     Revoked,
-    /// A node that knew the secret, or that signed the link, was expelled; or the network secret was replaced.
+    /// A node that knew the secret, or that signed the link, was expelled; or the network secret
+    /// was replaced.
     Exposed,
 }
 
@@ -85,7 +92,8 @@ pub fn is_key_name(name: &str) -> bool {
     name.len() <= MAX_NAME && !name.contains(char::is_control)
 }
 
-/// Whether an operator may choose this id. It must fit into a signature's header, and look like no generated id.
+/// Whether an operator may choose this id. It must fit into a signature's header, and look like no
+/// generated id.
 pub fn is_chosen_id(id: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_graphic() && !br#":/,="\"#.contains(&byte);
     (3..=MAX_NAME).contains(&id.len()) && id.bytes().all(is_allowed) && id.parse::<KeyId>().is_err()
@@ -94,12 +102,16 @@ pub fn is_chosen_id(id: &str) -> bool {
 impl IssuedKey {
     /// The id that clients send.
     pub fn public_id(&self) -> String {
-        self.chosen_id.clone().unwrap_or_else(|| self.id.to_string())
+        self.chosen_id
+            .clone()
+            .unwrap_or_else(|| self.id.to_string())
     }
 
     /// Whether the name, the id and the secret are within their limits.
     pub fn is_well_formed(&self) -> bool {
-        is_key_name(&self.name) && self.chosen_id.as_deref().is_none_or(is_chosen_id) && self.secret.is_well_formed()
+        is_key_name(&self.name)
+            && self.chosen_id.as_deref().is_none_or(is_chosen_id)
+            && self.secret.is_well_formed()
     }
 }
 
@@ -116,7 +128,8 @@ impl Secret {
 
     /// Whether it is within [`MAX_SECRET`], and has no control character.
     pub fn is_well_formed(&self) -> bool {
-        self.0.len() + self.0.matches(['"', '\\']).count() <= MAX_SECRET && !self.0.contains(char::is_control)
+        self.0.len() + self.0.matches(['"', '\\']).count() <= MAX_SECRET
+            && !self.0.contains(char::is_control)
     }
 
     /// Compares in constant time. Comparing hashes also hides the length of the secret.
@@ -141,9 +154,22 @@ impl FromStr for KeyId {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let is_canonical = |digits: &&str| digits.len() == 16 && digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'A'..=b'F'));
-        let id = text.strip_prefix(ID_PREFIX).filter(is_canonical).and_then(|digits| u64::from_str_radix(digits, 16).ok());
-        id.map(Self).ok_or_else(|| NameError::new(text, "the id of an issued key, such as GCDN5F0A9FA17C1C8D6E"))
+        let is_canonical = |digits: &&str| {
+            digits.len() == 16
+                && digits
+                    .bytes()
+                    .all(|byte| matches!(byte, b'0'..=b'9' | b'A'..=b'F'))
+        };
+        let id = text
+            .strip_prefix(ID_PREFIX)
+            .filter(is_canonical)
+            .and_then(|digits| u64::from_str_radix(digits, 16).ok());
+        id.map(Self).ok_or_else(|| {
+            NameError::new(
+                text,
+                "the id of an issued key, such as GCDN5F0A9FA17C1C8D6E",
+            )
+        })
     }
 }
 
@@ -156,7 +182,10 @@ mod tests {
     use super::*;
 
     pub(super) fn key(id: u64, until: u64) -> IssuedKey {
-        let (secret, scope) = (Secret::new("secret"), KeyScope::parse(["read,write"]).unwrap());
+        let (secret, scope) = (
+            Secret::new("secret"),
+            KeyScope::parse(["read,write"]).unwrap(),
+        );
         let (id, issuer) = (KeyId(id), NodeId(Uuid::max()));
         IssuedKey {
             chosen_id: None,
@@ -175,7 +204,13 @@ mod tests {
     #[test]
     fn an_id_has_one_spelling() {
         assert_eq!("GCDN00000000000000AB".parse(), Ok(KeyId(0xab)));
-        for other in ["GCDN00000000000000ab", "GCDN+0000000000000AB", "GCDNAB", "00000000000000AB", "admin"] {
+        for other in [
+            "GCDN00000000000000ab",
+            "GCDN+0000000000000AB",
+            "GCDNAB",
+            "00000000000000AB",
+            "admin",
+        ] {
             assert!(other.parse::<KeyId>().is_err(), "{other}");
         }
     }

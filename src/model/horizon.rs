@@ -1,26 +1,29 @@
 //! The horizon: upper bounds on the counters and timestamps that a node accepts from peers.
 //!
-//! Nodes increment the numbers that they receive. A node refutes a suspicion with the next incarnation number, a new
-//! Paxos leader uses the next ballot, and a write uses a later stamp (hybrid logical clock timestamp). Without a bound,
-//! a peer could send the largest possible value, and no node could ever override it.
+//! Nodes increment the numbers that they receive. A node refutes a suspicion with the next
+//! incarnation number, a new Paxos leader uses the next ballot, and a write uses a later stamp
+//! (hybrid logical clock timestamp). Without a bound, a peer could send the largest possible value,
+//! and no node could ever override it.
 //!
-//! 1. A counter (such as an incarnation, ballot or sequence number) may not exceed the number of microseconds
-//!    since 1970. Counters grow in steps of one, so no honest node reaches this bound.
+//! 1. A counter (such as an incarnation, ballot or sequence number) may not exceed the number of
+//!    microseconds since 1970. Counters grow in steps of one, so no honest node reaches this bound.
 //! 2. A stamp may be at most [`MAX_FUTURE`] in the future.
-//! 3. The horizon advances with the clock. Whatever number a malicious peer sends, a greater one is valid a moment
-//!    later.
+//! 3. The horizon advances with the clock. Whatever number a malicious peer sends, a greater one is
+//!    valid a moment later.
 //! 4. The sum of a few numbers within the horizon fits in 64 bits.
 //!
-//! Nodes with clock skew can disagree about the horizon, but only for numbers that no honest node reaches.
+//! Nodes with clock skew can disagree about the horizon, but only for numbers that no honest node
+//! reaches.
 
 use crate::stamp::Stamp;
 use crate::time::WallTime;
 
-/// How many milliseconds a stamp may lie in the future: a hundred years. Clocks that were never set show 2099 or 2106
-/// at worst, and their writes must reach the other nodes too.
+/// How many milliseconds a stamp may lie in the future: a hundred years. Clocks that were never set
+/// show 2099 or 2106 at worst, and their writes must reach the other nodes too.
 pub const MAX_FUTURE: u64 = 100 * 365 * 86_400_000;
-/// A count that lies within every horizon, and that no honest node reaches. A node takes no greater one from another
-/// owner: if it passed that on, nodes with slower clocks would refuse its whole message.
+/// A count that lies within every horizon, and that no honest node reaches. A node takes no greater
+/// one from another owner: if it passed that on, nodes with slower clocks would refuse its whole
+/// message.
 pub const MODEST: u64 = 1 << 48;
 /// The start of 2026. A clock that shows an earlier time was never set.
 const EARLIEST: WallTime = WallTime(1_767_225_600_000);
@@ -41,7 +44,10 @@ impl Horizon {
     /// The horizon when the local clock shows `wall`.
     pub fn at(wall: WallTime) -> Self {
         let wall = wall.clamp(EARLIEST, Stamp::END.wall());
-        Self { count: wall.0 * 1000, stamp: Stamp::at(WallTime(wall.0 + MAX_FUTURE)) }
+        Self {
+            count: wall.0 * 1000,
+            stamp: Stamp::at(WallTime(wall.0 + MAX_FUTURE)),
+        }
     }
 
     /// Checks numbers that count things which happen one after the other.
@@ -55,7 +61,8 @@ impl Horizon {
         stamp <= self.stamp && stamp < Stamp::END
     }
 
-    /// Whether a stamp lies so far within it that other nodes take it too, whatever their clocks say.
+    /// Whether a stamp lies so far within it that other nodes take it too, whatever their clocks
+    /// say.
     pub fn reaches_easily(self, stamp: Stamp) -> bool {
         stamp.wall().0 + MAX_FUTURE / 2 <= self.stamp.wall().0
     }
@@ -70,9 +77,16 @@ mod tests {
         for wall in [EARLIEST, WallTime(1_900_000_000_000)] {
             let (now, later) = (Horizon::at(wall), Horizon::at(WallTime(wall.0 + 1)));
             assert_eq!(now.counts([1, now.count]), Ok(()));
-            assert_eq!(now.counts([1, now.count + 1]), Err(BeyondHorizon(now.count + 1)));
+            assert_eq!(
+                now.counts([1, now.count + 1]),
+                Err(BeyondHorizon(now.count + 1))
+            );
             assert_eq!(later.counts([now.count + 1]), Ok(()));
-            assert!(now.reaches(now.stamp) && !now.reaches(Stamp(now.stamp.0 + 1)) && later.reaches(Stamp(now.stamp.0 + 1)));
+            assert!(
+                now.reaches(now.stamp)
+                    && !now.reaches(Stamp(now.stamp.0 + 1))
+                    && later.reaches(Stamp(now.stamp.0 + 1))
+            );
         }
     }
 

@@ -1,7 +1,8 @@
-//! Identifier types for nodes, blobs and payloads (file contents). Version ids are in [`crate::version`].
+//! Identifier types for nodes, blobs and payloads (file contents). Version ids are in
+//! [`crate::version`].
 //!
-//! Every id has one canonical text form, so that two nodes never store the same thing under different names: GUIDs are
-//! lowercase with hyphens, and hashes are lowercase hexadecimal.
+//! Every id has one canonical text form, so that two nodes never store the same thing under
+//! different names: GUIDs are lowercase with hyphens, and hashes are lowercase hexadecimal.
 
 mod timeline;
 
@@ -21,22 +22,29 @@ pub struct NameError {
 impl NameError {
     /// Keeps at most the first 80 characters of `found`, because names come from strangers.
     pub fn new(found: &str, expected: &'static str) -> Self {
-        Self { found: found.chars().take(80).collect(), expected }
+        Self {
+            found: found.chars().take(80).collect(),
+            expected,
+        }
     }
 }
 
-const GUID: &str = "a GUID of 32 hexadecimal digits in groups of 8-4-4-4-12, such as 67e55044-10b1-426f-9247-bb680e5fe0c8";
+const GUID: &str = "a GUID of 32 hexadecimal digits in groups of 8-4-4-4-12, such as \
+                    67e55044-10b1-426f-9247-bb680e5fe0c8";
 
 /// The identity of a node: a version 8 UUID made from its public key, stable over restarts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub Uuid);
 
 impl NodeId {
-    /// The node id of `public_key`: a UUID of version 8 from the first 16 bytes of its BLAKE3 hash (RFC 9562 section
-    /// 5.8).
+    /// The node id of `public_key`: a UUID of version 8 from the first 16 bytes of its BLAKE3 hash
+    /// (RFC 9562 section 5.8).
     pub fn from_public_key(public_key: &[u8; 32]) -> Self {
         let hash = blake3::hash(public_key);
-        Self(uuid::Builder::from_custom_bytes(std::array::from_fn(|n| hash.as_bytes()[n])).into_uuid())
+        Self(
+            uuid::Builder::from_custom_bytes(std::array::from_fn(|n| hash.as_bytes()[n]))
+                .into_uuid(),
+        )
     }
 }
 
@@ -56,8 +64,8 @@ macro_rules! guid {
             type Err = NameError;
 
             fn from_str(text: &str) -> Result<Self, NameError> {
-                // The parser also accepts braces, URNs and text without hyphens, which are of other lengths. Capitals
-                // are read (RFC 9562 section 4) but never written.
+                // The parser also accepts braces, URNs and text without hyphens, which are of other
+                // lengths. Capitals are read (RFC 9562 section 4) but never written.
                 let uuid = Uuid::try_parse(text).ok().filter(|_| text.len() == 36);
                 uuid.map(Self).ok_or_else(|| NameError::new(text, GUID))
             }
@@ -85,15 +93,16 @@ macro_rules! text_serde {
 
         impl<'de> serde::Deserialize<'de> for $name {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                let text = <std::borrow::Cow<'de, str> as serde::Deserialize>::deserialize(deserializer)?;
+                let text =
+                    <std::borrow::Cow<'de, str> as serde::Deserialize>::deserialize(deserializer)?;
                 text.parse().map_err(serde::de::Error::custom)
             }
         }
     };
 }
 
-/// The id of a closed network: a UUID of version 7 with the date of its founding. So the id of an older network is
-/// smaller.
+/// The id of a closed network: a UUID of version 7 with the date of its founding. So the id of an
+/// older network is smaller.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NetworkId(pub Uuid);
 
@@ -151,7 +160,8 @@ digest! {
 }
 
 impl PublicKey {
-    /// A short name that tells this key from the few others that a network has had. It proves nothing.
+    /// A short name that tells this key from the few others that a network has had. It proves
+    /// nothing.
     pub fn fingerprint(self) -> u32 {
         let [a, b, c, d, ..] = self.0;
         u32::from_be_bytes([a, b, c, d])
@@ -171,7 +181,8 @@ impl ContentHash {
 }
 
 pub(crate) fn is_lower_hex(text: &str) -> bool {
-    text.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
+    text.bytes()
+        .all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 #[cfg(test)]
@@ -184,7 +195,12 @@ mod tests {
         for spelled in [guid.to_owned(), guid.to_uppercase()] {
             assert_eq!(spelled.parse::<BlobId>().unwrap().to_string(), guid);
         }
-        for other in ["67e5504410b1426f9247bb680e5fe0c8", "{67e55044-10b1-426f-9247-bb680e5fe0c8}", "x", ""] {
+        for other in [
+            "67e5504410b1426f9247bb680e5fe0c8",
+            "{67e55044-10b1-426f-9247-bb680e5fe0c8}",
+            "x",
+            "",
+        ] {
             assert!(other.parse::<BlobId>().is_err(), "{other}");
         }
     }
@@ -201,7 +217,12 @@ mod tests {
     fn names_read_back_as_they_were_written() {
         let hash = ContentHash::of(b"x");
         assert_eq!(hash.to_string().parse(), Ok(hash));
-        assert!(hash.to_string().to_uppercase().parse::<ContentHash>().is_err());
+        assert!(
+            hash.to_string()
+                .to_uppercase()
+                .parse::<ContentHash>()
+                .is_err()
+        );
         assert!("é".repeat(32).parse::<ContentHash>().is_err());
     }
 }

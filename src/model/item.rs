@@ -1,8 +1,10 @@
-//! Computes the 16-byte digest, called an item, that represents a blob's metadata record during anti-entropy.
+//! Computes the 16-byte digest, called an item, that represents a blob's metadata record during
+//! anti-entropy.
 //!
-//! An item is a keyed 64-bit hash of the blob's GUID, followed by a keyed 64-bit hash of the record's versions. Equal
-//! items mean equal records, unless two hashes collide. A collision hides a difference only until the record changes
-//! again. The hash keys are derived from the cluster name, so the items of different clusters are unrelated.
+//! An item is a keyed 64-bit hash of the blob's GUID, followed by a keyed 64-bit hash of the
+//! record's versions. Equal items mean equal records, unless two hashes collide. A collision hides
+//! a difference only until the record changes again. The hash keys are derived from the cluster
+//! name, so the items of different clusters are unrelated.
 
 use crate::blocks::BlockList;
 use crate::ids::BlobId;
@@ -11,7 +13,8 @@ use crate::record::json;
 use crate::summary::sketch::SketchHasher;
 use crate::version::{Content, Payload, Version};
 
-/// The keyed hash of a GUID. Records are ordered by it, so a node finds the record of an item with one seek.
+/// The keyed hash of a GUID. Records are ordered by it, so a node finds the record of an item with
+/// one seek.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyHash(pub u64);
 
@@ -32,7 +35,8 @@ impl KeyHash {
     }
 }
 
-/// Where a record stands in the order of all records: by the hash of its GUID, then by the GUID itself.
+/// Where a record stands in the order of all records: by the hash of its GUID, then by the GUID
+/// itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordKey {
     /// The keyed hash of the GUID.
@@ -63,7 +67,10 @@ impl Item {
     /// The item of those 16 bytes.
     pub fn from_bits(bits: u128) -> Self {
         let half = |bits: u128| u64::try_from(bits & u128::from(u64::MAX)).unwrap_or(u64::MAX);
-        Self { key: KeyHash(half(bits >> 64)), state: StateHash(half(bits)) }
+        Self {
+            key: KeyHash(half(bits >> 64)),
+            state: StateHash(half(bits)),
+        }
     }
 }
 
@@ -79,8 +86,14 @@ impl ItemHasher {
     /// The hasher of the cluster with that name.
     pub fn new(cluster: &str) -> Self {
         Self {
-            guid_key: blake3::derive_key("gossip-cdn v1 item: hash of the GUID", cluster.as_bytes()),
-            state_key: blake3::derive_key("gossip-cdn v1 item: hash of the live versions", cluster.as_bytes()),
+            guid_key: blake3::derive_key(
+                "gossip-cdn v1 item: hash of the GUID",
+                cluster.as_bytes(),
+            ),
+            state_key: blake3::derive_key(
+                "gossip-cdn v1 item: hash of the live versions",
+                cluster.as_bytes(),
+            ),
             sketch: SketchHasher::new(cluster),
         }
     }
@@ -93,19 +106,28 @@ impl ItemHasher {
     /// The key of the record of `blob`.
     pub fn key(&self, blob: BlobId) -> RecordKey {
         let hash = blake3::keyed_hash(&self.guid_key, blob.0.as_bytes());
-        RecordKey { hash: KeyHash(first_eight(&hash)), blob }
+        RecordKey {
+            hash: KeyHash(first_eight(&hash)),
+            blob,
+        }
     }
 
     /// The hash of everything in a record that all nodes must agree on.
     pub fn state(&self, record: &Record) -> StateHash {
         let mut hasher = blake3::Hasher::new_keyed(&self.state_key);
-        record.versions().iter().for_each(|version| hash_version(&mut hasher, version));
+        record
+            .versions()
+            .iter()
+            .for_each(|version| hash_version(&mut hasher, version));
         StateHash(first_eight(&hasher.finalize()))
     }
 
     /// The item of a record.
     pub fn item(&self, blob: BlobId, record: &Record) -> Item {
-        Item { key: self.key(blob).hash, state: self.state(record) }
+        Item {
+            key: self.key(blob).hash,
+            state: self.state(record),
+        }
     }
 
     /// A hash of anything else that nodes of this cluster compare, such as member lists.
@@ -114,23 +136,53 @@ impl ItemHasher {
     }
 }
 
-/// Hashes a version, except for the SHA-256 of its payload. Every field has a fixed length or follows its length, so no
-/// two records hash the same bytes.
+/// Hashes a version, except for the SHA-256 of its payload. Every field has a fixed length or
+/// follows its length, so no two records hash the same bytes.
 pub(crate) fn hash_version(hasher: &mut blake3::Hasher, version: &Version) {
     // The patterns name every field, so that a new one cannot be forgotten.
-    let Version { stamp, writer, content, clock, shares_second, archive, heir, seal, coordinator, signature, more } = version;
-    hasher.update(&stamp.0.to_le_bytes()).update(writer.0.as_bytes());
+    let Version {
+        stamp,
+        writer,
+        content,
+        clock,
+        shares_second,
+        archive,
+        heir,
+        seal,
+        coordinator,
+        signature,
+        more,
+    } = version;
+    hasher
+        .update(&stamp.0.to_le_bytes())
+        .update(writer.0.as_bytes());
     hasher.update(&(clock.iter().len() as u64).to_le_bytes());
     for (node, stamp) in clock.iter() {
-        hasher.update(node.0.as_bytes()).update(&stamp.0.to_le_bytes());
+        hasher
+            .update(node.0.as_bytes())
+            .update(&stamp.0.to_le_bytes());
     }
-    hasher.update(&[u8::from(*shares_second), u8::from(content.payload().is_some())]);
-    if let Content::Payload(Payload { hash, sha256: _, size, list: _, media_type, kind }) = content {
+    hasher.update(&[
+        u8::from(*shares_second),
+        u8::from(content.payload().is_some()),
+    ]);
+    if let Content::Payload(Payload {
+        hash,
+        sha256: _,
+        size,
+        list: _,
+        media_type,
+        kind,
+    }) = content
+    {
         hasher.update(&hash.0).update(&size.to_le_bytes());
         hash_field(hasher, Some(media_type));
         hash_field(hasher, Some(json::to_bytes(kind)));
     } else {
-        hash_field(hasher, (!content.is_tombstone()).then(|| json::to_bytes(content)));
+        hash_field(
+            hasher,
+            (!content.is_tombstone()).then(|| json::to_bytes(content)),
+        );
     }
     hash_field(hasher, archive.as_ref().map(json::to_bytes));
     hash_field(hasher, seal.as_ref().map(json::to_bytes));
@@ -138,7 +190,10 @@ pub(crate) fn hash_version(hasher: &mut blake3::Hasher, version: &Version) {
     hash_field(hasher, signature.as_ref().map(|signature| signature.0));
     hash_field(hasher, (!more.is_empty()).then(|| json::to_bytes(more)));
     // Most versions have neither. Their hashes leave both out, which saves time for small files.
-    let list = content.payload().map(|payload| &payload.list).filter(|list| !list.is_empty());
+    let list = content
+        .payload()
+        .map(|payload| &payload.list)
+        .filter(|list| !list.is_empty());
     if list.is_some() || heir.is_some() {
         hash_field(hasher, list.map(BlockList::pack));
         hash_field(hasher, heir.as_ref().map(json::to_bytes));
@@ -148,26 +203,41 @@ pub(crate) fn hash_version(hasher: &mut blake3::Hasher, version: &Version) {
 /// Hashes a field that may be absent, or have any length.
 fn hash_field(hasher: &mut blake3::Hasher, field: Option<impl AsRef<[u8]>>) {
     match field {
-        Some(bytes) => hasher.update(&[1]).update(&(bytes.as_ref().len() as u64).to_le_bytes()).update(bytes.as_ref()),
+        Some(bytes) => hasher
+            .update(&[1])
+            .update(&(bytes.as_ref().len() as u64).to_le_bytes())
+            .update(bytes.as_ref()),
         None => hasher.update(&[0]),
     };
 }
 
 /// The first eight bytes of a hash as a number.
 pub fn first_eight(hash: &blake3::Hash) -> u64 {
-    hash.as_bytes()[..8].iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte))
+    hash.as_bytes()[..8]
+        .iter()
+        .fold(0, |bits, byte| bits << 8 | u64::from(*byte))
 }
 
 /// The first key with that hash.
 pub fn first_key(hash: KeyHash) -> RecordKey {
-    RecordKey { hash, blob: BlobId(uuid::Uuid::nil()) }
+    RecordKey {
+        hash,
+        blob: BlobId(uuid::Uuid::nil()),
+    }
 }
 
 /// The key right after `key`; `None` after the last of all.
 pub fn next_key(key: RecordKey) -> Option<RecordKey> {
     match key.blob.0.as_u128().checked_add(1) {
-        Some(next) => Some(RecordKey { hash: key.hash, blob: BlobId(uuid::Uuid::from_u128(next)) }),
-        None => key.hash.0.checked_add(1).map(|next| first_key(KeyHash(next))),
+        Some(next) => Some(RecordKey {
+            hash: key.hash,
+            blob: BlobId(uuid::Uuid::from_u128(next)),
+        }),
+        None => key
+            .hash
+            .0
+            .checked_add(1)
+            .map(|next| first_key(KeyHash(next))),
     }
 }
 
@@ -189,11 +259,26 @@ mod tests {
         let same = item(|_| ());
         assert_eq!(same, item(|_| ()));
         assert_ne!(same, item(|version| version.stamp.0 += 1));
-        assert_ne!(same, item(|version| version.clock.include(node(2), crate::stamp::Stamp(1))));
+        assert_ne!(
+            same,
+            item(|version| version.clock.include(node(2), crate::stamp::Stamp(1)))
+        );
         assert_ne!(same, item(|version| version.content = payload(2)));
         assert_ne!(same, item(|version| version.content = Content::Tombstone));
-        assert_ne!(same, item(|version| drop(version.more.insert("name".into(), "text".into()))));
-        assert_ne!(same.key, hasher.item(BlobId(uuid::Uuid::from_u128(2)), &Record::default()).key);
-        assert_ne!(same.key, ItemHasher::new("b").item(blob, &Record::default()).key, "clusters are unrelated");
+        assert_ne!(
+            same,
+            item(|version| drop(version.more.insert("name".into(), "text".into())))
+        );
+        assert_ne!(
+            same.key,
+            hasher
+                .item(BlobId(uuid::Uuid::from_u128(2)), &Record::default())
+                .key
+        );
+        assert_ne!(
+            same.key,
+            ItemHasher::new("b").item(blob, &Record::default()).key,
+            "clusters are unrelated"
+        );
     }
 }

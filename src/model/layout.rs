@@ -1,10 +1,11 @@
-//! The layout: the cluster map from which every node computes where payloads (file contents) are stored. It consists of
-//! the network's settings, such as the replication factor, and each node's offer, which states its capacity and its
-//! zone (failure domain).
+//! The layout: the cluster map from which every node computes where payloads (file contents) are
+//! stored. It consists of the network's settings, such as the replication factor, and each node's
+//! offer, which states its capacity and its zone (failure domain).
 //!
-//! 1. The settings and each node's offer are last-writer-wins registers. The value with the higher serial number wins,
-//!    so layouts merge to the same result in any order.
-//! 2. If two versions of the settings have the same serial number, the version with the higher replication factor wins.
+//! 1. The settings and each node's offer are last-writer-wins registers. The value with the higher
+//!    serial number wins, so layouts merge to the same result in any order.
+//! 2. If two versions of the settings have the same serial number, the version with the higher
+//!    replication factor wins.
 
 pub mod capacity;
 pub mod code;
@@ -44,13 +45,21 @@ impl CopyCount {
 
     /// The number; `None` for all.
     pub fn number(self) -> Option<usize> {
-        if let Self::Of(number) = self { Some(number.get().into()) } else { None }
+        if let Self::Of(number) = self {
+            Some(number.get().into())
+        } else {
+            None
+        }
     }
 }
 
 impl fmt::Display for CopyCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Self::Of(number) = self { number.fmt(f) } else { f.write_str("all") }
+        if let Self::Of(number) = self {
+            number.fmt(f)
+        } else {
+            f.write_str("all")
+        }
     }
 }
 
@@ -59,7 +68,11 @@ impl FromStr for CopyCount {
 
     fn from_str(text: &str) -> Result<Self, NameError> {
         let bad = |_| NameError::new(text, "a valid number of copies (1 to 255, or `all`)");
-        if text == "all" { Ok(Self::All) } else { text.parse().map(Self::Of).map_err(bad) }
+        if text == "all" {
+            Ok(Self::All)
+        } else {
+            text.parse().map(Self::Of).map_err(bad)
+        }
     }
 }
 
@@ -68,7 +81,8 @@ text_serde!(CopyCount);
 /// The settings of a network. With the default, every node keeps everything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NetworkSettings {
-    /// 0 at the founding. A change takes the milliseconds since 1970, or the next number if that is greater.
+    /// 0 at the founding. A change takes the milliseconds since 1970, or the next number if that is
+    /// greater.
     pub serial: u64,
     /// How many nodes keep each payload.
     pub copies: CopyCount,
@@ -81,7 +95,12 @@ pub struct NetworkSettings {
 
 impl Default for NetworkSettings {
     fn default() -> Self {
-        Self { serial: 0, copies: CopyCount::All, away: 3600, code: None }
+        Self {
+            serial: 0,
+            copies: CopyCount::All,
+            away: 3600,
+            code: None,
+        }
     }
 }
 
@@ -94,7 +113,8 @@ pub struct Offer {
     pub away: bool,
     /// Bytes for payloads.
     pub space: u64,
-    /// It can keep at least so many more bytes: 0 or a power of two, so that the offer rarely changes.
+    /// It can keep at least so many more bytes: 0 or a power of two, so that the offer rarely
+    /// changes.
     pub room: u64,
     /// Nodes of one zone may fail together. At most [`MAX_ZONE`] bytes.
     pub zone: Option<String>,
@@ -118,10 +138,15 @@ impl Offer {
         self.room.saturating_mul(3)
     }
 
-    /// The room to offer next. It grows late, so that a disk near a power of two does not change it all the time.
+    /// The room to offer next. It grows late, so that a disk near a power of two does not change it
+    /// all the time.
     pub fn next_room(&self, free: u64) -> u64 {
         let holds = (self.room..self.most_room()).contains(&free);
-        if holds { self.room } else { free.checked_ilog2().map_or(0, |bits| 1 << bits) }
+        if holds {
+            self.room
+        } else {
+            free.checked_ilog2().map_or(0, |bits| 1 << bits)
+        }
     }
 }
 
@@ -135,11 +160,19 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// A number that is equal for equal layouts; `None` with the default settings, so that those cost no traffic.
+    /// A number that is equal for equal layouts; `None` with the default settings, so that those
+    /// cost no traffic.
     pub fn fingerprint(&self) -> Option<u32> {
-        self.settings.filter(|settings| *settings != NetworkSettings::default())?;
-        let hash = blake3::hash(&serde_json::to_vec(self).expect("the layout serializes to JSON because all map keys are strings"));
-        hash.as_bytes().first_chunk().copied().map(u32::from_be_bytes)
+        self.settings
+            .filter(|settings| *settings != NetworkSettings::default())?;
+        let hash = blake3::hash(
+            &serde_json::to_vec(self)
+                .expect("the layout serializes to JSON because all map keys are strings"),
+        );
+        hash.as_bytes()
+            .first_chunk()
+            .copied()
+            .map(u32::from_be_bytes)
     }
 }
 
@@ -196,7 +229,8 @@ pub struct PlacementStatus {
     pub settings: NetworkSettings,
     /// The nodes that have made an offer and are not away for too long.
     pub candidates: Vec<Candidate>,
-    /// Payloads that concern this node and have too few copies on live nodes, as far as the repair queue lists them.
+    /// Payloads that concern this node and have too few copies on live nodes, as far as the repair
+    /// queue lists them.
     pub short: usize,
     /// Payloads in the repair queue: it will fetch them, hand them off or count them again.
     pub open: usize,
@@ -207,7 +241,12 @@ pub struct PlacementStatus {
 impl PlacementStatus {
     /// The zone of a node that takes part in placement.
     pub fn zone_of(&self, id: NodeId) -> Option<&str> {
-        self.candidates.iter().find(|candidate| candidate.id == id)?.offer.zone.as_deref()
+        self.candidates
+            .iter()
+            .find(|candidate| candidate.id == id)?
+            .offer
+            .zone
+            .as_deref()
     }
 }
 
@@ -218,7 +257,8 @@ pub struct Redundancy {
     pub copies: usize,
     /// How many it should have by the settings, or the number of members if that is less.
     pub wanted: usize,
-    /// Whether another trusted node has it in its cache. That is no copy, but a client can still read it.
+    /// Whether another trusted node has it in its cache. That is no copy, but a client can still
+    /// read it.
     pub is_cached: bool,
     /// Whether it still has pieces of another kind than the code in the settings asks for.
     pub is_converting: bool,
@@ -226,7 +266,8 @@ pub struct Redundancy {
     pub suspect: Option<SuspectCause>,
 }
 
-/// Why a stored piece does not count as a copy at the moment, from the mildest cause to the gravest.
+/// Why a stored piece does not count as a copy at the moment, from the mildest cause to the
+/// gravest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SuspectCause {
@@ -241,7 +282,8 @@ pub enum SuspectCause {
 /// On how many nodes some payloads are kept.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CopyCounts {
-    /// The copies of each payload at this node and at those that have answered, in the order of the question.
+    /// The copies of each payload at this node and at those that have answered, in the order of the
+    /// question.
     pub payloads: Vec<Redundancy>,
     /// Whether every member that is not forgotten has answered, so that there are no other copies.
     pub is_complete: bool,
@@ -270,7 +312,9 @@ pub enum NoPlace {
     #[error("This node is being drained and does not accept uploads. Use another node.")]
     Draining,
     /// So many nodes would need room.
-    #[error("Fewer than {0} nodes have enough free space for this upload. Delete blobs, or add a node.")]
+    #[error(
+        "Fewer than {0} nodes have enough free space for this upload. Delete blobs, or add a node."
+    )]
     NetworkFull(usize),
     /// A guest would use more than it gives.
     #[error("Your blobs and their copies would use {} bytes, but your nodes contribute only {} bytes. Delete blobs, or raise --space.", .0.uses, .0.gives)]

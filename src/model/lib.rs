@@ -1,5 +1,5 @@
-//! The data model of Gossip CDN: plain values and the pure rules about them. Nothing here calls a peer, reads the store
-//! or looks at a clock. Nodes and their clients both use this crate.
+//! The data model of Gossip CDN: plain values and the pure rules about them. Nothing here calls a
+//! peer, reads the store or looks at a clock. Nodes and their clients both use this crate.
 //!
 //! | subject | modules |
 //! |---|---|

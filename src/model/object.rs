@@ -1,11 +1,13 @@
 //! Objects: blobs that are addressed by bucket and key, as in S3.
 //!
-//! An object is an ordinary blob, so gossip, conflict resolution and repair need no special rules for it.
+//! An object is an ordinary blob, so gossip, conflict resolution and repair need no special rules
+//! for it.
 //!
-//! 1. Its GUID is a hash of owner, bucket and key ([`BlobId::of_key`]). One bit distinguishes it from a random GUID.
-//! 2. A hash cannot be reversed, but listings need the key. So every version but a tombstone must carry the bucket and
-//!    key that match its GUID, or the version is rejected. As a result, an overwrite cannot make a key disappear from
-//!    listings. Only a delete can.
+//! 1. Its GUID is a hash of owner, bucket and key ([`BlobId::of_key`]). One bit distinguishes it
+//!    from a random GUID.
+//! 2. A hash cannot be reversed, but listings need the key. So every version but a tombstone must
+//!    carry the bucket and key that match its GUID, or the version is rejected. As a result, an
+//!    overwrite cannot make a key disappear from listings. Only a delete can.
 //! 3. No object has the empty key. Its GUID is that of the bucket's settings ([`crate::bucket`]).
 //! 4. The earlier versions of a key are objects too, with GUIDs of their own ([`archive`]).
 
@@ -36,16 +38,27 @@ use crate::stamp::Stamp;
 
 /// Longest key, in bytes, as in S3.
 pub const MAX_KEY: usize = 1024;
-/// Most bytes of [`Object::headers`], names and values together, as in S3. [`Object::tags`] may have as many.
+/// Most bytes of [`Object::headers`], names and values together, as in S3. [`Object::tags`] may
+/// have as many.
 pub const MAX_HEADERS: usize = 8 << 10;
 /// The headers that an object keeps, besides those that begin with [`USER_HEADERS`].
-pub const HEADERS: [&str; 5] = ["cache-control", "content-disposition", "content-encoding", "content-language", "expires"];
+pub const HEADERS: [&str; 5] = [
+    "cache-control",
+    "content-disposition",
+    "content-encoding",
+    "content-language",
+    "expires",
+];
 /// The beginning of the headers that users invent.
 pub const USER_HEADERS: &str = "x-amz-meta-";
-/// The headers that carry a thumbnail: a JPEG, PNG or WebP picture in base64, which continues from one to the next. They
-/// are returned only by `?thumbnail`, and do not count towards [`MAX_HEADERS`].
-pub const THUMBNAIL_HEADERS: [&str; 3] =
-    ["x-amz-meta-gossip-cdn-thumbnail", "x-amz-meta-gossip-cdn-thumbnail-2", "x-amz-meta-gossip-cdn-thumbnail-3"];
+/// The headers that carry a thumbnail: a JPEG, PNG or WebP picture in base64, which continues from
+/// one to the next. They are returned only by `?thumbnail`, and do not count towards
+/// [`MAX_HEADERS`].
+pub const THUMBNAIL_HEADERS: [&str; 3] = [
+    "x-amz-meta-gossip-cdn-thumbnail",
+    "x-amz-meta-gossip-cdn-thumbnail-2",
+    "x-amz-meta-gossip-cdn-thumbnail-3",
+];
 /// Most bytes in each of them. Proxies allow 8 KiB for one header, and 32 KiB for all.
 pub const MAX_THUMBNAIL_HEADER: usize = 7600;
 /// Most bytes of a thumbnail.
@@ -63,7 +76,8 @@ pub struct Object {
     pub bucket: String,
     /// Its key, at most [`MAX_KEY`] bytes.
     pub key: String,
-    /// The headers that its uploader sent for its readers, by their names in lower case: see [`is_kept_header`].
+    /// The headers that its uploader sent for its readers, by their names in lower case: see
+    /// [`is_kept_header`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub headers: BTreeMap<String, String>,
     /// Its entity tag without the quotation marks, if an S3 client uploaded it.
@@ -75,7 +89,8 @@ pub struct Object {
     /// The parts in which it was uploaded.
     #[serde(default, skip_serializing_if = "is_default")]
     pub parts: Parts,
-    /// The MD5 of each part, one after the other. With these, a copy by parts gets its entity tags without reading.
+    /// The MD5 of each part, one after the other. With these, a copy by parts gets its entity tags
+    /// without reading.
     #[serde(default, skip_serializing_if = "is_default")]
     pub part_md5s: Digest,
     /// The multipart upload that made it.
@@ -107,7 +122,8 @@ pub struct Object {
     pub imported: Option<Imported>,
 }
 
-/// The access control list of an object. There is one owner, so it says only whether everybody may read.
+/// The access control list of an object. There is one owner, so it says only whether everybody may
+/// read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Acl {
@@ -125,36 +141,63 @@ pub struct Tags(pub BTreeMap<String, String>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ObjectError {
     /// See [`is_bucket_name`].
-    #[error("a bucket name must have 3 to 63 lowercase letters, digits, hyphens and dots, and must look like a host name")]
+    #[error(
+        "a bucket name must have 3 to 63 lowercase letters, digits, hyphens and dots, and must \
+         look like a host name"
+    )]
     Bucket,
     /// Browsers and proxies resolve `.` and `..`, and XML cannot carry most control characters.
-    #[error("a key must not exceed {MAX_KEY} bytes, or contain a `.` or `..` segment or a control character other than tab, CR or LF")]
+    #[error(
+        "a key must not exceed {MAX_KEY} bytes, or contain a `.` or `..` segment or a control \
+         character other than tab, CR or LF"
+    )]
     Key,
     /// Beyond [`MAX_HEADERS`].
-    #[error("neither the headers nor the tags of an object may exceed {MAX_HEADERS} bytes in total")]
+    #[error(
+        "neither the headers nor the tags of an object may exceed {MAX_HEADERS} bytes in total"
+    )]
     HeadersTooLarge,
     /// A node sends these headers to browsers, so another owner's node must not choose them freely.
-    #[error("a header of the object is not supported, or a header or a tag contains a control character")]
+    #[error(
+        "a header of the object is not supported, or a header or a tag contains a control \
+         character"
+    )]
     Header,
     /// Beyond [`MAX_PARTS_BYTES`].
-    #[error("the sizes and checksums of the parts exceed {MAX_PARTS_BYTES} bytes; upload parts of one size, or fewer parts")]
+    #[error(
+        "the sizes and checksums of the parts exceed {MAX_PARTS_BYTES} bytes; upload parts of one \
+         size, or fewer parts"
+    )]
     PartsTooLarge,
     /// No node makes such an object.
-    #[error("the entity tag, the checksum, the parts or the version id of the object are malformed")]
+    #[error(
+        "the entity tag, the checksum, the parts or the version id of the object are malformed"
+    )]
     Inconsistent,
     /// Beyond [`MAX_CONFIG`].
-    #[error("the settings of a bucket, with its policy, must fit into {MAX_CONFIG} bytes, and its lifecycle rules into {MAX_LIFECYCLE}")]
+    #[error(
+        "the settings of a bucket, with its policy, must fit into {MAX_CONFIG} bytes, and its \
+         lifecycle rules into {MAX_LIFECYCLE}"
+    )]
     SettingsTooLarge,
     /// The GUID and the key do not belong together.
-    #[error("this GUID identifies an object in a bucket; write to the object by its bucket and key instead")]
+    #[error(
+        "this GUID identifies an object in a bucket; write to the object by its bucket and key \
+         instead"
+    )]
     Misplaced,
 }
 
 /// Whether S3 allows a bucket of that name.
 pub fn is_bucket_name(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    let is_label = |label: &str| !label.is_empty() && label.trim_matches('-') == label && label.bytes().all(is_plain);
-    (3..=63).contains(&name.len()) && name.split('.').all(is_label) && name.parse::<Ipv4Addr>().is_err() && !name.starts_with("xn--")
+    let is_label = |label: &str| {
+        !label.is_empty() && label.trim_matches('-') == label && label.bytes().all(is_plain)
+    };
+    (3..=63).contains(&name.len())
+        && name.split('.').all(is_label)
+        && name.parse::<Ipv4Addr>().is_err()
+        && !name.starts_with("xn--")
 }
 
 /// Whether an object keeps the header of that name, which is in lower case.
@@ -166,7 +209,10 @@ pub fn is_kept_header(name: &str) -> bool {
 pub fn check_place(bucket: &str, key: &str) -> Result<(), ObjectError> {
     if !is_bucket_name(bucket) {
         Err(ObjectError::Bucket)
-    } else if key.len() > MAX_KEY || has_control(key, b"\t\n\r") || key.split('/').any(|part| matches!(part, "." | "..")) {
+    } else if key.len() > MAX_KEY
+        || has_control(key, b"\t\n\r")
+        || key.split('/').any(|part| matches!(part, "." | ".."))
+    {
         Err(ObjectError::Key)
     } else {
         Ok(())
@@ -174,7 +220,8 @@ pub fn check_place(bucket: &str, key: &str) -> Result<(), ObjectError> {
 }
 
 fn has_control(text: &str, allowed: &[u8]) -> bool {
-    text.bytes().any(|byte| byte.is_ascii_control() && !allowed.contains(&byte))
+    text.bytes()
+        .any(|byte| byte.is_ascii_control() && !allowed.contains(&byte))
 }
 
 impl Acl {
@@ -195,21 +242,30 @@ impl Object {
 
     /// An object without headers.
     pub fn new(bucket: &str, key: &str) -> Self {
-        Self { bucket: bucket.to_owned(), key: key.to_owned(), ..Self::default() }
+        Self {
+            bucket: bucket.to_owned(),
+            key: key.to_owned(),
+            ..Self::default()
+        }
     }
 
     /// Its parts in their order. There are none if it was uploaded in one piece.
     pub fn part_list(&self) -> Vec<Part> {
-        self.parts.list(self.checksum.as_ref().map(|checksum| checksum.algorithm))
+        self.parts
+            .list(self.checksum.as_ref().map(|checksum| checksum.algorithm))
     }
 
-    /// Checks all fields. Each has a limit of its own, so a later tag, lock or version id never makes an object too
-    /// large.
+    /// Checks all fields. Each has a limit of its own, so a later tag, lock or version id never
+    /// makes an object too large.
     pub fn validate(&self) -> Result<(), ObjectError> {
         check_place(&self.bucket, &self.key)?;
-        let thumbnail =
-            THUMBNAIL_HEADERS.iter().filter_map(|name| Some(name.len() + self.headers.get(*name)?.len().min(MAX_THUMBNAIL_HEADER)));
-        for (map, most) in [(&self.headers, MAX_HEADERS + thumbnail.sum::<usize>()), (&self.tags.0, MAX_HEADERS)] {
+        let thumbnail = THUMBNAIL_HEADERS.iter().filter_map(|name| {
+            Some(name.len() + self.headers.get(*name)?.len().min(MAX_THUMBNAIL_HEADER))
+        });
+        for (map, most) in [
+            (&self.headers, MAX_HEADERS + thumbnail.sum::<usize>()),
+            (&self.tags.0, MAX_HEADERS),
+        ] {
             if texts(map).map(String::len).sum::<usize>() > most {
                 return Err(ObjectError::HeadersTooLarge);
             } else if texts(map).any(|text| has_control(text, b"\t")) {
@@ -219,12 +275,20 @@ impl Object {
         if !self.headers.keys().all(|name| is_kept_header(name)) {
             return Err(ObjectError::Header);
         }
-        let has_bad_etag = self.etag.as_ref().is_some_and(|etag| etag.len() > MAX_ETAG || has_control(etag, b""));
+        let has_bad_etag = self
+            .etag
+            .as_ref()
+            .is_some_and(|etag| etag.len() > MAX_ETAG || has_control(etag, b""));
         let has_bad_md5s = ![0, 16 * self.parts.count()].contains(&self.part_md5s.0.len());
-        if has_bad_etag || has_bad_md5s || !self.checksum.iter().all(Checksum::is_whole) || self.has_id && self.written.is_none() {
+        if has_bad_etag
+            || has_bad_md5s
+            || !self.checksum.iter().all(Checksum::is_whole)
+            || self.has_id && self.written.is_none()
+        {
             return Err(ObjectError::Inconsistent);
         }
-        self.parts.validate(self.checksum.as_ref().map(|checksum| checksum.algorithm))
+        self.parts
+            .validate(self.checksum.as_ref().map(|checksum| checksum.algorithm))
     }
 }
 
@@ -233,10 +297,13 @@ fn texts(map: &BTreeMap<String, String>) -> impl Iterator<Item = &String> {
 }
 
 impl BlobId {
-    /// The GUID of a key in a bucket of that owner. It has 89 bits of a hash where a random GUID has random ones.
+    /// The GUID of a key in a bucket of that owner. It has 89 bits of a hash where a random GUID
+    /// has random ones.
     pub fn of_key(owner: OwnerId, bucket: &str, key: &str) -> Self {
         let hash = blake3::hash(["gossip-cdn object 1", bucket, key].join("\0").as_bytes());
-        let mut bytes = Self::random(owner, std::array::from_fn(|n| hash.as_bytes()[n])).0.into_bytes();
+        let mut bytes = Self::random(owner, std::array::from_fn(|n| hash.as_bytes()[n]))
+            .0
+            .into_bytes();
         bytes[8] |= MARK;
         Self(Uuid::from_bytes(bytes))
     }
@@ -253,21 +320,55 @@ mod tests {
 
     #[test]
     fn names_keys_and_headers_have_rules() {
-        for name in ["ab", "Abc", "a_b", "a..b", "a.-b", "abc-", "10.0.0.1", "xn--a", &"a".repeat(64)] {
-            assert_eq!(Object::new(name, "a").validate(), Err(ObjectError::Bucket), "{name}");
+        for name in [
+            "ab",
+            "Abc",
+            "a_b",
+            "a..b",
+            "a.-b",
+            "abc-",
+            "10.0.0.1",
+            "xn--a",
+            &"a".repeat(64),
+        ] {
+            assert_eq!(
+                Object::new(name, "a").validate(),
+                Err(ObjectError::Bucket),
+                "{name}"
+            );
         }
         for key in ["x/../y", ".", "a\0", &"a".repeat(MAX_KEY + 1)] {
-            assert_eq!(Object::new("a.b-c", key).validate(), Err(ObjectError::Key), "{key}");
+            assert_eq!(
+                Object::new("a.b-c", key).validate(),
+                Err(ObjectError::Key),
+                "{key}"
+            );
         }
         for key in ["a//b", "/a", "folder/", "Icon\r", "..a"] {
             assert_eq!(Object::new("a.b-c", key).validate(), Ok(()), "{key}");
         }
-        let with = |name: &str, value: &str| Object { headers: [(name.into(), value.into())].into(), ..Object::new("abc", "a") }.validate();
+        let with = |name: &str, value: &str| {
+            Object {
+                headers: [(name.into(), value.into())].into(),
+                ..Object::new("abc", "a")
+            }
+            .validate()
+        };
         assert_eq!(with("x-amz-meta-a", "ü"), Ok(()));
         let tags = Tags([("name".into(), "a".repeat(MAX_HEADERS))].into());
-        assert_eq!(Object { tags, ..Object::new("abc", "a") }.validate(), Err(ObjectError::HeadersTooLarge));
+        assert_eq!(
+            Object {
+                tags,
+                ..Object::new("abc", "a")
+            }
+            .validate(),
+            Err(ObjectError::HeadersTooLarge)
+        );
         assert_eq!(with("set-cookie", "a=b"), Err(ObjectError::Header));
         assert_eq!(with("expires", "a\nb"), Err(ObjectError::Header));
-        assert_eq!(with("expires", &"a".repeat(MAX_HEADERS)), Err(ObjectError::HeadersTooLarge));
+        assert_eq!(
+            with("expires", &"a".repeat(MAX_HEADERS)),
+            Err(ObjectError::HeadersTooLarge)
+        );
     }
 }

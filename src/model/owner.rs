@@ -1,8 +1,10 @@
 //! Owners: the people or organisations to whom the nodes and blobs of a closed network belong.
 //!
-//! The **founder** is the owner who created the network. The owners that the founder invites are **guests**.
+//! The **founder** is the owner who created the network. The owners that the founder invites are
+//! **guests**.
 //!
-//! A GUID that a node generates is a version 8 UUID (RFC 9562 section 5.8) that contains the node's owner:
+//! A GUID that a node generates is a version 8 UUID (RFC 9562 section 5.8) that contains the node's
+//! owner:
 //!
 //! ```text
 //! 67e55044-10b1-826f-9247-bb6800000000
@@ -11,9 +13,9 @@
 //!               the version
 //! ```
 //!
-//! The other 89 bits are random. They come first because people recognise GUIDs by their first digits. The owner in a
-//! GUID determines whose nodes may write the blob. GUIDs of other UUID versions name no owner and are called
-//! **common**: every owner may write them.
+//! The other 89 bits are random. They come first because people recognise GUIDs by their first
+//! digits. The owner in a GUID determines whose nodes may write the blob. GUIDs of other UUID
+//! versions name no owner and are called **common**: every owner may write them.
 
 pub mod access_log;
 pub mod dns;
@@ -49,10 +51,14 @@ pub struct Guest {
     pub votes: bool,
 }
 
-/// Whether a guest may have this name: up to [`MAX_NAME`] small letters, digits and hyphens, a letter first.
+/// Whether a guest may have this name: up to [`MAX_NAME`] small letters, digits and hyphens, a
+/// letter first.
 pub fn is_name(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    name.starts_with(|first: char| first.is_ascii_lowercase()) && name.len() <= MAX_NAME && name.bytes().all(is_plain) && name != FOUNDER
+    name.starts_with(|first: char| first.is_ascii_lowercase())
+        && name.len() <= MAX_NAME
+        && name.bytes().all(is_plain)
+        && name != FOUNDER
 }
 
 impl BlobId {
@@ -79,13 +85,26 @@ mod tests {
         let blob = BlobId::random(OwnerId(0x0102_0304), [0xff; 16]);
         assert_eq!(blob.to_string(), "ffffffff-ffff-8fff-9fff-ffff01020304");
         assert_eq!(blob.owner(), Some(OwnerId(0x0102_0304)));
-        assert_eq!("67e55044-10b1-426f-9247-bb680e5fe0c8".parse::<BlobId>().unwrap().owner(), None);
+        assert_eq!(
+            "67e55044-10b1-426f-9247-bb680e5fe0c8"
+                .parse::<BlobId>()
+                .unwrap()
+                .owner(),
+            None
+        );
     }
 
     #[test]
     fn a_name_is_neither_a_node_id_nor_the_founder() {
         assert!(is_name("ada") && is_name("office-2"));
-        for other in ["", "Ada", "-a", "a b", FOUNDER, "f7e55044-10b1-826f-9247-bb680e5fe0c8"] {
+        for other in [
+            "",
+            "Ada",
+            "-a",
+            "a b",
+            FOUNDER,
+            "f7e55044-10b1-826f-9247-bb680e5fe0c8",
+        ] {
             assert!(!is_name(other), "{other}");
         }
     }

@@ -1,11 +1,12 @@
 //! Deliberate bugs for mutation testing: the simulator must detect each of them.
 //!
-//! Each bug breaks one guarantee of the protocol, at the place that enforces it (DeMillo, Lipton, Sayward, "Hints on Test
-//! Data Selection", Computer 1978).
+//! Each bug breaks one guarantee of the protocol, at the place that enforces it (DeMillo, Lipton,
+//! Sayward, "Hints on Test Data Selection", Computer 1978).
 //!
-//! 1. The bugs exist only in builds with `--cfg planted`. In other builds `is_planted` is always false and the compiler
-//!    removes the branches.
-//! 2. At most one bug is active per thread. Each simulated network runs on one thread, so several can run in parallel.
+//! 1. The bugs exist only in builds with `--cfg planted`. In other builds `is_planted` is always
+//!    false and the compiler removes the branches.
+//! 2. At most one bug is active per thread. Each simulated network runs on one thread, so several
+//!    can run in parallel.
 
 macro_rules! bugs {
     ($($(#[$broken:meta])* $bug:ident = $name:literal,)*) => {
@@ -188,7 +189,8 @@ bugs! {
     VisibleEarly = "visible-early",
     /// A client can write any payload under the GUID of a key.
     KeyUnchecked = "key-unchecked",
-    /// An import looks only at the record of its key, and not at the archived record of its version.
+    /// An import looks only at the record of its key, and not at the archived record of its
+    /// version.
     ImportRevives = "import-revives",
     /// A client's change of an imported version keeps the import's mark.
     ImportMarkKept = "import-mark-kept",
@@ -202,7 +204,8 @@ bugs! {
     VersionNotArchived = "version-not-archived",
     /// A store releases the bytes of a replaced version before it has the archived record.
     ArchiveNotAwaited = "archive-not-awaited",
-    /// A node collects a payload that has lost its claim, even if its records are not those of one slot.
+    /// A node collects a payload that has lost its claim, even if its records are not those of one
+    /// slot.
     CollectedUnsettled = "collected-unsettled",
     /// The same for a payload that has lost its pin.
     UnpinnedUnsettled = "unpinned-unsettled",
@@ -220,9 +223,11 @@ bugs! {
     FirstBlockChecked = "first-block-checked",
     /// The coordinator completes an upload that was aborted.
     AbortedCompleted = "aborted-completed",
-    /// A node merges the tombstone of a plain part before the record that has taken over its blocks.
+    /// A node merges the tombstone of a plain part before the record that has taken over its
+    /// blocks.
     HeirNotAwaited = "heir-not-awaited",
-    /// A node takes an heir for present, although that was removed for an heir of its own which is not.
+    /// A node takes an heir for present, although that was removed for an heir of its own which is
+    /// not.
     HeirOfHeirNotAwaited = "heir-of-heir-not-awaited",
     /// A write supersedes the losers of its key, without archiving them.
     LoserSuperseded = "loser-superseded",
@@ -287,7 +292,8 @@ std::thread_local! {
 /// Whether this build has the bugs.
 pub const POSSIBLE: bool = cfg!(planted);
 
-/// Activates a bug in the cores that run on this thread, or none. Has no effect if [`POSSIBLE`] is false.
+/// Activates a bug in the cores that run on this thread, or none. Has no effect if [`POSSIBLE`] is
+/// false.
 pub fn plant(bug: Option<Bug>) {
     PLANTED.set(bug);
 }
@@ -306,7 +312,11 @@ mod tests {
     fn a_bug_is_in_only_where_the_build_asks_for_bugs() {
         for bug in Bug::ALL {
             plant(Some(*bug));
-            assert!(Bug::ALL.iter().all(|other| is_planted(*other) == (POSSIBLE && other == bug)));
+            assert!(
+                Bug::ALL
+                    .iter()
+                    .all(|other| is_planted(*other) == (POSSIBLE && other == bug))
+            );
         }
         plant(None);
         assert!(!Bug::ALL.iter().any(|bug| is_planted(*bug)));

@@ -1,13 +1,16 @@
-//! Purges of the HTTP cache: how they spread among the nodes of an owner, and which cached responses they cover
-//! (proposal 0049).
+//! Purges of the HTTP cache: how they spread among the nodes of an owner, and which cached
+//! responses they cover (proposal 0049).
 //!
-//! Each node is the author of one [`PurgeList`], which holds its last [`WINDOW`] purges. Nodes pass these lists on, and
-//! number the purges in the order in which they learn of them. No clock is compared between nodes.
+//! Each node is the author of one [`PurgeList`], which holds its last [`WINDOW`] purges. Nodes pass
+//! these lists on, and number the purges in the order in which they learn of them. No clock is
+//! compared between nodes.
 //!
-//! 1. A response carries the number at which its fetch *began*. A purge with a higher number covers it.
+//! 1. A response carries the number at which its fetch *began*. A purge with a higher number covers
+//!    it.
 //! 2. A request shares the response of a running fetch only if no purge covers that response.
 //! 3. A node answers another node's request only if it knows every purge that the other one knows.
-//! 4. If a list does not connect to the last purge that a node has from it, everything counts as purged.
+//! 4. If a list does not connect to the last purge that a node has from it, everything counts as
+//!    purged.
 
 use std::collections::BTreeMap;
 
@@ -20,9 +23,11 @@ use crate::planted::{Bug, is_planted};
 pub const WINDOW: usize = 256;
 /// The most lists that a node keeps. Beyond it, the list with the oldest last purge is forgotten.
 pub const MAX_LISTS: usize = 256;
-/// The most targets whose last purge a node remembers. Responses that are older than a forgotten purge count as purged.
+/// The most targets whose last purge a node remembers. Responses that are older than a forgotten
+/// purge count as purged.
 const MAX_MARKS: usize = 1 << 16;
-/// The most slashes in a prefix that purges distinguish. It bounds the targets that a stored response carries.
+/// The most slashes in a prefix that purges distinguish. It bounds the targets that a stored
+/// response carries.
 const MAX_DEPTH: usize = 32;
 /// A start skips this many numbers, because a crash may have lost the last ones that were in use.
 const SKIPPED_AT_START: u64 = 1 << 32;
@@ -73,10 +78,16 @@ impl PurgeTarget {
         Self::of("url", host, &normalized(path))
     }
 
-    /// All URLs whose path starts with `prefix`, which ends in a slash. A prefix with more than 32 slashes is cut there,
-    /// because purging too much is safe.
+    /// All URLs whose path starts with `prefix`, which ends in a slash. A prefix with more than 32
+    /// slashes is cut there, because purging too much is safe.
     pub fn prefix(host: &str, prefix: &str) -> Self {
-        Self::of("prefix", host, &normalized(&String::from_iter(prefix.split_inclusive('/').take(MAX_DEPTH))))
+        Self::of(
+            "prefix",
+            host,
+            &normalized(&String::from_iter(
+                prefix.split_inclusive('/').take(MAX_DEPTH),
+            )),
+        )
     }
 
     /// All responses that name this group.
@@ -84,12 +95,17 @@ impl PurgeTarget {
         Self::of("group", host, group)
     }
 
-    /// The targets that cover a URL: the URL itself, and each prefix of its path. The work is linear in the path.
+    /// The targets that cover a URL: the URL itself, and each prefix of its path. The work is
+    /// linear in the path.
     pub fn covering(host: &str, path: &str) -> Vec<Self> {
         let without_query = path.split('?').next().unwrap_or_default();
         let mut hasher = hasher_for("prefix", host);
         let mut targets = Vec::new();
-        for folder in without_query.split_inclusive('/').take(MAX_DEPTH).filter(|segment| segment.ends_with('/')) {
+        for folder in without_query
+            .split_inclusive('/')
+            .take(MAX_DEPTH)
+            .filter(|segment| segment.ends_with('/'))
+        {
             hasher.update(normalized(folder).as_bytes());
             targets.push(Self(shortened(hasher.finalize())));
         }
@@ -98,7 +114,9 @@ impl PurgeTarget {
     }
 
     fn of(kind: &str, host: &str, text: &str) -> Self {
-        Self(shortened(hasher_for(kind, host).update(text.as_bytes()).finalize()))
+        Self(shortened(
+            hasher_for(kind, host).update(text.as_bytes()).finalize(),
+        ))
     }
 }
 
@@ -109,13 +127,17 @@ fn hasher_for(kind: &str, host: &str) -> blake3::Hasher {
     hasher
 }
 
-/// One spelling for equal URLs (RFC 3986 section 6.2.2): unreserved characters as they are, and escapes in uppercase.
+/// One spelling for equal URLs (RFC 3986 section 6.2.2): unreserved characters as they are, and
+/// escapes in uppercase.
 fn normalized(path: &str) -> String {
     let mut normal = String::with_capacity(path.len());
     let mut rest = path.as_bytes();
     while let Some((&first, after)) = rest.split_first() {
-        let digits = after.get(..2).filter(|digits| first == b'%' && digits.iter().all(u8::is_ascii_hexdigit));
-        let escaped = digits.and_then(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok());
+        let digits = after
+            .get(..2)
+            .filter(|digits| first == b'%' && digits.iter().all(u8::is_ascii_hexdigit));
+        let escaped =
+            digits.and_then(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok());
         let byte = escaped.unwrap_or(first);
         let is_unreserved = byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
         if is_unreserved || escaped.is_none() && byte.is_ascii() {
@@ -123,7 +145,11 @@ fn normalized(path: &str) -> String {
         } else {
             normal.push_str(&format!("%{byte:02X}"));
         }
-        rest = if escaped.is_some() { &after[2..] } else { after };
+        rest = if escaped.is_some() {
+            &after[2..]
+        } else {
+            after
+        };
     }
     normal
 }
@@ -141,7 +167,11 @@ impl PurgeList {
 
     fn is_valid(&self) -> bool {
         let stamps = self.purges.iter().map(|(stamp, _)| *stamp);
-        self.purges.len() <= WINDOW && [self.since].into_iter().chain(stamps).is_sorted_by(|earlier, later| earlier < later)
+        self.purges.len() <= WINDOW
+            && [self.since]
+                .into_iter()
+                .chain(stamps)
+                .is_sorted_by(|earlier, later| earlier < later)
     }
 }
 
@@ -158,7 +188,11 @@ impl Purges {
 
     /// The number under which to store the response of a fetch that began at `begun` (rule 1).
     pub fn number_of_response(&self, begun: PurgeNumber) -> PurgeNumber {
-        if is_planted(Bug::PurgeDatedByEnd) { self.number } else { begun }
+        if is_planted(Bug::PurgeDatedByEnd) {
+            self.number
+        } else {
+            begun
+        }
     }
 
     /// Whether a response with that number and those targets is purged.
@@ -174,24 +208,36 @@ impl Purges {
 
     /// A hash that two nodes have in common if they know the same purges.
     pub fn fingerprint(&self) -> u64 {
-        let stamps = self.lists.iter().flat_map(|(author, list)| author.0.into_bytes().into_iter().chain(list.last().to_be_bytes()));
+        let stamps = self.lists.iter().flat_map(|(author, list)| {
+            author
+                .0
+                .into_bytes()
+                .into_iter()
+                .chain(list.last().to_be_bytes())
+        });
         shortened(blake3::hash(&stamps.collect::<Vec<u8>>()))
     }
 
-    /// Whether this node must exchange purges before it answers a node with that fingerprint (rule 3).
+    /// Whether this node must exchange purges before it answers a node with that fingerprint (rule
+    /// 3).
     pub fn may_be_behind(&self, fingerprint: u64) -> bool {
         !is_planted(Bug::HomeNotNotified) && fingerprint != self.fingerprint()
     }
 
-    /// The next purges of `author`, for [`Self::take`]; at most [`WINDOW`]. `now` is the time in any unit. It keeps the
-    /// stamps rising if the author has lost its list.
+    /// The next purges of `author`, for [`Self::take`]; at most [`WINDOW`]. `now` is the time in
+    /// any unit. It keeps the stamps rising if the author has lost its list.
     pub fn next(&self, author: NodeId, now: u64, targets: &[PurgeTarget]) -> PurgeList {
         let since = self.last_of(author);
-        PurgeList { since, purges: (now.max(since.saturating_add(1))..u64::MAX).zip(targets.iter().copied()).collect() }
+        PurgeList {
+            since,
+            purges: (now.max(since.saturating_add(1))..u64::MAX)
+                .zip(targets.iter().copied())
+                .collect(),
+        }
     }
 
-    /// Takes in a list. Returns the part of it that was new, which has the same effect on an earlier state; `None` if
-    /// nothing was new, or the list is malformed.
+    /// Takes in a list. Returns the part of it that was new, which has the same effect on an
+    /// earlier state; `None` if nothing was new, or the list is malformed.
     pub fn take(&mut self, author: NodeId, mut list: PurgeList) -> Option<PurgeList> {
         let last = self.last_of(author);
         if list.last() <= last || !list.is_valid() || !self.make_room_for(author, &list) {
@@ -206,21 +252,35 @@ impl Purges {
         }
         list.since = last;
         list.purges.retain(|(stamp, _)| *stamp > last);
-        self.marks.extend(list.purges.iter().map(|(_, target)| (*target, self.number)));
+        self.marks
+            .extend(list.purges.iter().map(|(_, target)| (*target, self.number)));
         self.forget_old_marks();
         let kept = self.lists.entry(author).or_default();
         kept.purges.extend(&list.purges);
         let surplus = kept.purges.len().saturating_sub(WINDOW);
-        kept.since = kept.purges.drain(..surplus).next_back().map_or(kept.since, |(stamp, _)| stamp);
+        kept.since = kept
+            .purges
+            .drain(..surplus)
+            .next_back()
+            .map_or(kept.since, |(stamp, _)| stamp);
         Some(list)
     }
 
     /// A message with the lists that `is_wanted` selects, by their author and their last stamp.
     pub fn message(&self, is_wanted: impl Fn(NodeId, u64) -> bool) -> PurgeMessage {
-        let wanted = self.lists.iter().filter(|(author, list)| is_wanted(**author, list.last()));
+        let wanted = self
+            .lists
+            .iter()
+            .filter(|(author, list)| is_wanted(**author, list.last()));
         PurgeMessage {
-            stamps: self.lists.iter().map(|(author, list)| (*author, list.last())).collect(),
-            lists: wanted.map(|(author, list)| (*author, list.clone())).collect(),
+            stamps: self
+                .lists
+                .iter()
+                .map(|(author, list)| (*author, list.last()))
+                .collect(),
+            lists: wanted
+                .map(|(author, list)| (*author, list.clone()))
+                .collect(),
         }
     }
 
@@ -229,13 +289,15 @@ impl Purges {
         self.message(|author, last| stamps.get(&author).is_none_or(|known| *known < last))
     }
 
-    /// Whether the sender of those stamps has the purge of `author` with that stamp. A later stamp proves this only if
-    /// it is from the same list, and not from one that the author has lost.
+    /// Whether the sender of those stamps has the purge of `author` with that stamp. A later stamp
+    /// proves this only if it is from the same list, and not from one that the author has lost.
     pub fn is_confirmed(&self, stamps: &BTreeMap<NodeId, u64>, author: NodeId, stamp: u64) -> bool {
         stamps
             .get(&author)
             .zip(self.lists.get(&author))
-            .is_some_and(|(known, list)| *known == stamp || *known > stamp && list.connects_to(*known))
+            .is_some_and(|(known, list)| {
+                *known == stamp || *known > stamp && list.connects_to(*known)
+            })
     }
 
     fn last_of(&self, author: NodeId) -> u64 {
@@ -247,8 +309,15 @@ impl Purges {
         if self.lists.len() < MAX_LISTS || self.lists.contains_key(&author) {
             return true;
         }
-        let oldest = self.lists.iter().map(|(author, kept)| (kept.last(), *author)).min();
-        oldest.filter(|(last, _)| *last < list.last()).and_then(|(_, author)| self.lists.remove(&author)).is_some()
+        let oldest = self
+            .lists
+            .iter()
+            .map(|(author, kept)| (kept.last(), *author))
+            .min();
+        oldest
+            .filter(|(last, _)| *last < list.last())
+            .and_then(|(_, author)| self.lists.remove(&author))
+            .is_some()
     }
 
     fn forget_old_marks(&mut self) {
@@ -261,7 +330,10 @@ impl Purges {
 }
 
 fn shortened(hash: blake3::Hash) -> u64 {
-    hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes)
+    hash.as_bytes()
+        .first_chunk()
+        .copied()
+        .map_or(0, u64::from_be_bytes)
 }
 
 #[cfg(test)]
@@ -273,11 +345,15 @@ mod tests {
     }
 
     fn purge(purges: &mut Purges, targets: &[PurgeTarget]) -> PurgeList {
-        purges.take(author(1), purges.next(author(1), 0, targets)).unwrap()
+        purges
+            .take(author(1), purges.next(author(1), 0, targets))
+            .unwrap()
     }
 
     fn urls(numbers: std::ops::Range<usize>) -> Vec<PurgeTarget> {
-        numbers.map(|number| PurgeTarget::url("a", &format!("/{number}"))).collect()
+        numbers
+            .map(|number| PurgeTarget::url("a", &format!("/{number}")))
+            .collect()
     }
 
     #[test]
@@ -295,7 +371,13 @@ mod tests {
             let mut purges = Purges::default();
             let before = purges.number();
             purge(&mut purges, &[target]);
-            assert_eq!((purges.cover(before, &page), purges.cover(purges.number(), &page)), (is_covered, false));
+            assert_eq!(
+                (
+                    purges.cover(before, &page),
+                    purges.cover(purges.number(), &page)
+                ),
+                (is_covered, false)
+            );
         }
     }
 
@@ -303,9 +385,21 @@ mod tests {
     fn a_node_loses_its_cache_only_if_it_has_missed_more_than_the_window() {
         for (missed, is_lost) in [(WINDOW, false), (WINDOW + 1, true)] {
             let (mut source, mut away) = (Purges::default(), Purges::default());
-            urls(0..missed).iter().for_each(|target| drop(purge(&mut source, &[*target])));
-            away.take(author(1), source.answer(&BTreeMap::new()).lists.remove(&author(1)).unwrap());
-            assert_eq!(away.cover(PurgeNumber(0), &PurgeTarget::covering("b", "/")), is_lost);
+            urls(0..missed)
+                .iter()
+                .for_each(|target| drop(purge(&mut source, &[*target])));
+            away.take(
+                author(1),
+                source
+                    .answer(&BTreeMap::new())
+                    .lists
+                    .remove(&author(1))
+                    .unwrap(),
+            );
+            assert_eq!(
+                away.cover(PurgeNumber(0), &PurgeTarget::covering("b", "/")),
+                is_lost
+            );
             assert_eq!(away.fingerprint(), source.fingerprint());
         }
     }
@@ -317,16 +411,47 @@ mod tests {
             replayed.take(author(1), purge(&mut purges, targets));
         }
         assert!(purges == replayed && purges.marks.len() <= MAX_MARKS);
-        assert!(purges.cover(PurgeNumber(0), &urls(0..1)) && !purges.cover(PurgeNumber(100), &urls(0..1)));
+        assert!(
+            purges.cover(PurgeNumber(0), &urls(0..1))
+                && !purges.cover(PurgeNumber(100), &urls(0..1))
+        );
     }
 
     #[test]
     fn malformed_lists_and_too_many_authors_change_nothing() {
         let (mut purges, target) = (Purges::default(), PurgeTarget(1));
-        assert_eq!(purges.take(author(1), PurgeList { since: 0, purges: vec![(2, target), (1, target)] }), None);
-        let taken = (0..300).filter_map(|number| purges.take(author(number), PurgeList { since: 0, purges: vec![(5, target)] }));
+        assert_eq!(
+            purges.take(
+                author(1),
+                PurgeList {
+                    since: 0,
+                    purges: vec![(2, target), (1, target)]
+                }
+            ),
+            None
+        );
+        let taken = (0..300).filter_map(|number| {
+            purges.take(
+                author(number),
+                PurgeList {
+                    since: 0,
+                    purges: vec![(5, target)],
+                },
+            )
+        });
         assert_eq!(taken.count(), MAX_LISTS);
-        assert!(purges.take(author(999), PurgeList { since: 0, purges: vec![(6, target)] }).is_some() && purges.lists.len() == MAX_LISTS);
+        assert!(
+            purges
+                .take(
+                    author(999),
+                    PurgeList {
+                        since: 0,
+                        purges: vec![(6, target)]
+                    }
+                )
+                .is_some()
+                && purges.lists.len() == MAX_LISTS
+        );
     }
 
     #[test]
@@ -335,7 +460,10 @@ mod tests {
         let stamp = purge(&mut purges, &urls(0..1)).last();
         purge(&mut purges, &urls(0..1));
         let confirms = |known| purges.is_confirmed(&[(author(1), known)].into(), author(1), stamp);
-        assert_eq!([0, stamp, stamp + 1, stamp + 2].map(confirms), [false, true, true, false]);
+        assert_eq!(
+            [0, stamp, stamp + 1, stamp + 2].map(confirms),
+            [false, true, true, false]
+        );
     }
 
     #[test]
@@ -343,7 +471,13 @@ mod tests {
         let targets = PurgeTarget::covering("a", &"/%61".repeat(4000));
         assert_eq!(targets.len(), MAX_DEPTH + 1);
         for depth in (0..2 * MAX_DEPTH).chain([3999]) {
-            assert!(targets.contains(&PurgeTarget::prefix("a", &format!("/{}", "a/".repeat(depth)))), "{depth}");
+            assert!(
+                targets.contains(&PurgeTarget::prefix(
+                    "a",
+                    &format!("/{}", "a/".repeat(depth))
+                )),
+                "{depth}"
+            );
         }
     }
 }

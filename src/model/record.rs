@@ -1,17 +1,19 @@
-//! A blob's metadata record, and conflict resolution between concurrent writes. The record holds every version of the
-//! blob that no later write has superseded.
+//! A blob's metadata record, and conflict resolution between concurrent writes. The record holds
+//! every version of the blob that no later write has superseded.
 //!
-//! A record is a multi-value register, a state-based CRDT (Shapiro et al., INRIA RR-7506). Concurrent writes are all
-//! kept as siblings, and readers see one deterministic winner. A delete is stored as a version too, called a tombstone.
-//! Only the tombstones of ordered writes are ever collected ([`floors`]).
+//! A record is a multi-value register, a state-based CRDT (Shapiro et al., INRIA RR-7506).
+//! Concurrent writes are all kept as siblings, and readers see one deterministic winner. A delete
+//! is stored as a version too, called a tombstone. Only the tombstones of ordered writes are ever
+//! collected ([`floors`]).
 //!
 //! 1. No version in a record supersedes another one in it, according to their vector clocks.
-//! 2. Merging is associative, commutative and idempotent, so nodes converge in whatever order versions arrive.
+//! 2. Merging is associative, commutative and idempotent, so nodes converge in whatever order
+//!    versions arrive.
 //! 3. Merging never invents a version, and never loses one that is not superseded.
-//! 4. Among concurrent versions, an ordered write wins over a plain one, and a later timeline over an earlier one. So
-//!    a client that had not seen a successful compare-and-swap cannot undo it, and neither can a node from before a
-//!    recovery. Otherwise the last writer wins: the winner has the greatest hybrid logical clock timestamp, and the id
-//!    of the writing node breaks ties.
+//! 4. Among concurrent versions, an ordered write wins over a plain one, and a later timeline over
+//!    an earlier one. So a client that had not seen a successful compare-and-swap cannot undo it,
+//!    and neither can a node from before a recovery. Otherwise the last writer wins: the winner has
+//!    the greatest hybrid logical clock timestamp, and the id of the writing node breaks ties.
 
 pub mod floors;
 pub mod json;
@@ -26,12 +28,15 @@ use crate::planted::{Bug, is_planted};
 use crate::vector_clock::VectorClock;
 use crate::version::{Content, Malformed, Payload, PayloadKind, Version, VersionId};
 
-/// Largest record without its lists, in bytes of JSON. A node neither accepts a larger one nor makes one by merging.
+/// Largest record without its lists, in bytes of JSON. A node neither accepts a larger one nor
+/// makes one by merging.
 pub const MAX_BYTES: usize = 1 << 20;
-/// Most bytes of JSON in the lists of a record: see [`list_size`]. Two versions with the longest lists fit.
+/// Most bytes of JSON in the lists of a record: see [`list_size`]. Two versions with the longest
+/// lists fit.
 pub const MAX_LIST_BYTES: usize = 4200 << 10;
-/// Most live versions of a blob. A node neither reads more from outside nor makes more by merging, because it compares
-/// each with each. This many nodes may write one blob before they hear of each other.
+/// Most live versions of a blob. A node neither reads more from outside nor makes more by merging,
+/// because it compares each with each. This many nodes may write one blob before they hear of each
+/// other.
 pub const MAX_VERSIONS: usize = 256;
 
 /// The live versions of one blob, the winner first.
@@ -43,7 +48,8 @@ pub struct Record {
     versions: Vec<Version>,
 }
 
-// Reading merges the versions, so every record becomes an antichain in order, whatever a peer wrote.
+// Reading merges the versions, so every record becomes an antichain in order, whatever a peer
+// wrote.
 impl From<Vec<Version>> for Record {
     fn from(versions: Vec<Version>) -> Self {
         let mut record = Self::default();
@@ -59,7 +65,10 @@ impl<'de> Deserialize<'de> for Record {
         let versions = Vec::<Version>::deserialize(deserializer)?;
         // This check comes before the versions are compared, each with each.
         if versions.len() > MAX_VERSIONS {
-            return Err(D::Error::custom(format_args!("a blob has {} versions, but at most {MAX_VERSIONS} are allowed", versions.len())));
+            return Err(D::Error::custom(format_args!(
+                "a blob has {} versions, but at most {MAX_VERSIONS} are allowed",
+                versions.len()
+            )));
         }
         Ok(versions.into())
     }
@@ -73,7 +82,9 @@ impl Record {
 
     /// The payloads of the live versions, in the same order. Only blobs and objects have one.
     pub fn payloads(&self) -> impl Iterator<Item = &Payload> {
-        self.versions.iter().filter_map(|version| version.content.payload())
+        self.versions
+            .iter()
+            .filter_map(|version| version.content.payload())
     }
 
     /// The blocks of these payloads. A block may come more than once.
@@ -88,12 +99,15 @@ impl Record {
 
     /// Whether the blob was written and is not deleted.
     pub fn is_live(&self) -> bool {
-        self.winner().is_some_and(|winner| !winner.content.is_tombstone())
+        self.winner()
+            .is_some_and(|winner| !winner.content.is_tombstone())
     }
 
     /// The bucket and the key that its versions name: see [`Content::place`].
     pub fn place(&self) -> Option<(&str, &str)> {
-        self.versions.iter().find_map(|version| version.content.place())
+        self.versions
+            .iter()
+            .find_map(|version| version.content.place())
     }
 
     /// The payload of the winner, if it has one.
@@ -106,21 +120,30 @@ impl Record {
         self.versions.iter().find(|version| version.id() == id)
     }
 
-    /// The live version of that name or, if it was overwritten, a live version whose writer had seen it.
+    /// The live version of that name or, if it was overwritten, a live version whose writer had
+    /// seen it.
     pub fn version_or_successor(&self, id: VersionId) -> Option<&Version> {
-        self.version(id).or_else(|| self.versions.iter().find(|version| version.clock.entry(id.writer) >= id.stamp))
+        self.version(id).or_else(|| {
+            self.versions
+                .iter()
+                .find(|version| version.clock.entry(id.writer) >= id.stamp)
+        })
     }
 
     /// The clock of everything in this record, which is what a write at this node has seen.
     pub fn join(&self) -> VectorClock {
         let mut join = VectorClock::default();
-        self.versions.iter().for_each(|version| join.join(&version.clock));
+        self.versions
+            .iter()
+            .for_each(|version| join.join(&version.clock));
         join
     }
 
     /// Whether this record has that version, or one that dominates it.
     pub fn covers(&self, version: &Version) -> bool {
-        self.versions.iter().any(|held| held == version || held.dominates(version))
+        self.versions
+            .iter()
+            .any(|held| held == version || held.dominates(version))
     }
 
     /// Drops the version that comes last in the order of winners.
@@ -130,13 +153,17 @@ impl Record {
 
     /// Adds a version; returns whether anything changed.
     ///
-    /// A version that is dominated by one already here changes nothing; one that dominates others replaces them.
+    /// A version that is dominated by one already here changes nothing; one that dominates others
+    /// replaces them.
     pub fn insert(&mut self, version: Version) -> bool {
         if self.covers(&version) {
             return false;
         }
-        self.versions.retain(|held| is_planted(Bug::CoveredKept) || !version.dominates(held));
-        let place = self.versions.partition_point(|held| rank(held) > rank(&version));
+        self.versions
+            .retain(|held| is_planted(Bug::CoveredKept) || !version.dominates(held));
+        let place = self
+            .versions
+            .partition_point(|held| rank(held) > rank(&version));
         self.versions.insert(place, version);
         true
     }
@@ -158,14 +185,30 @@ impl Record {
         if self.versions.is_empty() {
             return Err(Malformed::NoVersion);
         }
-        self.versions.iter().try_for_each(|version| version.validate(horizon))
+        self.versions
+            .iter()
+            .try_for_each(|version| version.validate(horizon))
     }
 }
 
 /// The order of versions: the winner is the greatest.
 fn rank(version: &Version) -> (Option<u16>, VersionId, &Content, &VectorClock) {
-    let timeline = version.writer.timeline().filter(|_| !is_planted(Bug::LogOutranked));
-    (timeline.map(|timeline| if is_planted(Bug::TimelineUnranked) { 0 } else { timeline }), version.id(), &version.content, &version.clock)
+    let timeline = version
+        .writer
+        .timeline()
+        .filter(|_| !is_planted(Bug::LogOutranked));
+    (
+        timeline.map(|timeline| {
+            if is_planted(Bug::TimelineUnranked) {
+                0
+            } else {
+                timeline
+            }
+        }),
+        version.id(),
+        &version.content,
+        &version.clock,
+    )
 }
 
 /// About how many bytes of JSON a record takes; never too few.
@@ -173,21 +216,34 @@ pub fn record_size(record: &Record) -> usize {
     64 + record.versions().iter().map(version_size).sum::<usize>()
 }
 
-/// Whether a record of these versions is within [`MAX_BYTES`] and [`MAX_LIST_BYTES`], with `spare` bytes more.
+/// Whether a record of these versions is within [`MAX_BYTES`] and [`MAX_LIST_BYTES`], with `spare`
+/// bytes more.
 pub fn is_within_limits(versions: &[Version], spare: usize) -> bool {
-    let lists: usize = versions.iter().map(|version| list_size(&version.content)).sum();
-    lists <= MAX_LIST_BYTES && 64 + versions.iter().map(version_size).sum::<usize>() - lists + spare <= MAX_BYTES
+    let lists: usize = versions
+        .iter()
+        .map(|version| list_size(&version.content))
+        .sum();
+    lists <= MAX_LIST_BYTES
+        && 64 + versions.iter().map(version_size).sum::<usize>() - lists + spare <= MAX_BYTES
 }
 
 /// The bytes of JSON that grow with the size of a file: its blocks, and the MD5s of its parts.
 pub fn list_size(content: &Content) -> usize {
-    let md5s = content.object().map_or(0, |object| object.part_md5s.0.len() / 3 * 4);
-    md5s + content.payload().map_or(0, |payload| payload.list.text_size())
+    let md5s = content
+        .object()
+        .map_or(0, |object| object.part_md5s.0.len() / 3 * 4);
+    md5s + content
+        .payload()
+        .map_or(0, |payload| payload.list.text_size())
 }
 
 /// About how many bytes of JSON a version takes; never too few.
 pub fn version_size(version: &Version) -> usize {
-    let more: usize = version.more.iter().map(|(name, value)| text_size(name) + text_size(value) + 8).sum();
+    let more: usize = version
+        .more
+        .iter()
+        .map(|(name, value)| text_size(name) + text_size(value) + 8)
+        .sum();
     let clock_entry = 60;
     let optional = [
         (version.shares_second, 24),
@@ -196,30 +252,56 @@ pub fn version_size(version: &Version) -> usize {
         (version.coordinator.is_some(), 56),
         (version.signature.is_some(), 104),
     ];
-    let optional: usize = optional.into_iter().filter_map(|(is_present, size)| is_present.then_some(size)).sum();
+    let optional: usize = optional
+        .into_iter()
+        .filter_map(|(is_present, size)| is_present.then_some(size))
+        .sum();
     let heir = version.heir.as_ref().map_or(0, |heir| 8 + json::size(heir));
-    content_size(&version.content) + optional + heir + more + clock_entry * version.clock.iter().len()
+    content_size(&version.content)
+        + optional
+        + heir
+        + more
+        + clock_entry * version.clock.iter().len()
 }
 
 /// The same for a version without its clock and its optional fields.
 pub fn content_size(content: &Content) -> usize {
     let own = match content {
         Content::Tombstone => 0,
-        Content::Payload(Payload { media_type, kind: PayloadKind::Blob(blob), .. }) => text_size(media_type) + json::size(blob),
-        Content::Payload(Payload { media_type, kind: PayloadKind::Object(object), .. }) => text_size(media_type) + json::size(object),
-        Content::Payload(Payload { media_type, kind: PayloadKind::Part(part), .. }) => text_size(media_type) + json::size(part),
+        Content::Payload(Payload {
+            media_type,
+            kind: PayloadKind::Blob(blob),
+            ..
+        }) => text_size(media_type) + json::size(blob),
+        Content::Payload(Payload {
+            media_type,
+            kind: PayloadKind::Object(object),
+            ..
+        }) => text_size(media_type) + json::size(object),
+        Content::Payload(Payload {
+            media_type,
+            kind: PayloadKind::Part(part),
+            ..
+        }) => text_size(media_type) + json::size(part),
         Content::Upload(upload) => json::size(upload),
         Content::System(record) => json::size(record),
         Content::DeleteMarker(marker) => json::size(marker),
         Content::Bucket(settings) => json::size(settings),
     };
-    let list = content.payload().filter(|payload| !payload.list.is_empty()).map_or(0, |payload| 12 + payload.list.text_size());
+    let list = content
+        .payload()
+        .filter(|payload| !payload.list.is_empty())
+        .map_or(0, |payload| 12 + payload.list.text_size());
     340 + own + list
 }
 
 fn text_size(text: &str) -> usize {
     // These five take two bytes each; other control characters are refused.
-    text.len() + text.bytes().filter(|byte| matches!(byte, b'"' | b'\\' | b'\t' | b'\n' | b'\r')).count()
+    text.len()
+        + text
+            .bytes()
+            .filter(|byte| matches!(byte, b'"' | b'\\' | b'\t' | b'\n' | b'\r'))
+            .count()
 }
 
 #[cfg(test)]
@@ -241,7 +323,11 @@ mod tests {
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
         let step = prop_oneof![
-            (0..3usize, 1..50u64, any::<bool>()).prop_map(|(at, stamp, delete)| Step::Write { at, stamp, delete }),
+            (0..3usize, 1..50u64, any::<bool>()).prop_map(|(at, stamp, delete)| Step::Write {
+                at,
+                stamp,
+                delete
+            }),
             (0..3usize, 0..3usize).prop_map(|(from, to)| Step::Merge { from, to }),
         ];
         prop::collection::vec(step, 0..20)
@@ -254,8 +340,17 @@ mod tests {
         for (n, step) in steps.iter().enumerate() {
             match *step {
                 Step::Write { at, stamp, delete } => {
-                    let content = if delete { Content::Tombstone } else { payload(u8::try_from(n).expect("few steps")) };
-                    let version = write(&replicas[at], node(u8::try_from(at).expect("three")), stamp, content);
+                    let content = if delete {
+                        Content::Tombstone
+                    } else {
+                        payload(u8::try_from(n).expect("few steps"))
+                    };
+                    let version = write(
+                        &replicas[at],
+                        node(u8::try_from(at).expect("three")),
+                        stamp,
+                        content,
+                    );
                     replicas[at].insert(version.clone());
                     written.push(version);
                 }
@@ -326,26 +421,50 @@ mod tests {
         assert_eq!(a.winner().map(|winner| winner.writer), Some(node(2)));
         let later = write(&a, node(3), 1, Content::Tombstone);
         assert!(a.insert(later.clone()));
-        assert_eq!(a.versions(), [later], "a later write covers the winner and the sibling");
+        assert_eq!(
+            a.versions(),
+            [later],
+            "a later write covers the winner and the sibling"
+        );
         assert!(!a.merge(&b), "and what it covers does not come back");
     }
 
     #[test]
     fn equal_clocks_of_a_cloned_disk_leave_one_version_everywhere() {
         let one = write(&Record::default(), node(1), 5, payload(1));
-        let other = Version { content: payload(2), ..one.clone() };
-        assert_eq!(Record::from(vec![one.clone(), other.clone()]), Record::from(vec![other, one]));
+        let other = Version {
+            content: payload(2),
+            ..one.clone()
+        };
+        assert_eq!(
+            Record::from(vec![one.clone(), other.clone()]),
+            Record::from(vec![other, one])
+        );
     }
 
     #[test]
     fn more_versions_than_may_live_are_not_even_compared() {
         let versions = |count: usize| -> Vec<Version> {
             let writer = |n: usize| NodeId(uuid::Uuid::from_u128(n as u128));
-            (0..count).map(|n| write(&Record::default(), writer(n), 5, Content::Tombstone)).collect()
+            (0..count)
+                .map(|n| write(&Record::default(), writer(n), 5, Content::Tombstone))
+                .collect()
         };
-        let read = |count| serde_json::from_value::<Record>(serde_json::to_value(versions(count)).expect("serialises"));
-        assert_eq!(read(MAX_VERSIONS).expect("reads").versions().len(), MAX_VERSIONS);
-        assert!(read(MAX_VERSIONS + 1).expect_err("too many").to_string().contains("at most 256 are allowed"));
+        let read = |count| {
+            serde_json::from_value::<Record>(
+                serde_json::to_value(versions(count)).expect("serialises"),
+            )
+        };
+        assert_eq!(
+            read(MAX_VERSIONS).expect("reads").versions().len(),
+            MAX_VERSIONS
+        );
+        assert!(
+            read(MAX_VERSIONS + 1)
+                .expect_err("too many")
+                .to_string()
+                .contains("at most 256 are allowed")
+        );
     }
 
     #[test]
@@ -357,10 +476,22 @@ mod tests {
             version.validate(horizon())
         };
         assert_eq!(good.validate(horizon()), Ok(()));
-        assert_eq!(with(|version| version.stamp = Stamp(6)), Err(Malformed::StampNotInClock));
-        assert_eq!(with(|version| version.clock.include(node(2), Stamp(5))), Err(Malformed::StampNotGreatest));
-        assert_eq!(with(|version| drop(version.more.insert("x".into(), "y".repeat(MAX_MORE)))), Err(Malformed::TextTooLong));
-        assert_eq!(with(|version| drop(version.more.insert("x".into(), "\n".into()))), Err(Malformed::ControlCharacter));
+        assert_eq!(
+            with(|version| version.stamp = Stamp(6)),
+            Err(Malformed::StampNotInClock)
+        );
+        assert_eq!(
+            with(|version| version.clock.include(node(2), Stamp(5))),
+            Err(Malformed::StampNotGreatest)
+        );
+        assert_eq!(
+            with(|version| drop(version.more.insert("x".into(), "y".repeat(MAX_MORE)))),
+            Err(Malformed::TextTooLong)
+        );
+        assert_eq!(
+            with(|version| drop(version.more.insert("x".into(), "\n".into()))),
+            Err(Malformed::ControlCharacter)
+        );
         assert_eq!(
             with(|version| {
                 version.stamp = Stamp::END;
@@ -368,6 +499,9 @@ mod tests {
             }),
             Err(Malformed::StampBeyondHorizon)
         );
-        assert_eq!(Record::default().validate(horizon()), Err(Malformed::NoVersion));
+        assert_eq!(
+            Record::default().validate(horizon()),
+            Err(Malformed::NoVersion)
+        );
     }
 }

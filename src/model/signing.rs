@@ -1,9 +1,9 @@
 //! Ed25519 signatures (RFC 8032).
 //!
-//! 1. Every signed message starts with a purpose string (domain separation), so a signature cannot be reused for
-//!    another purpose.
-//! 2. Verification is strict. More lenient verifiers disagree about some signatures, and all nodes must reach the same
-//!    result.
+//! 1. Every signed message starts with a purpose string (domain separation), so a signature cannot
+//!    be reused for another purpose.
+//! 2. Verification is strict. More lenient verifiers disagree about some signatures, and all nodes
+//!    must reach the same result.
 
 use std::fmt;
 use std::str::FromStr;
@@ -51,7 +51,8 @@ impl PublicKey {
     /// Whether the secret half of this key made `signature` for `said`.
     pub fn has_signed(&self, said: &[u8], signature: Signature) -> bool {
         let signature = ed25519_dalek::Signature::from_bytes(&signature.0);
-        VerifyingKey::from_bytes(&self.0).is_ok_and(|key| key.verify_strict(said, &signature).is_ok())
+        VerifyingKey::from_bytes(&self.0)
+            .is_ok_and(|key| key.verify_strict(said, &signature).is_ok())
     }
 }
 
@@ -83,8 +84,13 @@ impl FromStr for Signature {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let bytes = URL_SAFE_NO_PAD.decode(text).ok().and_then(|bytes| bytes.try_into().ok());
-        bytes.map(Self).ok_or_else(|| NameError::new(text, "a signature of 64 bytes in base64url"))
+        let bytes = URL_SAFE_NO_PAD
+            .decode(text)
+            .ok()
+            .and_then(|bytes| bytes.try_into().ok());
+        bytes
+            .map(Self)
+            .ok_or_else(|| NameError::new(text, "a signature of 64 bytes in base64url"))
     }
 }
 
@@ -100,6 +106,10 @@ mod tests {
         let signature: Signature = key.sign(b"this").to_string().parse().unwrap();
         assert!(key.public().has_signed(b"this", signature));
         assert!(!key.public().has_signed(b"that", signature));
-        assert!(!key.derive("another").public().has_signed(b"this", signature));
+        assert!(
+            !key.derive("another")
+                .public()
+                .has_signed(b"this", signature)
+        );
     }
 }

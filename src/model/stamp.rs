@@ -1,15 +1,17 @@
 //! Stamps: the timestamps of a hybrid logical clock (HLC).
 //!
-//! See Kulkarni, Demirbas, Madappa, Avva, Leone, "Logical Physical Clocks" (OPODIS 2014). A stamp is one integer with
-//! 48 bits of milliseconds and a 16-bit counter. The paper handles the two parts separately. Here the integer is simply
-//! incremented, and a counter overflow carries into the milliseconds, which preserves the order.
+//! See Kulkarni, Demirbas, Madappa, Avva, Leone, "Logical Physical Clocks" (OPODIS 2014). A stamp
+//! is one integer with 48 bits of milliseconds and a 16-bit counter. The paper handles the two
+//! parts separately. Here the integer is simply incremented, and a counter overflow carries into
+//! the milliseconds, which preserves the order.
 //!
-//! 1. If a node creates a stamp after it has seen another stamp, the new stamp is greater, regardless of clock skew.
-//!    Rules 2 and 3 are the only exceptions.
-//! 2. A received stamp that is more than [`MAX_AHEAD`] in the future does not advance the node's clock. So one wrong
-//!    clock cannot advance all clocks in the network. A write that replaces a version with such a stamp still gets a
-//!    greater stamp.
-//! 3. If the wall clock steps back by more than [`MAX_LEAD`], the stamps follow it, as after a restart.
+//! 1. If a node creates a stamp after it has seen another stamp, the new stamp is greater,
+//!    regardless of clock skew. Rules 2 and 3 are the only exceptions.
+//! 2. A received stamp that is more than [`MAX_AHEAD`] in the future does not advance the node's
+//!    clock. So one wrong clock cannot advance all clocks in the network. A write that replaces a
+//!    version with such a stamp still gets a greater stamp.
+//! 3. If the wall clock steps back by more than [`MAX_LEAD`], the stamps follow it, as after a
+//!    restart.
 
 use std::fmt;
 use std::str::FromStr;
@@ -19,20 +21,22 @@ use crate::ids::{NameError, is_lower_hex};
 use crate::text_serde;
 use crate::time::WallTime;
 
-/// How far ahead of the local clock a stamp may lie and still advance the node's hybrid clock. Synchronised clocks
-/// differ by less. It is also so little that a wrong clock, or a liar, does no harm by dating all new writes that far
-/// ahead.
+/// How far ahead of the local clock a stamp may lie and still advance the node's hybrid clock.
+/// Synchronised clocks differ by less. It is also so little that a wrong clock, or a liar, does no
+/// harm by dating all new writes that far ahead.
 pub const MAX_AHEAD: Duration = Duration::from_secs(10);
 
 /// How far the hybrid clock may be ahead of the wall clock.
 pub const MAX_LEAD: Duration = Duration::from_mins(1);
 
-/// A point on a hybrid logical clock: milliseconds since 1970 in the upper 48 bits, a counter in the lower 16.
+/// A point on a hybrid logical clock: milliseconds since 1970 in the upper 48 bits, a counter in
+/// the lower 16.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Stamp(pub u64);
 
 impl Stamp {
-    /// The first stamp beyond the year 9999, which RFC 3339 cannot write; it and all later ones are malformed.
+    /// The first stamp beyond the year 9999, which RFC 3339 cannot write; it and all later ones are
+    /// malformed.
     pub const END: Self = Self(253_402_300_800_000 << 16);
 
     /// The first stamp of a millisecond.
@@ -63,7 +67,8 @@ impl FromStr for Stamp {
     fn from_str(text: &str) -> Result<Self, NameError> {
         let digits = Some(text).filter(|text| text.len() == 16 && is_lower_hex(text));
         let bits = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok());
-        bits.map(Self).ok_or_else(|| NameError::new(text, "a timestamp of 16 lower-case hexadecimal digits"))
+        bits.map(Self)
+            .ok_or_else(|| NameError::new(text, "a timestamp of 16 lower-case hexadecimal digits"))
     }
 }
 
@@ -76,7 +81,8 @@ pub struct HybridClock {
 }
 
 impl HybridClock {
-    /// Makes a stamp that is greater than `floor` and all stamps made or observed here, and not before `wall`.
+    /// Makes a stamp that is greater than `floor` and all stamps made or observed here, and not
+    /// before `wall`.
     ///
     /// If `floor` lies far ahead, the stamp does too, and the clock itself stays where it was.
     pub fn stamp(&mut self, wall: WallTime, floor: Stamp) -> Stamp {
@@ -123,14 +129,20 @@ mod tests {
         let mut clock = HybridClock::default();
         let ahead = Stamp::at(WallTime(10_000_000_000));
         assert!(clock.stamp(WallTime(1000), ahead) > ahead);
-        assert!(clock.stamp(WallTime(1000), Stamp::default()) < ahead, "the node's own clock was not dragged along");
+        assert!(
+            clock.stamp(WallTime(1000), Stamp::default()) < ahead,
+            "the node's own clock was not dragged along"
+        );
     }
 
     #[test]
     fn stamps_come_back_from_the_future_with_the_wall_clock() {
         let mut clock = HybridClock::default();
         clock.stamp(WallTime(10_000_000_000), Stamp::default());
-        assert_eq!(clock.stamp(WallTime(1000), Stamp::default()), Stamp::at(WallTime(1000)));
+        assert_eq!(
+            clock.stamp(WallTime(1000), Stamp::default()),
+            Stamp::at(WallTime(1000))
+        );
     }
 
     #[test]

@@ -1,13 +1,13 @@
-//! Hashes that summarise all of a node's records. Anti-entropy compares the summaries of two nodes to detect and locate
-//! differences.
+//! Hashes that summarise all of a node's records. Anti-entropy compares the summaries of two nodes
+//! to detect and locate differences.
 //!
-//! The summary has three parts, all updated incrementally. The root is a hash of the whole set, and shows whether two
-//! sets differ. The [`Sketch`], an invertible Bloom lookup table, identifies up to about 2800 differences. For larger
-//! differences, the set is split into 256 partitions by the hash of the GUID. Each partition has its own root, like one
-//! level of a Merkle tree.
+//! The summary has three parts, all updated incrementally. The root is a hash of the whole set, and
+//! shows whether two sets differ. The [`Sketch`], an invertible Bloom lookup table, identifies up
+//! to about 2800 differences. For larger differences, the set is split into 256 partitions by the
+//! hash of the GUID. Each partition has its own root, like one level of a Merkle tree.
 //!
-//! 1. After any sequence of insertions and removals, the summary equals one computed from scratch. It consists of
-//!    order-independent sums, so an update never scans the set.
+//! 1. After any sequence of insertions and removals, the summary equals one computed from scratch.
+//!    It consists of order-independent sums, so an update never scans the set.
 //! 2. Equal roots mean equal sets, unless two 128-bit sums of keyed hashes collide.
 //!
 //! A summary takes 140 KiB for a set of any size, and an update takes 0.2 microseconds.
@@ -47,7 +47,10 @@ impl Root {
     }
 
     fn remove(&mut self, item: Item) {
-        debug_assert!(self.count > 0, "an item cannot be removed from an empty set");
+        debug_assert!(
+            self.count > 0,
+            "an item cannot be removed from an empty set"
+        );
         self.sum = self.sum.wrapping_sub(item.bits());
         self.count = self.count.saturating_sub(1);
     }
@@ -63,9 +66,20 @@ impl FromStr for Root {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let bad = || NameError::new(text, "a root hash of the form <32 hexadecimal digits>.<count>");
-        let (sum, count) = text.split_once('.').filter(|(sum, _)| sum.len() == 32).ok_or_else(bad)?;
-        Ok(Self { sum: u128::from_str_radix(sum, 16).map_err(|_| bad())?, count: count.parse().map_err(|_| bad())? })
+        let bad = || {
+            NameError::new(
+                text,
+                "a root hash of the form <32 hexadecimal digits>.<count>",
+            )
+        };
+        let (sum, count) = text
+            .split_once('.')
+            .filter(|(sum, _)| sum.len() == 32)
+            .ok_or_else(bad)?;
+        Ok(Self {
+            sum: u128::from_str_radix(sum, 16).map_err(|_| bad())?,
+            count: count.parse().map_err(|_| bad())?,
+        })
     }
 }
 
@@ -83,14 +97,22 @@ impl Summary {
     /// The summary of the empty set, for items of the cluster of `hasher`.
     pub fn new(hasher: SketchHasher) -> Self {
         let sketch = Sketch::new(hasher, MAX_CELLS);
-        Self { partitions: Box::new([Root::default(); PARTITIONS]), total: Root::default(), sketch }
+        Self {
+            partitions: Box::new([Root::default(); PARTITIONS]),
+            total: Root::default(),
+            sketch,
+        }
     }
 
     /// The summary of the set that has these parts.
     pub fn of(partitions: Box<[Root; PARTITIONS]>, sketch: Sketch) -> Self {
         let mut total = Root::default();
         partitions.iter().for_each(|root| total.join(*root));
-        Self { partitions, total, sketch }
+        Self {
+            partitions,
+            total,
+            sketch,
+        }
     }
 
     /// Adds an item.
@@ -112,7 +134,10 @@ impl Summary {
     /// Adds all items of another set. No item may be in both.
     pub fn join(&mut self, other: &Self) {
         self.sketch.join(&other.sketch);
-        self.partitions.iter_mut().zip(other.partitions.iter()).for_each(|(ours, theirs)| ours.join(*theirs));
+        self.partitions
+            .iter_mut()
+            .zip(other.partitions.iter())
+            .for_each(|(ours, theirs)| ours.join(*theirs));
         self.total.join(other.total);
     }
 

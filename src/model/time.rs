@@ -1,4 +1,5 @@
-//! Monotonic and wall-clock time. The core never reads a clock: the current time is passed in with every input.
+//! Monotonic and wall-clock time. The core never reads a clock: the current time is passed in with
+//! every input.
 
 use std::collections::BTreeSet;
 use std::ops::Add;
@@ -9,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::ids::NodeId;
 use crate::planted::{Bug, is_planted};
 
-/// A clock that is within so many milliseconds of the network's time is used as it is. It is then as exact as a
-/// measurement over the network, and runs more evenly.
+/// A clock that is within so many milliseconds of the network's time is used as it is. It is then
+/// as exact as a measurement over the network, and runs more evenly.
 pub const TOLERANCE: u64 = 1000;
 
 /// A point on the monotonic clock of one process: microseconds since a start of the shell's choice.
@@ -28,12 +29,18 @@ impl Add<Duration> for Instant {
     type Output = Self;
 
     fn add(self, duration: Duration) -> Self {
-        Self(self.0.saturating_add(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)))
+        Self(
+            self.0
+                .saturating_add(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)),
+        )
     }
 }
 
-/// Milliseconds since 1970 by the wall clock, which may be wrong and may jump. Timers do not use it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+/// Milliseconds since 1970 by the wall clock, which may be wrong and may jump. Timers do not use
+/// it.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+)]
 pub struct WallTime(pub u64);
 
 /// The current time on both clocks.
@@ -46,8 +53,8 @@ pub struct Now {
 }
 
 impl Now {
-    /// The wall time at an earlier or later `moment`, counted from this wall time on the monotonic clock. So changes of
-    /// the wall clock in between do not matter.
+    /// The wall time at an earlier or later `moment`, counted from this wall time on the monotonic
+    /// clock. So changes of the wall clock in between do not matter.
     pub fn wall_at(self, moment: Instant) -> WallTime {
         let ago = self.instant.0.saturating_sub(moment.0) / 1000;
         let ahead = moment.0.saturating_sub(self.instant.0) / 1000;
@@ -65,17 +72,19 @@ pub enum NetworkTime {
     Doubted(Doubt),
     /// The clocks of a majority of the voters agree, and had reached this time at this instant.
     Agreed(Now),
-    /// The node waits for the clocks of the voters, for two seconds at most. This is the last time that they agreed on.
+    /// The node waits for the clocks of the voters, for two seconds at most. This is the last time
+    /// that they agreed on.
     Measuring(Option<Now>),
     /// No majority of the voters is known to agree.
     Unknown,
 }
 
-/// Why a node does not rely on the time of its voters. Every doubt ends when the clocks agree again, or when the
-/// operator confirms the time.
+/// Why a node does not rely on the time of its voters. Every doubt ends when the clocks agree
+/// again, or when the operator confirms the time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Doubt {
-    /// The clock of a node without peers has jumped by less than a day. This doubt also ends after an hour.
+    /// The clock of a node without peers has jumped by less than a day. This doubt also ends after
+    /// an hour.
     SmallJump,
     /// The time has jumped, and no second clock has confirmed it.
     Jump,
@@ -88,15 +97,16 @@ pub enum Doubt {
 pub struct TimeMemory {
     /// The time of the voters when this was stored, even if it was in doubt.
     pub last_seen: Option<WallTime>,
-    /// The sum of the jumps that nobody has confirmed, in milliseconds. It is negative if the time went back.
+    /// The sum of the jumps that nobody has confirmed, in milliseconds. It is negative if the time
+    /// went back.
     pub jump: i64,
     /// The nodes whose clocks counted while clocks disagreed. It is empty if there is no dispute.
     pub parties: BTreeSet<NodeId>,
 }
 
 impl NetworkTime {
-    /// The time by which a lock may end or an object expire, when the node's clocks show `own`. `None` if no time can
-    /// be relied on.
+    /// The time by which a lock may end or an object expire, when the node's clocks show `own`.
+    /// `None` if no time can be relied on.
     pub fn reached(self, own: Now) -> Option<WallTime> {
         match self {
             Self::Own => Some(own.wall),
@@ -107,14 +117,23 @@ impl NetworkTime {
 
     /// The best estimate of the time, when the node's clocks show `own`.
     pub fn correct(self, own: Now) -> Now {
-        let (Self::Agreed(agreed) | Self::Measuring(Some(agreed))) = self else { return own };
+        let (Self::Agreed(agreed) | Self::Measuring(Some(agreed))) = self else {
+            return own;
+        };
         let wall = agreed.wall_at(own.instant);
-        if wall.0.abs_diff(own.wall.0) <= TOLERANCE || is_planted(Bug::OwnClockTrusted) { own } else { Now { wall, ..own } }
+        if wall.0.abs_diff(own.wall.0) <= TOLERANCE || is_planted(Bug::OwnClockTrusted) {
+            own
+        } else {
+            Now { wall, ..own }
+        }
     }
 
     /// Whether a retention may begin. A single voter will never know better.
     pub fn may_begin_retention(self) -> bool {
-        matches!(self, Self::Own | Self::Doubted(Doubt::SmallJump | Doubt::Jump) | Self::Agreed(_))
+        matches!(
+            self,
+            Self::Own | Self::Doubted(Doubt::SmallJump | Doubt::Jump) | Self::Agreed(_)
+        )
     }
 }
 
@@ -125,8 +144,14 @@ mod tests {
     #[test]
     fn a_moment_keeps_its_distance_when_the_clock_on_the_wall_is_set() {
         let moment = Instant(2_000_000);
-        let now = |wall| Now { instant: Instant(5_000_000), wall: WallTime(wall) };
-        assert_eq!((now(9_000).wall_at(moment), now(1_009_000).wall_at(moment)), (WallTime(6_000), WallTime(1_006_000)));
+        let now = |wall| Now {
+            instant: Instant(5_000_000),
+            wall: WallTime(wall),
+        };
+        assert_eq!(
+            (now(9_000).wall_at(moment), now(1_009_000).wall_at(moment)),
+            (WallTime(6_000), WallTime(1_006_000))
+        );
         assert_eq!(now(1_000).wall_at(moment), WallTime(0));
         assert_eq!(now(9_000).wall_at(Instant(6_000_000)), WallTime(10_000));
     }

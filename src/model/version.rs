@@ -1,5 +1,5 @@
-//! Blob versions. Each write creates a version, which either describes the new content or is a tombstone that marks a
-//! delete. [`crate::record`] resolves conflicts between versions.
+//! Blob versions. Each write creates a version, which either describes the new content or is a
+//! tombstone that marks a delete. [`crate::record`] resolves conflicts between versions.
 
 mod content;
 mod date;
@@ -25,13 +25,13 @@ use crate::text_serde;
 use crate::time::WallTime;
 use crate::vector_clock::VectorClock;
 
-/// Longest media type and file name of a payload, in bytes. File systems stop at 255; the rest is headroom for other
-/// scripts.
+/// Longest media type and file name of a payload, in bytes. File systems stop at 255; the rest is
+/// headroom for other scripts.
 pub const MAX_TEXT: usize = 1024;
 /// Most bytes in [`Version::more`], names and texts together.
 pub const MAX_MORE: usize = 16 << 10;
-/// Largest payload size that a node accepts from another one, in bytes: a pebibyte, so that sums of sizes do not
-/// overflow.
+/// Largest payload size that a node accepts from another one, in bytes: a pebibyte, so that sums of
+/// sizes do not overflow.
 pub const MAX_SIZE: u64 = 1 << 50;
 
 /// The name of one version of a blob: `<stamp in hex>.<writer>`.
@@ -53,9 +53,17 @@ impl FromStr for VersionId {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let bad = || NameError::new(text, "a version id of the form <16 hexadecimal digits>.<node id>");
+        let bad = || {
+            NameError::new(
+                text,
+                "a version id of the form <16 hexadecimal digits>.<node id>",
+            )
+        };
         let (stamp, writer) = text.split_once('.').ok_or_else(bad)?;
-        Ok(Self { stamp: stamp.parse().map_err(|_| bad())?, writer: writer.parse().map_err(|_| bad())? })
+        Ok(Self {
+            stamp: stamp.parse().map_err(|_| bad())?,
+            writer: writer.parse().map_err(|_| bad())?,
+        })
     }
 }
 
@@ -65,7 +73,8 @@ text_serde!(VersionId);
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Version {
-    /// Its place in the order of writes, on the hybrid clock of its writer. For the time, see [`Self::date`].
+    /// Its place in the order of writes, on the hybrid clock of its writer. For the time, see
+    /// [`Self::date`].
     pub stamp: Stamp,
     /// The node that wrote it, or the log if it was an ordered write.
     pub writer: NodeId,
@@ -73,13 +82,15 @@ pub struct Version {
     pub content: Content,
     /// All writes of this blob that its writer had seen, this one included.
     pub clock: VectorClock,
-    /// Whether it covers a version of the same second. A date in whole seconds, as in HTTP, cannot tell the two apart.
+    /// Whether it covers a version of the same second. A date in whole seconds, as in HTTP, cannot
+    /// tell the two apart.
     #[serde(default, skip_serializing_if = "is_default")]
     pub shares_second: bool,
     /// In a bucket with versioning, the link between a key and its archived versions.
     #[serde(default, skip_serializing_if = "is_default")]
     pub archive: Option<ArchiveLink>,
-    /// In a version that covers a plain part, the record that may have taken over that part's blocks.
+    /// In a version that covers a plain part, the record that may have taken over that part's
+    /// blocks.
     #[serde(default, skip_serializing_if = "is_default")]
     pub heir: Option<Box<Heir>>,
     /// The writer's signature of its request, if the write was ordered where a guest may vote.
@@ -91,8 +102,9 @@ pub struct Version {
     /// In a closed network, the signature of the GUID and all other fields.
     #[serde(default, skip_serializing_if = "is_default")]
     pub signature: Option<Box<Signature>>,
-    /// Fields of later releases: texts by their names, at most [`MAX_MORE`] bytes. A node that does not know a name
-    /// keeps its text, passes it on, and counts it as part of the version, so that nodes of different releases agree.
+    /// Fields of later releases: texts by their names, at most [`MAX_MORE`] bytes. A node that does
+    /// not know a name keeps its text, passes it on, and counts it as part of the version, so that
+    /// nodes of different releases agree.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub more: BTreeMap<String, String>,
 }
@@ -101,7 +113,10 @@ pub struct Version {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// Its stamp must be its writer's entry in its clock.
-    #[error("a blob version's timestamp differs from the writing node's entry in the version's vector clock")]
+    #[error(
+        "a blob version's timestamp differs from the writing node's entry in the version's vector \
+         clock"
+    )]
     StampNotInClock,
     /// What it covers must be older than it is.
     #[error("a blob version's timestamp is not the latest timestamp in its vector clock")]
@@ -118,7 +133,8 @@ pub enum Malformed {
     /// Media type or file name beyond [`MAX_TEXT`].
     #[error("a blob's media type or file name is longer than {MAX_TEXT} bytes")]
     TextTooLong,
-    /// A control character in a media type or file name: users cannot type it, and it takes six bytes of JSON.
+    /// A control character in a media type or file name: users cannot type it, and it takes six
+    /// bytes of JSON.
     #[error("a blob's media type or file name contains a control character")]
     ControlCharacter,
     /// Its bucket, key or headers break a rule.
@@ -158,7 +174,10 @@ impl Version {
 
     /// Its name.
     pub fn id(&self) -> VersionId {
-        VersionId { stamp: self.stamp, writer: self.writer }
+        VersionId {
+            stamp: self.stamp,
+            writer: self.writer,
+        }
     }
 
     /// Marks this version if one of those that it covers was written in the same second.
@@ -174,8 +193,8 @@ impl Version {
 
     /// Whether this version replaces `other`: its writer had seen it.
     ///
-    /// Two versions have equal clocks only after a disk was cloned. Then the greater content wins, so that every node
-    /// keeps the same one.
+    /// Two versions have equal clocks only after a disk was cloned. Then the greater content wins,
+    /// so that every node keeps the same one.
     pub fn dominates(&self, other: &Self) -> bool {
         // This check rules out most pairs of concurrent versions without comparing both clocks.
         if self.clock.entry(other.writer) < other.stamp {
@@ -193,7 +212,11 @@ impl Version {
         if self.clock.entry(self.writer) != self.stamp {
             return Err(Malformed::StampNotInClock);
         }
-        if self.clock.iter().any(|(node, stamp)| node != self.writer && stamp >= self.stamp) {
+        if self
+            .clock
+            .iter()
+            .any(|(node, stamp)| node != self.writer && stamp >= self.stamp)
+        {
             return Err(Malformed::StampNotGreatest);
         }
         if !horizon.reaches(self.stamp) {
@@ -219,7 +242,12 @@ mod tests {
         let writer = NodeId::from_public_key(&[1; 32]);
         let at = |millis: u64| {
             let stamp = Stamp(millis << 16);
-            Version::new(stamp, writer, Content::Tombstone, VectorClock::from_iter([(writer, stamp)]))
+            Version::new(
+                stamp,
+                writer,
+                Content::Tombstone,
+                VectorClock::from_iter([(writer, stamp)]),
+            )
         };
         let mut second = at(1999);
         assert!(!second.shares_second);
@@ -232,7 +260,10 @@ mod tests {
 
     #[test]
     fn the_name_of_a_version_reads_back_as_it_was_written() {
-        let version = VersionId { stamp: Stamp(77), writer: NodeId::from_public_key(&[1; 32]) };
+        let version = VersionId {
+            stamp: Stamp(77),
+            writer: NodeId::from_public_key(&[1; 32]),
+        };
         assert_eq!(version.to_string().parse(), Ok(version));
         assert!("77.x".parse::<VersionId>().is_err());
     }

@@ -1,14 +1,17 @@
 //! The admin key: the credential that a locked node writes into its data folder for its operator.
 //!
-//! A client's address proves nothing, because a proxy or tunnel on the node's machine makes every client look local.
-//! Read access to the data folder is used as proof instead. Tor and Bitcoin Core call this cookie authentication.
+//! A client's address proves nothing, because a proxy or tunnel on the node's machine makes every
+//! client look local. Read access to the data folder is used as proof instead. Tor and Bitcoin Core
+//! call this cookie authentication.
 //!
 //! 1. Only the user that runs the node can read the file. It holds one line, `ID:SECRET`.
 //! 2. Only this node accepts the key, and no other node ever learns it.
-//! 3. The id contains the fingerprint of the node's TLS key, so a client can verify the node before it sends the
-//!    secret. A node that starts with a new TLS key, for example after a restore, also gets a new admin key.
-//! 4. A node can also replace its TLS key while it runs. To clients that offer [`PROTOCOL`], it keeps proving the key
-//!    that it started with, so its admin key stays usable until the next start.
+//! 3. The id contains the fingerprint of the node's TLS key, so a client can verify the node before
+//!    it sends the secret. A node that starts with a new TLS key, for example after a restore, also
+//!    gets a new admin key.
+//! 4. A node can also replace its TLS key while it runs. To clients that offer [`PROTOCOL`], it
+//!    keeps proving the key that it started with, so its admin key stays usable until the next
+//!    start.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -22,7 +25,8 @@ use crate::clock;
 
 /// The name of the file in the data folder.
 pub const FILE_NAME: &str = "admin-key";
-/// The name by which a client says in its TLS hello (ALPN) that it wants to verify the node for an admin key.
+/// The name by which a client says in its TLS hello (ALPN) that it wants to verify the node for an
+/// admin key.
 pub const PROTOCOL: &[u8] = b"gossip-cdn-admin";
 const ID_PREFIX: &str = "admin-";
 /// The maximum number of bytes that are read from a file that claims to hold an admin key.
@@ -44,18 +48,35 @@ pub struct AdminKey {
 }
 
 impl AdminKey {
-    /// Loads the key of the node with the TLS key `node` from its data folder. Writes a new key if the file is missing,
-    /// belongs to another TLS key, or could be read by other users. Also returns whether the key is new.
+    /// Loads the key of the node with the TLS key `node` from its data folder. Writes a new key if
+    /// the file is missing, belongs to another TLS key, or could be read by other users. Also
+    /// returns whether the key is new.
     pub fn load_or_create(folder: &Path, node: NodeId) -> io::Result<(Self, bool)> {
         let file = std::path::absolute(folder.join(FILE_NAME))?;
-        let is_private = fs::symlink_metadata(&file).is_ok_and(|metadata| metadata.permissions().mode() & 0o077 == 0);
+        let is_private = fs::symlink_metadata(&file)
+            .is_ok_and(|metadata| metadata.permissions().mode() & 0o077 == 0);
         if let Some(key) = Self::read(&file).filter(|key| is_private && key.node == node) {
             return Ok((key, false));
         }
-        let key = Self { id: format!("{ID_PREFIX}{node}"), secret: Secret::new(ContentHash(clock::entropy()?).to_string()), node, file };
+        let key = Self {
+            id: format!("{ID_PREFIX}{node}"),
+            secret: Secret::new(ContentHash(clock::entropy()?).to_string()),
+            node,
+            file,
+        };
         // An existing file may have other permissions, or be a symbolic link.
-        fs::remove_file(&key.file).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&key.file)?;
+        fs::remove_file(&key.file).or_else(|error| {
+            if error.kind() == io::ErrorKind::NotFound {
+                Ok(())
+            } else {
+                Err(error)
+            }
+        })?;
+        let mut file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&key.file)?;
         writeln!(file, "{}:{}", key.id, key.secret.reveal())?;
         file.sync_all().map(|()| (key, true))
     }
@@ -64,9 +85,22 @@ impl AdminKey {
     pub fn read(file: &Path) -> Option<Self> {
         let is_plausible = file.ends_with(FILE_NAME) && file.is_file();
         let mut text = String::new();
-        is_plausible.then(|| File::open(file))?.ok()?.take(MAX_LENGTH).read_to_string(&mut text).ok()?;
-        let (id, secret) = text.trim().split_once(':').filter(|(_, secret)| secret.len() == SECRET_LENGTH)?;
-        Some(Self { id: id.to_owned(), secret: Secret::new(secret), node: Self::node_of(id)?, file: file.to_owned() })
+        is_plausible
+            .then(|| File::open(file))?
+            .ok()?
+            .take(MAX_LENGTH)
+            .read_to_string(&mut text)
+            .ok()?;
+        let (id, secret) = text
+            .trim()
+            .split_once(':')
+            .filter(|(_, secret)| secret.len() == SECRET_LENGTH)?;
+        Some(Self {
+            id: id.to_owned(),
+            secret: Secret::new(secret),
+            node: Self::node_of(id)?,
+            file: file.to_owned(),
+        })
     }
 
     /// The fingerprint in the id of an admin key; `None` for the id of any other key.

@@ -13,18 +13,34 @@ pub struct Clock {
 
 impl Clock {
     /// A clock whose monotonic part begins now.
-    #[expect(clippy::new_without_default, reason = "a clock that starts by default would hide that time is read here")]
-    #[expect(clippy::disallowed_methods, reason = "this is the place that reads OS time")]
+    #[expect(
+        clippy::new_without_default,
+        reason = "a clock that starts by default would hide that time is read here"
+    )]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this is the place that reads OS time"
+    )]
     pub fn new() -> Self {
-        Self { start: std::time::Instant::now() }
+        Self {
+            start: std::time::Instant::now(),
+        }
     }
 
     /// The current time.
-    #[expect(clippy::disallowed_methods, reason = "this is the place that reads OS time")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this is the place that reads OS time"
+    )]
     pub fn now(&self) -> Now {
         // A clock before 1970 counts as 1970. Stamps stay in order whatever the clock says.
-        let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        Now { instant: self.instant(), wall: WallTime(u64::try_from(wall.as_millis()).unwrap_or(u64::MAX)) }
+        let wall = SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default();
+        Now {
+            instant: self.instant(),
+            wall: WallTime(u64::try_from(wall.as_millis()).unwrap_or(u64::MAX)),
+        }
     }
 
     fn instant(&self) -> Instant {
@@ -45,6 +61,8 @@ pub fn entropy() -> std::io::Result<[u8; 32]> {
 /// `N` bytes from the operating system's generator.
 pub fn random_bytes<const N: usize>() -> std::io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    rand::rngs::SysRng.try_fill_bytes(&mut bytes).map_err(|fault| std::io::Error::other(format!("cannot get random bytes: {fault}")))?;
+    rand::rngs::SysRng
+        .try_fill_bytes(&mut bytes)
+        .map_err(|fault| std::io::Error::other(format!("cannot get random bytes: {fault}")))?;
     Ok(bytes)
 }

@@ -1,22 +1,31 @@
-//! Replaces a file atomically and durably: after a crash it has its old or its new bytes, and after success the new ones.
+//! Replaces a file atomically and durably: after a crash it has its old or its new bytes, and after
+//! success the new ones.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-/// Replaces or creates `path` as a file with these bytes that only this user can read. Returns it, open at its end.
+/// Replaces or creates `path` as a file with these bytes that only this user can read. Returns it,
+/// open at its end.
 ///
-/// The bytes are first written to `draft`, which must be on the same file system, and which nobody else may be using.
-/// It blocks. After an error, `path` has its old or its new bytes, and the draft is removed.
+/// The bytes are first written to `draft`, which must be on the same file system, and which nobody
+/// else may be using. It blocks. After an error, `path` has its old or its new bytes, and the draft
+/// is removed.
 pub fn replace(path: &Path, draft: &Path, bytes: &[u8]) -> io::Result<File> {
     // A draft that a crash has left may have other permissions.
     match fs::remove_file(draft) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {}
     }
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(draft)?;
-    let written = file.write_all(bytes).and_then(|()| publish(&file, draft, path));
+    let mut file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(draft)?;
+    let written = file
+        .write_all(bytes)
+        .and_then(|()| publish(&file, draft, path));
     if written.is_err() {
         // The first error is the one to report.
         fs::remove_file(draft).ok();
@@ -24,11 +33,15 @@ pub fn replace(path: &Path, draft: &Path, bytes: &[u8]) -> io::Result<File> {
     written.map(|()| file)
 }
 
-/// Syncs a file that was written at `draft`, renames it to `path`, and syncs the folder, which makes that name durable.
+/// Syncs a file that was written at `draft`, renames it to `path`, and syncs the folder, which
+/// makes that name durable.
 pub fn publish(file: &File, draft: &Path, path: &Path) -> io::Result<()> {
     file.sync_all()?;
     fs::rename(draft, path)?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let folder = path
+        .parent()
+        .filter(|folder| !folder.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
     File::open(folder)?.sync_all()
 }
 
@@ -46,9 +59,15 @@ mod tests {
             fs::write(left, "older and longer").unwrap();
             fs::set_permissions(left, fs::Permissions::from_mode(0o644)).unwrap();
         }
-        replace(&path, &draft, b"new").unwrap().write_all(b" and more").unwrap();
+        replace(&path, &draft, b"new")
+            .unwrap()
+            .write_all(b" and more")
+            .unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "new and more");
-        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
         assert!(!draft.exists());
     }
 

@@ -1,4 +1,5 @@
-//! What nodes and their clients both take from the machine: time, random bytes, and connections with or without TLS.
+//! What nodes and their clients both take from the machine: time, random bytes, and connections
+//! with or without TLS.
 //!
 //! This crate is apart from the server's, so that a client builds no web server.
 //!

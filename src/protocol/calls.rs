@@ -1,4 +1,5 @@
-//! Correlation ids, which match an asynchronous result to its request, and the type that names the target of a call.
+//! Correlation ids, which match an asynchronous result to its request, and the type that names the
+//! target of a call.
 
 pub use crate::model::member::Target;
 

@@ -1,7 +1,8 @@
-//! The input and output types through which the runtime, or the simulator, drives the protocol core.
+//! The input and output types through which the runtime, or the simulator, drives the protocol
+//! core.
 //!
-//! The core requests a call, a disk write (persist) or a download with an [`Output`] that has an id. The runtime later
-//! reports the result with an [`Input`] that has the same id.
+//! The core requests a call, a disk write (persist) or a download with an [`Output`] that has an
+//! id. The runtime later reports the result with an [`Input`] that has the same id.
 
 mod counters;
 mod writes;
@@ -37,7 +38,9 @@ use crate::model::summary::Root;
 use crate::model::time::{TimeMemory, WallTime};
 use crate::model::version::VersionId;
 use crate::store::Missing;
-use crate::wire::{Ack, Answer, Enclosure, Envelope, Heartbeat, Incompatible, Introduction, Join, Request};
+use crate::wire::{
+    Ack, Answer, Enclosure, Envelope, Heartbeat, Incompatible, Introduction, Join, Request,
+};
 
 /// What happens to a node.
 #[derive(Debug, Clone)]
@@ -75,9 +78,11 @@ pub enum Output {
     Reply(ClientCall, Reply),
     /// Make this durable; report with [`Input::Persisted`].
     Persist(Persist),
-    /// Fetch payloads from a holder, verify them, make them durable; report with [`Input::Fetched`].
+    /// Fetch payloads from a holder, verify them, make them durable; report with
+    /// [`Input::Fetched`].
     Fetch(Fetch),
-    /// Get a shard by a [`crate::placement::recipe::Recipe`]; report with [`Input::Fetched`], under the block's hash.
+    /// Get a shard by a [`crate::placement::recipe::Recipe`]; report with [`Input::Fetched`], under
+    /// the block's hash.
     FetchShard(ShardFetch),
     /// Let a throttled transfer go on at full speed, if it still runs.
     Hurry(TransferId),
@@ -89,7 +94,8 @@ pub enum Output {
     Event(Event),
     /// This core has ended: build a new one from the store.
     Stop(StoreError),
-    /// This core has ended, and its identity too: make a new key durable, then build a new core with it from the store.
+    /// This core has ended, and its identity too: make a new key durable, then build a new core
+    /// with it from the store.
     IdentityTaken(Conflict),
 }
 
@@ -157,8 +163,8 @@ pub struct Persist {
     pub id: PersistId,
     /// Records to replace. An empty one is removed.
     pub records: Vec<RecordChange>,
-    /// The present time, if these records lose versions only because other nodes lack them. The store keeps those for a
-    /// while, so that an operator can salvage them.
+    /// The present time, if these records lose versions only because other nodes lack them. The
+    /// store keeps those for a while, so that an operator can salvage them.
     pub dropped_at: Option<WallTime>,
     /// The floors, if they changed.
     pub floors: Option<Floors>,
@@ -180,8 +186,8 @@ pub struct Persist {
     pub log: Vec<crate::log::disk::LogChange>,
     /// Changes of the pins that keep the bytes of undecided writes, in this order.
     pub pins: Vec<PinChange>,
-    /// Nothing waits for this persist alone. It may go to the disk some milliseconds later, together with the next
-    /// ones.
+    /// Nothing waits for this persist alone. It may go to the disk some milliseconds later,
+    /// together with the next ones.
     pub may_wait: bool,
 }
 
@@ -192,7 +198,8 @@ pub struct RecordChange {
     pub key: RecordKey,
     /// Its versions.
     pub record: Record,
-    /// The hash of the versions. The store keeps it beside them, so that a scan of items reads no record.
+    /// The hash of the versions. The store keeps it beside them, so that a scan of items reads no
+    /// record.
     pub state: StateHash,
 }
 
@@ -207,11 +214,13 @@ pub struct Fetch {
     pub wants: Vec<Missing>,
     /// Those of them that become cache, because only readers want them.
     pub cache: Vec<ContentHash>,
-    /// If the transfer is throttled: the bytes a second that all throttled transfers may take together.
+    /// If the transfer is throttled: the bytes a second that all throttled transfers may take
+    /// together.
     pub rate: Option<NonZeroU64>,
     /// Where to look for shards if the holder has only a shard, the likeliest node first.
     pub shard_holders: Vec<Target>,
-    /// What the holder has sent already for each of `wants`, if it has. It takes the place of the holder's response.
+    /// What the holder has sent already for each of `wants`, if it has. It takes the place of the
+    /// holder's response.
     pub enclosed: Option<Vec<Enclosure>>,
 }
 
@@ -248,7 +257,8 @@ pub enum FetchError {
     Busy,
     /// The bytes do not match the hash. Misbehaviour.
     WrongBytes,
-    /// The bytes ended early. This is misbehaviour, though a holder that is killed midway looks the same.
+    /// The bytes ended early. This is misbehaviour, though a holder that is killed midway looks the
+    /// same.
     ShortBody,
     /// This node could not store the payload.
     Local,
@@ -260,24 +270,31 @@ pub enum Counting {
     /// It waits for every member that was asked.
     #[default]
     All,
-    /// It asks only the nodes that could hold a pin, and ends as soon as every payload has two copies.
+    /// It asks only the nodes that could hold a pin, and ends as soon as every payload has two
+    /// copies.
     UntilSecondCopy,
 }
 
 /// The commands of clients.
 #[derive(Debug, Clone)]
-#[expect(clippy::large_enum_variant, reason = "most commands are writes, so a box would only add an allocation")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "most commands are writes, so a box would only add an allocation"
+)]
 pub enum Command {
     /// Write, delete or restore a blob.
     Write(Write),
-    /// Wait until this node's store has every ordered write that was acknowledged anywhere before now.
+    /// Wait until this node's store has every ordered write that was acknowledged anywhere before
+    /// now.
     Barrier(Barrier),
-    /// Found the next timeline with the live trusted nodes, because a majority of the voters is lost for good. The
-    /// caller has checked that [`Barrier::Quorum`] fails.
+    /// Found the next timeline with the live trusted nodes, because a majority of the voters is
+    /// lost for good. The caller has checked that [`Barrier::Quorum`] fails.
     Recover,
-    /// Wait until the live members that this node trusts serve its record of the blob, for a second at most.
+    /// Wait until the live members that this node trusts serve its record of the blob, for a second
+    /// at most.
     MakeVisible(BlobId),
-    /// Wait until this version, which is durable here, is durable on a second node too, if a live node would keep it.
+    /// Wait until this version, which is durable here, is durable on a second node too, if a live
+    /// node would keep it.
     Replicate(Ack),
     /// Fetch this payload now, because a reader waits for it.
     Want(Missing),
@@ -289,8 +306,8 @@ pub enum Command {
     Layout(LayoutChange),
     /// Contact the node at that address.
     Introduce(String),
-    /// Contact the member with this claim, which a listed peer has shown. Unlike an introduction, this vouches for
-    /// nothing.
+    /// Contact the member with this claim, which a listed peer has shown. Unlike an introduction,
+    /// this vouches for nothing.
     Meet(Box<Member>),
     /// Issue, revoke or charge an access key.
     Ledger(LedgerChange),
@@ -302,10 +319,11 @@ pub enum Command {
     Forget(NodeId),
     /// Expel a member from this closed network, whatever its state, or all nodes of its owner.
     Expel(NodeId, Expulsion),
-    /// The operator says that this is the time. End this node's doubt, if the voters have that time.
+    /// The operator says that this is the time. End this node's doubt, if the voters have that
+    /// time.
     ConfirmTime(WallTime),
-    /// This node is about to stop, so no client waits for other nodes any more. A client that waits for copies or a
-    /// delivery gets an answer that says how far its request has come.
+    /// This node is about to stop, so no client waits for other nodes any more. A client that waits
+    /// for copies or a delivery gets an answer that says how far its request has come.
     Conclude,
     /// Leave the network, because this node stops.
     Leave,
@@ -338,8 +356,9 @@ pub struct Said {
 pub enum Standing {
     /// It waits to be delivered.
     Pending,
-    /// Its place in the common order is final: a majority has the decision on disk, and this node has everything before
-    /// it. The delivery is on its way to this node's disk; a client that reads the history from now on waits for that.
+    /// Its place in the common order is final: a majority has the decision on disk, and this node
+    /// has everything before it. The delivery is on its way to this node's disk; a client that
+    /// reads the history from now on waits for that.
     Ordered(Order),
     /// It is delivered, durably.
     Delivered(Place),
@@ -350,7 +369,8 @@ pub enum Standing {
 pub enum SayError {
     /// Too many messages wait to be delivered, or the node is joining a log.
     Full(Full),
-    /// The node is giving up its key, because another node has it too. It does not have a new one yet.
+    /// The node is giving up its key, because another node has it too. It does not have a new one
+    /// yet.
     KeyTaken,
     /// The disk failed.
     Store(StoreError),
@@ -365,7 +385,8 @@ pub enum AdoptError {
     Current,
     /// This node belonged to it before.
     Left,
-    /// The node is giving up its key, because another node has it too. It does not have a new one yet.
+    /// The node is giving up its key, because another node has it too. It does not have a new one
+    /// yet.
     KeyTaken,
     /// The disk failed.
     Store(StoreError),
@@ -382,8 +403,8 @@ pub enum Reply {
     Recover(Result<Founding, RecoverError>),
     /// To [`Command::MakeVisible`]: whether all of these members have said so.
     Visible(bool),
-    /// To [`Command::Replicate`]: on how many nodes the version is known to be durable; `None` if a live node would
-    /// keep it, but none has confirmed a copy in time.
+    /// To [`Command::Replicate`]: on how many nodes the version is known to be durable; `None` if a
+    /// live node would keep it, but none has confirmed a copy in time.
     Replicated(Option<usize>),
     /// To [`Command::Want`]: the payload is here durably, or no holder could be reached.
     Want(Result<(), NoHolder>),
@@ -395,13 +416,15 @@ pub enum Reply {
     Layout(Result<(), LayoutError>),
     /// To [`Command::Introduce`] and [`Command::Meet`].
     Introduce(Result<Member, CallError>),
-    /// To [`Command::Ledger`]. A new key or a revocation is durable on this node, and is being sent to the others.
+    /// To [`Command::Ledger`]. A new key or a revocation is durable on this node, and is being sent
+    /// to the others.
     Ledger(Result<(), LedgerError>),
     /// To [`Command::Say`].
     Say(Result<Said, SayError>),
     /// To [`Command::AdoptLog`]: done, durably.
     AdoptLog(Result<Founding, AdoptError>),
-    /// To [`Command::Forget`] and [`Command::Expel`]: the new claim, durable here, which now spreads.
+    /// To [`Command::Forget`] and [`Command::Expel`]: the new claim, durable here, which now
+    /// spreads.
     Forget(Result<Member, ForgetError>),
     /// To [`Command::ConfirmTime`]: whether there was a doubt. Its end is durable.
     ConfirmTime(Result<bool, ConfirmTimeError>),
@@ -471,25 +494,30 @@ pub struct Status {
     pub wanted: usize,
     /// Live members that have answered this node, and this node itself.
     pub live_members: usize,
-    /// The factor by which this node extends its timeouts for others when it is under strain itself: 1 when well, 8 at
-    /// worst.
+    /// The factor by which this node extends its timeouts for others when it is under strain
+    /// itself: 1 when well, 8 at worst.
     pub local_health: u32,
-    /// Why other nodes do not listen to this one, as the last of them said; `None` once one has answered.
+    /// Why other nodes do not listen to this one, as the last of them said; `None` once one has
+    /// answered.
     pub refused: Option<String>,
-    /// The addresses that have recently refused this node, and why. The rest of the network may accept it.
+    /// The addresses that have recently refused this node, and why. The rest of the network may
+    /// accept it.
     pub refusals: BTreeMap<String, String>,
-    /// The members whose protocol version did not work with this node's at their last response, and that version.
+    /// The members whose protocol version did not work with this node's at their last response, and
+    /// that version.
     pub incompatible: BTreeMap<NodeId, u32>,
-    /// The addresses that members of another closed network have claimed in recent calls, while this node was the only
-    /// node of a network that it founded. They cannot be verified.
+    /// The addresses that members of another closed network have claimed in recent calls, while
+    /// this node was the only node of a network that it founded. They cannot be verified.
     pub foreign_callers: Vec<String>,
     /// Whether other members can call it.
     pub reachability: Reachability,
     /// The live members that cannot call it at its address.
     pub blocked_callers: Vec<NodeId>,
-    /// The addresses of members without relays that have recently asked for a callback, and that it could not call.
+    /// The addresses of members without relays that have recently asked for a callback, and that it
+    /// could not call.
     pub uncallable: Vec<String>,
-    /// Its bootstrap nodes, and whether the last registration there succeeded; `None` before the first one ended.
+    /// Its bootstrap nodes, and whether the last registration there succeeded; `None` before the
+    /// first one ended.
     pub bootstraps: BTreeMap<String, Option<bool>>,
     /// Counters since the start.
     pub counters: Counters,
@@ -526,11 +554,14 @@ pub struct LogStatus {
     pub pending: usize,
     /// Whether this node has everything that a majority of the voters had.
     pub synchronised: bool,
-    /// Whether the records may lack ordered writes, until this node has compared them with another node's.
+    /// Whether the records may lack ordered writes, until this node has compared them with another
+    /// node's.
     pub lacks_records: bool,
-    /// Whether it has looked in vain for a node that is complete. Only a recovery helps if none returns.
+    /// Whether it has looked in vain for a node that is complete. Only a recovery helps if none
+    /// returns.
     pub has_no_source: bool,
-    /// Whether a trusted node belongs to another log that takes precedence. Ordered requests are then refused.
+    /// Whether a trusted node belongs to another log that takes precedence. Ordered requests are
+    /// then refused.
     pub is_superseded: bool,
     /// Whether the disk has room to apply further slots.
     pub has_room: bool,
@@ -572,7 +603,12 @@ pub enum Misbehaviour {
 
 impl Misbehaviour {
     /// All kinds.
-    pub const ALL: [Self; 4] = [Self::Malformed, Self::WrongBytes, Self::ShortBody, Self::Foreign];
+    pub const ALL: [Self; 4] = [
+        Self::Malformed,
+        Self::WrongBytes,
+        Self::ShortBody,
+        Self::Foreign,
+    ];
 
     /// Its name in JSON and metrics.
     pub fn name(self) -> &'static str {
@@ -604,7 +640,8 @@ pub enum Event {
     NoHolder(ContentHash),
     /// The node at that address refuses to exchange members, for that reason.
     NotTaken(String, String),
-    /// The node at that address does not answer this node, which has yet to meet a member of its closed network.
+    /// The node at that address does not answer this node, which has yet to meet a member of its
+    /// closed network.
     EntranceSilent(String),
     /// A member of another closed network, which claims that address, has called this lone founder.
     ForeignCaller(String),
@@ -620,7 +657,8 @@ pub enum Event {
     LogsApart(NodeId, Founding),
     /// This node found that another one has another batch in a slot, or learned more about it.
     LogForked(Fork),
-    /// A recovery has found no complete survivor with the greatest floor, so deleted objects may return.
+    /// A recovery has found no complete survivor with the greatest floor, so deleted objects may
+    /// return.
     FloorLost,
     /// A member's heartbeats have stopped, so this node calls it at once.
     Silent(NodeId),

@@ -1,9 +1,10 @@
 //! The protocol core of Gossip CDN: a deterministic, sans-io state machine.
 //!
-//! A [`Node`] is one member of the network, without sockets, files, clock or threads. Every event enters through
-//! [`Node::handle`] as an [`Input`], and every action that the node wants performed comes out as an [`Output`]. The
-//! runtime (the `gossip-cdn` binary or the simulator) performs the outputs and reports the results. The same seed and
-//! the same inputs produce the same outputs, byte for byte.
+//! A [`Node`] is one member of the network, without sockets, files, clock or threads. Every event
+//! enters through [`Node::handle`] as an [`Input`], and every action that the node wants performed
+//! comes out as an [`Output`]. The runtime (the `gossip-cdn` binary or the simulator) performs the
+//! outputs and reports the results. The same seed and the same inputs produce the same outputs,
+//! byte for byte.
 //!
 //! ```text
 //!             Input                                     Output
@@ -19,17 +20,19 @@
 //!
 //! # The contract
 //!
-//! 1. After `handle`, call [`Node::deadline`] and send [`Input::Tick`] no later than that time. An earlier tick is
-//!    harmless.
-//! 2. The runtime writes each [`Persist`] (a set of changes to the store) atomically, in the order given, and reports
-//!    its completion with [`Input::Persisted`]. Until then, the core holds back every reply, new version and new
-//!    incarnation number that depends on the write. Only a client's message for the consensus log may be sent earlier.
-//!    This is safe because its id is never reused.
-//! 3. If such a write fails, the core stops ([`Output::Stop`]) and the runtime builds a new core from the store.
-//! 4. If another node uses this node's key, the core stops ([`Output::IdentityTaken`]) and the runtime builds a new
-//!    core with a new key.
-//! 5. Payloads (the contents of files) never pass through the core. The core only says which payload to fetch from
-//!    which node.
+//! 1. After `handle`, call [`Node::deadline`] and send [`Input::Tick`] no later than that time. An
+//!    earlier tick is harmless.
+//! 2. The runtime writes each [`Persist`] (a set of changes to the store) atomically, in the order
+//!    given, and reports its completion with [`Input::Persisted`]. Until then, the core holds back
+//!    every reply, new version and new incarnation number that depends on the write. Only a
+//!    client's message for the consensus log may be sent earlier. This is safe because its id is
+//!    never reused.
+//! 3. If such a write fails, the core stops ([`Output::Stop`]) and the runtime builds a new core
+//!    from the store.
+//! 4. If another node uses this node's key, the core stops ([`Output::IdentityTaken`]) and the
+//!    runtime builds a new core with a new key.
+//! 5. Payloads (the contents of files) never pass through the core. The core only says which
+//!    payload to fetch from which node.
 //!
 //! # The layers
 //!
@@ -62,8 +65,9 @@ pub mod writes;
 pub use gossip_cdn_model as model;
 pub use io::{Command, Event, Input, Output, Persist, Reply};
 pub use model::{
-    BlobId, Block, Content, ContentHash, Instant, Member, MemberState, NetworkId, NetworkTime, NodeId, Now, Payload, PublicKey,
-    Reachability, Record, Sha256Digest, Stamp, StoreError, VectorClock, Version, VersionId, WallTime, planted,
+    BlobId, Block, Content, ContentHash, Instant, Member, MemberState, NetworkId, NetworkTime,
+    NodeId, Now, Payload, PublicKey, Reachability, Record, Sha256Digest, Stamp, StoreError,
+    VectorClock, Version, VersionId, WallTime, planted,
 };
 pub use node::{Config, Identity, Node};
 pub use store::Store;

@@ -1,19 +1,20 @@
-//! The top-level state machine of a node, which combines all parts of the protocol behind one entry point.
+//! The top-level state machine of a node, which combines all parts of the protocol behind one entry
+//! point.
 //!
-//! [`Node::handle`] dispatches an input to the state machine that it concerns, and then does the work that has become
-//! due: calls, payload transfers, push gossip (rumors) and write acknowledgements (acks). The crate documentation
-//! describes the contract with the runtime.
+//! [`Node::handle`] dispatches an input to the state machine that it concerns, and then does the
+//! work that has become due: calls, payload transfers, push gossip (rumors) and write
+//! acknowledgements (acks). The crate documentation describes the contract with the runtime.
 //!
-//! A crash must not make a node forget something that it has told others. These rules say what the node may send before
-//! the data is on its own disk:
+//! A crash must not make a node forget something that it has told others. These rules say what the
+//! node may send before the data is on its own disk:
 //!
-//! 1. A version that this node has written is sent (in rumors, reconciliation or replies) only after
-//!    [`Input::Persisted`] reports that the version is durable.
+//! 1. A version that this node has written is sent (in rumors, reconciliation or replies) only
+//!    after [`Input::Persisted`] reports that the version is durable.
 //! 2. The node announces a new incarnation number only after the number is durable.
 //! 3. The node sends an ack only when both the record and its payload are durable.
 //! 4. Data from other nodes may be forwarded immediately.
-//! 5. The node's ordered messages are sent while the disk is still writing them. If a crash loses these messages, their
-//!    ids are not reused.
+//! 5. The node's ordered messages are sent while the disk is still writing them. If a crash loses
+//!    these messages, their ids are not reused.
 
 mod apart;
 mod catch_up;
@@ -51,8 +52,8 @@ pub use self::missed::MissedRestrictions;
 pub use self::readiness::{Acceptance, STARTUP_WAIT};
 use crate::calls::{ClientCall, OwnCall, PeerCall, PersistId, Sequence};
 use crate::io::{
-    CallError, Counters, Event, ForgetError, Input, Misbehaviour, NoHolder, Outbox, Output, Persist, Refusal, Reply, Unavailable,
-    WriteError, Written,
+    CallError, Counters, Event, ForgetError, Input, Misbehaviour, NoHolder, Outbox, Output,
+    Persist, Refusal, Reply, Unavailable, WriteError, Written,
 };
 use crate::log::conflict::Conflict;
 use crate::log::replica::{LogPurpose, Replica};
@@ -116,14 +117,16 @@ pub struct Config {
     pub votes: bool,
     /// How much of the log of ordered writes this node keeps.
     pub retention: Retention,
-    /// Whether this node has joined with an empty disk, and had not taken its place yet when it was stopped.
+    /// Whether this node has joined with an empty disk, and had not taken its place yet when it was
+    /// stopped.
     pub is_newcomer: bool,
     /// This node's place in a closed network; `None` in an open one.
     pub credentials: Option<Credentials>,
 }
 
 impl Config {
-    /// A node of an open network that has no bootstrap node, sends no heartbeats and founds nothing.
+    /// A node of an open network that has no bootstrap node, sends no heartbeats and founds
+    /// nothing.
     pub fn new(cluster: &str, address: String) -> Self {
         Self {
             cluster: cluster.into(),
@@ -155,7 +158,8 @@ pub struct Identity {
 #[derive(Debug, Clone)]
 enum Purpose {
     Exchange(NodeId),
-    /// Takes the place of an exchange with a member of a closed network that may not know this node yet.
+    /// Takes the place of an exchange with a member of a closed network that may not know this node
+    /// yet.
     Admission(NodeId),
     Sync(NodeId, SyncPurpose),
     /// Whether the whole lists are exchanged.
@@ -206,13 +210,26 @@ struct After {
 }
 
 impl After {
-    /// The disk failed. Clients that wait for this persist get an error, and no one ever hears of the changes.
+    /// The disk failed. Clients that wait for this persist get an error, and no one ever hears of
+    /// the changes.
     fn fail(self, error: &StoreError, out: &mut Outbox) {
-        let calls = self.write.map(|(call, ..)| call).into_iter().chain(self.replies.into_iter().map(|(call, _)| call));
-        out.extend(calls.map(|call| Output::Reply(call, Reply::Write(Err(WriteError::Store(error.clone()))))));
-        let forget = self.forgotten.map(|(call, _)| Output::Reply(call, Reply::Forget(Err(ForgetError::Store(error.clone())))));
+        let calls = self
+            .write
+            .map(|(call, ..)| call)
+            .into_iter()
+            .chain(self.replies.into_iter().map(|(call, _)| call));
+        out.extend(
+            calls.map(|call| {
+                Output::Reply(call, Reply::Write(Err(WriteError::Store(error.clone()))))
+            }),
+        );
+        let forget = self.forgotten.map(|(call, _)| {
+            Output::Reply(call, Reply::Forget(Err(ForgetError::Store(error.clone()))))
+        });
         out.extend(forget);
-        out.extend(self.granted.map(|call| Output::Reply(call, Reply::Ledger(Err(LedgerError::Store(error.clone()))))));
+        out.extend(self.granted.map(|call| {
+            Output::Reply(call, Reply::Ledger(Err(LedgerError::Store(error.clone()))))
+        }));
     }
 }
 
@@ -288,9 +305,11 @@ pub struct Node<S> {
     ids: Sequence,
     next_refill: Instant,
     refill_after: Option<crate::model::ids::ContentHash>,
-    /// Shows that this node is out of its closed network. It then neither calls others nor answers them.
+    /// Shows that this node is out of its closed network. It then neither calls others nor answers
+    /// them.
     expelled: Option<Expulsion>,
-    /// Members that are expelled as soon as they have no vote, at that time at the latest, and who waits for it.
+    /// Members that are expelled as soon as they have no vote, at that time at the latest, and who
+    /// waits for it.
     expelling: Vec<(ClientCall, Member, Instant)>,
     /// When the next node that was expelled may be sent the proof of it.
     next_proof: Instant,
@@ -300,7 +319,8 @@ pub struct Node<S> {
     refusals: Incidents<String>,
     /// The protocol versions of incompatible members; at most one entry for each member.
     incompatible: BTreeMap<NodeId, u32>,
-    /// Members of another closed network that have called this node while it was the only node of its own.
+    /// Members of another closed network that have called this node while it was the only node of
+    /// its own.
     foreign_callers: Incidents<()>,
     readiness: readiness::Readiness,
     missed: MissedRestrictions,
@@ -315,8 +335,8 @@ pub struct Node<S> {
 }
 
 impl<S: Store> Node<S> {
-    /// Builds a node over `store`; `members` and `introduced` are what it remembers of others. Counts the store's items
-    /// once.
+    /// Builds a node over `store`; `members` and `introduced` are what it remembers of others.
+    /// Counts the store's items once.
     ///
     /// The same `seed` and inputs give the same outputs.
     pub fn new(
@@ -338,22 +358,44 @@ impl<S: Store> Node<S> {
         };
         let hasher = ItemHasher::new(&config.cluster);
         // What the node knows from before it came into a closed network does not count there.
-        let (own, mut members): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| member.id == me.id);
+        let (own, mut members): (Vec<_>, Vec<_>) =
+            members.into_iter().partition(|member| member.id == me.id);
         members.retain(|member| config.credentials.is_none() == member.proof.is_none());
         let stored = members.len();
         if let Some(credentials) = &config.credentials {
-            members = members.into_iter().filter_map(|member| secret::still_admitted(&credentials.node, member)).collect();
+            members = members
+                .into_iter()
+                .filter_map(|member| secret::still_admitted(&credentials.node, member))
+                .collect();
         }
-        let expects_members = members.len() < stored || config.credentials.as_ref().is_some_and(|own| !own.node.began_alone());
-        let network = config.credentials.as_ref().map(|credentials| credentials.node.network);
-        let expelled =
-            own.iter().find_map(|own| own.expulsion().filter(|expulsion| network.is_some_and(|network| expulsion.holds(network, own))));
+        let expects_members = members.len() < stored
+            || config
+                .credentials
+                .as_ref()
+                .is_some_and(|own| !own.node.began_alone());
+        let network = config
+            .credentials
+            .as_ref()
+            .map(|credentials| credentials.node.network);
+        let expelled = own.iter().find_map(|own| {
+            own.expulsion()
+                .filter(|expulsion| network.is_some_and(|network| expulsion.holds(network, own)))
+        });
         let is_new = (identity.incarnation == 1 || config.is_newcomer) && network.is_some();
         let relays = own.first().map_or(vec![], |own| own.relays().to_vec());
-        let me = if let Some(credentials) = &config.credentials { credentials.sign_claim_with(me, relays) } else { me };
+        let me = if let Some(credentials) = &config.credentials {
+            credentials.sign_claim_with(me, relays)
+        } else {
+            me
+        };
         Ok(Self {
-            log: Replica::new(me.id, config.voters, store.log(), now.instant)?.with(config.votes, config.retention),
-            log_clients: LogClients::new(config.found && me.may_vote(), config.bootstraps.is_empty() && introduced.is_empty(), now.instant),
+            log: Replica::new(me.id, config.voters, store.log(), now.instant)?
+                .with(config.votes, config.retention),
+            log_clients: LogClients::new(
+                config.found && me.may_vote(),
+                config.bootstraps.is_empty() && introduced.is_empty(),
+                now.instant,
+            ),
             // With fewer voters, two founders could each be a majority of their own.
             standalone: config.standalone && config.voters >= 3,
             votes: config.votes,
@@ -418,8 +460,8 @@ impl<S: Store> Node<S> {
         self.membership.me().id
     }
 
-    /// This core follows one that ended with its identity: it continues the counters, and keeps its new key whatever
-    /// others say.
+    /// This core follows one that ended with its identity: it continues the counters, and keeps its
+    /// new key whatever others say.
     pub fn follow(&mut self, counters: Counters) {
         self.counters = counters;
         self.uniqueness.be_sure();
@@ -452,7 +494,8 @@ impl<S: Store> Node<S> {
         self.counters
     }
 
-    /// Handles an input and appends the resulting outputs to `out`. `own` is the time on this node's own clocks.
+    /// Handles an input and appends the resulting outputs to `out`. `own` is the time on this
+    /// node's own clocks.
     pub fn handle(&mut self, own: Now, input: Input, out: &mut Outbox) {
         if let Some(error) = &self.stopped {
             refuse(error, false, input, &self.cluster, out);
@@ -509,14 +552,25 @@ impl<S: Store> Node<S> {
             Input::Command(call, command) => self.on_command(now, call, command, out)?,
             Input::Request(call, request) => {
                 let answer = self.on_request(now, call, request, out)?;
-                let ended = self.renounced.as_ref().map(|_| Refusal::Stopped { cluster: self.cluster.clone() });
-                out.extend(ended.map(Err).or(answer).map(|answer| Output::Answer(call, answer)));
+                let ended = self.renounced.as_ref().map(|_| Refusal::Stopped {
+                    cluster: self.cluster.clone(),
+                });
+                out.extend(
+                    ended
+                        .map(Err)
+                        .or(answer)
+                        .map(|answer| Output::Answer(call, answer)),
+                );
             }
             Input::Answered(call, result) => self.on_answered(now, call, result, out)?,
             Input::Joined(call, result) => self.on_joined(now, call, result, out),
-            Input::Persisted(persist_id, result) => self.on_persisted(now, persist_id, result, out)?,
+            Input::Persisted(persist_id, result) => {
+                self.on_persisted(now, persist_id, result, out)?
+            }
             Input::Fetched(transfer, results) => self.on_fetched(now, transfer, results, out),
-            Input::Inspected(call, whole) => self.with_placement(now, out, |placement, cx| placement.on_inspected(cx, call, &whole))?,
+            Input::Inspected(call, whole) => self.with_placement(now, out, |placement, cx| {
+                placement.on_inspected(cx, call, &whole)
+            })?,
             Input::Datagram(bytes) => self.on_datagram(now, &bytes, out),
         }
         Ok(())
@@ -529,7 +583,9 @@ impl<S: Store> Node<S> {
         result: Result<(), StoreError>,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        let Some(after) = self.after.remove(&persist_id) else { return Ok(()) };
+        let Some(after) = self.after.remove(&persist_id) else {
+            return Ok(());
+        };
         if let Err(error) = result {
             after.fail(&error, out);
             self.placement.on_persist_failed(persist_id, out);
@@ -540,10 +596,25 @@ impl<S: Store> Node<S> {
         self.on_log_persisted(now, persist_id, out)?;
         self.writes.on_persisted(persist_id);
         self.answer_visibility_waits(&after.keys, out)?;
-        out.extend(after.replies.into_iter().map(|(call, reply)| Output::Reply(call, reply)));
-        out.extend(after.forgotten.map(|(call, member)| Output::Reply(call, Reply::Forget(Ok(member)))));
-        out.extend(after.granted.map(|call| Output::Reply(call, Reply::Ledger(Ok(())))));
-        self.with_placement(now, out, |placement, cx| placement.on_persisted(cx, persist_id, &after.keys))?;
+        out.extend(
+            after
+                .replies
+                .into_iter()
+                .map(|(call, reply)| Output::Reply(call, reply)),
+        );
+        out.extend(
+            after
+                .forgotten
+                .map(|(call, member)| Output::Reply(call, Reply::Forget(Ok(member)))),
+        );
+        out.extend(
+            after
+                .granted
+                .map(|call| Output::Reply(call, Reply::Ledger(Ok(())))),
+        );
+        self.with_placement(now, out, |placement, cx| {
+            placement.on_persisted(cx, persist_id, &after.keys)
+        })?;
         self.owed.reconsider(after.keys);
         if let Some(incarnation) = after.incarnation {
             self.membership.raise(incarnation);
@@ -552,7 +623,9 @@ impl<S: Store> Node<S> {
                 self.counters.refutations += 1;
                 out.push(Output::Event(Event::Refuted(incarnation)));
             }
-            self.sync.rumors().spread_member(self.membership.me().id, None);
+            self.sync
+                .rumors()
+                .spread_member(self.membership.me().id, None);
         }
         if let Some((call, written, key, copying)) = after.write {
             self.with_sync(now, out, |sync, cx| sync.push_fresh(cx, key, &[]));
@@ -562,10 +635,24 @@ impl<S: Store> Node<S> {
     }
 
     /// Answers the client of a write that is durable here, or lets it wait for its copies.
-    fn acknowledge(&mut self, now: Now, call: ClientCall, written: Written, copying: Copying, out: &mut Outbox) {
+    fn acknowledge(
+        &mut self,
+        now: Now,
+        call: ClientCall,
+        written: Written,
+        copying: Copying,
+        out: &mut Outbox,
+    ) {
         if copying.wanted > 1 && !self.concluding && !self.leaving && self.renounced.is_none() {
             let key = self.records.key(written.blob);
-            self.copies.wait(call, written, key, copying.wanted, now.instant, now.instant + copying.timeout);
+            self.copies.wait(
+                call,
+                written,
+                key,
+                copying.wanted,
+                now.instant,
+                now.instant + copying.timeout,
+            );
         } else {
             out.push(Output::Reply(call, Reply::Write(Ok(written))));
         }
@@ -575,18 +662,31 @@ impl<S: Store> Node<S> {
     fn end(&mut self, error: StoreError, last_output: Output, out: &mut Outbox) {
         let is_key_taken = matches!(last_output, Output::IdentityTaken(_));
         self.log_clients.stop(&error, is_key_taken, out);
-        self.stop_writes(&if is_key_taken { WriteError::KeyTaken } else { WriteError::Store(error.clone()) }, out);
+        self.stop_writes(
+            &if is_key_taken {
+                WriteError::KeyTaken
+            } else {
+                WriteError::Store(error.clone())
+            },
+            out,
+        );
         for (persist_id, after) in std::mem::take(&mut self.after) {
             after.fail(&error, out);
             self.placement.on_persist_failed(persist_id, out);
         }
         for purpose in std::mem::take(&mut self.calls).into_values() {
             if let Purpose::Introduction(_, Some(call)) = purpose {
-                out.push(Output::Reply(call, Reply::Introduce(Err(CallError::Refused(error.to_string())))));
+                out.push(Output::Reply(
+                    call,
+                    Reply::Introduce(Err(CallError::Refused(error.to_string()))),
+                ));
             }
         }
         for (call, ..) in std::mem::take(&mut self.expelling) {
-            out.push(Output::Reply(call, Reply::Forget(Err(ForgetError::Store(error.clone())))));
+            out.push(Output::Reply(
+                call,
+                Reply::Forget(Err(ForgetError::Store(error.clone()))),
+            ));
         }
         self.end_waits(out);
         for (call, search) in std::mem::take(&mut self.searches) {
@@ -596,8 +696,8 @@ impl<S: Store> Node<S> {
         self.stopped = Some(error);
     }
 
-    /// Stops all fetches, probes and pushes. Clients that wait for copies get the number reached; clients that wait for
-    /// a payload learn that there is no holder.
+    /// Stops all fetches, probes and pushes. Clients that wait for copies get the number reached;
+    /// clients that wait for a payload learn that there is no holder.
     fn end_waits(&mut self, out: &mut Outbox) {
         self.end_vouches(Instant(u64::MAX), out);
         self.stop_writes(&WriteError::Unavailable(Unavailable::Stopping), out);
@@ -617,24 +717,39 @@ impl<S: Store> Node<S> {
 
     fn envelope<T>(&self, body: T) -> Envelope<T> {
         let me = self.membership.me();
-        Envelope { version: VERSION, cluster: self.cluster.clone(), sender: me.id, incarnation: me.incarnation, body }
+        Envelope {
+            version: VERSION,
+            cluster: self.cluster.clone(),
+            sender: me.id,
+            incarnation: me.incarnation,
+            body,
+        }
     }
 
     /// Counts and reports a peer's misbehaviour.
     fn misbehaved(&mut self, sender: NodeId, kind: Misbehaviour, what: String, out: &mut Outbox) {
         let known = self.misbehaviour.contains_key(&(sender, kind));
-        let sender = if known || self.misbehaviour.len() < MAX_SENDERS { sender } else { NodeId(uuid::Uuid::nil()) };
+        let sender = if known || self.misbehaviour.len() < MAX_SENDERS {
+            sender
+        } else {
+            NodeId(uuid::Uuid::nil())
+        };
         *self.misbehaviour.entry((sender, kind)).or_default() += 1;
         out.push(Output::Event(Event::Misbehaved(sender, kind, what)));
     }
 
-    /// Persists the changed members that this node has met, and reports the new state of every changed member.
+    /// Persists the changed members that this node has met, and reports the new state of every
+    /// changed member.
     fn keep_members(&mut self, mut changed: Vec<Member>, refute: Option<u64>, out: &mut Outbox) {
         let refute = refute.filter(|_| !self.leaving);
         if self.renounced.is_some() || changed.is_empty() && refute.is_none() {
             return;
         }
-        out.extend(changed.iter().map(|member| Output::Event(Event::MemberChanged(member.id, member.state))));
+        out.extend(
+            changed
+                .iter()
+                .map(|member| Output::Event(Event::MemberChanged(member.id, member.state))),
+        );
         // Nobody can invent members of a closed network, and it must not forget any.
         changed.retain(|member| self.membership.has_met(member.id) || member.proof.is_some());
         if changed.is_empty() && refute.is_none() {
@@ -643,15 +758,29 @@ impl<S: Store> Node<S> {
         if refute.is_some() {
             self.membership.health.on_strain();
         }
-        let after = After { incarnation: refute, ..After::default() };
-        self.persist(Persist { members: changed, incarnation: refute, ..Persist::default() }, after, out);
+        let after = After {
+            incarnation: refute,
+            ..After::default()
+        };
+        self.persist(
+            Persist {
+                members: changed,
+                incarnation: refute,
+                ..Persist::default()
+            },
+            after,
+            out,
+        );
     }
 
     /// Asks for a change to be made durable, and numbers it. `after` says what to do then.
     fn persist(&mut self, persist: Persist, after: After, out: &mut Outbox) -> PersistId {
         let persist_id = PersistId(self.ids.next());
         self.after.insert(persist_id, after);
-        out.push(Output::Persist(Persist { id: persist_id, ..persist }));
+        out.push(Output::Persist(Persist {
+            id: persist_id,
+            ..persist
+        }));
         persist_id
     }
 
@@ -671,5 +800,9 @@ impl<S: Store> Node<S> {
 
 /// Tells the clients that waited for a payload that no holder could be reached.
 fn reply_no_holder(waiters: Vec<ClientCall>, out: &mut Outbox) {
-    out.extend(waiters.into_iter().map(|call| Output::Reply(call, Reply::Want(Err(NoHolder)))));
+    out.extend(
+        waiters
+            .into_iter()
+            .map(|call| Output::Reply(call, Reply::Want(Err(NoHolder)))),
+    );
 }

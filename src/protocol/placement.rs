@@ -1,21 +1,25 @@
-//! Replica placement: decides which nodes store each payload (file content), and maintains the replication factor.
+//! Replica placement: decides which nodes store each payload (file content), and maintains the
+//! replication factor.
 //!
 //! Each block of a file is a payload of its own, with keepers of its own.
 //!
-//! Every node stores all metadata records, but the bytes of a payload are stored only by its **keepers**. The
-//! replication factor (the `copies` setting) says how many keepers there are, and [rendezvous
-//! hashing](crate::model::layout::rendezvous) selects them. With an erasure code, the keepers of a large block have a
-//! **shard** each instead (`coding`). A **piece** is a whole copy or a shard.
+//! Every node stores all metadata records, but the bytes of a payload are stored only by its
+//! **keepers**. The replication factor (the `copies` setting) says how many keepers there are, and
+//! [rendezvous hashing](crate::model::layout::rendezvous) selects them. With an erasure code, the
+//! keepers of a large block have a **shard** each instead (`coding`). A **piece** is a whole copy
+//! or a shard.
 //!
-//! `Placement` is the state machine that repairs missing copies, hands off surplus ones, tracks the capacity of nodes
-//! and enforces quotas. Beside it, [`transfer`] schedules downloads from peers and [`acks`] counts the copies of a
-//! write.
+//! `Placement` is the state machine that repairs missing copies, hands off surplus ones, tracks the
+//! capacity of nodes and enforces quotas. Beside it, [`transfer`] schedules downloads from peers
+//! and [`acks`] counts the copies of a write.
 //!
-//! 1. The layout consists of the replication settings and each node's capacity. Nodes with the same layout compute the
-//!    same keepers. Nodes whose layouts differ may move more data than necessary, but lose none: a node gives up a
-//!    replica only in a handoff, after enough other nodes have confirmed their replicas.
-//! 2. If every node has to store every payload, for example because there are no more nodes than `copies`,
-//!    `Placement::copies` is `None`. No repair is needed then: each node simply fetches every payload that it lacks.
+//! 1. The layout consists of the replication settings and each node's capacity. Nodes with the same
+//!    layout compute the same keepers. Nodes whose layouts differ may move more data than
+//!    necessary, but lose none: a node gives up a replica only in a handoff, after enough other
+//!    nodes have confirmed their replicas.
+//! 2. If every node has to store every payload, for example because there are no more nodes than
+//!    `copies`, `Placement::copies` is `None`. No repair is needed then: each node simply fetches
+//!    every payload that it lacks.
 
 pub mod acks;
 mod coding;
@@ -51,7 +55,9 @@ use crate::model::item::RecordKey;
 use crate::model::layout::code::Code;
 use crate::model::layout::rendezvous::{Candidate, Ranking};
 use crate::model::layout::retention::KeepingChange;
-use crate::model::layout::{Layout, LayoutError, NetworkSettings, PlacementConfig, PlacementStatus};
+use crate::model::layout::{
+    Layout, LayoutError, NetworkSettings, PlacementConfig, PlacementStatus,
+};
 use crate::model::owner::OwnerId;
 use crate::model::time::{Instant, Now};
 use crate::store::{Missing, Store};
@@ -77,7 +83,8 @@ pub(crate) struct Context<'a, S> {
 pub(crate) enum Effect {
     /// Call that peer, and report the result with [`Placement::on_answer`].
     Call(Target, Request, NodeId, PlacementPurpose),
-    /// Make this durable, and report it with [`Placement::on_persisted`]. Acks may then be due for that record.
+    /// Make this durable, and report it with [`Placement::on_persisted`]. Acks may then be due for
+    /// that record.
     Persist(Persist, Option<RecordKey>),
     Answer(PeerCall, Answer),
     /// Push that record to a peer, and ask for that ack.
@@ -106,7 +113,8 @@ struct Pending {
     arranged: Option<ClientCall>,
     /// The persist hands off copies, so their marks end with it.
     unmarks: bool,
-    /// The payloads whose keeping it changes. A repair round meanwhile has seen their old state, so they get another.
+    /// The payloads whose keeping it changes. A repair round meanwhile has seen their old state, so
+    /// they get another.
     changed: Vec<ContentHash>,
 }
 
@@ -121,8 +129,11 @@ impl<S> Context<'_, S> {
 
     /// Calls a peer. Returns false if its address is unknown.
     fn call(&mut self, peer: NodeId, request: Request, purpose: PlacementPurpose) -> bool {
-        let Some(target) = self.members.target(peer) else { return false };
-        self.effects.push(Effect::Call(target, request, peer, purpose));
+        let Some(target) = self.members.target(peer) else {
+            return false;
+        };
+        self.effects
+            .push(Effect::Call(target, request, peer, purpose));
         true
     }
 }
@@ -130,11 +141,15 @@ impl<S> Context<'_, S> {
 impl PlacementPurpose {
     /// Whether the answer is of the kind that this call expects.
     pub(crate) fn expects(self, answer: &Answer) -> bool {
-        matches!((self, answer), (Self::Layout, Answer::Layout(_)) | (Self::ReplicaCount(_) | Self::Handoff(_), Answer::Keeps(_)))
+        matches!(
+            (self, answer),
+            (Self::Layout, Answer::Layout(_))
+                | (Self::ReplicaCount(_) | Self::Handoff(_), Answer::Keeps(_))
+        )
     }
 
-    /// Whether a timeout says that the peer may be down. A layout spreads news about members, so its failures would
-    /// feed on each other, and a keeper may still be reading a large payload.
+    /// Whether a timeout says that the peer may be down. A layout spreads news about members, so
+    /// its failures would feed on each other, and a keeper may still be reading a large payload.
     pub(crate) fn detects_failures(self) -> bool {
         matches!(self, Self::ReplicaCount(_))
     }
@@ -158,11 +173,14 @@ pub(crate) struct Placement {
     overdrawn: BTreeSet<OwnerId>,
     /// Since when this node has missed each candidate that is not live.
     absent: BTreeMap<NodeId, Instant>,
-    /// Only other nodes can repair a payload, for example because this one has no room. Its next offer makes them look.
+    /// Only other nodes can repair a payload, for example because this one has no room. Its next
+    /// offer makes them look.
     needs_relief: bool,
-    /// Whether the store had shards at the last look. They need repair rounds even if this node keeps everything.
+    /// Whether the store had shards at the last look. They need repair rounds even if this node
+    /// keeps everything.
     has_shards: bool,
-    /// How many suspects had come back late at the last look. A sweep follows each change, and hands off the surplus ones.
+    /// How many suspects had come back late at the last look. A sweep follows each change, and
+    /// hands off the surplus ones.
     late_returns: u64,
     repair_queue: RepairQueue,
     shard_queue: ShardQueue,
@@ -180,18 +198,34 @@ pub(crate) struct Placement {
 
 impl Placement {
     pub(crate) fn new(config: PlacementConfig, layout: Layout) -> Self {
-        Self { config, fingerprint: layout.fingerprint(), layout, ..Self::default() }
+        Self {
+            config,
+            fingerprint: layout.fingerprint(),
+            layout,
+            ..Self::default()
+        }
     }
 
-    /// When the next repair round may begin. One repair round runs at a time, with the handoff that follows from it.
+    /// When the next repair round may begin. One repair round runs at a time, with the handoff that
+    /// follows from it.
     fn repair_due(&self) -> Option<Instant> {
         let is_free = !self.counts.contains_key(&None) && !self.handoff.is_under_way();
-        self.repair_queue.deadline().filter(|_| is_free).map(|at| at.max(self.next_round))
+        self.repair_queue
+            .deadline()
+            .filter(|_| is_free)
+            .map(|at| at.max(self.next_round))
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let round = self.repair_due().or(self.handoff.deadline());
-        [round, self.second_copies.deadline(), self.shard_queue.deadline(self.next_fetch)].into_iter().flatten().min()
+        [
+            round,
+            self.second_copies.deadline(),
+            self.shard_queue.deadline(self.next_fetch),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Whether changes of payloads need repair rounds.
@@ -220,18 +254,39 @@ impl Placement {
 
     /// How far placement is.
     pub(crate) fn status(&self) -> PlacementStatus {
-        let Placement { repair_queue, candidates, .. } = self;
+        let Placement {
+            repair_queue,
+            candidates,
+            ..
+        } = self;
         let (open, short) = repair_queue.counts();
-        PlacementStatus { settings: self.settings(), candidates: candidates.clone(), short, open, is_sweeping: repair_queue.is_sweeping() }
+        PlacementStatus {
+            settings: self.settings(),
+            candidates: candidates.clone(),
+            short,
+            open,
+            is_sweeping: repair_queue.is_sweeping(),
+        }
     }
 
-    /// The other live nodes at which placement may have put a payload, the likeliest first; `None` if this node is to
-    /// keep everything.
-    pub(crate) fn likely_holders(&self, members: &Membership, hash: ContentHash, size: u64) -> Option<Vec<NodeId>> {
+    /// The other live nodes at which placement may have put a payload, the likeliest first; `None`
+    /// if this node is to keep everything.
+    pub(crate) fn likely_holders(
+        &self,
+        members: &Membership,
+        hash: ContentHash,
+        size: u64,
+    ) -> Option<Vec<NodeId>> {
         let (copies, ranking) = (self.copies?, Ranking::new(hash, &self.candidates));
         let mut holders = self.possible_keepers(&ranking, copies, size);
         let former = ranking.keepers(FORMER, |candidate| !holders.contains(&candidate.id));
-        holders.extend(self.candidates.iter().filter(|candidate| !candidate.offer.gives()).map(|candidate| candidate.id).chain(former));
+        holders.extend(
+            self.candidates
+                .iter()
+                .filter(|candidate| !candidate.offer.gives())
+                .map(|candidate| candidate.id)
+                .chain(former),
+        );
         holders.retain(|id| members.is_live(*id));
         Some(holders)
     }
@@ -239,7 +294,11 @@ impl Placement {
     /// The nodes that may have to keep a piece of a payload, whether it is coded or not.
     fn possible_keepers(&self, ranking: &Ranking<'_>, copies: usize, size: u64) -> Vec<NodeId> {
         let mut keepers = ranking.possible_keepers(copies, size);
-        for id in self.code_for_size(size).into_iter().flat_map(|code| self.possible_keepers_with(code, ranking, size)) {
+        for id in self
+            .code_for_size(size)
+            .into_iter()
+            .flat_map(|code| self.possible_keepers_with(code, ranking, size))
+        {
             if !keepers.contains(&id) {
                 keepers.push(id);
             }
@@ -247,15 +306,19 @@ impl Placement {
         keepers
     }
 
-    /// Whether this node has to keep a payload that no full node keeps already. If one does, a repair round ends the
-    /// extra copy.
+    /// Whether this node has to keep a payload that no full node keeps already. If one does, a
+    /// repair round ends the extra copy.
     pub(crate) fn is_keeper(&self, me: NodeId, hash: ContentHash, size: u64) -> bool {
         let is_able = |candidate: &Candidate| candidate.offer.fits(size);
-        self.copies.is_none_or(|copies| Ranking::new(hash, &self.candidates).keepers(copies, is_able).contains(&me))
+        self.copies.is_none_or(|copies| {
+            Ranking::new(hash, &self.candidates)
+                .keepers(copies, is_able)
+                .contains(&me)
+        })
     }
 
-    /// The peers to ask for acks of a version: its keepers, if only the nodes that answer count. `None` if any peer
-    /// will do.
+    /// The peers to ask for acks of a version: its keepers, if only the nodes that answer count.
+    /// `None` if any peer will do.
     pub(crate) fn receivers(
         &self,
         members: &Membership,
@@ -265,21 +328,33 @@ impl Placement {
         if self.copies.is_none() {
             return Ok(None);
         }
-        let Some(Missing { hash, size, .. }) = records.promised_block(ack)? else { return Ok(None) };
-        Ok(self.other_keepers(members, hash, |candidate| candidate.offer.fits(size) && members.is_probed(candidate.id)))
+        let Some(Missing { hash, size, .. }) = records.promised_block(ack)? else {
+            return Ok(None);
+        };
+        Ok(self.other_keepers(members, hash, |candidate| {
+            candidate.offer.fits(size) && members.is_probed(candidate.id)
+        }))
     }
 
-    /// The peers that keep a payload, if only this node and the able peers count. `None` if every node keeps
-    /// everything. A write sends its further copies to these peers, so that no copy has to move afterwards.
-    fn other_keepers(&self, members: &Membership, hash: ContentHash, is_able: impl Fn(&Candidate) -> bool) -> Option<Vec<NodeId>> {
+    /// The peers that keep a payload, if only this node and the able peers count. `None` if every
+    /// node keeps everything. A write sends its further copies to these peers, so that no copy has
+    /// to move afterwards.
+    fn other_keepers(
+        &self,
+        members: &Membership,
+        hash: ContentHash,
+        is_able: impl Fn(&Candidate) -> bool,
+    ) -> Option<Vec<NodeId>> {
         let copies = self.copies?;
         let me = members.me().id;
-        let mut keepers = Ranking::new(hash, &self.candidates).keepers(copies, |candidate| candidate.id == me || is_able(candidate));
+        let mut keepers = Ranking::new(hash, &self.candidates)
+            .keepers(copies, |candidate| candidate.id == me || is_able(candidate));
         keepers.retain(|id| *id != me);
         Some(keepers)
     }
 
-    /// A peer wants an ack. This node keeps the payload even if it is no keeper, until the keepers have it.
+    /// A peer wants an ack. This node keeps the payload even if it is no keeper, until the keepers
+    /// have it.
     pub(crate) fn keep_for_ack(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -290,7 +365,9 @@ impl Placement {
         if self.copies.is_none() {
             return Ok(());
         }
-        let Some(missing) = cx.records.promised_block(ack)? else { return Ok(()) };
+        let Some(missing) = cx.records.promised_block(ack)? else {
+            return Ok(());
+        };
         if self.is_beyond_share(cx.members, cx.records.store(), key, 0) {
             return Ok(());
         }
@@ -298,29 +375,57 @@ impl Placement {
             None => _ = cx.transfers.want(missing, &[from], None, cx.now.instant),
             Some(copy) if copy.is_kept => {}
             Some(_) => {
-                let (persist_id, keeping) = (PersistId(cx.ids.next()), vec![(missing.hash, KeepingChange::Keep)]);
-                self.persists.insert(persist_id, Pending { changed: vec![missing.hash], ..Pending::default() });
-                cx.effects.push(Effect::Persist(Persist { id: persist_id, keeping, ..Persist::default() }, Some(key)));
+                let (persist_id, keeping) = (
+                    PersistId(cx.ids.next()),
+                    vec![(missing.hash, KeepingChange::Keep)],
+                );
+                self.persists.insert(
+                    persist_id,
+                    Pending {
+                        changed: vec![missing.hash],
+                        ..Pending::default()
+                    },
+                );
+                cx.effects.push(Effect::Persist(
+                    Persist {
+                        id: persist_id,
+                        keeping,
+                        ..Persist::default()
+                    },
+                    Some(key),
+                ));
             }
         }
         Ok(())
     }
 
     /// A transfer has brought a payload.
-    pub(crate) fn on_fetched(&mut self, now: Instant, records: &Records<impl Store>, hash: ContentHash) {
+    pub(crate) fn on_fetched(
+        &mut self,
+        now: Instant,
+        records: &Records<impl Store>,
+        hash: ContentHash,
+    ) {
         // The settings may have changed while a payload came as cache.
         if self.needs_repair() || self.fingerprint.is_some() && records.keeps(hash) == Ok(false) {
             self.repair_queue.note(hash, now);
         }
     }
 
-    /// No node could provide a payload. A repair round wants it again if this node still has to keep it.
+    /// No node could provide a payload. A repair round wants it again if this node still has to
+    /// keep it.
     pub(crate) fn on_no_holder(&mut self, now: Instant, hash: ContentHash) {
         self.repair_queue.include(hash, now);
     }
 
     /// A call has ended; `answer` is `None` if it failed.
-    pub(crate) fn on_answer(&mut self, cx: &mut Context<'_, impl Store>, peer: NodeId, purpose: PlacementPurpose, answer: Option<Answer>) {
+    pub(crate) fn on_answer(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        peer: NodeId,
+        purpose: PlacementPurpose,
+        answer: Option<Answer>,
+    ) {
         let keeps = match answer {
             Some(Answer::Layout(theirs)) => return self.merge_layout(cx, peer, theirs),
             Some(Answer::Keeps(keeps)) => Some(keeps),
@@ -329,18 +434,35 @@ impl Placement {
         match purpose {
             PlacementPurpose::Layout => {}
             PlacementPurpose::ReplicaCount(client) => self.on_counted(peer, client, keeps),
-            PlacementPurpose::Handoff(number) => self.handoff.on_answer(peer, number, keeps.unwrap_or_default()),
+            PlacementPurpose::Handoff(number) => {
+                self.handoff
+                    .on_answer(peer, number, keeps.unwrap_or_default())
+            }
         }
     }
 
-    fn persist(&mut self, cx: &mut Context<'_, impl Store>, persist: Persist, mut pending: Pending) {
+    fn persist(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        persist: Persist,
+        mut pending: Pending,
+    ) {
         let persist_id = PersistId(cx.ids.next());
-        pending.changed.extend(persist.keeping.iter().map(|(hash, _)| *hash));
+        pending
+            .changed
+            .extend(persist.keeping.iter().map(|(hash, _)| *hash));
         self.persists.insert(persist_id, pending);
-        cx.effects.push(Effect::Persist(Persist { id: persist_id, ..persist }, None));
+        cx.effects.push(Effect::Persist(
+            Persist {
+                id: persist_id,
+                ..persist
+            },
+            None,
+        ));
     }
 
-    /// Any persist of the node is on disk. The payloads of its records, `keys`, go in the repair queue.
+    /// Any persist of the node is on disk. The payloads of its records, `keys`, go in the repair
+    /// queue.
     pub(crate) fn on_persisted(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -348,7 +470,11 @@ impl Placement {
         keys: &[RecordKey],
     ) -> Result<(), StoreError> {
         let pending = self.persists.remove(&persist_id).unwrap_or_default();
-        cx.effects.extend(pending.arranged.map(|call| Effect::Output(Output::Reply(call, Reply::Layout(Ok(()))))));
+        cx.effects.extend(
+            pending
+                .arranged
+                .map(|call| Effect::Output(Output::Reply(call, Reply::Layout(Ok(()))))),
+        );
         if pending.unmarks {
             self.handoff.unmark();
         }
@@ -358,11 +484,15 @@ impl Placement {
                 self.repair_queue.note(block.hash, cx.now.instant);
             }
         }
-        pending.changed.into_iter().for_each(|hash| self.repair_queue.note(hash, cx.now.instant));
+        pending
+            .changed
+            .into_iter()
+            .for_each(|hash| self.repair_queue.note(hash, cx.now.instant));
         Ok(())
     }
 
-    /// An upload or a pin may have turned a cached copy into a kept one, although no new version names it.
+    /// An upload or a pin may have turned a cached copy into a kept one, although no new version
+    /// names it.
     pub(crate) fn reconsider(&mut self, hash: ContentHash, now: Instant) {
         if self.needs_repair() {
             self.repair_queue.note(hash, now);
@@ -371,13 +501,23 @@ impl Placement {
 
     /// A persist of the node will never be on disk.
     pub(crate) fn on_persist_failed(&mut self, persist_id: PersistId, out: &mut Outbox) {
-        let client = self.persists.remove(&persist_id).and_then(|pending| pending.arranged);
-        out.extend(client.map(|call| Output::Reply(call, Reply::Layout(Err(LayoutError::Stopped)))));
+        let client = self
+            .persists
+            .remove(&persist_id)
+            .and_then(|pending| pending.arranged);
+        out.extend(
+            client.map(|call| Output::Reply(call, Reply::Layout(Err(LayoutError::Stopped)))),
+        );
     }
 
     /// The node stops, so clients get no count and peers no answer.
     pub(crate) fn stop(&mut self, out: &mut Outbox) {
-        out.extend(std::mem::take(&mut self.counts).into_keys().flatten().map(|call| Output::Reply(call, Reply::Count(None))));
+        out.extend(
+            std::mem::take(&mut self.counts)
+                .into_keys()
+                .flatten()
+                .map(|call| Output::Reply(call, Reply::Count(None))),
+        );
         self.handoff.refuse_all(out);
     }
 }

@@ -16,7 +16,10 @@ pub(crate) struct Schedule<K> {
 
 impl<K> Default for Schedule<K> {
     fn default() -> Self {
-        Self { moments: BTreeMap::new(), order: BTreeSet::new() }
+        Self {
+            moments: BTreeMap::new(),
+            order: BTreeSet::new(),
+        }
     }
 }
 

@@ -1,8 +1,8 @@
-//! The synchronous trait through which the protocol core reads from disk. The real store and the simulator both
-//! implement it.
+//! The synchronous trait through which the protocol core reads from disk. The real store and the
+//! simulator both implement it.
 //!
-//! Writes are not part of the trait. They are outputs ([`crate::io::Output::Persist`]) that complete asynchronously, so
-//! the core never waits for a write.
+//! Writes are not part of the trait. They are outputs ([`crate::io::Output::Persist`]) that
+//! complete asynchronously, so the core never waits for a write.
 
 pub mod memory;
 
@@ -46,7 +46,10 @@ impl Missing {
 
     /// Its hash and its size.
     pub fn block(&self) -> Block {
-        Block { hash: self.hash, size: self.size }
+        Block {
+            hash: self.hash,
+            size: self.size,
+        }
     }
 }
 
@@ -64,13 +67,20 @@ pub trait Store {
     /// Counts all committed items into a summary.
     fn count(&self, hasher: &SketchHasher) -> Result<Summary, StoreError> {
         let mut summary = Summary::new(hasher.clone());
-        self.items(first_key(KeyHash(0)), usize::MAX)?.into_iter().for_each(|(_, item)| summary.add(item));
+        self.items(first_key(KeyHash(0)), usize::MAX)?
+            .into_iter()
+            .for_each(|(_, item)| summary.add(item));
         Ok(summary)
     }
 
-    /// Committed records from `from` on, in the order of their keys. Stops at `limit` records, or once it has read
-    /// about `budget` bytes, but returns at least one record if there is one.
-    fn records(&self, from: RecordKey, limit: usize, budget: usize) -> Result<Vec<(RecordKey, Record)>, StoreError> {
+    /// Committed records from `from` on, in the order of their keys. Stops at `limit` records, or
+    /// once it has read about `budget` bytes, but returns at least one record if there is one.
+    fn records(
+        &self,
+        from: RecordKey,
+        limit: usize,
+        budget: usize,
+    ) -> Result<Vec<(RecordKey, Record)>, StoreError> {
         let (mut records, mut bytes) = (Vec::new(), 0);
         for (key, _) in self.items(from, limit)? {
             if bytes >= budget && !records.is_empty() {
@@ -98,11 +108,18 @@ pub trait Store {
     /// Whether the payload is here durably.
     fn holds(&self, hash: ContentHash) -> Result<bool, StoreError>;
 
-    /// At most `limit` payloads that committed records name and this node lacks, after `after` in the order of hashes.
-    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreError>;
+    /// At most `limit` payloads that committed records name and this node lacks, after `after` in
+    /// the order of hashes.
+    fn missing(&self, after: Option<ContentHash>, limit: usize)
+    -> Result<Vec<Missing>, StoreError>;
 
     /// At most `limit` committed records that name a payload, from `from` on.
-    fn claimants(&self, hash: ContentHash, from: KeyHash, limit: usize) -> Result<Vec<RecordKey>, StoreError>;
+    fn claimants(
+        &self,
+        hash: ContentHash,
+        from: KeyHash,
+        limit: usize,
+    ) -> Result<Vec<RecordKey>, StoreError>;
 
     /// The copy of a payload, if it is here durably.
     fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreError>;
@@ -121,17 +138,26 @@ pub trait Store {
     /// The committed names of a payload; `None` if no live version names it.
     fn names(&self, hash: ContentHash) -> Result<Option<Names>, StoreError>;
 
-    /// At most `limit` payloads that committed records claim, here or not, after `after` in the order of hashes.
-    fn claimed(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreError>;
+    /// At most `limit` payloads that committed records claim, here or not, after `after` in the
+    /// order of hashes.
+    fn claimed(
+        &self,
+        after: Option<ContentHash>,
+        limit: usize,
+    ) -> Result<Vec<ContentHash>, StoreError>;
 
     /// At most `limit` missing payloads whose kept copy or shard was damaged.
     fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreError>;
 
     /// At most `limit` payloads whose collection is deferred, after `after` in the order of hashes.
-    fn deferred(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreError>;
+    fn deferred(
+        &self,
+        after: Option<ContentHash>,
+        limit: usize,
+    ) -> Result<Vec<ContentHash>, StoreError>;
 
-    /// Whether the store waits for a payload: its copy was damaged, a part of it has come, or the bytes of a covered
-    /// version stay until it comes.
+    /// Whether the store waits for a payload: its copy was damaged, a part of it has come, or the
+    /// bytes of a covered version stay until it comes.
     fn awaits(&self, hash: ContentHash) -> Result<bool, StoreError>;
 
     /// Bytes of the live versions whose GUIDs name a guest.
@@ -146,15 +172,17 @@ pub trait Store {
     /// Bytes of all payloads here.
     fn payload_bytes(&self) -> Result<u64, StoreError>;
 
-    /// Whether the disk still has its reserve free after writing so many records. If not, the node accepts only
-    /// deletions from others.
+    /// Whether the disk still has its reserve free after writing so many records. If not, the node
+    /// accepts only deletions from others.
     fn has_room(&self, records: usize) -> bool;
 
-    /// Whether half of the reserve is still free. The log may use the other half, so that a full network can delete.
+    /// Whether half of the reserve is still free. The log may use the other half, so that a full
+    /// network can delete.
     fn has_room_for_log(&self) -> bool;
 
-    /// Whether the disk cannot keep up with the writes. If so, records from others wait for a later exchange, so that a
-    /// client's write does not wait behind them. The pages of a newcomer's snapshot do not wait.
+    /// Whether the disk cannot keep up with the writes. If so, records from others wait for a later
+    /// exchange, so that a client's write does not wait behind them. The pages of a newcomer's
+    /// snapshot do not wait.
     fn is_behind(&self) -> bool;
 
     /// The ledger of access keys.
@@ -166,18 +194,38 @@ pub trait Store {
     /// All committed pins. Read once at a start.
     fn pins(&self) -> Result<Vec<Pin>, StoreError>;
 
-    /// The ids of at most `limit` committed archived versions of a key from before that stamp, the newest first.
-    fn archived(&self, owner: OwnerId, bucket: &str, key: &str, before: Stamp, limit: usize) -> Result<Vec<ObjectVersionId>, StoreError> {
+    /// The ids of at most `limit` committed archived versions of a key from before that stamp, the
+    /// newest first.
+    fn archived(
+        &self,
+        owner: OwnerId,
+        bucket: &str,
+        key: &str,
+        before: Stamp,
+        limit: usize,
+    ) -> Result<Vec<ObjectVersionId>, StoreError> {
         let records = self.records(first_key(KeyHash(0)), usize::MAX, usize::MAX)?;
-        let winners = records.iter().filter(|(at, _)| at.blob.owner() == Some(owner)).filter_map(|(_, record)| record.winner());
-        let mut versions: Vec<_> =
-            winners.filter(|winner| winner.content.is_archived() && winner.content.place() == Some((bucket, key))).collect();
+        let winners = records
+            .iter()
+            .filter(|(at, _)| at.blob.owner() == Some(owner))
+            .filter_map(|(_, record)| record.winner());
+        let mut versions: Vec<_> = winners
+            .filter(|winner| {
+                winner.content.is_archived() && winner.content.place() == Some((bucket, key))
+            })
+            .collect();
         versions.retain(|version| version.written() < before);
         versions.sort_by_key(|version| version.written());
-        Ok(versions.iter().rev().take(limit).filter_map(|version| version.content.version_id()).collect())
+        Ok(versions
+            .iter()
+            .rev()
+            .take(limit)
+            .filter_map(|version| version.content.version_id())
+            .collect())
     }
 
-    /// Whether a committed key of that bucket, other than its settings, is live or has an archived version.
+    /// Whether a committed key of that bucket, other than its settings, is live or has an archived
+    /// version.
     fn has_objects(&self, owner: OwnerId, bucket: &str) -> Result<bool, StoreError>;
 
     /// The log.

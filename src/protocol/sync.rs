@@ -1,15 +1,16 @@
 //! Anti-entropy: how the records of all nodes converge (eventual consistency).
 //!
-//! A record is the metadata of one blob. A write adds a version to the node's [`records`], and [`rumors`] (push gossip)
-//! carry it to other nodes within moments. Every second, each node also compares a hash of its records with a random
-//! peer. This detects whatever the rumors missed, and set [`reconciliation`] repairs the difference. A node that lacks
-//! most records copies a [`snapshot`] first.
+//! A record is the metadata of one blob. A write adds a version to the node's [`records`], and
+//! [`rumors`] (push gossip) carry it to other nodes within moments. Every second, each node also
+//! compares a hash of its records with a random peer. This detects whatever the rumors missed, and
+//! set [`reconciliation`] repairs the difference. A node that lacks most records copies a
+//! [`snapshot`] first.
 //!
-//! `RecordSync` is the state machine that combines these parts. The node merges the records that they bring, because it
-//! must first check who may write them.
+//! `RecordSync` is the state machine that combines these parts. The node merges the records that
+//! they bring, because it must first check who may write them.
 //!
-//! There is no read repair, read quorum or hinted handoff. A read uses the node's own record, and a node that was down
-//! catches up through anti-entropy.
+//! There is no read repair, read quorum or hinted handoff. A read uses the node's own record, and a
+//! node that was down catches up through anti-entropy.
 
 pub(crate) mod catch_up;
 mod exchange;
@@ -74,7 +75,8 @@ pub(crate) enum SyncPurpose {
     Show,
 }
 
-/// The state machine that decides which records this node sends to which peer, and which it asks for.
+/// The state machine that decides which records this node sends to which peer, and which it asks
+/// for.
 #[derive(Debug, Default)]
 pub(crate) struct RecordSync {
     rumors: RumorQueues,
@@ -86,28 +88,45 @@ pub(crate) struct RecordSync {
     exchanged: BTreeSet<NodeId>,
     next_exchange: Instant,
     last_compared: Instant,
-    /// When this node last compared records without room on its disk, and how many differences it had found by then.
+    /// When this node last compared records without room on its disk, and how many differences it
+    /// had found by then.
     last_without_room: Option<(Instant, u64)>,
 }
 
 impl RecordSync {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { next_exchange: now, ..Self::default() }
+        Self {
+            next_exchange: now,
+            ..Self::default()
+        }
     }
 
     /// The next time at which something becomes due. There is always another exchange.
     pub(crate) fn deadline(&self) -> Instant {
-        let timers = [self.visibility.deadline(), self.rumors.deadline(), self.snapshot.deadline()];
-        timers.into_iter().flatten().fold(self.next_exchange, Instant::min)
+        let timers = [
+            self.visibility.deadline(),
+            self.rumors.deadline(),
+            self.snapshot.deadline(),
+        ];
+        timers
+            .into_iter()
+            .flatten()
+            .fold(self.next_exchange, Instant::min)
     }
 
-    /// The queues of push gossip. News about members and requests for acks travel in the same calls as records.
+    /// The queues of push gossip. News about members and requests for acks travel in the same calls
+    /// as records.
     pub(crate) fn rumors(&mut self) -> &mut RumorQueues {
         &mut self.rumors
     }
 
     /// Pushes a fresh record to a few random live peers, but not to those it came from.
-    pub(crate) fn push_fresh(&mut self, cx: &mut Context<'_, impl Store>, key: RecordKey, except: &[NodeId]) {
+    pub(crate) fn push_fresh(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        key: RecordKey,
+        except: &[NodeId],
+    ) {
         let record = cx.records.record(key).unwrap_or_default();
         let mut except = except.to_vec();
         except.extend(record.versions().iter().map(|version| version.writer));
@@ -116,8 +135,12 @@ impl RecordSync {
         }
     }
 
-    /// Pushes news of members to a few random live peers if it is due, and calls the peers for which rumors wait.
-    pub(crate) fn send_rumors(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
+    /// Pushes news of members to a few random live peers if it is due, and calls the peers for
+    /// which rumors wait.
+    pub(crate) fn send_rumors(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+    ) -> Result<(), StoreError> {
         if let Some(news) = self.rumors.due_news(cx.now) {
             for peer in cx.members.pick_some(FAN_OUT, &news.except(), cx.rng) {
                 self.rumors.push_news(peer, &news);
@@ -131,30 +154,52 @@ impl RecordSync {
             let batch = self.rumors.take(peer, MAX_RECORDS);
             let mut keys: VecDeque<RecordKey> = batch.keys.into();
             let records = fill(&mut keys, cx.records)?;
-            // Records that wait for the disk are pushed again once it has them. The rest goes with the next call.
-            let (acks, later): (Vec<_>, Vec<_>) = batch.acks.into_iter().partition(|ack| records.iter().any(|entry| entry.id == ack.id));
+            // Records that wait for the disk are pushed again once it has them. The rest goes with
+            // the next call.
+            let (acks, later): (Vec<_>, Vec<_>) = batch
+                .acks
+                .into_iter()
+                .partition(|ack| records.iter().any(|entry| entry.id == ack.id));
             self.rumors.put_back(peer, keys, later);
-            let members: Vec<Member> = batch.members.iter().filter_map(|id| cx.members.claim(*id)).collect();
+            let members: Vec<Member> = batch
+                .members
+                .iter()
+                .filter_map(|id| cx.members.claim(*id))
+                .collect();
             let suspicions = batch.suspicions;
             if records.is_empty() && members.is_empty() && suspicions.is_empty() {
                 self.rumors.on_ended(peer, true);
                 continue;
             }
-            let request = Request::Rumors(Rumors { records, acks, members, suspicions });
-            cx.effects.push(Effect::Call(target, request, peer, SyncPurpose::Rumors));
+            let request = Request::Rumors(Rumors {
+                records,
+                acks,
+                members,
+                suspicions,
+            });
+            cx.effects
+                .push(Effect::Call(target, request, peer, SyncPurpose::Rumors));
         }
         Ok(())
     }
 
     /// A call has brought no answer.
-    pub(crate) fn on_failed(&mut self, cx: &mut Context<'_, impl Store>, peer: NodeId, purpose: SyncPurpose, error: &CallError) {
+    pub(crate) fn on_failed(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        peer: NodeId,
+        purpose: SyncPurpose,
+        error: &CallError,
+    ) {
         let is_busy = *error == CallError::Busy;
         match purpose {
             SyncPurpose::Reconcile(step) if self.reconciliation.is_current(&step) => {
                 cx.counters.reconciliations_refused += u64::from(is_busy);
                 self.end_reconciliation(cx);
             }
-            SyncPurpose::Snapshot(asked) if self.snapshot.asked(peer) == Some(asked) => self.snapshot.on_failed(peer, is_busy, cx.now),
+            SyncPurpose::Snapshot(asked) if self.snapshot.asked(peer) == Some(asked) => {
+                self.snapshot.on_failed(peer, is_busy, cx.now)
+            }
             SyncPurpose::Reconcile(_) | SyncPurpose::Snapshot(_) => {}
             SyncPurpose::Rumors => self.rumors.on_ended(peer, false),
             SyncPurpose::Show => self.on_show_ended(cx, peer, false),

@@ -1,4 +1,5 @@
-//! The wire protocol between nodes: the JSON bodies of HTTP requests and responses under `/gossip/`.
+//! The wire protocol between nodes: the JSON bodies of HTTP requests and responses under
+//! `/gossip/`.
 //!
 //! Frequent fields have short names (see also proposal 0003):
 //!
@@ -14,16 +15,16 @@
 //!
 //! The table uses these terms:
 //!
-//! - The *root* is a hash of all records. A *fingerprint* is a hash of other state, which nodes compare in the same
-//!   way.
+//! - The *root* is a hash of all records. A *fingerprint* is a hash of other state, which nodes
+//!   compare in the same way.
 //! - A *sketch* is the invertible Bloom lookup table of a node's records.
 //! - A node is *occupied* while it reconciles with another peer or copies a snapshot.
 //! - A log is *young* if nothing has been decided or delivered in it.
 //! - The *layout* holds the replication settings and the nodes' capacities.
 //! - The *ledger* lists the issued access keys and the revocations.
 //!
-//! Every list has a maximum length, and every number must lie within the [`Horizon`]. The receiver rejects a message
-//! that exceeds these limits as malformed.
+//! Every list has a maximum length, and every number must lie within the [`Horizon`]. The receiver
+//! rejects a message that exceeds these limits as malformed.
 
 mod calls;
 mod compatibility;
@@ -44,19 +45,23 @@ pub use calls::{Answer, Kind, Request};
 pub use compatibility::{Incompatible, VERSION, check_version};
 pub use grants::Grants;
 pub use heartbeat::{Heartbeat, HeartbeatError, MAX_DATAGRAM};
-pub use members::{Introduction, JOIN_PERIOD, Join, MemberList, MembersRequest, Probe, Probed, Program};
+pub use members::{
+    Introduction, JOIN_PERIOD, Join, MemberList, MembersRequest, Probe, Probed, Program,
+};
 pub use payloads::{Ack, Acks, Holds, HoldsAnswer, PayloadRequest, PayloadsRequest};
 pub use placement::{HandoffRequest, Keeps, MAX_COUNTED, MAX_REPORTED_SHARDS};
 pub use records::{
-    CellsAnswer, CellsRequest, Compared, Completeness, Digest, ItemsAnswer, ItemsRequest, PartitionsAnswer, PartitionsRequest,
-    RecordsAnswer, RecordsRequest, SketchesAnswer, SketchesRequest,
+    CellsAnswer, CellsRequest, Compared, Completeness, Digest, ItemsAnswer, ItemsRequest,
+    PartitionsAnswer, PartitionsRequest, RecordsAnswer, RecordsRequest, SketchesAnswer,
+    SketchesRequest,
 };
 use serde::{Deserialize, Serialize};
 pub use shards::{HashesRequest, Inventory, MAX_STRIPES, StripesRequest, UnverifiedRequest};
 pub use snapshot::{SnapshotAnswer, SnapshotRequest};
 pub use writes::{
-    Enclosure, Freeze, Frozen, Garbage, LastVote, LastVoteRequest, MAX_PINS, MAX_PINS_ASKED, MAX_REQUEST_BYTES, PinAnswer, PinRequest,
-    PinState, Submission, Submitted, WantedPin, WriteRequest,
+    Enclosure, Freeze, Frozen, Garbage, LastVote, LastVoteRequest, MAX_PINS, MAX_PINS_ASKED,
+    MAX_REQUEST_BYTES, PinAnswer, PinRequest, PinState, Submission, Submitted, WantedPin,
+    WriteRequest,
 };
 
 use crate::model::horizon::{BeyondHorizon, Horizon};
@@ -65,22 +70,27 @@ use crate::model::member::{Member, Suspicion};
 use crate::model::record::{Record, is_within_limits};
 use crate::model::version::Malformed;
 
-/// Largest body of a peer's message, in bytes: a page of records and the largest single record fit, and so does a
-/// slot with five versions that have the longest lists.
+/// Largest body of a peer's message, in bytes: a page of records and the largest single record fit,
+/// and so does a slot with five versions that have the longest lists.
 pub const MAX_BODY: usize = 14 << 20;
-const _: () = assert!(crate::model::grant::ledger::MAX_SIZE + 1024 <= MAX_BODY, "a ledger and its envelope fit into a call");
+const _: () = assert!(
+    crate::model::grant::ledger::MAX_SIZE + 1024 <= MAX_BODY,
+    "a ledger and its envelope fit into a call"
+);
 /// Most records in one message.
 pub const MAX_RECORDS: usize = 512;
-/// Most versions in the records of one message. Records that fill [`RECORDS_BUDGET`], and one more record, have fewer.
+/// Most versions in the records of one message. Records that fill [`RECORDS_BUDGET`], and one more
+/// record, have fewer.
 const MAX_VERSIONS_SAID: usize = 4096;
-/// Records are added to a message until they take about so many bytes. A client's write may have to wait while a node
-/// handles such a message.
+/// Records are added to a message until they take about so many bytes. A client's write may have to
+/// wait while a node handles such a message.
 pub const RECORDS_BUDGET: usize = 256 << 10;
 /// Most records in one page of a snapshot: what a core merges in some milliseconds.
 pub const SNAPSHOT_PAGE: usize = 1024;
 /// Most items in one answer.
 pub const MAX_ITEMS: usize = 4096;
-/// How many cells the answer to an exchange carries. Twelve differences usually decode from them, and they cost 1.1 KB.
+/// How many cells the answer to an exchange carries. Twelve differences usually decode from them,
+/// and they cost 1.1 KB.
 pub const FIRST_CELLS: usize = 32;
 /// Most cells in one answer: 1.1 MB.
 pub const MAX_CELLS_SENT: usize = 32_768;
@@ -128,27 +138,37 @@ fn is_nobody(node: &NodeId) -> bool {
 impl<T> Envelope<T> {
     /// The same without the name of its sender.
     pub fn unnamed(self) -> Self {
-        Self { sender: nobody(), ..self }
+        Self {
+            sender: nobody(),
+            ..self
+        }
     }
 }
 
 impl Envelope<()> {
     /// An envelope of the same sender with that message.
     pub fn saying<T>(&self, body: T) -> Envelope<T> {
-        Envelope { version: self.version, cluster: self.cluster.clone(), sender: self.sender, incarnation: self.incarnation, body }
+        Envelope {
+            version: self.version,
+            cluster: self.cluster.clone(),
+            sender: self.sender,
+            incarnation: self.incarnation,
+            body,
+        }
     }
 }
 
 impl<T: Rules> Envelope<T> {
-    /// Checks bounds and the rules of records, members and messages. A message that fails changes nothing.
+    /// Checks bounds and the rules of records, members and messages. A message that fails changes
+    /// nothing.
     pub fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         horizon.counts([self.incarnation])?;
         self.body.validate(horizon)
     }
 }
 
-/// The head of an [`Envelope`] alone. It is read first, so that a message of another cluster or version is recognised
-/// whatever its body.
+/// The head of an [`Envelope`] alone. It is read first, so that a message of another cluster or
+/// version is recognised whatever its body.
 #[derive(Debug, Clone, Deserialize)]
 pub struct EnvelopeHead {
     /// Protocol version.
@@ -238,15 +258,34 @@ pub enum BodyError {
 }
 
 fn at_most(found: usize, bound: usize) -> Result<(), BodyError> {
-    if found <= bound { Ok(()) } else { Err(BodyError::TooMany { found, bound }) }
+    if found <= bound {
+        Ok(())
+    } else {
+        Err(BodyError::TooMany { found, bound })
+    }
 }
 
-fn validate_entries(entries: &[RecordEntry], bound: usize, horizon: Horizon) -> Result<(), BodyError> {
+fn validate_entries(
+    entries: &[RecordEntry],
+    bound: usize,
+    horizon: Horizon,
+) -> Result<(), BodyError> {
     at_most(entries.len(), bound)?;
-    at_most(entries.iter().map(|entry| entry.versions.versions().len()).sum(), MAX_VERSIONS_SAID)?;
+    at_most(
+        entries
+            .iter()
+            .map(|entry| entry.versions.versions().len())
+            .sum(),
+        MAX_VERSIONS_SAID,
+    )?;
     for entry in entries {
         entry.versions.validate(horizon)?;
-        entry.versions.versions().iter().try_for_each(|version| version.content.fits(entry.id)).map_err(Malformed::from)?;
+        entry
+            .versions
+            .versions()
+            .iter()
+            .try_for_each(|version| version.content.fits(entry.id))
+            .map_err(Malformed::from)?;
         if !is_within_limits(entry.versions.versions(), 0) {
             return Err(Malformed::RecordTooLarge.into());
         }
@@ -265,7 +304,11 @@ impl Rules for Rumors {
         at_most(self.acks.len(), MAX_ACKS)?;
         members::validate_members(&self.members, MAX_FRESH_MEMBERS, horizon)?;
         at_most(self.suspicions.len(), MAX_FRESH_MEMBERS)?;
-        horizon.counts(self.suspicions.iter().map(|suspicion| suspicion.incarnation))?;
+        horizon.counts(
+            self.suspicions
+                .iter()
+                .map(|suspicion| suspicion.incarnation),
+        )?;
         validate_entries(&self.records, MAX_RECORDS, horizon)
     }
 }
@@ -280,54 +323,153 @@ mod tests {
 
     fn envelope<T>(body: T) -> Envelope<T> {
         let sender = NodeId::from_public_key(&[1; 32]);
-        Envelope { version: VERSION, cluster: "gossip-cdn".into(), sender, incarnation: 1_000, body }
+        Envelope {
+            version: VERSION,
+            cluster: "gossip-cdn".into(),
+            sender,
+            incarnation: 1_000,
+            body,
+        }
     }
 
     #[test]
     fn an_idle_exchange_is_small_and_reads_back() {
-        let digest =
-            envelope(Digest { root: Root { sum: u128::MAX, count: 10_000_000 }, members: 7, log: Some(u64::MAX), occupied: false });
+        let digest = envelope(Digest {
+            root: Root {
+                sum: u128::MAX,
+                count: 10_000_000,
+            },
+            members: 7,
+            log: Some(u64::MAX),
+            occupied: false,
+        });
         let json = serde_json::to_string(&digest).expect("serialises");
         assert!(json.len() <= 200, "{json}");
-        assert_eq!(serde_json::from_str::<Envelope<Digest>>(&json).expect("reads"), digest);
+        assert_eq!(
+            serde_json::from_str::<Envelope<Digest>>(&json).expect("reads"),
+            digest
+        );
         let answer = serde_json::to_string(&envelope(Compared::default())).expect("serialises");
         assert!(answer.len() <= 90, "{answer}");
     }
 
     #[test]
     fn packed_lists_read_back_and_hostile_ones_are_refused() {
-        let items = vec![Item { key: KeyHash(1), state: StateHash(2) }, Item { key: KeyHash(u64::MAX), state: StateHash(0) }];
-        let items = ItemsAnswer { items, next: Some(9), complete: None };
+        let items = vec![
+            Item {
+                key: KeyHash(1),
+                state: StateHash(2),
+            },
+            Item {
+                key: KeyHash(u64::MAX),
+                state: StateHash(0),
+            },
+        ];
+        let items = ItemsAnswer {
+            items,
+            next: Some(9),
+            complete: None,
+        };
         let json = serde_json::to_string(&items).expect("serialises");
-        assert_eq!(serde_json::from_str::<ItemsAnswer>(&json).expect("reads"), items);
-        let cells = CellsAnswer { cells: vec![Cell { items: u128::MAX - 5, checks: 7, count: 0xff01 }, Cell::default()] };
+        assert_eq!(
+            serde_json::from_str::<ItemsAnswer>(&json).expect("reads"),
+            items
+        );
+        let cells = CellsAnswer {
+            cells: vec![
+                Cell {
+                    items: u128::MAX - 5,
+                    checks: 7,
+                    count: 0xff01,
+                },
+                Cell::default(),
+            ],
+        };
         let json = serde_json::to_string(&cells).expect("serialises");
-        assert_eq!(serde_json::from_str::<CellsAnswer>(&json).expect("reads"), cells);
-        let roots = PartitionsAnswer { roots: vec![Root { sum: 1 << 100, count: 3 }; PARTITIONS], complete: None };
+        assert_eq!(
+            serde_json::from_str::<CellsAnswer>(&json).expect("reads"),
+            cells
+        );
+        let roots = PartitionsAnswer {
+            roots: vec![
+                Root {
+                    sum: 1 << 100,
+                    count: 3
+                };
+                PARTITIONS
+            ],
+            complete: None,
+        };
         let json = serde_json::to_string(&roots).expect("serialises");
-        assert_eq!(serde_json::from_str::<PartitionsAnswer>(&json).expect("reads"), roots);
-        for hostile in [r#"{"items":"é"}"#, r#"{"items":"AAAA"}"#, r#"{"items":"AAAAAAAAAAAAAAAAAAAAAA=="}"#, r#"{"items":5}"#] {
-            assert!(serde_json::from_str::<ItemsAnswer>(hostile).is_err(), "{hostile}");
+        assert_eq!(
+            serde_json::from_str::<PartitionsAnswer>(&json).expect("reads"),
+            roots
+        );
+        for hostile in [
+            r#"{"items":"é"}"#,
+            r#"{"items":"AAAA"}"#,
+            r#"{"items":"AAAAAAAAAAAAAAAAAAAAAA=="}"#,
+            r#"{"items":5}"#,
+        ] {
+            assert!(
+                serde_json::from_str::<ItemsAnswer>(hostile).is_err(),
+                "{hostile}"
+            );
         }
     }
 
     #[test]
     fn what_exceeds_its_bound_or_is_out_of_order_is_refused() {
-        let bad = |request: Request| assert!(envelope(request.clone()).validate(horizon()).is_err(), "{request:?}");
-        let cells = |from, to| Request::Cells(CellsRequest { sketch: 1, from, to });
+        let bad = |request: Request| {
+            assert!(
+                envelope(request.clone()).validate(horizon()).is_err(),
+                "{request:?}"
+            )
+        };
+        let cells = |from, to| {
+            Request::Cells(CellsRequest {
+                sketch: 1,
+                from,
+                to,
+            })
+        };
         bad(cells(5, 5));
         bad(cells(5, MAX_CELLS + 1));
         assert_eq!(envelope(cells(0, MAX_CELLS)).validate(horizon()), Ok(()));
-        let sketches = |partitions: &[u8], cells| Request::Sketches(SketchesRequest { partitions: partitions.to_vec(), cells });
+        let sketches = |partitions: &[u8], cells| {
+            Request::Sketches(SketchesRequest {
+                partitions: partitions.to_vec(),
+                cells,
+            })
+        };
         bad(sketches(&[2, 1], 1));
         bad(sketches(&[1, 1], 1));
         bad(sketches(&[1], 0));
         bad(sketches(&[1], MAX_CELLS + 1));
         bad(sketches(&(0..=u8::MAX).collect::<Vec<_>>(), 129));
-        let bad = |answer: Answer| assert!(envelope(answer.clone()).validate(horizon()).is_err(), "{answer:?}");
-        bad(Answer::Partitions(PartitionsAnswer { roots: vec![], complete: None }));
-        bad(Answer::Items(ItemsAnswer { items: vec![Item::from_bits(2), Item::from_bits(1)], next: None, complete: None }));
-        bad(Answer::Exchange(Compared { cells: vec![Cell::default(); FIRST_CELLS], ..Compared::default() }));
-        bad(Answer::Exchange(Compared { root: Some(Root::default()), sketch: Some(1), ..Compared::default() }));
+        let bad = |answer: Answer| {
+            assert!(
+                envelope(answer.clone()).validate(horizon()).is_err(),
+                "{answer:?}"
+            )
+        };
+        bad(Answer::Partitions(PartitionsAnswer {
+            roots: vec![],
+            complete: None,
+        }));
+        bad(Answer::Items(ItemsAnswer {
+            items: vec![Item::from_bits(2), Item::from_bits(1)],
+            next: None,
+            complete: None,
+        }));
+        bad(Answer::Exchange(Compared {
+            cells: vec![Cell::default(); FIRST_CELLS],
+            ..Compared::default()
+        }));
+        bad(Answer::Exchange(Compared {
+            root: Some(Root::default()),
+            sketch: Some(1),
+            ..Compared::default()
+        }));
     }
 }

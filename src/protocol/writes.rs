@@ -7,8 +7,9 @@
 //!  answer the client <───────────────────────────────────────────┘
 //! ```
 //!
-//! The **requester** is the node that has the client. Only metadata goes through the log: the coordinator (the Paxos
-//! leader) judges each request by its own records, and logs the finished version. Other nodes only merge it.
+//! The **requester** is the node that has the client. Only metadata goes through the log: the
+//! coordinator (the Paxos leader) judges each request by its own records, and logs the finished
+//! version. Other nodes only merge it.
 //!
 //! | module | responsibility |
 //! |---|---|
@@ -23,7 +24,8 @@
 //!
 //! 1. A write is acknowledged only when a majority has its version, and two disks have its bytes.
 //! 2. A request takes effect at most once, however often it is repeated.
-//! 3. A write that fails has changed nothing, unless the error is [`crate::io::WriteError::Undecided`].
+//! 3. A write that fails has changed nothing, unless the error is
+//!    [`crate::io::WriteError::Undecided`].
 
 mod barrier;
 mod collection;
@@ -47,7 +49,9 @@ use self::pins::Pins;
 use self::queue::Queue;
 use self::requester::Requester;
 use crate::calls::{ClientCall, PeerCall, PersistId, Target, TransferId};
-use crate::io::{Barrier, Counters, FetchError, Outbox, Output, Persist, Unavailable, Write, WriteError, Written};
+use crate::io::{
+    Barrier, Counters, FetchError, Outbox, Output, Persist, Unavailable, Write, WriteError, Written,
+};
 use crate::log::outcome::{Outcomes, Pin, PinChange, RequestId};
 use crate::log::replica::Replica;
 use crate::membership::Membership;
@@ -134,28 +138,48 @@ impl<S: Store> Context<'_, S> {
 
     /// Calls a peer. Returns false if its address is unknown.
     fn call(&mut self, peer: NodeId, request: Request, purpose: WritePurpose) -> bool {
-        let Some(target) = self.members.target(peer) else { return false };
-        self.effects.push(Effect::Call(target, request, peer, purpose));
+        let Some(target) = self.members.target(peer) else {
+            return false;
+        };
+        self.effects
+            .push(Effect::Call(target, request, peer, purpose));
         true
     }
 
     /// The id of this node's log, unless it has none or is leaving it.
     fn log_id(&self) -> Option<uuid::Uuid> {
-        self.log.founding().filter(|_| !self.log.is_joining()).map(|founding| founding.id)
+        self.log
+            .founding()
+            .filter(|_| !self.log.is_joining())
+            .map(|founding| founding.id)
     }
 
     /// The writer of the versions that this node's log decides.
     fn log_writer_id(&self) -> Option<NodeId> {
-        Some(self.log.founding()?.writer_id(self.credentials.map(|credentials| credentials.node.network.id)))
+        Some(
+            self.log.founding()?.writer_id(
+                self.credentials
+                    .map(|credentials| credentials.node.network.id),
+            ),
+        )
     }
 
     fn has_voting_guest(&self) -> bool {
-        self.members.others().map(|(member, _)| member).chain([self.members.me()]).any(Member::is_voting_guest)
+        self.members
+            .others()
+            .map(|(member, _)| member)
+            .chain([self.members.me()])
+            .any(Member::is_voting_guest)
     }
 
     /// How many voters are not known to be dead.
     fn live_voters(&self) -> usize {
-        self.log.voters().voters.iter().filter(|voter| **voter == self.me() || self.members.is_live(**voter)).count()
+        self.log
+            .voters()
+            .voters
+            .iter()
+            .filter(|voter| **voter == self.me() || self.members.is_live(**voter))
+            .count()
     }
 
     /// Why it is useless to wait for the answers of `needed` voters.
@@ -173,15 +197,20 @@ impl<S: Store> Context<'_, S> {
     }
 }
 
-/// Whether this node may vote, but has no vote in its log and knows no other member, as after a restore.
+/// Whether this node may vote, but has no vote in its log and knows no other member, as after a
+/// restore.
 pub(crate) fn is_stranded(log: &Replica, members: &Membership) -> bool {
     let me = members.me();
-    log.founding().is_some() && !log.voters().voters.contains(&me.id) && me.may_vote() && members.others().next().is_none()
+    log.founding().is_some()
+        && !log.voters().voters.contains(&me.id)
+        && me.may_vote()
+        && members.others().next().is_none()
 }
 
 /// Whether the nodes of that member's owner may write the blob, in the eyes of other nodes.
 pub(crate) fn may_write(member: &Member, blob: BlobId) -> bool {
-    blob.owner().is_none_or(|owner| [owner, OwnerId::FOUNDER].contains(&member.owner()))
+    blob.owner()
+        .is_none_or(|owner| [owner, OwnerId::FOUNDER].contains(&member.owner()))
 }
 
 impl Writes {
@@ -201,11 +230,17 @@ impl Writes {
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        [self.requester.deadline(), self.pins.deadline(), self.queue.deadline(), self.barriers.deadline(), self.collection.deadline()]
-            .into_iter()
-            .flatten()
-            .chain(self.lingering.map(|(_, until)| until))
-            .min()
+        [
+            self.requester.deadline(),
+            self.pins.deadline(),
+            self.queue.deadline(),
+            self.barriers.deadline(),
+            self.collection.deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .chain(self.lingering.map(|(_, until)| until))
+        .min()
     }
 
     /// Whether a client waits that needs a log.
@@ -216,27 +251,39 @@ impl Writes {
     /// Does what has become due, except judging and forwarding requests.
     pub(crate) fn advance(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
         self.pins.advance(cx, &mut self.queue)?;
-        self.requester.advance(cx, &mut self.pins, &mut self.queue)?;
+        self.requester
+            .advance(cx, &mut self.pins, &mut self.queue)?;
         self.barriers.advance(cx, &mut self.queue);
         if self.collection.advance(cx, &self.barriers)? {
             self.barriers.on_own_read(cx, &mut self.queue);
         }
         self.floor.advance(cx, &mut self.queue)?;
         self.queue.expire(cx);
-        self.lingering.take_if(|_| !cx.log.is_open() || !self.queue.has_work(cx.log.decided()));
+        self.lingering
+            .take_if(|_| !cx.log.is_open() || !self.queue.has_work(cx.log.decided()));
         Ok(())
     }
 
-    /// Judges the requests for the next slot, which must be open. `unmerged` are the decided slots whose versions the
-    /// records do not have yet. Returns `None` if there is nothing to propose now.
-    pub(crate) fn judge(&mut self, cx: &mut Context<'_, impl Store>, unmerged: &[&Outcomes]) -> Result<Option<Outcomes>, StoreError> {
+    /// Judges the requests for the next slot, which must be open. `unmerged` are the decided slots
+    /// whose versions the records do not have yet. Returns `None` if there is nothing to propose
+    /// now.
+    pub(crate) fn judge(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        unmerged: &[&Outcomes],
+    ) -> Result<Option<Outcomes>, StoreError> {
         let since = self.lingering.map_or(cx.now.instant, |(since, _)| since);
-        self.lingering = self.requester.awaits_pins(since, cx.now.instant).filter(|_| !cx.log.is_only_voter()).map(|until| (since, until));
+        self.lingering = self
+            .requester
+            .awaits_pins(since, cx.now.instant)
+            .filter(|_| !cx.log.is_only_voter())
+            .map(|until| (since, until));
         if self.lingering.is_some() {
             return Ok(None);
         }
         let voters = cx.log.voters();
-        self.full_voters.retain(|voter| voters.voters.contains(voter));
+        self.full_voters
+            .retain(|voter| voters.voters.contains(voter));
         let is_majority_full = voters.voters.len() > 1 && {
             let mut full = self.full_voters.clone();
             full.extend((!cx.records.has_room_on_disk(0)).then_some(cx.me()));
@@ -244,10 +291,25 @@ impl Writes {
         };
         let mut slot = judge::next_slot(cx, &mut self.queue, unmerged, is_majority_full)?;
         if let Some(slot) = slot.as_mut().filter(|_| is_planted(Bug::RefusalUnlogged)) {
-            let list = slot.list.extract_if(.., |outcome| outcome.requester == cx.me() && outcome.verdict.version().is_none()).collect();
-            self.on_decided(0, &Outcomes { list, ..Outcomes::default() }, uuid::Uuid::nil());
+            let list = slot
+                .list
+                .extract_if(.., |outcome| {
+                    outcome.requester == cx.me() && outcome.verdict.version().is_none()
+                })
+                .collect();
+            self.on_decided(
+                0,
+                &Outcomes {
+                    list,
+                    ..Outcomes::default()
+                },
+                uuid::Uuid::nil(),
+            );
         }
-        Ok(slot.map(|slot| Outcomes { floor: self.floor.take(cx), ..slot }))
+        Ok(slot.map(|slot| Outcomes {
+            floor: self.floor.take(cx),
+            ..slot
+        }))
     }
 
     /// A slot of outcomes is decided, and goes to the disk with the next persist.
@@ -258,25 +320,52 @@ impl Writes {
     }
 
     /// A call has ended; `answer` is `None` if it failed.
-    pub(crate) fn on_answer(&mut self, cx: &mut Context<'_, impl Store>, peer: NodeId, purpose: WritePurpose, answer: Option<Answer>) {
+    pub(crate) fn on_answer(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        peer: NodeId,
+        purpose: WritePurpose,
+        answer: Option<Answer>,
+    ) {
         match purpose {
             WritePurpose::Pin(clients, asked) => {
-                let states = if let Some(Answer::Pin(answer)) = answer { answer.states } else { vec![] };
-                self.requester.on_pinned(cx, &mut self.queue, (peer, asked), &clients, &states);
+                let states = if let Some(Answer::Pin(answer)) = answer {
+                    answer.states
+                } else {
+                    vec![]
+                };
+                self.requester
+                    .on_pinned(cx, &mut self.queue, (peer, asked), &clients, &states);
             }
             WritePurpose::Submit => {
                 self.queue.on_submitted(
                     peer,
-                    if let Some(Answer::Submitted(answer)) = answer { Some(answer) } else { None },
+                    if let Some(Answer::Submitted(answer)) = answer {
+                        Some(answer)
+                    } else {
+                        None
+                    },
                     cx.now.instant,
                 );
             }
             WritePurpose::Garbage => {
-                self.collection.on_answer(cx, if let Some(Answer::Garbage(garbage)) = answer { Some(garbage) } else { None });
+                self.collection.on_answer(
+                    cx,
+                    if let Some(Answer::Garbage(garbage)) = answer {
+                        Some(garbage)
+                    } else {
+                        None
+                    },
+                );
             }
             WritePurpose::Barrier(round, asked) => {
-                let vote = if let Some(Answer::Barrier(answer)) = answer { answer.slot } else { None };
-                self.barriers.on_answer(round, (peer, asked), vote, cx.now.instant);
+                let vote = if let Some(Answer::Barrier(answer)) = answer {
+                    answer.slot
+                } else {
+                    None
+                };
+                self.barriers
+                    .on_answer(round, (peer, asked), vote, cx.now.instant);
             }
         }
     }
@@ -301,7 +390,8 @@ impl Writes {
 
 /// Clients.
 impl Writes {
-    /// Takes a client's write. The second id names the settings that must be live. The inner error is for the client.
+    /// Takes a client's write. The second id names the settings that must be live. The inner error
+    /// is for the client.
     pub(crate) fn on_write(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -312,7 +402,12 @@ impl Writes {
         self.requester.on_write(cx, call, ids, write)
     }
 
-    pub(crate) fn on_read(&mut self, cx: &mut Context<'_, impl Store>, call: ClientCall, barrier: Barrier) {
+    pub(crate) fn on_read(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        call: ClientCall,
+        barrier: Barrier,
+    ) {
         self.barriers.on_read(cx, call, barrier);
     }
 
@@ -339,7 +434,12 @@ impl Writes {
 
 /// Requests on their way to the coordinator.
 impl Writes {
-    pub(crate) fn on_submission(&mut self, cx: &Context<'_, impl Store>, from: NodeId, submission: Submission) -> Submitted {
+    pub(crate) fn on_submission(
+        &mut self,
+        cx: &Context<'_, impl Store>,
+        from: NodeId,
+        submission: Submission,
+    ) -> Submitted {
         self.queue.on_submission(cx, from, submission)
     }
 
@@ -353,7 +453,11 @@ impl Writes {
 
     /// A voter has voted, and said whether its disk is at its reserve.
     pub(crate) fn on_vote(&mut self, voter: NodeId, is_full: bool) {
-        _ = if is_full { self.full_voters.insert(voter) } else { self.full_voters.remove(&voter) };
+        _ = if is_full {
+            self.full_voters.insert(voter)
+        } else {
+            self.full_voters.remove(&voter)
+        };
     }
 }
 
@@ -373,7 +477,11 @@ impl Writes {
         self.pins.is_running(transfer)
     }
 
-    pub(crate) fn on_fetched(&mut self, transfer: TransferId, results: &[(ContentHash, Result<(), FetchError>)]) -> bool {
+    pub(crate) fn on_fetched(
+        &mut self,
+        transfer: TransferId,
+        results: &[(ContentHash, Result<(), FetchError>)],
+    ) -> bool {
         self.pins.on_fetched(transfer, results)
     }
 
@@ -401,13 +509,24 @@ impl Writes {
 
 /// The collection of payloads.
 impl Writes {
-    /// A record changes by gossip or by a plain write. Call this before [`Self::on_record_changed`].
-    pub(crate) fn on_change_outside_log(&mut self, records: &Records<impl Store>, transition: Transition<'_>) {
-        self.collection.on_change_outside_log(records, &self.barriers, transition);
+    /// A record changes by gossip or by a plain write. Call this before
+    /// [`Self::on_record_changed`].
+    pub(crate) fn on_change_outside_log(
+        &mut self,
+        records: &Records<impl Store>,
+        transition: Transition<'_>,
+    ) {
+        self.collection
+            .on_change_outside_log(records, &self.barriers, transition);
     }
 
     /// A record changes in that persist, which gets the deferrals that follow from it.
-    pub(crate) fn on_record_changed(&mut self, log: &Replica, transition: Transition<'_>, persist: &mut Persist) {
+    pub(crate) fn on_record_changed(
+        &mut self,
+        log: &Replica,
+        transition: Transition<'_>,
+        persist: &mut Persist,
+    ) {
         if !self.collection.is_settled(log, &self.barriers) {
             self.collection.defer_removed(transition, persist);
         }
@@ -421,14 +540,25 @@ impl Writes {
         pin: (BlobId, ContentHash),
         persist: &mut Persist,
     ) -> Result<(), StoreError> {
-        if self.collection.is_settled(log, &self.barriers) { Ok(()) } else { self.collection.defer_unpinned(records, pin, persist) }
+        if self.collection.is_settled(log, &self.barriers) {
+            Ok(())
+        } else {
+            self.collection.defer_unpinned(records, pin, persist)
+        }
     }
 
     pub(crate) fn on_collecting(&mut self, persist: PersistId) {
         self.collection.on_saving(persist);
     }
 
-    pub(crate) fn on_garbage(&mut self, cx: &mut Context<'_, impl Store>, from: NodeId, call: PeerCall, asked: Garbage) {
-        self.collection.on_question(cx, &self.barriers, (from, call), asked);
+    pub(crate) fn on_garbage(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        from: NodeId,
+        call: PeerCall,
+        asked: Garbage,
+    ) {
+        self.collection
+            .on_question(cx, &self.barriers, (from, call), asked);
     }
 }

@@ -1,20 +1,21 @@
-//! The driver is the event loop of a node. It runs the protocol core, a state machine that does no I/O itself
-//! (sans-I/O), and performs the network calls and disk writes that the core requests.
+//! The driver is the event loop of a node. It runs the protocol core, a state machine that does no
+//! I/O itself (sans-I/O), and performs the network calls and disk writes that the core requests.
 //!
-//! 1. One task runs the core, on its own thread; the rest of the node calls it through [`Handle`]. The same task polls
-//!    the futures of the operations that the core has requested.
-//! 2. The core's disk writes (values of the type `Persist`) go to the store's writer in the order in which the core
-//!    requests them. See the module `persists`.
-//! 3. Clients can read their own writes: a read of the message history first waits for pending disk writes
-//!    ([`Handle::message_history`]). Otherwise the read could miss a message that was already acknowledged
-//!    ([`Standing::Ordered`]).
-//! 4. If another node uses the same key, the driver stores a new key and then builds a new core. Calls that arrive in
-//!    the meantime wait for the new core.
-//! 5. When the store fails, the driver reopens the store and builds a new core from it. Pending calls get an error, and
-//!    the disk writes that the old core had queued are dropped. The new core refuses to publish an upload whose bytes
-//!    were stored before the failure, because these bytes may have been lost.
-//! 6. Payload transfers run on another thread ([`crate::peers::Transfers`]), so that bulk data never delays the
-//!    response to a probe of the failure detector.
+//! 1. One task runs the core, on its own thread; the rest of the node calls it through [`Handle`].
+//!    The same task polls the futures of the operations that the core has requested.
+//! 2. The core's disk writes (values of the type `Persist`) go to the store's writer in the order
+//!    in which the core requests them. See the module `persists`.
+//! 3. Clients can read their own writes: a read of the message history first waits for pending disk
+//!    writes ([`Handle::message_history`]). Otherwise the read could miss a message that was
+//!    already acknowledged ([`Standing::Ordered`]).
+//! 4. If another node uses the same key, the driver stores a new key and then builds a new core.
+//!    Calls that arrive in the meantime wait for the new core.
+//! 5. When the store fails, the driver reopens the store and builds a new core from it. Pending
+//!    calls get an error, and the disk writes that the old core had queued are dropped. The new
+//!    core refuses to publish an upload whose bytes were stored before the failure, because these
+//!    bytes may have been lost.
+//! 6. Payload transfers run on another thread ([`crate::peers::Transfers`]), so that bulk data
+//!    never delays the response to a probe of the failure detector.
 //!
 //! [`Standing::Ordered`]: gossip_cdn_protocol::io::Standing::Ordered
 
@@ -77,8 +78,8 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Makes a driver for the core that `build` returns, which reads from `store`. With a `lan`, the core sends and
-    /// receives heartbeats there.
+    /// Makes a driver for the core that `build` returns, which reads from `store`. With a `lan`,
+    /// the core sends and receives heartbeats there.
     pub fn new(
         inbox: Inbox,
         build: Build,
@@ -88,14 +89,31 @@ impl Driver {
         transfers: Transfers,
         lan: Option<RunningLan>,
     ) -> Result<Self, StoreError> {
-        let Inbox { messages, changes, outlets } = inbox;
+        let Inbox {
+            messages,
+            changes,
+            outlets,
+        } = inbox;
         let core = Core::new(build()?, clock, &store, changes, outlets);
         let committed = Arc::new(Notify::new());
         let notifier = Arc::clone(&committed);
         store.on_commit(move || notifier.notify_one());
         let (actions, time_limit) = (FuturesUnordered::new(), Backoff::default());
         let registrations = Registrations::default();
-        Ok(Self { core, messages, build, store, committed, peers, transfers, registrations, lan, actions, room: None, time_limit })
+        Ok(Self {
+            core,
+            messages,
+            build,
+            store,
+            committed,
+            peers,
+            transfers,
+            registrations,
+            lan,
+            actions,
+            room: None,
+            time_limit,
+        })
     }
 
     /// Runs until the core has left the network, or every [`Handle`] is gone.
@@ -114,7 +132,9 @@ impl Driver {
                 reopening = Some(self.begin_reopening());
             }
             self.core.take_written();
-            std::mem::take(&mut self.core.tasks).into_iter().for_each(|task| self.run_errand(task));
+            std::mem::take(&mut self.core.tasks)
+                .into_iter()
+                .for_each(|task| self.run_errand(task));
             let leaving = self.core.leaving;
             if leaving {
                 self.core.persists.hurry();
@@ -158,13 +178,16 @@ impl Driver {
         }
     }
 
-    /// Cancels everything that the failed core asked for, drops the calls that still wait, and starts to reopen the
-    /// store.
+    /// Cancels everything that the failed core asked for, drops the calls that still wait, and
+    /// starts to reopen the store.
     fn begin_reopening(&mut self) -> LocalBoxFuture<'static, Backoff> {
         self.actions.clear();
         self.room = None;
         self.core.let_all_go();
-        Box::pin(reopen(self.store.clone(), std::mem::take(&mut self.time_limit)))
+        Box::pin(reopen(
+            self.store.clone(),
+            std::mem::take(&mut self.time_limit),
+        ))
     }
 
     /// Builds a new core from the store, which is open again.
@@ -176,12 +199,14 @@ impl Driver {
                 node.resume(self.core.node.counters());
                 self.core.succeed(node, self.store.generation());
             }
-            Err(fault) => tracing::warn!(%fault, "cannot read the store after reopening it; will retry"),
+            Err(fault) => {
+                tracing::warn!(%fault, "cannot read the store after reopening it; will retry")
+            }
         }
     }
 
-    /// Replaces the core with one that has a new key. All persists of the old core are written, so the new core sees
-    /// them.
+    /// Replaces the core with one that has a new key. All persists of the old core are written, so
+    /// the new core sees them.
     async fn take_key(&mut self) -> Result<(), StoreError> {
         self.actions.clear();
         self.core.let_go();
@@ -194,20 +219,27 @@ impl Driver {
         Ok(())
     }
 
-    /// Whether the core takes another input in the batch that began at `begun`, before its persists go to the writer.
-    /// It does not if the writer is idle and a persist is ready.
+    /// Whether the core takes another input in the batch that began at `begun`, before its persists
+    /// go to the writer. It does not if the writer is idle and a persist is ready.
     fn takes_more(&self, begun: Instant) -> bool {
-        begun.elapsed() < TURN && self.core.goes_on() && !self.core.leaving && !self.core.persists.keep_writer_waiting()
+        begun.elapsed() < TURN
+            && self.core.goes_on()
+            && !self.core.leaving
+            && !self.core.persists.keep_writer_waiting()
     }
 
     /// Handles the result of an action, and the results of others that have ended too.
     fn on_answers(&mut self, first: Input) {
-        self.batch(first, Core::handle, |driver| driver.actions.next().now_or_never().flatten());
+        self.batch(first, Core::handle, |driver| {
+            driver.actions.next().now_or_never().flatten()
+        });
     }
 
     /// Handles a message, and others that are queued already.
     fn on_messages(&mut self, first: Message) {
-        self.batch(first, Core::on_message, |driver| driver.messages.try_recv().ok());
+        self.batch(first, Core::on_message, |driver| {
+            driver.messages.try_recv().ok()
+        });
     }
 
     fn batch<T>(&mut self, first: T, handle: fn(&mut Core, T), next: fn(&mut Self) -> Option<T>) {
@@ -234,12 +266,20 @@ impl Driver {
                 }
                 let note_exchange = changes.on_call(target.id, &request.body);
                 let answer = self.peers.call(target, request);
-                self.act(async move { Input::Answered(call, answer.await.inspect(|_| note_exchange())) });
+                self.act(async move {
+                    Input::Answered(call, answer.await.inspect(|_| note_exchange()))
+                });
             }
             Task::Join(call, address, mut join) => {
                 let blobs = self.store.usage().live_blobs;
-                join.body.program = Some(Program { version: env!("CARGO_PKG_VERSION").to_owned(), blobs });
-                let (answer, registrations) = (self.peers.join(address.clone(), *join), self.registrations.clone());
+                join.body.program = Some(Program {
+                    version: env!("CARGO_PKG_VERSION").to_owned(),
+                    blobs,
+                });
+                let (answer, registrations) = (
+                    self.peers.join(address.clone(), *join),
+                    self.registrations.clone(),
+                );
                 self.act(async move {
                     let answer = answer.await;
                     registrations.note(address, &answer);
@@ -264,7 +304,12 @@ impl Driver {
             }
             Task::Inspect(call, hashes) => {
                 let store = self.store.clone();
-                let whole = tokio::task::spawn_blocking(move || hashes.into_iter().filter(|hash| store.is_whole(*hash)).collect());
+                let whole = tokio::task::spawn_blocking(move || {
+                    hashes
+                        .into_iter()
+                        .filter(|hash| store.is_whole(*hash))
+                        .collect()
+                });
                 self.act(async move { Input::Inspected(call, whole.await.unwrap_or_default()) });
             }
             Task::Heartbeat(heartbeat) => {
@@ -298,9 +343,24 @@ mod tests {
         let (clock, read) = (Clock::new(), store.clone());
         let build = move || {
             let identity = read.identity();
-            let identity = Identity { key: PublicKey(identity.public), incarnation: identity.incarnation };
-            let config = Config { found, voters: 1, ..Config::new("test", "http://127.0.0.1:1".into()) };
-            Node::new(config, identity, vec![], vec![], read.clone(), [1; 32], clock.now())
+            let identity = Identity {
+                key: PublicKey(identity.public),
+                incarnation: identity.incarnation,
+            };
+            let config = Config {
+                found,
+                voters: 1,
+                ..Config::new("test", "http://127.0.0.1:1".into())
+            };
+            Node::new(
+                config,
+                identity,
+                vec![],
+                vec![],
+                read.clone(),
+                [1; 32],
+                clock.now(),
+            )
         };
         let (handle, inbox) = channel(store.clone());
         let (transfers, _) = Transfers::new(store.clone(), "test".into(), handle.routes().clone());
@@ -319,26 +379,44 @@ mod tests {
     }
 
     fn message() -> Say {
-        Say { channel: Channel::Causal, media_type: "text/plain".into(), body: Body::Text("x".into()), wait: None }
+        Say {
+            channel: Channel::Causal,
+            media_type: "text/plain".into(),
+            body: Body::Text("x".into()),
+            wait: None,
+        }
     }
 
     #[actix_web::test]
     async fn of_many_who_ask_at_once_all_are_answered() {
         let dir = tempfile::tempdir().unwrap();
         let (mut driver, handle, _writer) = driver(dir.path(), false);
-        let mut waiting: Vec<_> = (0..5 * MAX_AT_ONCE).map(|_| Box::pin(unconstrained(handle.members()))).collect();
-        assert!(waiting.iter_mut().all(|asked| asked.now_or_never().is_none()));
+        let mut waiting: Vec<_> = (0..5 * MAX_AT_ONCE)
+            .map(|_| Box::pin(unconstrained(handle.members())))
+            .collect();
+        assert!(
+            waiting
+                .iter_mut()
+                .all(|asked| asked.now_or_never().is_none())
+        );
         while let Ok(first) = driver.messages.try_recv() {
             driver.on_messages(first);
         }
-        assert!(waiting.into_iter().all(|asked| matches!(asked.now_or_never(), Some(Ok(_)))));
+        assert!(
+            waiting
+                .into_iter()
+                .all(|asked| matches!(asked.now_or_never(), Some(Ok(_))))
+        );
     }
 
     #[actix_web::test]
     async fn a_barrier_skips_the_core_only_if_the_core_has_said_so() {
         let dir = tempfile::tempdir().unwrap();
         let (mut driver, handle, writer) = driver(dir.path(), true);
-        assert!(handle.barrier(Barrier::Read).now_or_never().is_none(), "the log is not durable yet");
+        assert!(
+            handle.barrier(Barrier::Read).now_or_never().is_none(),
+            "the log is not durable yet"
+        );
         let writer = tokio::task::spawn_blocking(move || writer.run());
         while !driver.core.node.needs_no_barrier() {
             driver.core.persists.hurry();
@@ -363,6 +441,9 @@ mod tests {
         driver.on_messages(first);
         drop(driver);
         assert!(matches!(waiting.await, Err(SayError::Store(_))));
-        assert!(matches!(handle.say(message()).await, Err(SayError::Store(_))));
+        assert!(matches!(
+            handle.say(message()).await,
+            Err(SayError::Store(_))
+        ));
     }
 }

@@ -1,16 +1,19 @@
 //! The peer API: the routes under `/gossip/`, which other nodes call.
 //!
-//! A caller authenticates with its node key over mutual TLS ([`tls`]), and can act only as that node. In a closed
-//! network the core accepts only members and invited nodes; in an open network any node can join and write.
+//! A caller authenticates with its node key over mutual TLS ([`tls`]), and can act only as that
+//! node. In a closed network the core accepts only members and invited nodes; in an open network
+//! any node can join and write.
 //!
 //! 1. The request body is not read unless the caller has authenticated with a node key.
-//! 2. A message that is malformed, is for another cluster or has an incompatible version changes nothing. It is counted
-//!    as misbehavior of its sender.
+//! 2. A message that is malformed, is for another cluster or has an incompatible version changes
+//!    nothing. It is counted as misbehavior of its sender.
 //! 3. Request bodies share a memory budget, which is enforced while they arrive (see `bodies`).
-//! 4. Payload bytes go from the store to the network without passing through the protocol core. A thread of the
-//!    blocking pool reads them, at most `PIECES` chunks ahead of the receiver (backpressure). A receiver that falls
-//!    below the minimum rate ([`Pace`]) is disconnected, which frees the thread and the buffers for other transfers.
-//! 5. The daemon answers the calls in [`crate::owner_calls`], but only after [`PeerContext::admit`] has checked them.
+//! 4. Payload bytes go from the store to the network without passing through the protocol core. A
+//!    thread of the blocking pool reads them, at most `PIECES` chunks ahead of the receiver
+//!    (backpressure). A receiver that falls below the minimum rate ([`Pace`]) is disconnected,
+//!    which frees the thread and the buffers for other transfers.
+//! 5. The daemon answers the calls in [`crate::owner_calls`], but only after [`PeerContext::admit`]
+//!    has checked them.
 
 mod bodies;
 mod errors;
@@ -36,7 +39,9 @@ use gossip_cdn_platform::tls;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::{Misbehaviour, Refusal};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES};
-use gossip_cdn_protocol::wire::{Envelope, EnvelopeHead, Kind, PayloadRequest, PayloadsRequest, check_version};
+use gossip_cdn_protocol::wire::{
+    Envelope, EnvelopeHead, Kind, PayloadRequest, PayloadsRequest, check_version,
+};
 use gossip_cdn_protocol::{BlobId, ContentHash, NetworkId, NodeId, Store as _};
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_server::pool::Client;
@@ -64,7 +69,8 @@ const PIECE: usize = 256 << 10;
 const PIECES: usize = 4;
 /// Most addresses whose misbehaviour is counted separately.
 const MAX_STRANGERS: usize = 1024;
-/// Most pieces buffered for trusted peers at once, and as many for guests. Beyond it, peers are asked to come back.
+/// Most pieces buffered for trusted peers at once, and as many for guests. Beyond it, peers are
+/// asked to come back.
 const MAX_SENDING: usize = 32 * PIECES;
 
 /// What the peer routes need.
@@ -95,17 +101,25 @@ impl PeerContext {
         !self.is_closed || from.is_none_or(|from| self.handshakes.admit(from.ip()))
     }
 
-    /// Checks a call between the nodes of one owner, and returns the caller. Fails with 403 unless the caller is a member
-    /// that may make the call, and then with 426 if its protocol version is incompatible.
+    /// Checks a call between the nodes of one owner, and returns the caller. Fails with 403 unless
+    /// the caller is a member that may make the call, and then with 426 if its protocol version is
+    /// incompatible.
     pub async fn admit(&self, call: OwnerCall, request: &HttpRequest) -> Result<Target, Problem> {
         let row = call.row();
-        note(request, |details| details.kind = RequestKind { api: "peer", operation: row.operation });
+        note(request, |details| {
+            details.kind = RequestKind {
+                api: "peer",
+                operation: row.operation,
+            }
+        });
         let refusal = || errors::other_owner(row.refusal);
         let key = caller_of(request).ok_or_else(refusal)?;
-        let Ok(Some(caller)) = self.driver.own_caller(key, row.is_secret).await else { return Err(refusal()) };
+        let Ok(Some(caller)) = self.driver.own_caller(key, row.is_secret).await else {
+            return Err(refusal());
+        };
         identify(request, (Client::Node(key), None));
-        let version =
-            version_in(request.query_string()).ok_or_else(|| malformed(request.head(), self, &"the query has no protocol version"))?;
+        let version = version_in(request.query_string())
+            .ok_or_else(|| malformed(request.head(), self, &"the query has no protocol version"))?;
         compatible(request.head(), self, version)?;
         Ok(caller)
     }
@@ -119,7 +133,8 @@ impl PeerContext {
         tasks: Tasks,
         older_network: watch::Sender<Option<NetworkId>>,
     ) -> Self {
-        let [sending, sending_to_guests] = [MAX_SENDING; 2].map(|most| Arc::new(Semaphore::new(most)));
+        let [sending, sending_to_guests] =
+            [MAX_SENDING; 2].map(|most| Arc::new(Semaphore::new(most)));
         let is_closed = store.identity().node_credentials.is_some();
         Self {
             store,
@@ -138,7 +153,8 @@ impl PeerContext {
     }
 }
 
-/// Counts the requests under `/gossip/` that were refused before the core saw them, by sender address.
+/// Counts the requests under `/gossip/` that were refused before the core saw them, by sender
+/// address.
 #[derive(Debug, Default)]
 pub struct Strangers {
     refused: Mutex<BTreeMap<(Option<IpAddr>, Misbehaviour), u64>>,
@@ -152,7 +168,8 @@ impl Strangers {
         *refused.entry((address.filter(|_| room), kind)).or_default() += 1;
     }
 
-    /// How often each address was refused, and why. `None` stands for all addresses beyond the limit.
+    /// How often each address was refused, and why. `None` stands for all addresses beyond the
+    /// limit.
     pub fn refused(&self) -> BTreeMap<(Option<IpAddr>, Misbehaviour), u64> {
         self.refused.lock().clone()
     }
@@ -172,9 +189,14 @@ pub fn owner_call_of(request: &HttpRequest) -> Option<OwnerCall> {
     caller_of(request).and_then(|_| OwnerCall::at(request.path()))
 }
 
-/// Exempts the client's address from the limit on handshakes, because the client has proved that it is the operator.
+/// Exempts the client's address from the limit on handshakes, because the client has proved that it
+/// is the operator.
 pub fn on_operator(request: &HttpRequest) {
-    if let (Some(context), Some(from), Some(_)) = (request.app_data::<Data<PeerContext>>(), request.peer_addr(), caller_of(request)) {
+    if let (Some(context), Some(from), Some(_)) = (
+        request.app_data::<Data<PeerContext>>(),
+        request.peer_addr(),
+        caller_of(request),
+    ) {
         context.handshakes.on_member(from.ip());
     }
 }
@@ -191,12 +213,23 @@ pub fn configure(config: &mut ServiceConfig, context: Data<PeerContext>) {
     config.app_data(context);
     // With a scope, other requests pass all these routes by one comparison.
     let mut scope = web::scope("/gossip").guard(actix_web::guard::Post());
-    scope = scope.route("/payload", web::post().to(on_payload)).route("/payloads", web::post().to(on_payloads));
-    scope = scope.route("/surviving", web::post().to(on_surviving)).route("/echo", web::post().to(on_echo));
-    scope = scope.route("/reading", web::post().to(on_reading)).route("/inventory", web::post().to(shards::on_inventory));
-    scope = scope.route("/stripes", web::post().to(shards::on_stripes)).route("/witness", web::post().to(shards::on_witness));
+    scope = scope
+        .route("/payload", web::post().to(on_payload))
+        .route("/payloads", web::post().to(on_payloads));
+    scope = scope
+        .route("/surviving", web::post().to(on_surviving))
+        .route("/echo", web::post().to(on_echo));
+    scope = scope
+        .route("/reading", web::post().to(on_reading))
+        .route("/inventory", web::post().to(shards::on_inventory));
+    scope = scope
+        .route("/stripes", web::post().to(shards::on_stripes))
+        .route("/witness", web::post().to(shards::on_witness));
     scope = scope.route("/unverified", web::post().to(shards::on_unverified));
-    scope = scope.route(&format!("/{GREETING}"), web::post().to(greeting::on_greeting));
+    scope = scope.route(
+        &format!("/{GREETING}"),
+        web::post().to(greeting::on_greeting),
+    );
     for &kind in Kind::ALL {
         let answer = move |request: HttpRequest, body: Payload, context: Data<PeerContext>| async move {
             on_call(kind, &request, body, &context).await
@@ -208,7 +241,9 @@ pub fn configure(config: &mut ServiceConfig, context: Data<PeerContext>) {
 
 /// The peer routes and their methods, for answering 405.
 pub fn routes() -> Vec<(String, Vec<Method>)> {
-    route_names().map(|name| (format!("/gossip/{name}"), vec![Method::POST])).collect()
+    route_names()
+        .map(|name| (format!("/gossip/{name}"), vec![Method::POST]))
+        .collect()
 }
 
 /// The paths of the peer routes below `/gossip/`.
@@ -229,7 +264,9 @@ pub fn route_names() -> impl Iterator<Item = &'static str> {
 /// The node that sends a request.
 fn caller(request: &HttpRequest, context: &PeerContext) -> Result<Caller, Problem> {
     request.conn_data().copied().ok_or_else(|| {
-        context.strangers.count(request.head(), Misbehaviour::Foreign);
+        context
+            .strangers
+            .count(request.head(), Misbehaviour::Foreign);
         errors::no_node()
     })
 }
@@ -239,34 +276,67 @@ async fn is_trusted(caller: Caller, context: &PeerContext) -> Result<bool, Probl
     if !context.is_closed {
         return Ok(true);
     }
-    context.driver.trusts(caller.0).await.map_err(|stopped| errors::unable(&stopped))?.map_err(|fault| errors::refused(&fault.into()))
+    context
+        .driver
+        .trusts(caller.0)
+        .await
+        .map_err(|stopped| errors::unable(&stopped))?
+        .map_err(|fault| errors::refused(&fault.into()))
 }
 
-/// Reads a body. Only a member may send a large one, and all guests share the memory of one address.
-async fn read<'a, P>(request: &RequestHead, caller: Caller, mut body: P, context: &'a PeerContext) -> Result<(Vec<u8>, Share<'a>), Problem>
+/// Reads a body. Only a member may send a large one, and all guests share the memory of one
+/// address.
+async fn read<'a, P>(
+    request: &RequestHead,
+    caller: Caller,
+    mut body: P,
+    context: &'a PeerContext,
+) -> Result<(Vec<u8>, Share<'a>), Problem>
 where
     P: Stream<Item = Result<Bytes, PayloadError>> + Unpin,
 {
-    let media_type = request.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let media_type = request
+        .headers
+        .get(CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok());
     if media_type.is_none_or(|text| essence(text) != "application/json") {
         context.strangers.count(request, Misbehaviour::Malformed);
         return Err(errors::not_json());
     }
-    let length = request.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
-    let is_small = length.is_some_and(|length| length <= bodies::SMALL) && !request.headers.contains_key(TRANSFER_ENCODING);
-    let from = if is_small || is_trusted(caller, context).await? { request.peer_addr.map(|address| address.ip()) } else { None };
-    context.bodies.receive(from, &mut body).await.inspect_err(|_| context.strangers.count(request, Misbehaviour::Malformed))
+    let length = request
+        .headers
+        .get(CONTENT_LENGTH)
+        .and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    let is_small = length.is_some_and(|length| length <= bodies::SMALL)
+        && !request.headers.contains_key(TRANSFER_ENCODING);
+    let from = if is_small || is_trusted(caller, context).await? {
+        request.peer_addr.map(|address| address.ip())
+    } else {
+        None
+    };
+    context
+        .bodies
+        .receive(from, &mut body)
+        .await
+        .inspect_err(|_| context.strangers.count(request, Misbehaviour::Malformed))
 }
 
-/// The expected message, or the fault with the message's head. Of another version, perhaps only the head can be read.
+/// The expected message, or the fault with the message's head. Of another version, perhaps only the
+/// head can be read.
 type Read<T> = Result<Envelope<T>, (serde_json::Error, Option<EnvelopeHead>)>;
 
 fn with_head<T>(json: &[u8], message: Result<Envelope<T>, serde_json::Error>) -> Read<T> {
     message.map_err(|fault| (fault, serde_json::from_slice(json).ok()))
 }
 
-/// Checks that a message is for this cluster and of a compatible version. Its sender is the caller, whatever it says.
-fn ours<T>(request: &RequestHead, context: &PeerContext, Caller(caller): Caller, message: Read<T>) -> Result<Envelope<T>, Problem> {
+/// Checks that a message is for this cluster and of a compatible version. Its sender is the caller,
+/// whatever it says.
+fn ours<T>(
+    request: &RequestHead,
+    context: &PeerContext,
+    Caller(caller): Caller,
+    message: Read<T>,
+) -> Result<Envelope<T>, Problem> {
     let (version, cluster) = match &message {
         Ok(message) => (message.version, message.cluster.clone()),
         Err((_, Some(head))) => (head.version, head.cluster.clone()),
@@ -274,10 +344,20 @@ fn ours<T>(request: &RequestHead, context: &PeerContext, Caller(caller): Caller,
     };
     compatible(request, context, version)?;
     if cluster != context.cluster {
-        return Err(foreign(request, context, &Refusal::OtherCluster { ours: context.cluster.clone(), theirs: cluster }));
+        return Err(foreign(
+            request,
+            context,
+            &Refusal::OtherCluster {
+                ours: context.cluster.clone(),
+                theirs: cluster,
+            },
+        ));
     }
     let message = message.map_err(|(fault, _)| malformed(request, context, &fault))?;
-    Ok(Envelope { sender: caller, ..message })
+    Ok(Envelope {
+        sender: caller,
+        ..message
+    })
 }
 
 /// Checks the protocol version of a caller.
@@ -290,18 +370,35 @@ fn foreign(request: &RequestHead, context: &PeerContext, refusal: &Refusal) -> P
     errors::refused(refusal)
 }
 
-fn malformed(request: &RequestHead, context: &PeerContext, fault: &dyn std::fmt::Display) -> Problem {
+fn malformed(
+    request: &RequestHead,
+    context: &PeerContext,
+    fault: &dyn std::fmt::Display,
+) -> Problem {
     context.strangers.count(request, Misbehaviour::Malformed);
     errors::no_message(fault)
 }
 
 /// A call of the protocol.
-async fn on_call(kind: Kind, request: &HttpRequest, body: Payload, context: &PeerContext) -> Result<HttpResponse, Problem> {
+async fn on_call(
+    kind: Kind,
+    request: &HttpRequest,
+    body: Payload,
+    context: &PeerContext,
+) -> Result<HttpResponse, Problem> {
     let (caller, head) = (caller(request, context)?, request.head());
     let (json, _share) = read(head, caller, body, context).await?;
-    let message = context.bodies.read(json, move |json| with_head(json, kind.read_request(json))).await?;
+    let message = context
+        .bodies
+        .read(json, move |json| with_head(json, kind.read_request(json)))
+        .await?;
     let message = ours(head, context, caller, message)?;
-    match context.driver.request(message).await.map_err(|stopped| errors::unable(&stopped))? {
+    match context
+        .driver
+        .request(message)
+        .await
+        .map_err(|stopped| errors::unable(&stopped))?
+    {
         Ok(answer) => {
             if let Some(from) = head.peer_addr.filter(|_| context.is_closed) {
                 context.handshakes.on_member(from.ip());
@@ -313,7 +410,8 @@ async fn on_call(kind: Kind, request: &HttpRequest, body: Payload, context: &Pee
     }
 }
 
-/// Reads a request for payloads, and takes a permit for each piece that an answer of `length` bytes can buffer.
+/// Reads a request for payloads, and takes a permit for each piece that an answer of `length` bytes
+/// can buffer.
 async fn ask<T: DeserializeOwned>(
     request: &HttpRequest,
     body: Payload,
@@ -322,83 +420,158 @@ async fn ask<T: DeserializeOwned>(
 ) -> Result<(T, OwnedSemaphorePermit), Problem> {
     let (caller, head) = (caller(request, context)?, request.head());
     let (json, _) = read(head, caller, body, context).await?;
-    let envelope = ours(head, context, caller, with_head(&json, serde_json::from_slice::<Envelope<T>>(&json)))?;
-    let sending = if is_trusted(caller, context).await? { &context.sending } else { &context.sending_to_guests };
+    let envelope = ours(
+        head,
+        context,
+        caller,
+        with_head(&json, serde_json::from_slice::<Envelope<T>>(&json)),
+    )?;
+    let sending = if is_trusted(caller, context).await? {
+        &context.sending
+    } else {
+        &context.sending_to_guests
+    };
     identify(request, (Client::Node(caller.0), None));
-    let pieces = length(&envelope.body).div_ceil(PIECE as u64).clamp(1, PIECES as u64);
+    let pieces = length(&envelope.body)
+        .div_ceil(PIECE as u64)
+        .clamp(1, PIECES as u64);
     let pieces = u32::try_from(pieces).unwrap_or(u32::MAX);
     let permit = Arc::clone(sending)
         .try_acquire_many_owned(pieces)
-        .map_err(|_| errors::busy("this node has reached its limit of concurrent payload transfers"))?;
+        .map_err(|_| {
+            errors::busy("this node has reached its limit of concurrent payload transfers")
+        })?;
     Ok((envelope.body, permit))
 }
 
 /// Names the newest version of a blob whose bytes this node has.
-async fn on_surviving(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
+async fn on_surviving(
+    request: HttpRequest,
+    body: Payload,
+    context: Data<PeerContext>,
+) -> Result<HttpResponse, Problem> {
     let (blob, _permit) = ask::<BlobId>(&request, body, &context, |_| 0).await?;
-    Ok(HttpResponse::Ok().json(context.store.surviving_version(blob).map_err(|error| errors::unable(&error))?))
+    Ok(HttpResponse::Ok().json(
+        context
+            .store
+            .surviving_version(blob)
+            .map_err(|error| errors::unable(&error))?,
+    ))
 }
 
 /// Keeps the blocks that a peer's reader has yet to read, if their file was overwritten.
-async fn on_reading(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
+async fn on_reading(
+    request: HttpRequest,
+    body: Payload,
+    context: Data<PeerContext>,
+) -> Result<HttpResponse, Problem> {
     let (hashes, _permit) = ask::<Vec<ContentHash>>(&request, body, &context, |_| 0).await?;
     if hashes.len() > MAX_ANNOUNCED {
-        return Err(malformed(request.head(), &context, &format!("the request names more than {MAX_ANNOUNCED} blocks")));
+        return Err(malformed(
+            request.head(),
+            &context,
+            &format!("the request names more than {MAX_ANNOUNCED} blocks"),
+        ));
     }
-    hashes.into_iter().for_each(|hash| context.store.on_peer_request(hash));
+    hashes
+        .into_iter()
+        .for_each(|hash| context.store.on_peer_request(hash));
     Ok(HttpResponse::Ok().json(()))
 }
 
 /// Sends a text back, so that the caller can test whether large packets pass in both directions.
-async fn on_echo(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
+async fn on_echo(
+    request: HttpRequest,
+    body: Payload,
+    context: Data<PeerContext>,
+) -> Result<HttpResponse, Problem> {
     let (text, _permit) = ask::<String>(&request, body, &context, |_| 0).await?;
     if text.len() > bodies::SMALL {
-        return Err(malformed(request.head(), &context, &format!("the text has more than {} bytes", bodies::SMALL)));
+        return Err(malformed(
+            request.head(),
+            &context,
+            &format!("the text has more than {} bytes", bodies::SMALL),
+        ));
     }
     Ok(HttpResponse::Ok().json(text))
 }
 
-async fn on_payloads(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
-    let (PayloadsRequest { hashes }, _permit) = ask(&request, body, &context, |_| MAX_BATCH_BYTES).await?;
+async fn on_payloads(
+    request: HttpRequest,
+    body: Payload,
+    context: Data<PeerContext>,
+) -> Result<HttpResponse, Problem> {
+    let (PayloadsRequest { hashes }, _permit) =
+        ask(&request, body, &context, |_| MAX_BATCH_BYTES).await?;
     if hashes.len() > MAX_BATCH {
-        return Err(malformed(request.head(), &context, &format!("the request asks for more than {MAX_BATCH} payloads")));
+        return Err(malformed(
+            request.head(),
+            &context,
+            &format!("the request asks for more than {MAX_BATCH} payloads"),
+        ));
     }
     let mut pieces = Vec::with_capacity(2 * hashes.len());
     let mut total = 0;
     for hash in hashes {
         context.store.on_peer_request(hash);
-        let found = match context.store.payload(hash).map_err(|fault| errors::unable(&fault))? {
+        let found = match context
+            .store
+            .payload(hash)
+            .map_err(|fault| errors::unable(&fault))?
+        {
             Some(PayloadReader::Inline(bytes)) => Some(bytes),
             // It is not small, so a correct node does not ask for it here.
             Some(PayloadReader::File(_)) | None => None,
         };
-        // The reader limits the answer's size. Payloads beyond the limit are marked as absent, and the reader asks
-        // again.
+        // The reader limits the answer's size. Payloads beyond the limit are marked as absent, and
+        // the reader asks again.
         let found = found.filter(|bytes| total + bytes.len() as u64 <= MAX_BATCH_BYTES);
         total += found.as_ref().map_or(0, |bytes| bytes.len() as u64);
         pieces.push(Bytes::copy_from_slice(&frame_head(found.as_ref())));
         pieces.extend(found);
     }
     let body = stream::iter(pieces.into_iter().map(Ok::<_, io::Error>));
-    Ok(HttpResponse::Ok().insert_header(ContentType::octet_stream()).streaming(body))
+    Ok(HttpResponse::Ok()
+        .insert_header(ContentType::octet_stream())
+        .streaming(body))
 }
 
-async fn on_payload(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
+async fn on_payload(
+    request: HttpRequest,
+    body: Payload,
+    context: Data<PeerContext>,
+) -> Result<HttpResponse, Problem> {
     let length = |asked: &PayloadRequest| asked.end.saturating_sub(asked.offset);
-    let (PayloadRequest { hash, offset, end }, permit) = ask(&request, body, &context, length).await?;
+    let (PayloadRequest { hash, offset, end }, permit) =
+        ask(&request, body, &context, length).await?;
     context.store.on_peer_request(hash);
-    let Some(encoder) = context.store.encoder(hash).map_err(|fault| errors::unable(&fault))? else {
-        let shards = context.store.shards(hash).map_err(|fault| errors::unable(&fault))?;
-        return if shards.is_empty() { Err(errors::no_payload(hash)) } else { Ok(HttpResponse::new(ONLY_SHARDS)) };
+    let Some(encoder) = context
+        .store
+        .encoder(hash)
+        .map_err(|fault| errors::unable(&fault))?
+    else {
+        let shards = context
+            .store
+            .shards(hash)
+            .map_err(|fault| errors::unable(&fault))?;
+        return if shards.is_empty() {
+            Err(errors::no_payload(hash))
+        } else {
+            Ok(HttpResponse::new(ONLY_SHARDS))
+        };
     };
     let size = encoder.size();
-    // Check this before the answer begins: if it broke off, this node would look like a dead holder.
+    // Check this before the answer begins: if it broke off, this node would look like a dead
+    // holder.
     if offset > end || end > size {
         return Err(errors::no_range(offset, end, size));
     }
     let (sender, receiver) = mpsc::channel(PIECES);
     let encoding = spawn_blocking(move || {
-        let mut sink = PieceSender { sender, buffer: Vec::with_capacity(PIECE) };
+        let mut sink = PieceSender {
+            sender,
+            buffer: Vec::with_capacity(PIECE),
+        };
         let result = encoder.encode(offset..end, &mut sink);
         io::Write::flush(&mut sink).and_then(|()| result.map_err(io::Error::other))
     });
@@ -407,17 +580,25 @@ async fn on_payload(request: HttpRequest, body: Payload, context: Data<PeerConte
         let _permit = permit;
         pump(receiver, encoding, wire).await;
     }));
-    Ok(HttpResponse::Ok().insert_header(ContentType::octet_stream()).streaming(body_of(body)))
+    Ok(HttpResponse::Ok()
+        .insert_header(ContentType::octet_stream())
+        .streaming(body_of(body)))
 }
 
-/// A piece of a body on its way to the network, or the fault that ends the body early; `None` is its proper end.
+/// A piece of a body on its way to the network, or the fault that ends the body early; `None` is
+/// its proper end.
 type Passed = Option<io::Result<Bytes>>;
 
-/// Passes encoded pieces to the network until the reader has them all, is gone, or is slower than a transfer may be.
-/// The encoder then ends too, because its channel closes.
+/// Passes encoded pieces to the network until the reader has them all, is gone, or is slower than a
+/// transfer may be. The encoder then ends too, because its channel closes.
 ///
-/// This runs outside the connection, because the server does not poll a body while its reader takes nothing.
-async fn pump(mut pieces: mpsc::Receiver<Bytes>, encoding: JoinHandle<io::Result<()>>, wire: mpsc::Sender<Passed>) {
+/// This runs outside the connection, because the server does not poll a body while its reader takes
+/// nothing.
+async fn pump(
+    mut pieces: mpsc::Receiver<Bytes>,
+    encoding: JoinHandle<io::Result<()>>,
+    wire: mpsc::Sender<Passed>,
+) {
     let mut pace = Pace::start();
     while let Some(piece) = pieces.recv().await {
         let length = piece.len();
@@ -440,8 +621,8 @@ async fn pump(mut pieces: mpsc::Receiver<Bytes>, encoding: JoinHandle<io::Result
     drop(timeout_at(pace.deadline, ended).await);
 }
 
-/// The output of a [`pump`] as a body. If the pump breaks off, the body ends with an error, which closes the
-/// connection.
+/// The output of a [`pump`] as a body. If the pump breaks off, the body ends with an error, which
+/// closes the connection.
 fn body_of(passed: mpsc::Receiver<Passed>) -> impl Stream<Item = io::Result<Bytes>> {
     stream::unfold(Some(passed), |passed| async move {
         let mut passed = passed?;
@@ -449,7 +630,13 @@ fn body_of(passed: mpsc::Receiver<Passed>) -> impl Stream<Item = io::Result<Byte
             Some(Some(Ok(piece))) => Some((Ok(piece), Some(passed))),
             Some(Some(Err(fault))) => Some((Err(fault), None)),
             Some(None) => None,
-            None => Some((Err(io::Error::new(io::ErrorKind::TimedOut, "the peer is receiving the payload too slowly")), None)),
+            None => Some((
+                Err(io::Error::new(
+                    io::ErrorKind::TimedOut,
+                    "the peer is receiving the payload too slowly",
+                )),
+                None,
+            )),
         }
     })
 }
@@ -473,8 +660,13 @@ impl io::Write for PieceSender {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        let piece = Bytes::from(std::mem::replace(&mut self.buffer, Vec::with_capacity(PIECE)));
-        self.sender.blocking_send(piece).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))
+        let piece = Bytes::from(std::mem::replace(
+            &mut self.buffer,
+            Vec::with_capacity(PIECE),
+        ));
+        self.sender
+            .blocking_send(piece)
+            .map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))
     }
 }
 
@@ -486,11 +678,19 @@ mod tests {
     use super::*;
 
     /// An encoder of that many pieces, a pump for them, and the resulting body.
-    fn pumped(count: usize, result: io::Result<()>) -> (impl Future<Output = ()>, impl Stream<Item = io::Result<Bytes>>) {
+    fn pumped(
+        count: usize,
+        result: io::Result<()>,
+    ) -> (
+        impl Future<Output = ()>,
+        impl Stream<Item = io::Result<Bytes>>,
+    ) {
         let (sender, receiver) = mpsc::channel(PIECES);
         let encoding = spawn_blocking(move || {
             for _ in 0..count {
-                sender.blocking_send(Bytes::from(vec![1; PIECE])).map_err(|_| io::ErrorKind::BrokenPipe)?;
+                sender
+                    .blocking_send(Bytes::from(vec![1; PIECE]))
+                    .map_err(|_| io::ErrorKind::BrokenPipe)?;
             }
             result
         });
@@ -501,10 +701,21 @@ mod tests {
     #[tokio::test]
     async fn a_body_ends_well_only_if_its_encoding_did() {
         let (pump, body) = pumped(20, Ok(()));
-        let read = async { body.try_fold(0, async |sum, piece| Ok(sum + piece.len())).await };
-        assert_eq!(futures_util::future::join(pump, read).await.1.unwrap(), 20 * PIECE);
+        let read = async {
+            body.try_fold(0, async |sum, piece| Ok(sum + piece.len()))
+                .await
+        };
+        assert_eq!(
+            futures_util::future::join(pump, read).await.1.unwrap(),
+            20 * PIECE
+        );
         let (pump, body) = pumped(20, Err(io::ErrorKind::InvalidData.into()));
-        assert!(futures_util::future::join(pump, body.try_collect::<Vec<_>>()).await.1.is_err());
+        assert!(
+            futures_util::future::join(pump, body.try_collect::<Vec<_>>())
+                .await
+                .1
+                .is_err()
+        );
         let (pump, body) = pumped(20, Ok(()));
         drop(body);
         pump.await;
@@ -518,10 +729,17 @@ mod tests {
         let (wire, body) = mpsc::channel(1);
         let start = Instant::now();
         pump(receiver, encoding, wire).await;
-        assert_eq!(start.elapsed().as_secs(), 34, "30 s, and 4 s for the piece on the wire");
+        assert_eq!(
+            start.elapsed().as_secs(),
+            34,
+            "30 s, and 4 s for the piece on the wire"
+        );
         assert!(sender.is_closed());
         let mut body = std::pin::pin!(body_of(body));
         assert_eq!(body.next().await.unwrap().unwrap().len(), PIECE);
-        assert_eq!(body.next().await.unwrap().unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert_eq!(
+            body.next().await.unwrap().unwrap_err().kind(),
+            io::ErrorKind::TimedOut
+        );
     }
 }

@@ -1,11 +1,13 @@
-//! The greeting: a node asks a peer from its configuration whether that belongs to a network, and to which.
+//! The greeting: a node asks a peer from its configuration whether that belongs to a network, and
+//! to which.
 //!
-//! This is the only call that works without a common network. Both ends know the network's key from their secret or
-//! their invitation.
+//! This is the only call that works without a common network. Both ends know the network's key from
+//! their secret or their invitation.
 //!
-//! 1. The caller proves that it has the secret by signing its TLS key, or shows its claim as a member.
-//! 2. The answer is signed with a number that the caller has drawn, so it cannot be replayed. A member signs with its
-//!    own key, and any other node with the secret.
+//! 1. The caller proves that it has the secret by signing its TLS key, or shows its claim as a
+//!    member.
+//! 2. The answer is signed with a number that the caller has drawn, so it cannot be replayed. A
+//!    member signs with its own key, and any other node with the secret.
 //!
 //! [`crate::peers::Greeter`] makes the call, and [`crate::gossip`] answers it.
 
@@ -92,8 +94,12 @@ impl Credential {
     /// Whether it holds for the caller with that TLS key, under that key of the network.
     pub(crate) fn holds(&self, caller: NodeId, key: PublicKey) -> bool {
         match self {
-            Self::Secret(signature) => key.has_signed(&[HAS_SECRET, caller.0.as_bytes()].concat(), *signature),
-            Self::Member(presence) => presence.claim.key_id() == caller && presence.proven(key).is_some(),
+            Self::Secret(signature) => {
+                key.has_signed(&[HAS_SECRET, caller.0.as_bytes()].concat(), *signature)
+            }
+            Self::Member(presence) => {
+                presence.claim.key_id() == caller && presence.proven(key).is_some()
+            }
         }
     }
 }
@@ -101,32 +107,58 @@ impl Credential {
 impl Presence {
     /// That of a running node; `None` in an open network.
     pub fn of(node: &Node<Store>) -> Option<Self> {
-        Some(Self { network: node.network()?.id, claim: node.membership().me().clone() })
+        Some(Self {
+            network: node.network()?.id,
+            claim: node.membership().me().clone(),
+        })
     }
 
     /// The claim, if that key has admitted the member.
     pub fn proven(&self, key: PublicKey) -> Option<Member> {
-        let network = Network { id: self.network, key };
+        let network = Network {
+            id: self.network,
+            key,
+        };
         Some(self.claim.clone().facing(network)).filter(|claim| claim.is_proven(network, None))
     }
 
-    /// Whether it shows that the secret of `ours` has founded a network before. Only the founder's nodes are believed.
+    /// Whether it shows that the secret of `ours` has founded a network before. Only the founder's
+    /// nodes are believed.
     pub fn is_older_than(&self, ours: Network) -> bool {
-        self.network < ours.id && self.proven(ours.key).is_some_and(|claim| claim.charter().is_none())
+        self.network < ours.id
+            && self
+                .proven(ours.key)
+                .is_some_and(|claim| claim.charter().is_none())
     }
 }
 
 impl SignedStanding {
-    pub(crate) fn new(standing: &Standing, nonce: ContentHash, key: &SecretKey) -> serde_json::Result<Self> {
+    pub(crate) fn new(
+        standing: &Standing,
+        nonce: ContentHash,
+        key: &SecretKey,
+    ) -> serde_json::Result<Self> {
         let json = serde_json::to_string(standing)?;
-        Ok(Self { signature: key.sign(&[ANSWERED, &nonce.0, json.as_bytes()].concat()), json })
+        Ok(Self {
+            signature: key.sign(&[ANSWERED, &nonce.0, json.as_bytes()].concat()),
+            json,
+        })
     }
 
-    /// The standing, if the right key has signed it. Whether a member was admitted is left to the caller.
+    /// The standing, if the right key has signed it. Whether a member was admitted is left to the
+    /// caller.
     pub(crate) fn open(&self, nonce: ContentHash, network_key: PublicKey) -> Option<Standing> {
         let standing = serde_json::from_str(&self.json).ok()?;
-        let key = if let Standing::Member(presence, _) = &standing { presence.claim.present_key() } else { network_key };
-        key.has_signed(&[ANSWERED, &nonce.0, self.json.as_bytes()].concat(), self.signature).then_some(standing)
+        let key = if let Standing::Member(presence, _) = &standing {
+            presence.claim.present_key()
+        } else {
+            network_key
+        };
+        key.has_signed(
+            &[ANSWERED, &nonce.0, self.json.as_bytes()].concat(),
+            self.signature,
+        )
+        .then_some(standing)
     }
 }
 
@@ -141,11 +173,25 @@ mod tests {
         let [secret, other] = [1, 2].map(|seed| NetworkSecret::new([seed; 32]));
         let credential = Credential::of_secret(&secret, node(1));
         assert!(credential.holds(node(1), secret.network_key()));
-        assert!(!credential.holds(node(2), secret.network_key()) && !credential.holds(node(1), other.network_key()));
+        assert!(
+            !credential.holds(node(2), secret.network_key())
+                && !credential.holds(node(1), other.network_key())
+        );
 
         let [nonce, earlier] = [1, 2].map(|byte| ContentHash([byte; 32]));
-        let answer = SignedStanding::new(&Standing::Stopped { network: NETWORK, older: NETWORK }, nonce, secret.key()).unwrap();
+        let answer = SignedStanding::new(
+            &Standing::Stopped {
+                network: NETWORK,
+                older: NETWORK,
+            },
+            nonce,
+            secret.key(),
+        )
+        .unwrap();
         assert!(answer.open(nonce, secret.network_key()).is_some());
-        assert!(answer.open(earlier, secret.network_key()).is_none() && answer.open(nonce, other.network_key()).is_none());
+        assert!(
+            answer.open(earlier, secret.network_key()).is_none()
+                && answer.open(nonce, other.network_key()).is_none()
+        );
     }
 }

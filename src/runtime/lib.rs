@@ -10,7 +10,8 @@
 //! | [`greeting`] | what a node asks the peers in its configuration: whether they have a network, and which |
 //! | [`uplink`] | the switch with which the demo cuts a node off |
 //!
-//! Control messages go through the core. Payload bytes go directly between the network and the store.
+//! Control messages go through the core. Payload bytes go directly between the network and the
+//! store.
 
 pub mod driver;
 pub mod gossip;

@@ -1,11 +1,13 @@
-//! The table of the calls that only the nodes of one owner make to each other, outside the protocol core.
+//! The table of the calls that only the nodes of one owner make to each other, outside the protocol
+//! core.
 //!
-//! The calls of the core are in the table of [`gossip_cdn_protocol::wire`], and have the protocol version in their
-//! envelope. The calls here have bodies of their own, so the version is in the query: `/gossip/purges?v=4`. It is not a
-//! header, because the headers of a call to the cache come from a client and go on to an origin.
+//! The calls of the core are in the table of [`gossip_cdn_protocol::wire`], and have the protocol
+//! version in their envelope. The calls here have bodies of their own, so the version is in the
+//! query: `/gossip/purges?v=4`. It is not a header, because the headers of a call to the cache come
+//! from a client and go on to an origin.
 //!
-//! [`Peers::request`] makes these calls, and [`PeerContext::admit`] checks the caller and the version of each. To add a
-//! call, add a row to the table, and answer it in the daemon's router.
+//! [`Peers::request`] makes these calls, and [`PeerContext::admit`] checks the caller and the
+//! version of each. To add a call, add a row to the table, and answer it in the daemon's router.
 //!
 //! [`Peers::request`]: crate::peers::Peers::request
 //! [`PeerContext::admit`]: crate::gossip::PeerContext::admit
@@ -48,29 +50,73 @@ pub(crate) struct Row {
     path: &'static str,
     /// The label of its requests in the metrics.
     pub(crate) operation: &'static str,
-    /// Whether it carries secrets. An open network refuses it then, because any node can join there. So does a node
-    /// whose caller still has the old network secret.
+    /// Whether it carries secrets. An open network refuses it then, because any node can join
+    /// there. So does a node whose caller still has the old network secret.
     pub(crate) is_secret: bool,
     /// The sentence for a caller that may not make it.
     pub(crate) refusal: &'static str,
 }
 
 impl OwnerCall {
-    const ALL: [Self; 7] = [Self::Cache, Self::Purges, Self::Certificates, Self::Rollout, Self::Probe, Self::Traffic, Self::Tail];
+    const ALL: [Self; 7] = [
+        Self::Cache,
+        Self::Purges,
+        Self::Certificates,
+        Self::Rollout,
+        Self::Probe,
+        Self::Traffic,
+        Self::Tail,
+    ];
 
     pub(crate) fn row(self) -> Row {
         const CACHES: &str = "Only the nodes of one owner share their HTTP caches.";
-        const CERTIFICATES: &str = "Only the nodes of one owner in a closed network share certificates.";
+        const CERTIFICATES: &str =
+            "Only the nodes of one owner in a closed network share certificates.";
         const SITES: &str = "Only the nodes of one owner serve its sites.";
         const TRAFFIC: &str = "Only the nodes of one owner see its traffic.";
         match self {
-            Self::Cache => Row { path: "/gossip/cache", operation: "cache", is_secret: false, refusal: CACHES },
-            Self::Purges => Row { path: "/gossip/purges", operation: "cache", is_secret: false, refusal: CACHES },
-            Self::Certificates => Row { path: "/gossip/certificates", operation: "certificates", is_secret: true, refusal: CERTIFICATES },
-            Self::Traffic => Row { path: "/gossip/traffic", operation: "traffic", is_secret: false, refusal: TRAFFIC },
-            Self::Tail => Row { path: "/gossip/tail", operation: "traffic", is_secret: false, refusal: TRAFFIC },
-            Self::Probe => Row { path: "/gossip/visitors", operation: "dns", is_secret: false, refusal: SITES },
-            Self::Rollout => Row { path: "/gossip/rollout", operation: "rollout", is_secret: false, refusal: SITES },
+            Self::Cache => Row {
+                path: "/gossip/cache",
+                operation: "cache",
+                is_secret: false,
+                refusal: CACHES,
+            },
+            Self::Purges => Row {
+                path: "/gossip/purges",
+                operation: "cache",
+                is_secret: false,
+                refusal: CACHES,
+            },
+            Self::Certificates => Row {
+                path: "/gossip/certificates",
+                operation: "certificates",
+                is_secret: true,
+                refusal: CERTIFICATES,
+            },
+            Self::Traffic => Row {
+                path: "/gossip/traffic",
+                operation: "traffic",
+                is_secret: false,
+                refusal: TRAFFIC,
+            },
+            Self::Tail => Row {
+                path: "/gossip/tail",
+                operation: "traffic",
+                is_secret: false,
+                refusal: TRAFFIC,
+            },
+            Self::Probe => Row {
+                path: "/gossip/visitors",
+                operation: "dns",
+                is_secret: false,
+                refusal: SITES,
+            },
+            Self::Rollout => Row {
+                path: "/gossip/rollout",
+                operation: "rollout",
+                is_secret: false,
+                refusal: SITES,
+            },
         }
     }
 
@@ -87,14 +133,28 @@ impl OwnerCall {
 
 /// Reads the JSON body of a call that has been admitted.
 pub async fn read_question<T: DeserializeOwned>(body: Payload) -> Result<T, Problem> {
-    let json = timeout(QUESTION_TIMEOUT, body.to_bytes_limited(MAX_QUESTION)).await.ok().and_then(|read| read.ok()?.ok());
+    let json = timeout(QUESTION_TIMEOUT, body.to_bytes_limited(MAX_QUESTION))
+        .await
+        .ok()
+        .and_then(|read| read.ok()?.ok());
     let question = json.and_then(|json| serde_json::from_slice(&json).ok());
-    question.ok_or_else(|| Problem::new(StatusCode::BAD_REQUEST, "malformed", "The body is not what this call needs."))
+    question.ok_or_else(|| {
+        Problem::new(
+            StatusCode::BAD_REQUEST,
+            "malformed",
+            "The body is not what this call needs.",
+        )
+    })
 }
 
-/// The protocol version in the query of a call. Other parameters are ignored, so that a later release can add some.
+/// The protocol version in the query of a call. Other parameters are ignored, so that a later
+/// release can add some.
 pub(crate) fn version_in(query: &str) -> Option<u32> {
-    query.split('&').find_map(|parameter| parameter.strip_prefix("v="))?.parse().ok()
+    query
+        .split('&')
+        .find_map(|parameter| parameter.strip_prefix("v="))?
+        .parse()
+        .ok()
 }
 
 #[cfg(test)]
@@ -106,8 +166,14 @@ mod tests {
         for call in OwnerCall::ALL {
             let sent = call.path_and_query();
             let (path, query) = sent.split_once('?').unwrap();
-            assert_eq!((OwnerCall::at(path), version_in(query)), (Some(call), Some(VERSION)));
+            assert_eq!(
+                (OwnerCall::at(path), version_in(query)),
+                (Some(call), Some(VERSION))
+            );
         }
-        assert_eq!(["new=1&v=5", "", "v=", "vv=4"].map(version_in), [Some(5), None, None, None]);
+        assert_eq!(
+            ["new=1&v=5", "", "v=", "vv=4"].map(version_in),
+            [Some(5), None, None, None]
+        );
     }
 }

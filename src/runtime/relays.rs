@@ -1,5 +1,6 @@
-//! Connections to nodes that accept none, such as nodes behind NAT. Another member, the **relay**, joins two TCP
-//! connections that both ends have opened to it. The core decides who needs relays, and which.
+//! Connections to nodes that accept none, such as nodes behind NAT. Another member, the **relay**,
+//! joins two TCP connections that both ends have opened to it. The core decides who needs relays,
+//! and which.
 //!
 //! ```text
 //! caller                      relay                      hidden node
@@ -9,11 +10,15 @@
 //!   |<========= TLS between the two ends, then HTTP =========>|   the relay copies the bytes
 //! ```
 //!
-//! 1. The TLS sessions with the relay only authenticate the two requests, and are then dropped. The ends run their own
-//!    session over the same sockets, with their own keys. So a relay can read nothing, and the ends notice any change.
-//! 2. Each call has a TCP connection of its own, as without a relay. So a large transfer delays no probe.
-//! 3. A relay joins members only, and only to connections that the target has opened. It never connects to an address.
-//! 4. Every member has a bounded share of a relay's connections and of its bandwidth. A guest's nodes share one.
+//! 1. The TLS sessions with the relay only authenticate the two requests, and are then dropped. The
+//!    ends run their own session over the same sockets, with their own keys. So a relay can read
+//!    nothing, and the ends notice any change.
+//! 2. Each call has a TCP connection of its own, as without a relay. So a large transfer delays no
+//!    probe.
+//! 3. A relay joins members only, and only to connections that the target has opened. It never
+//!    connects to an address.
+//! 4. Every member has a bounded share of a relay's connections and of its bandwidth. A guest's
+//!    nodes share one.
 
 mod relay;
 mod routes;
@@ -37,37 +42,47 @@ pub use self::standby::keep_standbys;
 pub const PROTOCOL: &[u8] = b"gossip-cdn-relay";
 /// The relay's answer to [`RelayRequest::Connect`]. It refuses a request by closing the connection.
 const CONNECTED: u8 = 1;
-/// A relay closes a standby connection that was not used for this long. Routers keep idle connections for longer.
+/// A relay closes a standby connection that was not used for this long. Routers keep idle
+/// connections for longer.
 const STANDBY_LIFETIME: Duration = Duration::from_secs(60);
-/// How soon an idle standby connection is probed. When a router gets a new address, nobody can call its node until then.
+/// How soon an idle standby connection is probed. When a router gets a new address, nobody can call
+/// its node until then.
 const STANDBY_KEEPALIVE: Duration = Duration::from_secs(2);
 /// The same for a connection between two ends. A relay has many more of these.
 const SPLICE_KEEPALIVE: Duration = Duration::from_secs(30);
-/// How long a request may stay unacknowledged: enough for three retransmissions over a long distance.
+/// How long a request may stay unacknowledged: enough for three retransmissions over a long
+/// distance.
 #[cfg(target_os = "linux")]
 const UNACKNOWLEDGED_MILLIS: u32 = 4000;
 
 /// What a member asks of a relay. It takes 17 bytes: the number of the variant, and an id or zeros.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RelayRequest {
-    /// Keep this connection for the next caller. There is no answer: the next bytes are the caller's.
+    /// Keep this connection for the next caller. There is no answer: the next bytes are the
+    /// caller's.
     Standby,
     /// Join this connection to one of the node that has this key.
     Connect(NodeId),
 }
 
 impl RelayRequest {
-    /// Sends the request, and returns the socket without its TLS session. Neither side sends anything that the other
-    /// does not wait for, so no bytes of the next session are left in the buffers of this one.
+    /// Sends the request, and returns the socket without its TLS session. Neither side sends
+    /// anything that the other does not wait for, so no bytes of the next session are left in the
+    /// buffers of this one.
     pub(crate) async fn send(self, mut to_relay: Stream) -> io::Result<TcpStream> {
         let (variant, id) = match self {
             Self::Standby => (0, uuid::Uuid::nil()),
             Self::Connect(target) => (1, target.0),
         };
-        to_relay.write_all(&[&[variant], &id.as_bytes()[..]].concat()).await?;
+        to_relay
+            .write_all(&[&[variant], &id.as_bytes()[..]].concat())
+            .await?;
         to_relay.flush().await?;
         if self != Self::Standby && to_relay.read_u8().await? != CONNECTED {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the node does not answer as a relay"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the node does not answer as a relay",
+            ));
         }
         match self {
             Self::Standby => with_keepalive(to_relay.into_tcp(), STANDBY_KEEPALIVE),
@@ -79,20 +94,25 @@ impl RelayRequest {
         match (from_member.read_u8().await?, from_member.read_u128().await?) {
             (0, _) => Ok(Self::Standby),
             (1, id) => Ok(Self::Connect(NodeId(uuid::Uuid::from_u128(id)))),
-            _ => Err(io::Error::new(io::ErrorKind::InvalidData, "unknown request to a relay")),
+            _ => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "unknown request to a relay",
+            )),
         }
     }
 }
 
-/// Prepares a socket that sends requests to a hidden node. It fails soon if they are not acknowledged, because some calls
-/// would wait half a minute for their answer. The other direction carries payloads, whose reader may pause for longer.
+/// Prepares a socket that sends requests to a hidden node. It fails soon if they are not
+/// acknowledged, because some calls would wait half a minute for their answer. The other direction
+/// carries payloads, whose reader may pause for longer.
 fn towards_target(tcp: TcpStream) -> io::Result<TcpStream> {
     #[cfg(target_os = "linux")]
     sockopt::set_tcp_user_timeout(&tcp, UNACKNOWLEDGED_MILLIS)?;
     with_keepalive(tcp, SPLICE_KEEPALIVE)
 }
 
-/// Makes the system probe a connection that has been idle for so long, and close it if the other end has vanished.
+/// Makes the system probe a connection that has been idle for so long, and close it if the other
+/// end has vanished.
 fn with_keepalive(tcp: TcpStream, idle: Duration) -> io::Result<TcpStream> {
     sockopt::set_socket_keepalive(&tcp, true)?;
     sockopt::set_tcp_keepidle(&tcp, idle)?;

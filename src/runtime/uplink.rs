@@ -1,7 +1,8 @@
 //! The switch with which the demo cuts a node off from all other nodes. Nothing else turns it off.
 //!
-//! While a node is cut off, its connections to other nodes and to bootstrap nodes fail, and it answers no call of
-//! another node. Its clients still reach it. The protocol core is not told, so it has to notice the partition itself.
+//! While a node is cut off, its connections to other nodes and to bootstrap nodes fail, and it
+//! answers no call of another node. Its clients still reach it. The protocol core is not told, so
+//! it has to notice the partition itself.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -32,7 +32,14 @@ impl Call {
     pub(super) async fn bucket(&self, name: &str) -> Result<Bucket, ApiError> {
         let buckets = &self.service.buckets;
         match buckets.find(self.freshness(), name).await {
-            Err(Error::UnknownBucket) if self.service.settings.buckets.iter().any(|implicit| implicit == name) => {
+            Err(Error::UnknownBucket)
+                if self
+                    .service
+                    .settings
+                    .buckets
+                    .iter()
+                    .any(|implicit| implicit == name) =>
+            {
                 buckets.make_if_unknown(&Principal::Admin, name).await?;
                 Ok(buckets.find(self.freshness(), name).await?)
             }
@@ -43,7 +50,10 @@ impl Call {
     /// The owner of all buckets here.
     pub(super) fn owner(&self) -> dto::Owner {
         let id = format!("{:012}", self.service.buckets.owner.0);
-        dto::Owner { display_name: Some(id.clone()), id: Some(id) }
+        dto::Owner {
+            display_name: Some(id.clone()),
+            id: Some(id),
+        }
     }
 
     /// Records the request in the audit log, with the values that it asks for.
@@ -55,7 +65,12 @@ impl Call {
     }
 
     /// Changes the settings of a bucket. `summary` describes the change for the audit log.
-    pub(super) async fn configure<T: Default>(&self, bucket: &str, summary: String, change: impl Fn(&mut BucketConfig)) -> Answer<T> {
+    pub(super) async fn configure<T: Default>(
+        &self,
+        bucket: &str,
+        summary: String,
+        change: impl Fn(&mut BucketConfig),
+    ) -> Answer<T> {
         self.audit(summary);
         let change = |config: &mut BucketConfig| {
             change(config);
@@ -73,29 +88,68 @@ impl Call {
         value: V,
         field: fn(&mut BucketConfig) -> &mut V,
     ) -> Answer<T> {
-        let summary = format!("{name}={}", serde_json::to_string(&value).map_err(Error::internal)?);
-        self.configure(bucket, summary, |config| field(config).clone_from(&value)).await
+        let summary = format!(
+            "{name}={}",
+            serde_json::to_string(&value).map_err(Error::internal)?
+        );
+        self.configure(bucket, summary, |config| field(config).clone_from(&value))
+            .await
     }
 }
 
-pub(super) async fn list_buckets(call: &Call, input: dto::ListBucketsInput) -> Answer<dto::ListBucketsOutput> {
-    let dto::ListBucketsInput { continuation_token, max_buckets, prefix, .. } = input;
-    let limit = max_buckets.and_then(|most| most.try_into().ok()).unwrap_or(MAX_BUCKETS).clamp(1, MAX_BUCKETS);
-    let (start, after) = (prefix.as_deref().unwrap_or_default(), continuation_token.unwrap_or_default());
-    let found = call.service.buckets_of(&call.principal(), call.freshness(), (start, &after, limit + 1)).await?;
+pub(super) async fn list_buckets(
+    call: &Call,
+    input: dto::ListBucketsInput,
+) -> Answer<dto::ListBucketsOutput> {
+    let dto::ListBucketsInput {
+        continuation_token,
+        max_buckets,
+        prefix,
+        ..
+    } = input;
+    let limit = max_buckets
+        .and_then(|most| most.try_into().ok())
+        .unwrap_or(MAX_BUCKETS)
+        .clamp(1, MAX_BUCKETS);
+    let (start, after) = (
+        prefix.as_deref().unwrap_or_default(),
+        continuation_token.unwrap_or_default(),
+    );
+    let found = call
+        .service
+        .buckets_of(
+            &call.principal(),
+            call.freshness(),
+            (start, &after, limit + 1),
+        )
+        .await?;
     let continuation_token = found.get(limit).map(|_| found[limit - 1].name.clone());
-    let listed = |bucket: Bucket| dto::Bucket { name: Some(bucket.name), creation_date: timestamp(bucket.created), bucket_region: None };
+    let listed = |bucket: Bucket| dto::Bucket {
+        name: Some(bucket.name),
+        creation_date: timestamp(bucket.created),
+        bucket_region: None,
+    };
     let buckets = Some(found.into_iter().take(limit).map(listed).collect());
-    let list = dto::ListBucketsOutput { buckets, continuation_token, owner: Some(call.owner()), prefix };
+    let list = dto::ListBucketsOutput {
+        buckets,
+        continuation_token,
+        owner: Some(call.owner()),
+        prefix,
+    };
     document::answer(call, "ListAllMyBucketsResult", &list)
 }
 
 /// Succeeds also if the bucket is there, because rclone creates it before every upload.
-pub(super) async fn create_bucket(call: &Call, input: dto::CreateBucketInput) -> Answer<dto::CreateBucketOutput> {
+pub(super) async fn create_bucket(
+    call: &Call,
+    input: dto::CreateBucketInput,
+) -> Answer<dto::CreateBucketOutput> {
     let name = &input.bucket;
     check_place(name, "").map_err(Error::Object)?;
-    let (is_public, has_locks) =
-        (call.wants_public(&BucketConfig::default())? == Some(true), input.object_lock_enabled_for_bucket == Some(true));
+    let (is_public, has_locks) = (
+        call.wants_public(&BucketConfig::default())? == Some(true),
+        input.object_lock_enabled_for_bucket == Some(true),
+    );
     let tags = tags::of_new_bucket(call)?;
     if is_public || has_locks || tags.is_some() {
         call.may(Right::Admin, Resource::Bucket(name))?;
@@ -107,35 +161,69 @@ pub(super) async fn create_bucket(call: &Call, input: dto::CreateBucketInput) ->
         config.lock = has_locks.then(LockSettings::default);
         config.tags = tags.clone().unwrap_or_default();
     };
-    if !call.service.buckets.make(&call.principal(), name, change).await? {
+    if !call
+        .service
+        .buckets
+        .make(&call.principal(), name, change)
+        .await?
+    {
         let config = call.bucket(name).await?.config;
         let has_other_tags = tags.is_some_and(|tags| tags != config.tags);
-        if is_public && !config.is_public("") || has_locks && config.lock.is_none() || has_other_tags {
-            return Err(api_error!(BucketAlreadyOwnedByYou, "This bucket exists with other settings, which were not changed."));
+        if is_public && !config.is_public("")
+            || has_locks && config.lock.is_none()
+            || has_other_tags
+        {
+            return Err(api_error!(
+                BucketAlreadyOwnedByYou,
+                "This bucket exists with other settings, which were not changed."
+            ));
         }
     }
-    Ok(S3Response::new(dto::CreateBucketOutput { location: Some(format!("/{name}")) }))
+    Ok(S3Response::new(dto::CreateBucketOutput {
+        location: Some(format!("/{name}")),
+    }))
 }
 
-pub(super) async fn head_bucket(call: &Call, input: dto::HeadBucketInput) -> Answer<dto::HeadBucketOutput> {
+pub(super) async fn head_bucket(
+    call: &Call,
+    input: dto::HeadBucketInput,
+) -> Answer<dto::HeadBucketOutput> {
     let config = call.bucket(&input.bucket).await?.config;
     if config.ignores_acls {
         call.set_header(IGNORES_ACLS, true);
     }
     if let Some(import) = config.import
-        && call.service.allows(&call.principal(), Right::Admin, Resource::Bucket(&input.bucket))
+        && call.service.allows(
+            &call.principal(),
+            Right::Admin,
+            Resource::Bucket(&input.bucket),
+        )
     {
         call.set_header(SOURCE_HEADER, import.source);
     }
-    Ok(S3Response::new(dto::HeadBucketOutput { bucket_region: Some(REGION.to_owned()), ..Default::default() }))
+    Ok(S3Response::new(dto::HeadBucketOutput {
+        bucket_region: Some(REGION.to_owned()),
+        ..Default::default()
+    }))
 }
 
-pub(super) async fn delete_bucket(call: &Call, input: dto::DeleteBucketInput) -> Answer<dto::DeleteBucketOutput> {
-    call.service.buckets.remove(&call.principal(), &input.bucket).await?;
+pub(super) async fn delete_bucket(
+    call: &Call,
+    input: dto::DeleteBucketInput,
+) -> Answer<dto::DeleteBucketOutput> {
+    call.service
+        .buckets
+        .remove(&call.principal(), &input.bucket)
+        .await?;
     Ok(S3Response::new(Default::default()))
 }
 
-pub(super) async fn get_bucket_location(call: &Call, input: dto::GetBucketLocationInput) -> Answer<dto::GetBucketLocationOutput> {
+pub(super) async fn get_bucket_location(
+    call: &Call,
+    input: dto::GetBucketLocationInput,
+) -> Answer<dto::GetBucketLocationOutput> {
     call.bucket(&input.bucket).await?;
-    Ok(S3Response::new(dto::GetBucketLocationOutput { location_constraint: Some(dto::BucketLocationConstraint::from_static(REGION)) }))
+    Ok(S3Response::new(dto::GetBucketLocationOutput {
+        location_constraint: Some(dto::BucketLocationConstraint::from_static(REGION)),
+    }))
 }

@@ -27,7 +27,8 @@ macro_rules! api_error {
 pub(crate) use api_error;
 
 /// The message of an error that `s3s` raises without one.
-const WRONG_SIGNATURE: &str = "The signature does not match. Check the secret key, and that no proxy changes the request.";
+const WRONG_SIGNATURE: &str =
+    "The signature does not match. Check the secret key, and that no proxy changes the request.";
 
 /// An error with a code that `s3s` may not know.
 pub(super) fn custom(code: &'static str, status: StatusCode, sentence: String) -> ApiError {
@@ -38,12 +39,19 @@ pub(super) fn custom(code: &'static str, status: StatusCode, sentence: String) -
 
 /// The error for a setting that a bucket does not have.
 pub(super) fn missing(code: &'static str, setting: &str) -> ApiError {
-    custom(code, StatusCode::NOT_FOUND, format!("This bucket has no {setting}."))
+    custom(
+        code,
+        StatusCode::NOT_FOUND,
+        format!("This bucket has no {setting}."),
+    )
 }
 
 impl ApiError {
     pub(super) fn no_bucket() -> Self {
-        api_error!(NoSuchBucket, "There is no bucket of that name. Create it first.")
+        api_error!(
+            NoSuchBucket,
+            "There is no bucket of that name. Create it first."
+        )
     }
 
     pub(super) fn no_key() -> Self {
@@ -72,7 +80,9 @@ impl<E: Into<Error>> From<E> for ApiError {
             return Self::no_version();
         }
         let (kind, name, sentence) = error.describe();
-        error.cause().inspect(|cause| request::log_cause(name, cause, kind == K::Internal));
+        error
+            .cause()
+            .inspect(|cause| request::log_cause(name, cause, kind == K::Internal));
         let (code, status) = match kind {
             K::NotFound | K::Deleted(_) => return Self::no_key(),
             K::UnknownBucket => return Self::no_bucket(),
@@ -80,10 +90,18 @@ impl<E: Into<Error>> From<E> for ApiError {
             K::UnknownUpload => (Code::NoSuchUpload, StatusCode::NOT_FOUND),
             K::BucketNotEmpty => (Code::BucketNotEmpty, StatusCode::CONFLICT),
             K::BucketState => (Code::InvalidBucketState, StatusCode::CONFLICT),
-            K::Invalid | K::Conflict | K::UnsupportedCoding => (Code::InvalidRequest, StatusCode::BAD_REQUEST),
-            K::InvalidObject(ObjectError::Bucket) => (Code::InvalidBucketName, StatusCode::BAD_REQUEST),
-            K::InvalidObject(ObjectError::HeadersTooLarge) => (Code::MetadataTooLarge, StatusCode::BAD_REQUEST),
-            K::InvalidObject(ObjectError::PartsTooLarge) => (Code::InvalidRequest, StatusCode::BAD_REQUEST),
+            K::Invalid | K::Conflict | K::UnsupportedCoding => {
+                (Code::InvalidRequest, StatusCode::BAD_REQUEST)
+            }
+            K::InvalidObject(ObjectError::Bucket) => {
+                (Code::InvalidBucketName, StatusCode::BAD_REQUEST)
+            }
+            K::InvalidObject(ObjectError::HeadersTooLarge) => {
+                (Code::MetadataTooLarge, StatusCode::BAD_REQUEST)
+            }
+            K::InvalidObject(ObjectError::PartsTooLarge) => {
+                (Code::InvalidRequest, StatusCode::BAD_REQUEST)
+            }
             K::InvalidObject(_) => (Code::InvalidArgument, StatusCode::BAD_REQUEST),
             K::InvalidPart => (Code::InvalidPart, StatusCode::BAD_REQUEST),
             K::Digest => (Code::BadDigest, StatusCode::BAD_REQUEST),
@@ -96,9 +114,13 @@ impl<E: Into<Error>> From<E> for ApiError {
             K::Busy(_) => (Code::SlowDown, StatusCode::SERVICE_UNAVAILABLE),
             K::Throttled(_) => (Code::SlowDown, StatusCode::TOO_MANY_REQUESTS),
             K::Unavailable(_) => (Code::ServiceUnavailable, StatusCode::SERVICE_UNAVAILABLE),
-            // SDKs retry by the status, so this code serves for a write that may still take effect, too.
+            // SDKs retry by the status, so this code serves for a write that may still take effect,
+            // too.
             K::Undecided => (Code::ServiceUnavailable, StatusCode::GATEWAY_TIMEOUT),
-            K::Full => (Code::Custom("InsufficientStorage".into()), StatusCode::INSUFFICIENT_STORAGE),
+            K::Full => (
+                Code::Custom("InsufficientStorage".into()),
+                StatusCode::INSUFFICIENT_STORAGE,
+            ),
             K::Internal => (Code::InternalError, StatusCode::INTERNAL_SERVER_ERROR),
         };
         let mut error = S3Error::with_message(code, sentence);
@@ -109,48 +131,98 @@ impl<E: Into<Error>> From<E> for ApiError {
 
 /// The refusal of a request because of its host name, in the form whose message S3 clients show.
 pub fn misdirected(sentence: &str) -> HttpResponse {
-    let xml = format!("<Error><Code>MisdirectedRequest</Code><Message>{}</Message></Error>", Text(sentence));
-    HttpResponse::MisdirectedRequest().content_type("application/xml").insert_header(("cache-control", "no-store")).body(xml)
+    let xml = format!(
+        "<Error><Code>MisdirectedRequest</Code><Message>{}</Message></Error>",
+        Text(sentence)
+    );
+    HttpResponse::MisdirectedRequest()
+        .content_type("application/xml")
+        .insert_header(("cache-control", "no-store"))
+        .body(xml)
 }
 
 /// The error code in a response.
 pub(super) fn code_in(answer: &s3s::HttpResponse) -> Option<String> {
     let xml = (answer.status().as_u16() >= 400).then(|| answer.body().bytes())??;
-    Some(str::from_utf8(&xml).ok()?.split_once("<Code>")?.1.split_once('<')?.0.to_owned())
+    Some(
+        str::from_utf8(&xml)
+            .ok()?
+            .split_once("<Code>")?
+            .1
+            .split_once('<')?
+            .0
+            .to_owned(),
+    )
 }
 
 impl Call {
-    /// Adds to an error document the elements that S3 sends with its code. Some clients depend on them.
-    /// The clients of STS and IAM need another root element instead.
+    /// Adds to an error document the elements that S3 sends with its code. Some clients depend on
+    /// them. The clients of STS and IAM need another root element instead.
     pub(super) fn detailed(&self, code: &str, xml: &str) -> String {
         if is_for_other_service(&self.request) {
             return xml.replacen("<Error>", "<ErrorResponse><Error>", 1) + "</ErrorResponse>";
         }
         let (bucket, key, version) = match self.missing_source.get() {
-            Some(CopySource::Bucket { bucket, key, version_id }) => (Some(&**bucket), Some(&**key), version_id.as_deref()),
-            _ => (self.bucket_name.get().map(String::as_str), self.key.get().map(String::as_str), self.parameter("versionId")),
+            Some(CopySource::Bucket {
+                bucket,
+                key,
+                version_id,
+            }) => (Some(&**bucket), Some(&**key), version_id.as_deref()),
+            _ => (
+                self.bucket_name.get().map(String::as_str),
+                self.key.get().map(String::as_str),
+                self.parameter("versionId"),
+            ),
         };
         let answer_headers = self.answer_headers.borrow();
-        let size = answer_headers.iter().find_map(|(name, range)| range.strip_prefix("bytes */").filter(|_| *name == "content-range"));
+        let size = answer_headers.iter().find_map(|(name, range)| {
+            range
+                .strip_prefix("bytes */")
+                .filter(|_| *name == "content-range")
+        });
         let (time, condition) = (
             rfc3339(self.now()),
-            ["If-Match", "If-None-Match", "If-Unmodified-Since"].into_iter().find(|name| self.header(name).is_some()),
+            ["If-Match", "If-None-Match", "If-Unmodified-Since"]
+                .into_iter()
+                .find(|name| self.header(name).is_some()),
         );
         let elements: &[(&str, Option<&str>)] = match code {
-            "NoSuchBucket" | "BucketNotEmpty" | "BucketAlreadyOwnedByYou" | "InvalidBucketName" => &[("BucketName", bucket)],
-            "NoSuchBucketPolicy" | "NoSuchCORSConfiguration" | "NoSuchLifecycleConfiguration" | "NoSuchTagSet" => &[("BucketName", bucket)],
+            "NoSuchBucket" | "BucketNotEmpty" | "BucketAlreadyOwnedByYou" | "InvalidBucketName" => {
+                &[("BucketName", bucket)]
+            }
+            "NoSuchBucketPolicy"
+            | "NoSuchCORSConfiguration"
+            | "NoSuchLifecycleConfiguration"
+            | "NoSuchTagSet" => &[("BucketName", bucket)],
             "NoSuchKey" => &[("Key", key)],
             "NoSuchVersion" => &[("Key", key), ("VersionId", version)],
-            "NoSuchUpload" | "InvalidPart" | "InvalidPartOrder" => &[("UploadId", self.parameter("uploadId"))],
-            "InvalidRange" => &[("RangeRequested", self.header("range")), ("ActualObjectSize", size)],
+            "NoSuchUpload" | "InvalidPart" | "InvalidPartOrder" => {
+                &[("UploadId", self.parameter("uploadId"))]
+            }
+            "InvalidRange" => &[
+                ("RangeRequested", self.header("range")),
+                ("ActualObjectSize", size),
+            ],
             "PreconditionFailed" => &[("Condition", condition)],
             "MethodNotAllowed" => &[("Method", Some(self.request.method().as_str()))],
-            "RequestTimeTooSkewed" => &[("RequestTime", self.header("x-amz-date").or(self.header("date"))), ("ServerTime", Some(&time))],
-            "SignatureDoesNotMatch" if !xml.contains("<Message>") => &[("Message", Some(WRONG_SIGNATURE))],
+            "RequestTimeTooSkewed" => &[
+                (
+                    "RequestTime",
+                    self.header("x-amz-date").or(self.header("date")),
+                ),
+                ("ServerTime", Some(&time)),
+            ],
+            "SignatureDoesNotMatch" if !xml.contains("<Message>") => {
+                &[("Message", Some(WRONG_SIGNATURE))]
+            }
             _ => &[],
         };
-        let printable = elements.iter().filter_map(|(name, text)| Some((name, text.filter(|text| !text.contains(char::is_control))?)));
-        let elements: String = printable.map(|(name, text)| format!("<{name}>{}</{name}>", Text(text))).collect();
+        let printable = elements.iter().filter_map(|(name, text)| {
+            Some((name, text.filter(|text| !text.contains(char::is_control))?))
+        });
+        let elements: String = printable
+            .map(|(name, text)| format!("<{name}>{}</{name}>", Text(text)))
+            .collect();
         xml.replacen("</Error>", &(elements + "</Error>"), 1)
     }
 
@@ -161,10 +233,14 @@ impl Call {
     }
 }
 
-/// Converts an error of the access check. The usual advice to send a key with curl is of no use to an S3 client.
+/// Converts an error of the access check. The usual advice to send a key with curl is of no use to
+/// an S3 client.
 pub(super) fn refusal(error: Error) -> ApiError {
     if matches!(error, Error::Denied(Denial::NoKey)) {
-        return api_error!(AccessDenied, "This request must be signed with an access key.");
+        return api_error!(
+            AccessDenied,
+            "This request must be signed with an access key."
+        );
     }
     error.into()
 }

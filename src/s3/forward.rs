@@ -1,14 +1,17 @@
-//! Forwards the requests that a node cannot answer for an eventual bucket: those of a multipart upload go to the node
-//! where it began, and a copy to a node that has the source. Strong buckets need neither.
+//! Forwards the requests that a node cannot answer for an eventual bucket: those of a multipart
+//! upload go to the node where it began, and a copy to a node that has the source. Strong buckets
+//! need neither.
 //!
-//! This node authorizes the request and then proxies it unchanged. The receiving node verifies the client's signature
-//! again. A request is forwarded at most once, and only to a node of the same owner.
+//! This node authorizes the request and then proxies it unchanged. The receiving node verifies the
+//! client's signature again. A request is forwarded at most once, and only to a node of the same
+//! owner.
 //!
-//! If an upload's node is down, stopping or starting, the request waits for it, so that the upload survives a restart.
-//! Its body stays unread meanwhile, because it can be sent only once. If the node is forgotten, so is the upload.
+//! If an upload's node is down, stopping or starting, the request waits for it, so that the upload
+//! survives a restart. Its body stays unread meanwhile, because it can be sent only once. If the
+//! node is forgotten, so is the upload.
 //!
-//! If that node does not answer a completion, this node looks whether the object is there. So a client can repeat a
-//! completion at any node, even if the first one has died after it succeeded.
+//! If that node does not answer a completion, this node looks whether the object is there. So a
+//! client can repeat a completion at any node, even if the first one has died after it succeeded.
 
 use std::time::Duration;
 
@@ -38,16 +41,27 @@ const LOOK: Duration = Duration::from_secs(1);
 /// Largest answer, in bytes: a page of parts fits.
 const MAX_ANSWER: usize = 1 << 20;
 
-/// Passes the request on if only another node may take it. The call then has its answer, and the failure stops `s3s`.
-/// `completes` has the bucket and the key, if the request is a completion.
-pub(super) async fn pass_on(call: &Call, id: &str, completes: Option<(&str, &str)>) -> Result<(), ApiError> {
+/// Passes the request on if only another node may take it. The call then has its answer, and the
+/// failure stops `s3s`. `completes` has the bucket and the key, if the request is a completion.
+pub(super) async fn pass_on(
+    call: &Call,
+    id: &str,
+    completes: Option<(&str, &str)>,
+) -> Result<(), ApiError> {
     let upload = parse_id(id)?;
     let node = upload.node;
-    if upload.is_ordered() || node == call.service.id() || gossip::caller_of(&call.request).is_some() {
+    if upload.is_ordered()
+        || node == call.service.id()
+        || gossip::caller_of(&call.request).is_some()
+    {
         return Ok(());
     }
     let _permit = call.service.blobs.admit(call.client(), 0).await?;
-    let is_completed = || completes.map_or(Ok(false), |(bucket, key)| call.service.multipart.is_completed(upload, bucket, key));
+    let is_completed = || {
+        completes.map_or(Ok(false), |(bucket, key)| {
+            call.service.multipart.is_completed(upload, bucket, key)
+        })
+    };
     let until = Instant::now() + RETURN_TIMEOUT;
     let answer = loop {
         let may_wait = Instant::now() < until;
@@ -63,7 +77,8 @@ pub(super) async fn pass_on(call: &Call, id: &str, completes: Option<(&str, &str
             Home::Away | Home::Unknown => break None,
         }
     };
-    call.answer.set(answer.map(HttpResponse::map_into_boxed_body));
+    call.answer
+        .set(answer.map(HttpResponse::map_into_boxed_body));
     Err(api_error!(
         ServiceUnavailable,
         "The node {node}, which holds this multipart upload, is not responding. Try again, or \
@@ -71,25 +86,42 @@ pub(super) async fn pass_on(call: &Call, id: &str, completes: Option<(&str, &str
     ))
 }
 
-/// Passes a copy on to a node that has the payload of `source`, like [`pass_on`]. Succeeds if this node has to make the
-/// copy itself: no such node runs, or it has refused without an effect, for example because it does not know the key.
+/// Passes a copy on to a node that has the payload of `source`, like [`pass_on`]. Succeeds if this
+/// node has to make the copy itself: no such node runs, or it has refused without an effect, for
+/// example because it does not know the key.
 pub(super) async fn to_holder(call: &Call, source: BlobId) -> Result<(), ApiError> {
     if gossip::caller_of(&call.request).is_some() {
         return Ok(());
     }
-    let Some((node, target)) = call.service.own_holder(source).await? else { return Ok(()) };
+    let Some((node, target)) = call.service.own_holder(source).await? else {
+        return Ok(());
+    };
     let answer = forward(call, node, target).await.ok_or(Error::Undecided)?;
-    if [StatusCode::FORBIDDEN, StatusCode::SERVICE_UNAVAILABLE, StatusCode::INSUFFICIENT_STORAGE].contains(&answer.status()) {
+    if [
+        StatusCode::FORBIDDEN,
+        StatusCode::SERVICE_UNAVAILABLE,
+        StatusCode::INSUFFICIENT_STORAGE,
+    ]
+    .contains(&answer.status())
+    {
         return Ok(());
     }
     call.answer.set(Some(answer.map_into_boxed_body()));
-    Err(api_error!(ServiceUnavailable, "The node {node} has answered this request."))
+    Err(api_error!(
+        ServiceUnavailable,
+        "The node {node} has answered this request."
+    ))
 }
 
 /// The answer of that node; `None` if it gives none, or dies meanwhile.
 async fn forward(call: &Call, node: NodeId, target: Target) -> Option<HttpResponse<Bytes>> {
     let death = async {
-        while call.service.own_nodes(Some(node)).await.is_ok_and(|live| !live.is_empty()) {
+        while call
+            .service
+            .own_nodes(Some(node))
+            .await
+            .is_ok_and(|live| !live.is_empty())
+        {
             tokio::time::sleep(LOOK).await;
         }
     };
@@ -101,16 +133,25 @@ async fn forward(call: &Call, node: NodeId, target: Target) -> Option<HttpRespon
 
 /// The body of the request, for the other node.
 fn body_of(call: &Call) -> BoxBody {
-    match (call.xml.get().cloned(), call.header("content-length").and_then(|length| length.parse().ok())) {
+    match (
+        call.xml.get().cloned(),
+        call.header("content-length")
+            .and_then(|length| length.parse().ok()),
+    ) {
         (Some(xml), _) => BoxBody::new(xml),
         (None, Some(length)) => BoxBody::new(SizedStream::new(length, call.body.clone())),
-        (None, None) if call.header("transfer-encoding").is_some() => BoxBody::new(BodyStream::new(call.body.clone())),
+        (None, None) if call.header("transfer-encoding").is_some() => {
+            BoxBody::new(BodyStream::new(call.body.clone()))
+        }
         (None, None) => BoxBody::new(()),
     }
 }
 
 async fn ask(call: &Call, target: Target) -> Option<HttpResponse<Bytes>> {
-    let request = call.service.peers.passed_on(call.service.id(), &target, call.request.head());
+    let request = call
+        .service
+        .peers
+        .passed_on(call.service.id(), &target, call.request.head());
     let asking = async {
         let mut theirs = request
             .timeout(TIMEOUT)
@@ -118,7 +159,8 @@ async fn ask(call: &Call, target: Target) -> Option<HttpResponse<Bytes>> {
             .await
             .inspect_err(|error| tracing::debug!("cannot forward an S3 request: {error}"))
             .ok()?;
-        let mut answer = HttpResponse::with_body(theirs.status(), theirs.body().limit(MAX_ANSWER).await.ok()?);
+        let mut answer =
+            HttpResponse::with_body(theirs.status(), theirs.body().limit(MAX_ANSWER).await.ok()?);
         *answer.headers_mut() = theirs.headers().clone();
         answer.headers_mut().remove(header::CONNECTION);
         Some(answer)

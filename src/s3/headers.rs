@@ -21,16 +21,29 @@ pub(super) fn finish(call: &Call, answer: &mut HttpResponseBuilder, media_type: 
     answer.extensions_mut().insert(request::LowercaseHeaders);
 }
 
-/// Keeps the scripts in an object off the node's origin, and lets other origins read what is meant for them.
+/// Keeps the scripts in an object off the node's origin, and lets other origins read what is meant
+/// for them.
 fn protect(call: &Call, answer: &mut HttpResponseBuilder, media_type: &str) {
     if let Some(policy) = ContentPolicy::Blob.header(media_type) {
         answer.insert_header((header::CONTENT_SECURITY_POLICY, policy));
     }
-    answer.insert_header((header::X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") }));
+    answer.insert_header((
+        header::X_CONTENT_TYPE_OPTIONS,
+        const { HeaderValue::from_static("nosniff") },
+    ));
     if call.is_shared.get() {
-        answer.insert_header((header::ACCESS_CONTROL_ALLOW_ORIGIN, const { HeaderValue::from_static("*") }));
-        answer.insert_header((header::ACCESS_CONTROL_EXPOSE_HEADERS, const { HeaderValue::from_static("*") }));
+        answer.insert_header((
+            header::ACCESS_CONTROL_ALLOW_ORIGIN,
+            const { HeaderValue::from_static("*") },
+        ));
+        answer.insert_header((
+            header::ACCESS_CONTROL_EXPOSE_HEADERS,
+            const { HeaderValue::from_static("*") },
+        ));
     } else {
-        answer.insert_header((header::CROSS_ORIGIN_RESOURCE_POLICY, const { HeaderValue::from_static("same-origin") }));
+        answer.insert_header((
+            header::CROSS_ORIGIN_RESOURCE_POLICY,
+            const { HeaderValue::from_static("same-origin") },
+        ));
     }
 }

@@ -1,14 +1,15 @@
 //! The S3-compatible API. It is served on the same port as the native HTTP API.
 //!
-//! The `s3s` crate parses requests and writes the XML responses. It also verifies AWS Signature Version 4 (SigV4) and
-//! Version 2, including presigned URLs; the `access` module describes the steps. This crate implements each S3
-//! operation by calling [`gossip_cdn_service`].
+//! The `s3s` crate parses requests and writes the XML responses. It also verifies AWS Signature
+//! Version 4 (SigV4) and Version 2, including presigned URLs; the `access` module describes the
+//! steps. This crate implements each S3 operation by calling [`gossip_cdn_service`].
 //!
-//! 1. The S3 API and the native HTTP API share the same paths. A request goes to this API if it looks like an S3
-//!    request, whatever its path: see [`is_s3`].
-//! 2. The response status is sent only after the operation has finished. In contrast, Amazon S3 may send 200 and then
-//!    an error, which some clients overlook.
-//! 3. An unsupported operation gets 501, and so does every S3 parameter that an operation has not declared.
+//! 1. The S3 API and the native HTTP API share the same paths. A request goes to this API if it
+//!    looks like an S3 request, whatever its path: see [`is_s3`].
+//! 2. The response status is sent only after the operation has finished. In contrast, Amazon S3 may
+//!    send 200 and then an error, which some clients overlook.
+//! 3. An unsupported operation gets 501, and so does every S3 parameter that an operation has not
+//!    declared.
 //!
 //! | module | contents |
 //! |---|---|
@@ -138,13 +139,15 @@ struct Call {
     answer: Cell<Option<HttpResponse>>,
 }
 
-/// A call as `s3s` sees it. That crate demands `Send`, but starts no task, so everything stays on the server's thread.
+/// A call as `s3s` sees it. That crate demands `Send`, but starts no task, so everything stays on
+/// the server's thread.
 #[derive(Clone)]
 struct Api(SendWrapper<Rc<Call>>);
 
 macro_rules! operations {
     ($($module:ident::$name:ident($input:ident) -> $output:ident: $right:ident on $on:ident;)*) => {
-        /// The right that each operation needs, and on what, by the name of the operation's input type.
+        /// The right that each operation needs, and on what, by the name of the operation's input
+        /// type.
         const OPERATIONS: &[(&str, Right, On)] = &[$((stringify!($input), Right::$right, On::$on)),*];
 
         #[async_trait::async_trait]
@@ -220,7 +223,15 @@ operations! {
 
 /// The name, the right and the scope of an operation; `None` if it is not implemented.
 fn declared(operation: &str) -> Option<(&'static str, Right, On)> {
-    OPERATIONS.iter().find_map(|&(input, right, on)| Some((input.strip_suffix("Input").filter(|name| *name == operation)?, right, on)))
+    OPERATIONS.iter().find_map(|&(input, right, on)| {
+        Some((
+            input
+                .strip_suffix("Input")
+                .filter(|name| *name == operation)?,
+            right,
+            on,
+        ))
+    })
 }
 
 impl Call {
@@ -228,15 +239,26 @@ impl Call {
         self.form.get().unwrap_or(self.request.headers())
     }
 
-    /// A header that asks for something. The AWS SDK for JavaScript moves those into the query of a presigned URL.
+    /// A header that asks for something. The AWS SDK for JavaScript moves those into the query of a
+    /// presigned URL.
     fn header_or_query(&self, name: &str) -> Option<&str> {
-        let signed = self.parameter("X-Amz-Signature").into_iter().flat_map(|_| &self.parameters);
-        signed.rev().find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str()).or_else(|| self.header(name))
+        let signed = self
+            .parameter("X-Amz-Signature")
+            .into_iter()
+            .flat_map(|_| &self.parameters);
+        signed
+            .rev()
+            .find(|(found, _)| found.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.as_str())
+            .or_else(|| self.header(name))
     }
 
-    /// Adds a header to the answer, even if that is an error. It replaces an earlier one of that name.
+    /// Adds a header to the answer, even if that is an error. It replaces an earlier one of that
+    /// name.
     fn set_header(&self, name: &'static str, value: impl Display) {
-        self.answer_headers.borrow_mut().push((name, value.to_string()));
+        self.answer_headers
+            .borrow_mut()
+            .push((name, value.to_string()));
     }
 
     /// A header of the request, if it is text.
@@ -246,7 +268,10 @@ impl Call {
 
     /// A parameter of the request's query, decoded.
     fn parameter(&self, name: &str) -> Option<&str> {
-        self.parameters.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
+        self.parameters
+            .iter()
+            .find(|(found, _)| found == name)
+            .map(|(_, value)| value.as_str())
     }
 
     /// The client that the pools charge.
@@ -254,7 +279,8 @@ impl Call {
         request::client_of(&self.request)
     }
 
-    /// Reserves `bytes` of memory until the end of the request, unless some has been reserved already.
+    /// Reserves `bytes` of memory until the end of the request, unless some has been reserved
+    /// already.
     fn reserve(&self, bytes: usize) -> Result<(), Error> {
         if self.memory.get().is_none() {
             let permit = self.service.pools.admit_body(self.client(), bytes)?;
@@ -268,7 +294,8 @@ impl Call {
     }
 }
 
-/// A time in whole seconds, so that lists and headers agree. The formats of dates end with the year 9999.
+/// A time in whole seconds, so that lists and headers agree. The formats of dates end with the
+/// year 9999.
 fn seconds(time: WallTime) -> SystemTime {
     const LAST_SECOND: u64 = 253_402_300_799;
     SystemTime::UNIX_EPOCH + Duration::from_secs((time.0 / 1000).min(LAST_SECOND))
@@ -276,8 +303,12 @@ fn seconds(time: WallTime) -> SystemTime {
 
 fn wall_time(time: &Timestamp) -> Result<WallTime, ApiError> {
     let mut text = Vec::new();
-    let text = time.format(dto::TimestampFormat::EpochSeconds, &mut text).ok().and_then(|()| String::from_utf8(text).ok());
-    let since = text.and_then(|text| Duration::try_from_secs_f64(text.parse::<f64>().ok()? + 0.0005).ok());
+    let text = time
+        .format(dto::TimestampFormat::EpochSeconds, &mut text)
+        .ok()
+        .and_then(|()| String::from_utf8(text).ok());
+    let since =
+        text.and_then(|text| Duration::try_from_secs_f64(text.parse::<f64>().ok()? + 0.0005).ok());
     since
         .and_then(|since| since.as_millis().try_into().ok())
         .map(WallTime)
@@ -298,7 +329,10 @@ mod tests {
 
     #[test]
     fn every_time_in_a_record_can_be_shown_as_a_date() {
-        assert_eq!(httpdate::fmt_http_date(seconds(WallTime(u64::MAX))), "Fri, 31 Dec 9999 23:59:59 GMT");
+        assert_eq!(
+            httpdate::fmt_http_date(seconds(WallTime(u64::MAX))),
+            "Fri, 31 Dec 9999 23:59:59 GMT"
+        );
         assert!(timestamp(WallTime(u64::MAX)).is_some());
     }
 }

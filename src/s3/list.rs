@@ -20,7 +20,12 @@ use super::{Answer, Call, exact_timestamp, timestamp};
 /// Most entries of a page, as in S3.
 const MAX_PAGE: usize = 1000;
 /// What `encoding-type=url` escapes.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'/')
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'~');
 
 /// What all lists ask for.
 struct Listing {
@@ -41,27 +46,43 @@ struct AnswerPage {
 /// The length of a page, if the client asks for at most so many entries.
 pub(super) fn limit(most: Option<i32>) -> Result<usize, ApiError> {
     let most = most.map_or(Ok(MAX_PAGE), usize::try_from);
-    most.map(|most| most.min(MAX_PAGE)).map_err(|_| api_error!(InvalidArgument, "The page size cannot be negative."))
+    most.map(|most| most.min(MAX_PAGE))
+        .map_err(|_| api_error!(InvalidArgument, "The page size cannot be negative."))
 }
 
 impl Listing {
     async fn of(call: &Call, bucket: &str, most: Option<i32>) -> Result<Self, ApiError> {
         call.bucket(bucket).await?;
-        let [prefix, delimiter, encoding] =
-            ["prefix", "delimiter", "encoding-type"].map(|name| call.parameter(name).unwrap_or_default().to_owned());
-        Ok(Self { prefix, delimiter, limit: limit(most)?, is_encoded: encoding == "url" })
+        let [prefix, delimiter, encoding] = ["prefix", "delimiter", "encoding-type"]
+            .map(|name| call.parameter(name).unwrap_or_default().to_owned());
+        Ok(Self {
+            prefix,
+            delimiter,
+            limit: limit(most)?,
+            is_encoded: encoding == "url",
+        })
     }
 
     fn query<'a>(&'a self, after: &'a str) -> KeyQuery<'a> {
-        KeyQuery { prefix: &self.prefix, delimiter: &self.delimiter, after, limit: self.limit }
+        KeyQuery {
+            prefix: &self.prefix,
+            delimiter: &self.delimiter,
+            after,
+            limit: self.limit,
+        }
     }
 
     fn text(&self, text: &str) -> Option<String> {
-        Some(if self.is_encoded { utf8_percent_encode(text, ESCAPED).collect() } else { text.to_owned() })
+        Some(if self.is_encoded {
+            utf8_percent_encode(text, ESCAPED).collect()
+        } else {
+            text.to_owned()
+        })
     }
 
     fn delimiter(&self) -> Option<String> {
-        self.text(&self.delimiter).filter(|delimiter| !delimiter.is_empty())
+        self.text(&self.delimiter)
+            .filter(|delimiter| !delimiter.is_empty())
     }
 
     fn object(&self, object: ListedObject, owner: Option<dto::Owner>) -> dto::Object {
@@ -69,7 +90,11 @@ impl Listing {
             key: self.text(&object.key),
             e_tag: Some(tag(object.tag, &object.hash)),
             // MinIO lists milliseconds, and a client that compares them must not see a change.
-            last_modified: if object.is_imported { exact_timestamp(object.date.time) } else { timestamp(object.date.time) },
+            last_modified: if object.is_imported {
+                exact_timestamp(object.date.time)
+            } else {
+                timestamp(object.date.time)
+            },
             size: object.size.try_into().ok(),
             owner,
             storage_class: Some(dto::ObjectStorageClass::from_static("STANDARD")),
@@ -82,7 +107,8 @@ impl Listing {
             key: self.text(&version.key),
             version_id: Some(version.id.to_string()),
             is_latest: Some(is_latest),
-            // mc sorts and rewinds versions by their dates, and rclone names them so. Whole seconds would be ambiguous.
+            // mc sorts and rewinds versions by their dates, and rclone names them so. Whole seconds
+            // would be ambiguous.
             last_modified: exact_timestamp(version.date.time),
             owner: Some(owner),
             ..Default::default()
@@ -92,24 +118,61 @@ impl Listing {
             fields.size = version.size.try_into().ok();
             fields.storage_class = Some(dto::ObjectVersionStorageClass::from_static("STANDARD"));
         }
-        VersionEntry { is_marker: version.is_marker, fields }
+        VersionEntry {
+            is_marker: version.is_marker,
+            fields,
+        }
     }
 
     fn folders(&self, folders: &[String]) -> Vec<dto::CommonPrefix> {
-        folders.iter().map(|folder| dto::CommonPrefix { prefix: self.text(folder) }).collect()
+        folders
+            .iter()
+            .map(|folder| dto::CommonPrefix {
+                prefix: self.text(folder),
+            })
+            .collect()
     }
 
-    async fn page(&self, call: &Call, bucket: &str, after: &str, has_owners: bool) -> Result<AnswerPage, ApiError> {
-        let (page, owner) =
-            (call.service.buckets.keys(call.freshness(), bucket, self.query(after)).await?, has_owners.then(|| call.owner()));
-        let (folders, listed) = (self.folders(&page.folders), |object| self.object(object, owner.clone()));
-        Ok(AnswerPage { objects: page.objects.into_iter().map(listed).collect(), folders, next: page.next })
+    async fn page(
+        &self,
+        call: &Call,
+        bucket: &str,
+        after: &str,
+        has_owners: bool,
+    ) -> Result<AnswerPage, ApiError> {
+        let (page, owner) = (
+            call.service
+                .buckets
+                .keys(call.freshness(), bucket, self.query(after))
+                .await?,
+            has_owners.then(|| call.owner()),
+        );
+        let (folders, listed) = (self.folders(&page.folders), |object| {
+            self.object(object, owner.clone())
+        });
+        Ok(AnswerPage {
+            objects: page.objects.into_iter().map(listed).collect(),
+            folders,
+            next: page.next,
+        })
     }
 }
 
-pub(super) async fn list_objects(call: &Call, input: dto::ListObjectsInput) -> Answer<dto::ListObjectsOutput> {
-    let dto::ListObjectsInput { bucket, encoding_type, marker, max_keys, .. } = input;
-    let (listing, after) = (Listing::of(call, &bucket, max_keys).await?, marker.unwrap_or_default());
+pub(super) async fn list_objects(
+    call: &Call,
+    input: dto::ListObjectsInput,
+) -> Answer<dto::ListObjectsOutput> {
+    let dto::ListObjectsInput {
+        bucket,
+        encoding_type,
+        marker,
+        max_keys,
+        ..
+    } = input;
+    let (listing, after) = (
+        Listing::of(call, &bucket, max_keys).await?,
+        marker.unwrap_or_default(),
+    );
     let page = listing.page(call, &bucket, &after, true).await?;
     let list = dto::ListObjectsOutput {
         name: Some(bucket),
@@ -128,12 +191,34 @@ pub(super) async fn list_objects(call: &Call, input: dto::ListObjectsInput) -> A
     document::answer(call, "ListBucketResult", &list)
 }
 
-pub(super) async fn list_objects_v2(call: &Call, input: dto::ListObjectsV2Input) -> Answer<dto::ListObjectsV2Output> {
-    let dto::ListObjectsV2Input { bucket, continuation_token, encoding_type, fetch_owner, max_keys, start_after, .. } = input;
+pub(super) async fn list_objects_v2(
+    call: &Call,
+    input: dto::ListObjectsV2Input,
+) -> Answer<dto::ListObjectsV2Output> {
+    let dto::ListObjectsV2Input {
+        bucket,
+        continuation_token,
+        encoding_type,
+        fetch_owner,
+        max_keys,
+        start_after,
+        ..
+    } = input;
     let listing = Listing::of(call, &bucket, max_keys).await?;
-    let cursor = URL_SAFE_NO_PAD.decode(continuation_token.as_deref().unwrap_or_default()).ok().and_then(|key| String::from_utf8(key).ok());
-    let cursor = cursor.ok_or_else(|| api_error!(InvalidArgument, "The continuation token is not valid."))?;
-    let page = listing.page(call, &bucket, start_after.as_deref().unwrap_or_default().max(&cursor), fetch_owner == Some(true)).await?;
+    let cursor = URL_SAFE_NO_PAD
+        .decode(continuation_token.as_deref().unwrap_or_default())
+        .ok()
+        .and_then(|key| String::from_utf8(key).ok());
+    let cursor = cursor
+        .ok_or_else(|| api_error!(InvalidArgument, "The continuation token is not valid."))?;
+    let page = listing
+        .page(
+            call,
+            &bucket,
+            start_after.as_deref().unwrap_or_default().max(&cursor),
+            fetch_owner == Some(true),
+        )
+        .await?;
     let list = dto::ListObjectsV2Output {
         name: Some(bucket),
         prefix: listing.text(&listing.prefix),
@@ -152,15 +237,54 @@ pub(super) async fn list_objects_v2(call: &Call, input: dto::ListObjectsV2Input)
     document::answer(call, "ListBucketResult", &list)
 }
 
-pub(super) async fn list_object_versions(call: &Call, input: dto::ListObjectVersionsInput) -> Answer<dto::ListObjectVersionsOutput> {
-    let dto::ListObjectVersionsInput { bucket, encoding_type, key_marker, max_keys, version_id_marker, .. } = input;
-    let (listing, after, service) = (Listing::of(call, &bucket, max_keys).await?, key_marker.unwrap_or_default(), &call.service);
-    service.authorize_private(&call.principal(), Right::List, Resource::Listing(service.buckets.owner, &bucket, &listing.prefix))?;
-    let after_id = version_id_marker.as_deref().filter(|id| !id.is_empty()).map(|id| id.parse().ok().filter(|_| !after.is_empty()));
-    let after_id =
-        after_id.map(|id| id.ok_or_else(|| api_error!(InvalidArgument, "The version id marker is not valid, or has no key marker.")));
-    let page = service.buckets.versions(call.freshness(), &bucket, listing.query(&after), after_id.transpose()?).await?;
-    let entries = page.versions.into_iter().map(|(version, is_latest)| listing.version(version, is_latest, call.owner())).collect();
+pub(super) async fn list_object_versions(
+    call: &Call,
+    input: dto::ListObjectVersionsInput,
+) -> Answer<dto::ListObjectVersionsOutput> {
+    let dto::ListObjectVersionsInput {
+        bucket,
+        encoding_type,
+        key_marker,
+        max_keys,
+        version_id_marker,
+        ..
+    } = input;
+    let (listing, after, service) = (
+        Listing::of(call, &bucket, max_keys).await?,
+        key_marker.unwrap_or_default(),
+        &call.service,
+    );
+    service.authorize_private(
+        &call.principal(),
+        Right::List,
+        Resource::Listing(service.buckets.owner, &bucket, &listing.prefix),
+    )?;
+    let after_id = version_id_marker
+        .as_deref()
+        .filter(|id| !id.is_empty())
+        .map(|id| id.parse().ok().filter(|_| !after.is_empty()));
+    let after_id = after_id.map(|id| {
+        id.ok_or_else(|| {
+            api_error!(
+                InvalidArgument,
+                "The version id marker is not valid, or has no key marker."
+            )
+        })
+    });
+    let page = service
+        .buckets
+        .versions(
+            call.freshness(),
+            &bucket,
+            listing.query(&after),
+            after_id.transpose()?,
+        )
+        .await?;
+    let entries = page
+        .versions
+        .into_iter()
+        .map(|(version, is_latest)| listing.version(version, is_latest, call.owner()))
+        .collect();
     let page = dto::ListObjectVersionsOutput {
         name: Some(bucket),
         prefix: listing.text(&listing.prefix),
@@ -168,7 +292,10 @@ pub(super) async fn list_object_versions(call: &Call, input: dto::ListObjectVers
         version_id_marker: Some(version_id_marker.unwrap_or_default()),
         max_keys: listing.limit.try_into().ok(),
         is_truncated: Some(page.next.is_some()),
-        next_version_id_marker: page.next.as_ref().and_then(|(_, id)| Some((*id)?.to_string())),
+        next_version_id_marker: page
+            .next
+            .as_ref()
+            .and_then(|(_, id)| Some((*id)?.to_string())),
         next_key_marker: page.next.and_then(|(key, _)| listing.text(&key)),
         common_prefixes: Some(listing.folders(&page.folders)),
         delimiter: listing.delimiter(),
@@ -178,27 +305,62 @@ pub(super) async fn list_object_versions(call: &Call, input: dto::ListObjectVers
     document::answer(call, "ListVersionsResult", &VersionList { page, entries })
 }
 
-pub(super) async fn list_multipart_uploads(call: &Call, input: dto::ListMultipartUploadsInput) -> Answer<dto::ListMultipartUploadsOutput> {
-    let dto::ListMultipartUploadsInput { bucket, encoding_type, key_marker, max_uploads, upload_id_marker, .. } = input;
-    let (listing, after) = (Listing::of(call, &bucket, max_uploads).await?, key_marker.unwrap_or_default());
+pub(super) async fn list_multipart_uploads(
+    call: &Call,
+    input: dto::ListMultipartUploadsInput,
+) -> Answer<dto::ListMultipartUploadsOutput> {
+    let dto::ListMultipartUploadsInput {
+        bucket,
+        encoding_type,
+        key_marker,
+        max_uploads,
+        upload_id_marker,
+        ..
+    } = input;
+    let (listing, after) = (
+        Listing::of(call, &bucket, max_uploads).await?,
+        key_marker.unwrap_or_default(),
+    );
     // Rights on objects alone, as MinIO's `writeonly` has, must not show what others upload.
-    if call.principal().issued_key().is_some_and(|key| !key.scope.allows_making(&bucket)) {
+    if call
+        .principal()
+        .issued_key()
+        .is_some_and(|key| !key.scope.allows_making(&bucket))
+    {
         call.service.authorize_private(
             &call.principal(),
             Right::List,
             Resource::Listing(call.service.buckets.owner, &bucket, &listing.prefix),
         )?;
     }
-    let uploads = call.service.multipart.list(&call.principal(), call.freshness(), &bucket, &listing.prefix).await?;
-    let uploads =
-        Vec::from_iter(uploads.into_iter().map(|(upload, begun)| (upload.object.key, upload.id.to_string(), begun.min(call.now()))));
+    let uploads = call
+        .service
+        .multipart
+        .list(
+            &call.principal(),
+            call.freshness(),
+            &bucket,
+            &listing.prefix,
+        )
+        .await?;
+    let uploads = Vec::from_iter(uploads.into_iter().map(|(upload, begun)| {
+        (
+            upload.object.key,
+            upload.id.to_string(),
+            begun.min(call.now()),
+        )
+    }));
     // A folder is an entry without an id.
-    let entries = uploads.iter().map(|(key, id, begun)| match listing.query("").folder_of(key) {
-        Some(folder) => ((folder, None), begun),
-        None => ((key.as_str(), Some(id)), begun),
-    });
+    let entries = uploads
+        .iter()
+        .map(|(key, id, begun)| match listing.query("").folder_of(key) {
+            Some(folder) => ((folder, None), begun),
+            None => ((key.as_str(), Some(id)), begun),
+        });
     let after_id = upload_id_marker.as_ref().filter(|id| !id.is_empty());
-    let is_later = |(key, id): (&str, Option<&String>)| key > after.as_str() || key == after && after_id.is_some() && id > after_id;
+    let is_later = |(key, id): (&str, Option<&String>)| {
+        key > after.as_str() || key == after && after_id.is_some() && id > after_id
+    };
     let entries: BTreeMap<_, _> = entries.filter(|(place, _)| is_later(*place)).collect();
     let mut output = dto::ListMultipartUploadsOutput {
         bucket: Some(bucket),
@@ -212,19 +374,40 @@ pub(super) async fn list_multipart_uploads(call: &Call, input: dto::ListMultipar
         ..Default::default()
     };
     for ((key, id), begun) in entries.into_iter().take(listing.limit) {
-        let (key, upload_id, initiated, owner) = (listing.text(key), id.cloned(), timestamp(*begun), Some(call.owner()));
+        let (key, upload_id, initiated, owner) = (
+            listing.text(key),
+            id.cloned(),
+            timestamp(*begun),
+            Some(call.owner()),
+        );
         (output.next_key_marker, output.next_upload_id_marker) = (key.clone(), upload_id.clone());
         if upload_id.is_some() {
-            output.uploads.get_or_insert_default().push(dto::MultipartUpload { key, upload_id, initiated, owner, ..Default::default() });
+            output
+                .uploads
+                .get_or_insert_default()
+                .push(dto::MultipartUpload {
+                    key,
+                    upload_id,
+                    initiated,
+                    owner,
+                    ..Default::default()
+                });
         } else {
-            output.common_prefixes.get_or_insert_default().push(dto::CommonPrefix { prefix: key });
+            output
+                .common_prefixes
+                .get_or_insert_default()
+                .push(dto::CommonPrefix { prefix: key });
         }
     }
     document::answer(call, "ListMultipartUploadsResult", &output)
 }
 
-/// The entity tag of an object. One that no S3 client wrote has the tag of the plain API, whose hyphen tells clients
-/// that it is no MD5.
+/// The entity tag of an object. One that no S3 client wrote has the tag of the plain API, whose
+/// hyphen tells clients that it is no MD5.
 fn tag(noted: Option<String>, hash: &ContentHash) -> dto::ETag {
-    dto::ETag::Strong(noted.unwrap_or_else(|| gossip_cdn_schema::headers::entity_tag(hash).trim_matches('"').to_owned()))
+    dto::ETag::Strong(noted.unwrap_or_else(|| {
+        gossip_cdn_schema::headers::entity_tag(hash)
+            .trim_matches('"')
+            .to_owned()
+    }))
 }

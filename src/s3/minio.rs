@@ -1,4 +1,5 @@
-//! Answers the paths of MinIO that scripts and health checks use. They hide the same keys of a bucket named `minio`.
+//! Answers the paths of MinIO that scripts and health checks use. They hide the same keys of a
+//! bucket named `minio`.
 
 use actix_web::http::StatusCode;
 use actix_web::web::Data;
@@ -12,7 +13,8 @@ use super::marks::bucket_in_host;
 /// A request for something that MinIO has besides S3.
 #[derive(Debug, Clone, Copy)]
 pub enum MinioRequest {
-    /// Like `/healthz`. Compose files start their applications after this check, so it waits for the setup file.
+    /// Like `/healthz`. Compose files start their applications after this check, so it waits for
+    /// the setup file.
     Live,
     /// Like `/readyz`.
     Ready,
@@ -25,40 +27,62 @@ pub enum MinioRequest {
 impl MinioRequest {
     /// `None` for all other requests.
     pub fn of(request: &HttpRequest) -> Option<Self> {
-        let path = request.path().strip_prefix("/minio/").filter(|_| bucket_in_host(request).is_none())?;
+        let path = request
+            .path()
+            .strip_prefix("/minio/")
+            .filter(|_| bucket_in_host(request).is_none())?;
         let check = match path {
             "health/live" => Self::Live,
             "health/ready" => Self::Ready,
-            "health/cluster" | "health/cluster/read" if request.query_string().contains("maintenance=true") => {
+            "health/cluster" | "health/cluster/read"
+                if request.query_string().contains("maintenance=true") =>
+            {
                 Self::Refused("Run `gossip-cdn doctor` to learn whether a node may be stopped.")
             }
             "health/cluster" | "health/cluster/read" => Self::Cluster,
             _ if path.starts_with("admin/v3/") || path.starts_with("admin/v4/") => {
                 return Some(Self::Refused(
-                    "This is Gossip CDN, which does not have MinIO's admin API. Use `gossip-cdn apply`, `key`, `bucket` and `status`.",
+                    "This is Gossip CDN, which does not have MinIO's admin API. Use `gossip-cdn \
+                     apply`, `key`, `bucket` and `status`.",
                 ));
             }
             _ => return None,
         };
-        Some(if request.method().is_safe() { check } else { Self::Refused("This path is reserved for health checks.") })
+        Some(if request.method().is_safe() {
+            check
+        } else {
+            Self::Refused("This path is reserved for health checks.")
+        })
     }
 
     /// The answer. It needs no key, and has no secret.
     pub async fn answer(self, request: &HttpRequest) -> HttpResponse {
-        let (Some(service), Some(ready)) = (request.app_data::<Data<Service>>(), request.app_data::<Data<Ready>>()) else {
+        let (Some(service), Some(ready)) = (
+            request.app_data::<Data<Service>>(),
+            request.app_data::<Data<Ready>>(),
+        ) else {
             return HttpResponse::InternalServerError().finish();
         };
         let obstacle = match self {
             Self::Live => service.settings.unapplied.check().map(|()| None),
             Self::Ready => service.obstacle(ready).await,
             Self::Cluster => service.obstacle_to_strong_buckets(ready).await,
-            Self::Refused(why) => return HttpResponse::NotImplemented().json(json!({ "Code": "NotImplemented", "Message": why })),
+            Self::Refused(why) => {
+                return HttpResponse::NotImplemented()
+                    .json(json!({ "Code": "NotImplemented", "Message": why }));
+            }
         };
         let is_ready = matches!(obstacle, Ok(None));
         if let Some(client) = request.peer_addr().filter(|_| is_ready) {
             service.shutdown.on_ready(client.ip());
         }
-        let status = if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-        HttpResponse::build(status).insert_header(("cache-control", "no-store")).finish()
+        let status = if is_ready {
+            StatusCode::OK
+        } else {
+            StatusCode::SERVICE_UNAVAILABLE
+        };
+        HttpResponse::build(status)
+            .insert_header(("cache-control", "no-store"))
+            .finish()
     }
 }

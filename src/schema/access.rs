@@ -11,8 +11,9 @@ pub struct AccessKeyRequest {
     /// A name that says what the key is for.
     #[serde(default)]
     pub name: String,
-    /// The key's permissions, each as `RIGHTS`, `RIGHTS:BUCKET` or `RIGHTS:BUCKET/PREFIX`. RIGHTS is a comma-separated
-    /// list of read, get, list, write, create, delete, destroy, lock, metrics and admin.
+    /// The key's permissions, each as `RIGHTS`, `RIGHTS:BUCKET` or `RIGHTS:BUCKET/PREFIX`. RIGHTS
+    /// is a comma-separated list of read, get, list, write, create, delete, destroy, lock, metrics
+    /// and admin.
     pub may: Vec<String>,
     /// For how many seconds the key is valid. By default, it is valid until it is revoked.
     pub seconds: Option<u64>,
@@ -127,7 +128,8 @@ pub struct LinkRequest {
     pub blob: Option<String>,
     /// The bucket of the object or folder to share.
     pub bucket: Option<String>,
-    /// The key of the object to share. A key that ends in a slash shares a folder, and an empty key the whole bucket.
+    /// The key of the object to share. A key that ends in a slash shares a folder, and an empty key
+    /// the whole bucket.
     pub key: Option<String>,
     /// For how many seconds the link is valid; a week by default.
     pub seconds: Option<u64>,
@@ -138,7 +140,8 @@ pub struct LinkRequest {
     pub password: Option<Secret>,
     /// Lets its recipients add files to the folder, up to this many bytes in total.
     pub quota: Option<u64>,
-    /// Whether its recipients may download and list. By default they may, unless the link has a quota.
+    /// Whether its recipients may download and list. By default they may, unless the link has a
+    /// quota.
     pub read: Option<bool>,
 }
 
@@ -147,7 +150,8 @@ pub struct LinkRequest {
 pub struct LinkResponse {
     /// The id by which it is revoked.
     pub id: String,
-    /// The link. Null unless both this node and the one that created the link have the network secret.
+    /// The link. Null unless both this node and the one that created the link have the network
+    /// secret.
     pub url: Option<String>,
     /// The path of what it opens, percent-encoded.
     pub path: String,
@@ -183,15 +187,16 @@ pub struct LinksResponse {
 pub struct ShareResponse {
     /// The id of a stored link, or null for a signed one.
     pub id: Option<String>,
-    /// The link, under the node's public URL if it has one, or else under the address that the client used. Its path
-    /// and query work on every node of the same owner.
+    /// The link, under the node's public URL if it has one, or else under the address that the
+    /// client used. Its path and query work on every node of the same owner.
     pub url: String,
-    /// A base URL for other machines: HTTPS with the node's first `--tls-name`, or else its advertised address. Use it
-    /// if `url` has an address that is only local.
+    /// A base URL for other machines: HTTPS with the node's first `--tls-name`, or else its
+    /// advertised address. Use it if `url` has an address that is only local.
     pub node: String,
     /// When the link expires.
     pub until: String,
-    /// False if the target is public, so that its address works without the link's token and does not expire.
+    /// False if the target is public, so that its address works without the link's token and does
+    /// not expire.
     pub private: bool,
 }
 

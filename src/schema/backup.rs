@@ -1,7 +1,8 @@
-//! The format of a backup: the stream that a node sends, and the folder in which the command line stores it.
+//! The format of a backup: the stream that a node sends, and the folder in which the command line
+//! stores it.
 //!
-//! A backup consists of *pieces*, which are named by their hashes, and a manifest. Each payload is a piece, and so is
-//! the dump of the node's database.
+//! A backup consists of *pieces*, which are named by their hashes, and a manifest. Each payload is
+//! a piece, and so is the dump of the node's database.
 //!
 //! ```text
 //! DIR/backup.lock       marks the folder as a backup; locked while the backup is written or restored
@@ -77,7 +78,9 @@ impl Manifest {
 
 /// The path of a piece of the backup in `dir`.
 pub fn piece_path(dir: &Path, hash: ContentHash) -> PathBuf {
-    dir.join(PIECES).join(format!("{:02x}", hash.0[0])).join(hash.to_string())
+    dir.join(PIECES)
+        .join(format!("{:02x}", hash.0[0]))
+        .join(hash.to_string())
 }
 
 /// A unit of the response to `POST /-/backup`.
@@ -102,24 +105,39 @@ pub enum Frame {
 impl Frame {
     /// The frame as it is sent.
     pub fn encode(&self) -> io::Result<Bytes> {
-        let (kind, content) = if let Self::Data(bytes) = self { (RAW, bytes.clone()) } else { (JSON, serde_json::to_vec(self)?.into()) };
+        let (kind, content) = if let Self::Data(bytes) = self {
+            (RAW, bytes.clone())
+        } else {
+            (JSON, serde_json::to_vec(self)?.into())
+        };
         let length = u32::try_from(content.len()).map_err(io::Error::other)?;
-        Ok([&[kind][..], &length.to_be_bytes(), &content].concat().into())
+        Ok([&[kind][..], &length.to_be_bytes(), &content]
+            .concat()
+            .into())
     }
 
     /// Takes the first frame from `buffer`; `None` if it has not arrived completely.
     pub fn decode(buffer: &mut BytesMut) -> io::Result<Option<Self>> {
-        let Some(&[kind, a, b, c, d]) = buffer.first_chunk::<HEAD>() else { return Ok(None) };
+        let Some(&[kind, a, b, c, d]) = buffer.first_chunk::<HEAD>() else {
+            return Ok(None);
+        };
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
         if length > MAX_DATA || ![RAW, JSON].contains(&kind) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "a frame has an invalid header"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "a frame has an invalid header",
+            ));
         }
         if buffer.len() < HEAD + length {
             return Ok(None);
         }
         buffer.advance(HEAD);
         let content = buffer.split_to(length).freeze();
-        Ok(Some(if kind == RAW { Self::Data(content) } else { serde_json::from_slice(&content)? }))
+        Ok(Some(if kind == RAW {
+            Self::Data(content)
+        } else {
+            serde_json::from_slice(&content)?
+        }))
     }
 }
 
@@ -129,8 +147,15 @@ mod tests {
 
     #[test]
     fn frames_of_the_greatest_size_survive_arriving_in_parts() {
-        let frames = [Frame::Data(vec![7; MAX_DATA].into()), Frame::Discard, Frame::Keep(vec![ContentHash([255; 32]); MAX_KEPT])];
-        let sent: Vec<u8> = frames.iter().flat_map(|frame| frame.encode().unwrap()).collect();
+        let frames = [
+            Frame::Data(vec![7; MAX_DATA].into()),
+            Frame::Discard,
+            Frame::Keep(vec![ContentHash([255; 32]); MAX_KEPT]),
+        ];
+        let sent: Vec<u8> = frames
+            .iter()
+            .flat_map(|frame| frame.encode().unwrap())
+            .collect();
         let (mut buffer, mut received) = (BytesMut::new(), Vec::new());
         for part in sent.chunks(3) {
             buffer.extend_from_slice(part);

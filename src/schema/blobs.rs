@@ -21,7 +21,8 @@ pub struct BlobResponse {
     pub url: String,
     /// The id of the current version.
     pub version: String,
-    /// The ETag of the current version. For a deleted blob, this and the other content fields are absent.
+    /// The ETag of the current version. For a deleted blob, this and the other content fields are
+    /// absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etag: Option<String>,
     /// The size in bytes.
@@ -38,10 +39,12 @@ pub struct BlobResponse {
     /// The object's key. The object with the empty key stores the bucket's settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The BLAKE3 hash of the content, in hexadecimal. A file that an S3 client has uploaded in several blocks has none.
+    /// The BLAKE3 hash of the content, in hexadecimal. A file that an S3 client has uploaded in
+    /// several blocks has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub blake3: Option<String>,
-    /// The SHA-256 hash of the content, in hexadecimal. A file that an S3 client has uploaded has none.
+    /// The SHA-256 hash of the content, in hexadecimal. A file that an S3 client has uploaded has
+    /// none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
     /// When the current version was written.
@@ -55,10 +58,12 @@ pub struct BlobResponse {
     /// True if everybody may read this blob even on a locked node; otherwise absent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub public: bool,
-    /// When `url` expires. Present only if `url` is a shared link, as it is after the upload of a private blob.
+    /// When `url` expires. Present only if `url` is a shared link, as it is after the upload of a
+    /// private blob.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub until: Option<String>,
-    /// The number of nodes known to store the blob durably. Present only if the request has `?copies`.
+    /// The number of nodes known to store the blob durably. Present only if the request has
+    /// `?copies`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copies: Option<usize>,
 }
@@ -83,13 +88,14 @@ pub struct Versions {
     pub winner: String,
     /// An explanation of why that version is the current one.
     pub reason: String,
-    /// The name of each node in the vector clocks, by its id. A node without a unique name appears with its address. A
-    /// client that may not list the members gets only ids.
+    /// The name of each node in the vector clocks, by its id. A node without a unique name appears
+    /// with its address. A client that may not list the members gets only ids.
     #[serde(default)]
     pub names: BTreeMap<String, String>,
     /// Whether `url` opens without a key.
     pub public: bool,
-    /// The object's own ACL, `private` or `public-read`. Absent if its bucket alone decides who may read it.
+    /// The object's own ACL, `private` or `public-read`. Absent if its bucket alone decides who may
+    /// read it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub acl: Option<String>,
     /// The versions, starting with the current one.
@@ -101,14 +107,15 @@ pub struct Versions {
 pub struct LiveVersion {
     /// The version id.
     pub version: String,
-    /// The vector clock. It maps each node id to the timestamp of that node's latest write that this version includes.
+    /// The vector clock. It maps each node id to the timestamp of that node's latest write that
+    /// this version includes.
     pub clock: BTreeMap<String, String>,
     /// The hybrid logical clock timestamp of the write, in hexadecimal.
     pub stamp: String,
     /// When the version was written.
     pub created: String,
-    /// The id of the node that wrote the version. Conditional writes and writes to strong buckets have a special id that
-    /// starts with `fffffff`.
+    /// The id of the node that wrote the version. Conditional writes and writes to strong buckets
+    /// have a special id that starts with `fffffff`.
     pub writer: String,
     /// Whether the version is a deletion marker. If so, the content fields are null.
     pub deleted: bool,
@@ -126,9 +133,11 @@ pub struct LiveVersion {
     /// The object's key. The object with the empty key stores the bucket's settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The BLAKE3 hash of the content, in hexadecimal. A file that an S3 client has uploaded in several blocks has none.
+    /// The BLAKE3 hash of the content, in hexadecimal. A file that an S3 client has uploaded in
+    /// several blocks has none.
     pub blake3: Option<String>,
-    /// The SHA-256 hash of the content, in hexadecimal. A file that an S3 client has uploaded has none.
+    /// The SHA-256 hash of the content, in hexadecimal. A file that an S3 client has uploaded has
+    /// none.
     pub sha256: Option<String>,
     /// The blocks of the content in their order, if it has several.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -157,7 +166,8 @@ pub struct HoldersResponse {
     pub asked: usize,
     /// The number of live members, including this node.
     pub members: usize,
-    /// The target number of copies. Any additional copies are cached, or are being moved to other nodes.
+    /// The target number of copies. Any additional copies are cached, or are being moved to other
+    /// nodes.
     pub wanted: usize,
 }
 
@@ -171,8 +181,15 @@ pub struct Holder {
 }
 
 impl BlobResponse {
-    /// Describes one version of a blob. `base_url` is the base of its link, and `now` the latest date that it shows.
-    pub fn new(base_url: &str, blob: BlobId, version: VersionId, payload: Option<&Payload>, now: WallTime) -> Self {
+    /// Describes one version of a blob. `base_url` is the base of its link, and `now` the latest
+    /// date that it shows.
+    pub fn new(
+        base_url: &str,
+        blob: BlobId,
+        version: VersionId,
+        payload: Option<&Payload>,
+        now: WallTime,
+    ) -> Self {
         Self {
             id: blob.to_string(),
             url: link_of(base_url, blob, payload),
@@ -183,8 +200,12 @@ impl BlobResponse {
             file_name: payload.and_then(|payload| payload.file_name().map(str::to_owned)),
             bucket: payload.and_then(|payload| Some(payload.object()?.bucket.clone())),
             key: payload.and_then(|payload| Some(payload.object()?.key.clone())),
-            blake3: payload.and_then(Payload::blake3).map(|hash| hash.to_string()),
-            sha256: payload.and_then(|payload| payload.sha256).map(|hash| hash.to_string()),
+            blake3: payload
+                .and_then(Payload::blake3)
+                .map(|hash| hash.to_string()),
+            sha256: payload
+                .and_then(|payload| payload.sha256)
+                .map(|hash| hash.to_string()),
             created: written(version.stamp.wall(), now),
             deleted: payload.is_none(),
             conflict: false,
@@ -194,10 +215,14 @@ impl BlobResponse {
         }
     }
 
-    /// Describes a version with any content. The settings of a bucket and a delete marker have no size, but are not
-    /// deleted.
+    /// Describes a version with any content. The settings of a bucket and a delete marker have no
+    /// size, but are not deleted.
     pub fn of_version(base_url: &str, blob: BlobId, version: &Version, now: WallTime) -> Self {
-        let (bucket, key) = version.content.place().map(|(bucket, key)| (bucket.to_owned(), key.to_owned())).unzip();
+        let (bucket, key) = version
+            .content
+            .place()
+            .map(|(bucket, key)| (bucket.to_owned(), key.to_owned()))
+            .unzip();
         Self {
             bucket,
             key,
@@ -220,26 +245,72 @@ impl BlobResponse {
 
     /// Its file name or key, or else its id.
     pub fn name(&self) -> &str {
-        self.file_name.as_ref().or(self.key.as_ref()).unwrap_or(&self.id)
+        self.file_name
+            .as_ref()
+            .or(self.key.as_ref())
+            .unwrap_or(&self.id)
     }
 }
 
 impl LiveVersion {
     /// Describes a live version of `blob`. `now` is the latest date that it shows.
     pub fn new(blob: BlobId, live: &Version, now: WallTime) -> Self {
-        let BlobResponse { version, created, deleted, size, etag, media_type, file_name, bucket, key, blake3, sha256, .. } =
-            BlobResponse::of_version("", blob, live, now);
-        let clock = live.clock.iter().map(|(node, stamp)| (node.to_string(), stamp.to_string())).collect();
+        let BlobResponse {
+            version,
+            created,
+            deleted,
+            size,
+            etag,
+            media_type,
+            file_name,
+            bucket,
+            key,
+            blake3,
+            sha256,
+            ..
+        } = BlobResponse::of_version("", blob, live, now);
+        let clock = live
+            .clock
+            .iter()
+            .map(|(node, stamp)| (node.to_string(), stamp.to_string()))
+            .collect();
         let (stamp, writer) = (live.stamp.to_string(), live.writer.to_string());
-        let listed = live.content.payload().filter(|payload| payload.only_block().is_none());
-        let listed = listed.into_iter().flat_map(|payload| payload.list.as_slice()).map(|segment| segment.plain);
-        let blocks = listed.map(|block| BlockResponse { blake3: block.hash.to_string(), size: block.size }).collect();
-        Self { version, clock, stamp, created, writer, deleted, size, etag, media_type, file_name, bucket, key, blake3, sha256, blocks }
+        let listed = live
+            .content
+            .payload()
+            .filter(|payload| payload.only_block().is_none());
+        let listed = listed
+            .into_iter()
+            .flat_map(|payload| payload.list.as_slice())
+            .map(|segment| segment.plain);
+        let blocks = listed
+            .map(|block| BlockResponse {
+                blake3: block.hash.to_string(),
+                size: block.size,
+            })
+            .collect();
+        Self {
+            version,
+            clock,
+            stamp,
+            created,
+            writer,
+            deleted,
+            size,
+            etag,
+            media_type,
+            file_name,
+            bucket,
+            key,
+            blake3,
+            sha256,
+            blocks,
+        }
     }
 }
 
-/// When a version was written, in the format of RFC 3339. Never later than now, even if the clock of another node is
-/// ahead.
+/// When a version was written, in the format of RFC 3339. Never later than now, even if the clock
+/// of another node is ahead.
 pub fn written(date: WallTime, now: WallTime) -> String {
     rfc3339(date.min(now))
 }
@@ -257,7 +328,10 @@ mod tests {
 
     #[test]
     fn times_are_rfc_3339_to_the_end_of_the_calendar() {
-        assert_eq!(rfc3339(WallTime(784_111_777_500)), "1994-11-06T08:49:37.500Z");
+        assert_eq!(
+            rfc3339(WallTime(784_111_777_500)),
+            "1994-11-06T08:49:37.500Z"
+        );
         assert_eq!(rfc3339(WallTime(u64::MAX)), "9999-12-31T23:59:59.999Z");
     }
 }

@@ -11,7 +11,8 @@ use utoipa::ToSchema;
 pub enum Consistency {
     /// Reads and writes are linearizable. They need a majority of the voting nodes.
     Strong,
-    /// Every node reads and writes on its own, even if it is cut off. Reads may be outdated, and writes may conflict.
+    /// Every node reads and writes on its own, even if it is cut off. Reads may be outdated, and
+    /// writes may conflict.
     Eventual,
 }
 
@@ -46,32 +47,40 @@ pub struct BucketResponse {
     pub public_uploads: bool,
     /// Whether the ACL of an S3 upload is accepted and has no effect, as at MinIO.
     pub ignore_acls: bool,
-    /// Whether new objects are compressed on disk, if that saves space. The files of a site never are.
+    /// Whether new objects are compressed on disk, if that saves space. The files of a site never
+    /// are.
     pub compression: bool,
-    /// For how long overwritten and deleted objects are kept: `off`, a number of days such as `30d`, or `forever`
-    /// unless other lifecycle rules say otherwise.
+    /// For how long overwritten and deleted objects are kept: `off`, a number of days such as
+    /// `30d`, or `forever` unless other lifecycle rules say otherwise.
     pub keep_versions: String,
-    /// The longest retention that anybody may give a version: a number of days such as `90d`, or `none`.
+    /// The longest retention that anybody may give a version: a number of days such as `90d`, or
+    /// `none`.
     pub max_retention: String,
-    /// Whether the bucket is a site with releases, whose live release everybody may read under the site's host names.
+    /// Whether the bucket is a site with releases, whose live release everybody may read under the
+    /// site's host names.
     pub site: bool,
     /// The host names under which this node serves the bucket.
     pub site_names: Vec<String>,
-    /// The URL prefixes to which the proxy rules of its releases may lead. Empty unless the client may write to the
-    /// bucket.
+    /// The URL prefixes to which the proxy rules of its releases may lead. Empty unless the client
+    /// may write to the bucket.
     #[serde(default)]
     pub proxy_targets: Vec<String>,
     /// The URL prefixes to which the proxy rules of its previews may lead, for the same clients.
     #[serde(default)]
     pub preview_proxy_targets: Vec<String>,
-    /// What the bucket holds, and its quota. Null unless the client has a right on the whole bucket.
+    /// What the bucket holds, and its quota. Null unless the client has a right on the whole
+    /// bucket.
     pub usage: Option<BucketUsageResponse>,
 }
 
 impl BucketResponse {
     /// Whether everybody may read under a prefix.
     pub fn is_public(&self, prefix: &str) -> bool {
-        self.public || self.public_prefixes.iter().any(|public| prefix.starts_with(public))
+        self.public
+            || self
+                .public_prefixes
+                .iter()
+                .any(|public| prefix.starts_with(public))
     }
 }
 
@@ -80,9 +89,11 @@ impl BucketResponse {
 pub struct BucketUsageResponse {
     /// The number of objects.
     pub objects: u64,
-    /// The bytes of all objects. Each counts with its content, key and headers, plus 512 bytes for its metadata.
+    /// The bytes of all objects. Each counts with its content, key and headers, plus 512 bytes for
+    /// its metadata.
     pub bytes: u64,
-    /// The bytes of the unfinished multipart uploads at this node. They also count towards `max_bytes`.
+    /// The bytes of the unfinished multipart uploads at this node. They also count towards
+    /// `max_bytes`.
     pub unfinished_bytes: u64,
     /// The quota of objects, or null if there is none.
     pub max_objects: Option<u64>,
@@ -143,7 +154,8 @@ pub struct ObjectVersionResponse {
 pub struct KeysResponse {
     /// The bucket that was listed.
     pub bucket: BucketResponse,
-    /// The folders (common prefixes). Each one starts with the requested prefix and ends with the delimiter.
+    /// The folders (common prefixes). Each one starts with the requested prefix and ends with the
+    /// delimiter.
     pub folders: Vec<String>,
     /// The objects, sorted bytewise by key.
     pub objects: Vec<ObjectResponse>,
@@ -160,7 +172,8 @@ pub struct ObjectResponse {
     pub key: String,
     /// The size in bytes.
     pub size: u64,
-    /// The BLAKE3 hash of the content, in hexadecimal. A file that an S3 client has uploaded in several blocks has none.
+    /// The BLAKE3 hash of the content, in hexadecimal. A file that an S3 client has uploaded in
+    /// several blocks has none.
     pub blake3: Option<String>,
     /// The `ETag`, with its quotes.
     pub etag: String,

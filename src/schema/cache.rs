@@ -27,9 +27,11 @@ pub struct OriginResponse {
     pub down: Vec<String>,
     /// The zone whose nodes are meant to fetch for all others, or null.
     pub shield: Option<String>,
-    /// The requests of clients, by their result: `hit`, `stale`, `revalidated`, `miss`, `bypass` or `error`.
+    /// The requests of clients, by their result: `hit`, `stale`, `revalidated`, `miss`, `bypass` or
+    /// `error`.
     pub requests: BTreeMap<String, u64>,
-    /// The share of those requests that this node answered from its own cache without asking, from 0 to 1.
+    /// The share of those requests that this node answered from its own cache without asking, from
+    /// 0 to 1.
     pub hit_rate: f64,
     /// The requests that this node sent to the origin, for clients and for other nodes.
     pub origin_requests: u64,
@@ -42,6 +44,7 @@ pub struct OriginResponse {
 pub struct PurgeResponse {
     /// How many nodes have the purge on their disks, including this one.
     pub confirmed: usize,
-    /// The addresses of the nodes that did not confirm it. They learn of it when they reach another node again.
+    /// The addresses of the nodes that did not confirm it. They learn of it when they reach another
+    /// node again.
     pub unconfirmed: Vec<String>,
 }

@@ -38,8 +38,9 @@ pub enum EventData {
         from: String,
         /// The id of the node that received the request.
         to: String,
-        /// The purpose of the request: `exchange` (check whether the nodes' records differ), `records` (find the
-        /// differences), `rumor` (push an update), `payload`, `members`, `probe` or `messages`.
+        /// The purpose of the request: `exchange` (check whether the nodes' records differ),
+        /// `records` (find the differences), `rumor` (push an update), `payload`, `members`,
+        /// `probe` or `messages`.
         kind: &'static str,
     },
 }

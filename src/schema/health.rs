@@ -1,4 +1,5 @@
-//! Response types of `/-/health` and `/-/health/files`, which tell whether the files of the network have their copies.
+//! Response types of `/-/health` and `/-/health/files`, which tell whether the files of the network
+//! have their copies.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -11,7 +12,8 @@ use crate::plural::counted;
 pub struct HealthResponse {
     /// The answer in one sentence.
     pub summary: String,
-    /// The result of the last count, or null until the first one has finished and while the node is not ready.
+    /// The result of the last count, or null until the first one has finished and while the node is
+    /// not ready.
     pub files: Option<FileCounts>,
     /// What the same count says about losses and space.
     pub storage: Option<Storage>,
@@ -19,7 +21,8 @@ pub struct HealthResponse {
     pub counted: Option<String>,
     /// Whether a count is under way.
     pub counting: bool,
-    /// Whether `files` is from the count under way, which has already found worse than the last one.
+    /// Whether `files` is from the count under way, which has already found worse than the last
+    /// one.
     pub partial: bool,
 }
 
@@ -32,10 +35,11 @@ pub struct FileCounts {
     pub copying: u64,
     /// Older files that have too few copies on the nodes that answer.
     pub under_replicated: u64,
-    /// Files without a copy on the nodes that answer. Another member, or a disk that is offline or fails reads, may
-    /// still have one.
+    /// Files without a copy on the nodes that answer. Another member, or a disk that is offline or
+    /// fails reads, may still have one.
     pub unavailable: u64,
-    /// Files without an intact copy. Their damaged pieces are kept, and their good parts are served.
+    /// Files without an intact copy. Their damaged pieces are kept, and their good parts are
+    /// served.
     pub damaged: u64,
     /// Files of which no member has a copy.
     pub lost: u64,
@@ -48,9 +52,11 @@ pub struct Storage {
     pub may_lose_nodes: Option<u64>,
     /// The size of all files, in bytes.
     pub bytes: u64,
-    /// The part of it that an erasure code could cover: the founder's blocks of at least 512 KiB, outside releases.
+    /// The part of it that an erasure code could cover: the founder's blocks of at least 512 KiB,
+    /// outside releases.
     pub codable_bytes: u64,
-    /// The part of it that does not have the erasure code of the settings yet, or still has pieces of another.
+    /// The part of it that does not have the erasure code of the settings yet, or still has pieces
+    /// of another.
     pub converting_bytes: u64,
 }
 
@@ -61,23 +67,31 @@ pub struct AtRiskPage {
     pub blobs: Vec<BlobResponse>,
     /// The ids of the members that are down but not forgotten. They may have further copies.
     pub absent: Vec<String>,
-    /// Whether a file of this page has no known copy, but is not lost: a member has not answered, a disk is offline or
-    /// fails reads, or damaged pieces are left.
+    /// Whether a file of this page has no known copy, but is not lost: a member has not answered, a
+    /// disk is offline or fails reads, or damaged pieces are left.
     pub recoverable: bool,
     /// The cursor for the next page, or null on the last page. Any page may be empty.
     pub next: Option<String>,
 }
 
 impl Storage {
-    /// The losses that the files survive and the progress of a conversion, as sentences that each begin with a space.
+    /// The losses that the files survive and the progress of a conversion, as sentences that each
+    /// begin with a space.
     pub fn summary(&self) -> String {
         let mut text = String::new();
         if let Some(nodes @ 1..) = self.may_lose_nodes {
-            text += &format!(" The network may lose {} without losing a file.", counted(nodes, "more node"));
+            text += &format!(
+                " The network may lose {} without losing a file.",
+                counted(nodes, "more node")
+            );
         }
         if self.converting_bytes > 0 {
-            let done = u128::from(self.bytes.saturating_sub(self.converting_bytes)) * 100 / u128::from(self.bytes.max(1));
-            text += &format!(" {done}% of the data is stored as the settings ask, and the rest awaits conversion.");
+            let done = u128::from(self.bytes.saturating_sub(self.converting_bytes)) * 100
+                / u128::from(self.bytes.max(1));
+            text += &format!(
+                " {done}% of the data is stored as the settings ask, and the rest awaits \
+                 conversion."
+            );
         }
         text
     }
@@ -89,10 +103,20 @@ impl FileCounts {
         self.lost + self.damaged + self.unavailable
     }
 
-    /// Whether there are more files in the worst state in which the two differ. New files do not count.
+    /// Whether there are more files in the worst state in which the two differ. New files do not
+    /// count.
     pub fn is_worse_than(&self, other: &Self) -> bool {
-        (self.lost, self.damaged, self.unavailable, self.under_replicated)
-            > (other.lost, other.damaged, other.unavailable, other.under_replicated)
+        (
+            self.lost,
+            self.damaged,
+            self.unavailable,
+            self.under_replicated,
+        ) > (
+            other.lost,
+            other.damaged,
+            other.unavailable,
+            other.under_replicated,
+        )
     }
 
     /// The counts in one sentence, the worst state first.
@@ -101,18 +125,39 @@ impl FileCounts {
         let states = [
             (self.lost, "is lost", "are lost"),
             (self.damaged, "is damaged", "are damaged"),
-            (self.unavailable, "has no copy on a node or disk that answers", "have no copy on a node or disk that answers"),
-            (self.under_replicated, "has too few copies", "have too few copies"),
-            (self.copying, "is still being copied", "are still being copied"),
-            (self.replicated, "has all its copies", "have all their copies"),
+            (
+                self.unavailable,
+                "has no copy on a node or disk that answers",
+                "have no copy on a node or disk that answers",
+            ),
+            (
+                self.under_replicated,
+                "has too few copies",
+                "have too few copies",
+            ),
+            (
+                self.copying,
+                "is still being copied",
+                "are still being copied",
+            ),
+            (
+                self.replicated,
+                "has all its copies",
+                "have all their copies",
+            ),
         ];
         let states = Vec::from_iter(states.into_iter().filter(|(count, ..)| *count > 0));
-        let describe = |(count, one, many): &(u64, &str, &str)| format!("{count} {}", if *count == 1 { one } else { many });
+        let describe = |(count, one, many): &(u64, &str, &str)| {
+            format!("{count} {}", if *count == 1 { one } else { many })
+        };
         match states[..] {
             [] => "No files are stored.".to_owned(),
             [(1, one, _)] => format!("The only file {one}."),
             [(_, _, many)] => format!("All {total} files {many}."),
-            _ => format!("Of {total} files, {}.", Vec::from_iter(states.iter().map(describe)).join(", ")),
+            _ => format!(
+                "Of {total} files, {}.",
+                Vec::from_iter(states.iter().map(describe)).join(", ")
+            ),
         }
     }
 }
@@ -126,11 +171,28 @@ mod tests {
         let none = FileCounts::default();
         for (files, summary) in [
             (none, "No files are stored."),
-            (FileCounts { replicated: 1, ..none }, "The only file has all its copies."),
-            (FileCounts { lost: 2, ..none }, "All 2 files are lost."),
-            (FileCounts { replicated: 7, ..none }, "All 7 files have all their copies."),
             (
-                FileCounts { replicated: 7, under_replicated: 2, lost: 1, ..none },
+                FileCounts {
+                    replicated: 1,
+                    ..none
+                },
+                "The only file has all its copies.",
+            ),
+            (FileCounts { lost: 2, ..none }, "All 2 files are lost."),
+            (
+                FileCounts {
+                    replicated: 7,
+                    ..none
+                },
+                "All 7 files have all their copies.",
+            ),
+            (
+                FileCounts {
+                    replicated: 7,
+                    under_replicated: 2,
+                    lost: 1,
+                    ..none
+                },
                 "Of 10 files, 1 is lost, 2 have too few copies, 7 have all their copies.",
             ),
         ] {

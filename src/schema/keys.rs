@@ -1,7 +1,7 @@
 //! Builds and parses the URL paths of objects in buckets, for the native HTTP API.
 //!
-//! Each owner (a party that runs nodes in a closed network) has its own namespace of buckets. An open network has a
-//! single namespace.
+//! Each owner (a party that runs nodes in a closed network) has its own namespace of buckets. An
+//! open network has a single namespace.
 //!
 //! | path | bucket |
 //! |---|---|
@@ -13,8 +13,13 @@ use gossip_cdn_model::object::is_bucket_name;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// The characters that stand unescaped in a segment of a path (RFC 3986 section 2.3).
-pub const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-/// The routes that have all paths below their name. Neither this list nor the next grows: new routes begin with `/-/`.
+pub const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
+/// The routes that have all paths below their name. Neither this list nor the next grows: new
+/// routes begin with `/-/`.
 const ROUTE_TREES: [&str; 2] = ["blobs", "gossip"];
 /// The routes that have one path each. The paths below them lead into the bucket of that name.
 const EXACT_ROUTES: [&str; 4] = ["/healthz", "/metrics", "/openapi.json", "/readyz"];
@@ -23,24 +28,33 @@ const MINIO: &str = "minio";
 /// The characters of a key that a path escapes.
 const ESCAPED: &AsciiSet = &SEGMENT.remove(b'/');
 
-/// Splits a path into the owner's name, the bucket and the percent-encoded key; `None` if it leads into no bucket.
+/// Splits a path into the owner's name, the bucket and the percent-encoded key; `None` if it leads
+/// into no bucket.
 pub fn split(path: &str) -> Option<(Option<&str>, &str, &str)> {
     if let Some(rest) = path.strip_prefix("/-/buckets/") {
-        return rest.split_once('/').map(|(bucket, key)| (None, bucket, key));
+        return rest
+            .split_once('/')
+            .map(|(bucket, key)| (None, bucket, key));
     }
     if EXACT_ROUTES.contains(&path) {
         return None;
     }
-    let (owner, rest) = match ["/~", "/%7E", "/%7e"].iter().find_map(|tilde| path.strip_prefix(tilde)) {
-        Some(rest) => rest.split_once('/').map(|(owner, rest)| (Some(owner), rest))?,
+    let (owner, rest) = match ["/~", "/%7E", "/%7e"]
+        .iter()
+        .find_map(|tilde| path.strip_prefix(tilde))
+    {
+        Some(rest) => rest
+            .split_once('/')
+            .map(|(owner, rest)| (Some(owner), rest))?,
         None => (None, path.strip_prefix('/')?),
     };
     let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
-    ((owner.is_some() || !ROUTE_TREES.contains(&bucket)) && is_bucket_name(bucket)).then_some((owner, bucket, key))
+    ((owner.is_some() || !ROUTE_TREES.contains(&bucket)) && is_bucket_name(bucket))
+        .then_some((owner, bucket, key))
 }
 
-/// Whether `/BUCKET/KEY` leads to the object for every key. Only such a bucket may be public, because programs build
-/// the URLs of public objects in that form.
+/// Whether `/BUCKET/KEY` leads to the object for every key. Only such a bucket may be public,
+/// because programs build the URLs of public objects in that form.
 pub fn has_plain_urls(bucket: &str) -> bool {
     !ROUTE_TREES.contains(&bucket) && bucket != MINIO
 }
@@ -62,5 +76,13 @@ pub fn escaped(key: &str) -> String {
 
 /// The shortest path of a key at the nodes of its owner.
 pub fn path_of(bucket: &str, key: &str) -> String {
-    format!("{}/{bucket}/{}", if has_plain_urls(bucket) { "" } else { "/-/buckets" }, escaped(key))
+    format!(
+        "{}/{bucket}/{}",
+        if has_plain_urls(bucket) {
+            ""
+        } else {
+            "/-/buckets"
+        },
+        escaped(key)
+    )
 }

@@ -1,9 +1,11 @@
-//! Types and formats shared by the HTTP APIs and their clients: JSON bodies, URL paths, byte sizes and times.
+//! Types and formats shared by the HTTP APIs and their clients: JSON bodies, URL paths, byte sizes
+//! and times.
 //!
-//! This crate does no I/O and depends on no HTTP framework, so a client can use it without building a node.
+//! This crate does no I/O and depends on no HTTP framework, so a client can use it without building
+//! a node.
 //!
-//! The command line reads the responses with these types. A field that a later release adds needs a default, so that a
-//! newer command can still read an older node.
+//! The command line reads the responses with these types. A field that a later release adds needs a
+//! default, so that a newer command can still read an older node.
 
 pub mod access;
 pub mod backup;

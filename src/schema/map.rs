@@ -1,5 +1,5 @@
-//! Response types of `GET /-/network`, which describes the members and their recent gossip. Nodes and bootstrap nodes
-//! (discovery servers) use the same format.
+//! Response types of `GET /-/network`, which describes the members and their recent gossip. Nodes
+//! and bootstrap nodes (discovery servers) use the same format.
 
 use gossip_cdn_model::{Member, NodeId, WallTime};
 use serde::{Deserialize, Serialize};
@@ -28,17 +28,19 @@ pub struct MemberView {
     /// The member's base URL.
     #[schema(example = "http://127.0.0.1:7701")]
     pub address: String,
-    /// The ids of the members that relay connections to this one, because it is behind NAT or a firewall. Absent if it
-    /// needs no relay.
+    /// The ids of the members that relay connections to this one, because it is behind NAT or a
+    /// firewall. Absent if it needs no relay.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub relays: Vec<String>,
-    /// The member's state. A bootstrap node reports only `alive`, `dead` and `left`, and considers a member dead after 15
-    /// seconds without contact.
+    /// The member's state. A bootstrap node reports only `alive`, `dead` and `left`, and considers
+    /// a member dead after 15 seconds without contact.
     pub state: MemberStatus,
-    /// The member's incarnation number. It increases when the member restarts or refutes a report that it has failed.
+    /// The member's incarnation number. It increases when the member restarts or refutes a report
+    /// that it has failed.
     pub incarnation: u64,
-    /// The time of the last contact with the member (RFC 3339), or null if there has been none since startup.
+    /// The time of the last contact with the member (RFC 3339), or null if there has been none
+    /// since startup.
     pub last_seen: Option<String>,
 }
 
@@ -77,7 +79,8 @@ pub struct Report {
     pub messages: Option<u64>,
     /// The id of the member's message history (message log), or null if it has none.
     pub history: Option<Uuid>,
-    /// A fingerprint of the member's records. Members with the same fingerprint have the same records.
+    /// A fingerprint of the member's records. Members with the same fingerprint have the same
+    /// records.
     pub root: Option<String>,
     /// Why the member is not ready, or null if it is. A bootstrap node does not know it.
     pub unready: Option<Unreadiness>,
@@ -120,6 +123,10 @@ impl MemberView {
 impl Exchange {
     /// An exchange that was noted at that time.
     pub fn new(from: NodeId, to: NodeId, last_seen: WallTime) -> Self {
-        Self { from: from.to_string(), to: to.to_string(), last_seen: rfc3339(last_seen) }
+        Self {
+            from: from.to_string(),
+            to: to.to_string(),
+            last_seen: rfc3339(last_seen),
+        }
     }
 }

@@ -19,17 +19,25 @@ impl Members {
 
     /// Whether a member has the same owner as the node that sent the list.
     pub fn is_own(&self, member: &MemberResponse) -> bool {
-        self.own_entry().is_some_and(|own| own.owner_number == member.owner_number)
+        self.own_entry()
+            .is_some_and(|own| own.owner_number == member.owner_number)
     }
 
     /// The members that have been neither forgotten nor expelled.
     pub fn current(&self) -> impl Iterator<Item = &MemberResponse> {
-        self.members.iter().filter(|member| !matches!(member.state, MemberStatus::Forgotten | MemberStatus::Expelled))
+        self.members.iter().filter(|member| {
+            !matches!(
+                member.state,
+                MemberStatus::Forgotten | MemberStatus::Expelled
+            )
+        })
     }
 
     /// How many members have the key of the node's owner.
     pub fn key_holders(&self) -> usize {
-        self.current().filter(|member| member.has_owner_key && self.is_own(member)).count()
+        self.current()
+            .filter(|member| member.has_owner_key && self.is_own(member))
+            .count()
     }
 }
 
@@ -86,30 +94,32 @@ pub struct MemberResponse {
     pub id: String,
     /// The member's base URL.
     pub address: String,
-    /// The ids of the members that relay connections to this one, because it is behind NAT or a firewall. Absent if it
-    /// needs no relay.
+    /// The ids of the members that relay connections to this one, because it is behind NAT or a
+    /// firewall. Absent if it needs no relay.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub relays: Vec<String>,
     /// The name of the member's owner. Present only in a closed network.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// The owner's number, as eight hexadecimal digits. The GUIDs of the owner's blobs end in these digits. Present
-    /// only in a closed network.
+    /// The owner's number, as eight hexadecimal digits. The GUIDs of the owner's blobs end in these
+    /// digits. Present only in a closed network.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner_number: Option<String>,
     /// True if the member's invitation was used by more nodes than it allowed; otherwise absent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub overbooked: bool,
-    /// True if the member has its owner's secret, and so can invite and expel nodes; otherwise absent.
+    /// True if the member has its owner's secret, and so can invite and expel nodes; otherwise
+    /// absent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub has_owner_key: bool,
     /// The name that the member was given with `--name`. Present only in a closed network.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub given_name: Option<String>,
-    /// True if the member is forgotten, and another one has its address or its name; otherwise absent.
+    /// True if the member is forgotten, and another one has its address or its name; otherwise
+    /// absent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub replaced: bool,
@@ -119,14 +129,16 @@ pub struct MemberResponse {
     pub outdated: bool,
     /// The member's state.
     pub state: MemberStatus,
-    /// The member's incarnation number. It increases when the member restarts or refutes a report that it has failed.
+    /// The member's incarnation number. It increases when the member restarts or refutes a report
+    /// that it has failed.
     pub incarnation: u64,
-    /// The member's zone (failure domain). Null if it has none, if `copies` is `all`, or if it has been away for so
-    /// long that other nodes have taken over its copies.
+    /// The member's zone (failure domain). Null if it has none, if `copies` is `all`, or if it has
+    /// been away for so long that other nodes have taken over its copies.
     pub zone: Option<String>,
     /// Whether the member votes on the order of writes and messages.
     pub voter: bool,
-    /// The time of the last contact with the member, or null if there has been none since this node started.
+    /// The time of the last contact with the member, or null if there has been none since this node
+    /// started.
     pub last_seen: Option<String>,
     /// Whether the member is the node that sent this response.
     #[serde(rename = "self")]
@@ -163,7 +175,8 @@ pub struct AbsentVoter {
 /// An invitation to a closed network.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct InvitationResponse {
-    /// The secret invitation code. Use it on the new node: `echo INVITATION | gossip-cdn node --join -`.
+    /// The secret invitation code. Use it on the new node:
+    /// `echo INVITATION | gossip-cdn node --join -`.
     pub invitation: String,
     /// The number of nodes that may join with the invitation.
     pub nodes: u32,

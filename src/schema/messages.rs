@@ -16,10 +16,11 @@ pub struct AcceptedMessage {
     pub channel: String,
     /// `pending` or `delivered`.
     pub status: String,
-    /// The consensus log position of the batch that contains the message. Set only for a delivered ordered message.
+    /// The consensus log position of the batch that contains the message. Set only for a delivered
+    /// ordered message.
     pub slot: Option<u64>,
-    /// The message's position in the total order, which is the same on every node. Set only for a delivered ordered
-    /// message.
+    /// The message's position in the total order, which is the same on every node. Set only for a
+    /// delivered ordered message.
     pub number: Option<u64>,
 }
 
@@ -49,7 +50,8 @@ pub struct MessageResponse {
 /// A page of messages.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct HistoryPage {
-    /// The messages. Delivered messages are in this node's delivery order, and pending messages are sorted by id.
+    /// The messages. Delivered messages are in this node's delivery order, and pending messages are
+    /// sorted by id.
     pub messages: Vec<MessageResponse>,
     /// The cursor for the next page, or null on the last page. Any page may be short or empty.
     pub next: Option<String>,

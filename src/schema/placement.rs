@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The replication settings and storage usage, as seen by this node. A payload is the content of a blob.
+/// The replication settings and storage usage, as seen by this node. A payload is the content of a
+/// blob.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct PlacementResponse {
     /// The replication factor: the number of nodes that store each payload, or `all`.
@@ -14,9 +15,11 @@ pub struct PlacementResponse {
     pub code: Option<String>,
     /// Why the nodes can no longer hold that code. Null if they can.
     pub code_error: Option<String>,
-    /// The code that would need the least space on these nodes, and survive as many losses as the copies do.
+    /// The code that would need the least space on these nodes, and survive as many losses as the
+    /// copies do.
     pub cheapest_code: Option<String>,
-    /// How many bytes of large files the whole network can hold, after compression. Null if `copies` is `all`.
+    /// How many bytes of large files the whole network can hold, after compression. Null if
+    /// `copies` is `all`.
     pub usable_space: Option<u64>,
     /// This node's storage capacity, in bytes.
     pub space: u64,
@@ -28,16 +31,19 @@ pub struct PlacementResponse {
     pub kept_bytes: u64,
     /// The size of this node's cache, in bytes.
     pub cached_bytes: u64,
-    /// The number of unfinished multipart uploads that only this node can complete: those that it began in eventual buckets.
+    /// The number of unfinished multipart uploads that only this node can complete: those that it
+    /// began in eventual buckets.
     pub unfinished_uploads: usize,
     /// The size of all unfinished multipart uploads in the network, in bytes.
     pub unfinished_bytes: u64,
-    /// During a drain: the number of payloads that were found damaged on this node, and that no live node has.
+    /// During a drain: the number of payloads that were found damaged on this node, and that no
+    /// live node has.
     pub damaged: usize,
-    /// The number of under-replicated payloads that this node stores or should store. At most 16,384 are counted.
+    /// The number of under-replicated payloads that this node stores or should store. At most
+    /// 16,384 are counted.
     pub short: usize,
-    /// The number of payloads in the repair queue, waiting for a transfer or a replica check. At most 16,384 are
-    /// counted.
+    /// The number of payloads in the repair queue, waiting for a transfer or a replica check. At
+    /// most 16,384 are counted.
     pub open: usize,
     /// Whether this node is still scanning its payloads. If so, `short` and `open` may increase.
     pub sweeping: bool,
@@ -62,8 +68,8 @@ pub struct ObjectStoreResponse {
     pub unsent_bytes: u64,
     /// The number of objects that are waiting to be deleted from the object store.
     pub undeleted: u64,
-    /// Whether requests to the object store are failing. The error appears only in the node's log, because it may
-    /// contain an access key.
+    /// Whether requests to the object store are failing. The error appears only in the node's log,
+    /// because it may contain an access key.
     pub failing: bool,
 }
 
@@ -76,7 +82,8 @@ pub struct CapacityResponse {
     pub address: String,
     /// The name of the node's owner, in a closed network.
     pub owner: Option<String>,
-    /// The bytes that the owner's blobs use, counting all copies. Set only if the owner is a guest (an invited owner).
+    /// The bytes that the owner's blobs use, counting all copies. Set only if the owner is a guest
+    /// (an invited owner).
     pub owner_uses: Option<u64>,
     /// The node's zone (failure domain).
     pub zone: Option<String>,
@@ -84,6 +91,7 @@ pub struct CapacityResponse {
     pub live: bool,
     /// The node's storage capacity in bytes, or 0 while it is being drained.
     pub space: u64,
-    /// A lower bound on the node's free space, in bytes. The actual free space is less than three times this value.
+    /// A lower bound on the node's free space, in bytes. The actual free space is less than three
+    /// times this value.
     pub room: u64,
 }

@@ -1,8 +1,8 @@
 //! Range requests: parses the byte ranges of the `Range` header (RFC 9110 section 14).
 //!
 //! 1. A header that cannot be parsed as byte ranges is ignored: the response is the whole payload.
-//! 2. Ranges that overlap or touch are merged, so that no byte is sent twice. If the header has more than
-//!    `MAX_RANGES` ranges, the response is the whole payload.
+//! 2. Ranges that overlap or touch are merged, so that no byte is sent twice. If the header has
+//!    more than `MAX_RANGES` ranges, the response is the whole payload.
 //! 3. A number that is too large does not overflow: it is treated as the maximum value.
 
 use std::ops::Range;
@@ -25,15 +25,28 @@ pub enum Selection {
 
 /// Reads a `Range` header for a payload of `size` bytes.
 pub fn select(header: &str, size: u64) -> Selection {
-    let Some((unit, ranges)) = header.split_once('=') else { return Selection::Whole };
+    let Some((unit, ranges)) = header.split_once('=') else {
+        return Selection::Whole;
+    };
     if !unit.eq_ignore_ascii_case("bytes") {
         return Selection::Whole;
     }
-    let ranges: Vec<&str> = ranges.split(',').map(str::trim).filter(|range| !range.is_empty()).take(MAX_RANGES + 1).collect();
+    let ranges: Vec<&str> = ranges
+        .split(',')
+        .map(str::trim)
+        .filter(|range| !range.is_empty())
+        .take(MAX_RANGES + 1)
+        .collect();
     if ranges.len() > MAX_RANGES {
         return Selection::Whole;
     }
-    let Some(parts) = ranges.iter().map(|range| one(range, size)).collect::<Option<Vec<_>>>() else { return Selection::Whole };
+    let Some(parts) = ranges
+        .iter()
+        .map(|range| one(range, size))
+        .collect::<Option<Vec<_>>>()
+    else {
+        return Selection::Whole;
+    };
     let mut parts = coalesced(parts.into_iter().filter(|part| !part.is_empty()).collect());
     match parts.len() {
         0 if ranges.is_empty() => Selection::Whole,
@@ -43,22 +56,25 @@ pub fn select(header: &str, size: u64) -> Selection {
     }
 }
 
-/// The bytes of the payload that one range of a list selects, perhaps none. `None` if the range cannot be read, or asks
-/// for the beginning or the end of an empty payload.
+/// The bytes of the payload that one range of a list selects, perhaps none. `None` if the range
+/// cannot be read, or asks for the beginning or the end of an empty payload.
 fn one(range: &str, size: u64) -> Option<Range<u64>> {
     let (first, last) = range.split_once('-')?;
     match (number(first).ok()?, number(last).ok()?) {
-        // This range is the whole empty payload. Caches that fetch in pieces ask for an empty file like this.
+        // This range is the whole empty payload. Caches that fetch in pieces ask for an empty file
+        // like this.
         (Some(0), _) | (None, Some(_)) if size == 0 => None,
         (Some(first), Some(last)) if last < first => None,
-        (Some(first), last) => Some(first.min(size)..last.map_or(size, |last| last.saturating_add(1).min(size))),
+        (Some(first), last) => {
+            Some(first.min(size)..last.map_or(size, |last| last.saturating_add(1).min(size)))
+        }
         (None, Some(suffix)) => Some(size.saturating_sub(suffix)..size),
         (None, None) => None,
     }
 }
 
-/// Merges parts that overlap or touch. If any did, the parts are in the order of the payload, else in that of the
-/// request (RFC 9110 section 15.3.7.2).
+/// Merges parts that overlap or touch. If any did, the parts are in the order of the payload, else
+/// in that of the request (RFC 9110 section 15.3.7.2).
 fn coalesced(parts: Vec<Range<u64>>) -> Vec<Range<u64>> {
     let mut sorted = parts.clone();
     sorted.sort_unstable_by_key(|part| part.start);
@@ -69,7 +85,11 @@ fn coalesced(parts: Vec<Range<u64>>) -> Vec<Range<u64>> {
             Some(_) | None => merged.push(part),
         }
     }
-    if merged.len() == parts.len() { parts } else { merged }
+    if merged.len() == parts.len() {
+        parts
+    } else {
+        merged
+    }
 }
 
 /// A number in a range, if there is one. An error if the text is something else.
@@ -89,16 +109,33 @@ mod tests {
     fn the_three_forms_select_what_the_rfc_says() {
         assert_eq!(select("bytes=0-0", 10), Selection::Part(0..1));
         assert_eq!(select("bytes=2-5", 10), Selection::Part(2..6));
-        assert_eq!(select("bytes=2-500", 10), Selection::Part(2..10), "a last byte beyond the end is cut");
+        assert_eq!(
+            select("bytes=2-500", 10),
+            Selection::Part(2..10),
+            "a last byte beyond the end is cut"
+        );
         assert_eq!(select("bytes=9-", 10), Selection::Part(9..10));
         assert_eq!(select("bytes=-3", 10), Selection::Part(7..10));
-        assert_eq!(select("bytes=-300", 10), Selection::Part(0..10), "a suffix longer than the whole is the whole");
-        assert_eq!(select("Bytes=0-1", 10), Selection::Part(0..2), "units are compared without case");
+        assert_eq!(
+            select("bytes=-300", 10),
+            Selection::Part(0..10),
+            "a suffix longer than the whole is the whole"
+        );
+        assert_eq!(
+            select("Bytes=0-1", 10),
+            Selection::Part(0..2),
+            "units are compared without case"
+        );
     }
 
     #[test]
     fn what_is_not_here_is_unsatisfiable() {
-        for header in ["bytes=10-", "bytes=10-20", "bytes=-0", "bytes=99999999999999999999999-"] {
+        for header in [
+            "bytes=10-",
+            "bytes=10-20",
+            "bytes=-0",
+            "bytes=99999999999999999999999-",
+        ] {
             assert_eq!(select(header, 10), Selection::Unsatisfiable, "{header}");
         }
         assert_eq!(select("bytes=3-4", 0), Selection::Unsatisfiable);
@@ -125,32 +162,73 @@ mod tests {
         ] {
             assert_eq!(select(header, 10), Selection::Whole, "{header}");
         }
-        assert_eq!(select("bytes=20-x", 10), Selection::Whole, "malformed before unsatisfiable");
+        assert_eq!(
+            select("bytes=20-x", 10),
+            Selection::Whole,
+            "malformed before unsatisfiable"
+        );
     }
 
     #[test]
     fn several_ranges_are_parts_in_the_order_asked_for() {
-        assert_eq!(select("bytes=0-1,4-5", 10), Selection::Parts(vec![0..2, 4..6]));
-        assert_eq!(select("bytes=-1, 0-1 ,4-5", 10), Selection::Parts(vec![9..10, 0..2, 4..6]));
-        assert_eq!(select("bytes=0-1,", 10), Selection::Part(0..2), "an empty element is no range");
-        assert_eq!(select("bytes=0-1,20-", 10), Selection::Part(0..2), "what is not here is left out");
+        assert_eq!(
+            select("bytes=0-1,4-5", 10),
+            Selection::Parts(vec![0..2, 4..6])
+        );
+        assert_eq!(
+            select("bytes=-1, 0-1 ,4-5", 10),
+            Selection::Parts(vec![9..10, 0..2, 4..6])
+        );
+        assert_eq!(
+            select("bytes=0-1,", 10),
+            Selection::Part(0..2),
+            "an empty element is no range"
+        );
+        assert_eq!(
+            select("bytes=0-1,20-", 10),
+            Selection::Part(0..2),
+            "what is not here is left out"
+        );
         assert_eq!(select("bytes=20-,30-", 10), Selection::Unsatisfiable);
-        assert_eq!(select("bytes=0-1,x", 10), Selection::Whole, "a list that cannot be read is none");
+        assert_eq!(
+            select("bytes=0-1,x", 10),
+            Selection::Whole,
+            "a list that cannot be read is none"
+        );
     }
 
     #[test]
     fn ranges_that_overlap_or_touch_are_one_and_too_many_are_the_whole() {
         assert_eq!(select("bytes=0-4,2-6", 10), Selection::Part(0..7));
-        assert_eq!(select("bytes=5-6,0-1,2-3", 10), Selection::Parts(vec![0..4, 5..7]));
+        assert_eq!(
+            select("bytes=5-6,0-1,2-3", 10),
+            Selection::Parts(vec![0..4, 5..7])
+        );
         assert_eq!(select("bytes=0-,-1,3-3", 10), Selection::Part(0..10));
-        let list = |count: u64| (0..count).map(|n| format!("{}-{}", 2 * n, 2 * n)).collect::<Vec<_>>().join(",");
-        assert!(matches!(select(&format!("bytes={}", list(16)), 100), Selection::Parts(parts) if parts.len() == 16));
-        assert_eq!(select(&format!("bytes={}", list(17)), 100), Selection::Whole);
+        let list = |count: u64| {
+            (0..count)
+                .map(|n| format!("{}-{}", 2 * n, 2 * n))
+                .collect::<Vec<_>>()
+                .join(",")
+        };
+        assert!(
+            matches!(select(&format!("bytes={}", list(16)), 100), Selection::Parts(parts) if parts.len() == 16)
+        );
+        assert_eq!(
+            select(&format!("bytes={}", list(17)), 100),
+            Selection::Whole
+        );
     }
 
     #[test]
     fn long_numbers_do_not_overflow() {
-        assert_eq!(select("bytes=0-99999999999999999999999", 10), Selection::Part(0..10));
-        assert_eq!(select(&format!("bytes=0-{}", u64::MAX), u64::MAX), Selection::Part(0..u64::MAX));
+        assert_eq!(
+            select("bytes=0-99999999999999999999999", 10),
+            Selection::Part(0..10)
+        );
+        assert_eq!(
+            select(&format!("bytes=0-{}", u64::MAX), u64::MAX),
+            Selection::Part(0..u64::MAX)
+        );
     }
 }

@@ -7,7 +7,8 @@
 pub struct NodeSecret {
     /// What it is.
     pub name: &'static str,
-    /// The entries of the data folder that hold it or its hash; none if it is only in the configuration.
+    /// The entries of the data folder that hold it or its hash; none if it is only in the
+    /// configuration.
     pub files: &'static [&'static str],
     /// What the operator must do after an expulsion; `None` if the expulsion ends or replaces it.
     pub remedy: Option<&'static str>,
@@ -23,20 +24,47 @@ pub const SECRETS: [NodeSecret; 9] = [
         files: &["store.redb", "journal", "joining.json"],
         remedy: None,
     },
-    NodeSecret { name: "its admin key", files: &["admin-key"], remedy: None },
-    NodeSecret { name: "the issued access keys", files: STORE, remedy: None },
-    NodeSecret { name: "the keys of automatic certificates", files: &["acme"], remedy: None },
+    NodeSecret {
+        name: "its admin key",
+        files: &["admin-key"],
+        remedy: None,
+    },
+    NodeSecret {
+        name: "the issued access keys",
+        files: STORE,
+        remedy: None,
+    },
+    NodeSecret {
+        name: "the keys of automatic certificates",
+        files: &["acme"],
+        remedy: None,
+    },
     NodeSecret {
         name: "the network secret, unless the node was invited",
         files: STORE,
-        remedy: Some("replace it as \"If a machine is stolen\" in docs/failures.md describes, or the thief can add nodes"),
+        remedy: Some(
+            "replace it as \"If a machine is stolen\" in docs/failures.md describes, or the thief \
+             can add nodes",
+        ),
     },
-    NodeSecret { name: "the tokens and secrets of webhooks", files: STORE, remedy: Some("set new ones with `gossip-cdn apply`") },
-    NodeSecret { name: "the root key", files: &["link-aliases"], remedy: Some("set a new one on all nodes") },
+    NodeSecret {
+        name: "the tokens and secrets of webhooks",
+        files: STORE,
+        remedy: Some("set new ones with `gossip-cdn apply`"),
+    },
+    NodeSecret {
+        name: "the root key",
+        files: &["link-aliases"],
+        remedy: Some("set a new one on all nodes"),
+    },
     NodeSecret {
         name: "the certificates that it has served, and its account at their authority",
         files: &["acme"],
         remedy: Some("revoke them at the authority, and replace the files of --tls-key"),
     },
-    NodeSecret { name: "the credentials of its remote tier (--payloads)", files: &[], remedy: Some("replace them at that object store") },
+    NodeSecret {
+        name: "the credentials of its remote tier (--payloads)",
+        files: &[],
+        remedy: Some("replace them at that object store"),
+    },
 ];

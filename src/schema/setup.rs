@@ -1,4 +1,5 @@
-//! A setup: the buckets, keys, sites and webhooks that a network should have (proposal 0065). A file has it in TOML.
+//! A setup: the buckets, keys, sites and webhooks that a network should have (proposal 0065). A
+//! file has it in TOML.
 
 pub mod webhooks;
 
@@ -53,7 +54,8 @@ pub struct Setup {
     pub access_logs: BTreeMap<String, AccessLog>,
 }
 
-/// The settings of a bucket. Those that are left out stay as they are, unless the setup is applied with pruning.
+/// The settings of a bucket. Those that are left out stay as they are, unless the setup is applied
+/// with pruning.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BucketSetup {

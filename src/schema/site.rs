@@ -1,4 +1,5 @@
-//! The format of a site with releases, which `gossip-cdn publish` writes and a node reads (proposal 0050).
+//! The format of a site with releases, which `gossip-cdn publish` writes and a node reads (proposal
+//! 0050).
 //!
 //! ```text
 //! -/head               a SiteHead: the releases
@@ -85,7 +86,8 @@ pub struct Release {
     pub bytes: u64,
     /// The release whose files it has, if it is a rollback.
     pub rollback_of: Option<u64>,
-    /// The passwords in its rules. They are in the head, so that they apply before a node has the release.
+    /// The passwords in its rules. They are in the head, so that they apply before a node has the
+    /// release.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub passwords: Vec<Password>,
     /// What its publisher has said about it, such as its commit. Visitors do not see this.
@@ -118,7 +120,8 @@ pub struct Remark {
 pub struct Index {
     /// Its files, by their paths without the first slash.
     pub files: BTreeMap<String, File>,
-    /// The files of earlier releases that open tabs may still ask for, each with the time until which it is kept.
+    /// The files of earlier releases that open tabs may still ask for, each with the time until
+    /// which it is kept.
     pub carried: BTreeMap<String, (File, WallTime)>,
     /// The texts of the [`RULE_FILES`].
     pub rules: [String; 2],
@@ -147,7 +150,11 @@ pub struct Rules {
 impl Series {
     /// The series of the live release, or of a preview.
     pub fn of(preview: Option<&str>) -> Self {
-        if preview.is_some() { Self::Previews } else { Self::Releases }
+        if preview.is_some() {
+            Self::Previews
+        } else {
+            Self::Releases
+        }
     }
 
     /// The prefix of all its keys.
@@ -180,20 +187,32 @@ impl Series {
 impl Remark {
     /// A line that must be corrected.
     pub fn error(line: usize, why: String) -> Self {
-        Self { line, why, is_error: true }
+        Self {
+            line,
+            why,
+            is_error: true,
+        }
     }
 
     /// A line that is left out, or may not do what its author expects.
     pub fn warning(line: usize, why: String) -> Self {
-        Self { line, why, is_error: false }
+        Self {
+            line,
+            why,
+            is_error: false,
+        }
     }
 }
 
 impl Rules {
-    /// Parses the texts of the [`RULE_FILES`]. The error starts with the file and the line, as in `_headers:3:`.
+    /// Parses the texts of the [`RULE_FILES`]. The error starts with the file and the line, as in
+    /// `_headers:3:`.
     pub fn parse([redirects, headers]: &[String; 2]) -> Result<Self, String> {
         let mut remarks = [Vec::new(), Vec::new()];
-        let rules = Self { redirects: Redirects::parse(redirects, &mut remarks[0]), headers: HeaderRules::parse(headers, &mut remarks[1]) };
+        let rules = Self {
+            redirects: Redirects::parse(redirects, &mut remarks[0]),
+            headers: HeaderRules::parse(headers, &mut remarks[1]),
+        };
         for (file, remarks) in RULE_FILES.iter().zip(remarks) {
             if let Some(Remark { line, why, .. }) = remarks.iter().find(|remark| remark.is_error) {
                 return Err(format!("{file}:{line}: {why}"));
@@ -214,15 +233,23 @@ fn rule_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
 
 /// Whether a path is that of a page. Pages name other files, so they are sent last.
 pub fn is_page(path: &str) -> bool {
-    path.rsplit_once('.').is_some_and(|(_, extension)| ["html", "htm"].iter().any(|known| extension.eq_ignore_ascii_case(known)))
+    path.rsplit_once('.').is_some_and(|(_, extension)| {
+        ["html", "htm"]
+            .iter()
+            .any(|known| extension.eq_ignore_ascii_case(known))
+    })
 }
 
 /// Whether a text can name a preview, which is a label of a host name.
 pub fn is_preview_name(text: &str) -> bool {
-    (1..=63).contains(&text.len()) && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+    (1..=63).contains(&text.len())
+        && text
+            .bytes()
+            .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
 }
 
-/// Whether a page that is already open may still ask for a file. Next.js keeps the data of its pages in text files.
+/// Whether a page that is already open may still ask for a file. Next.js keeps the data of its
+/// pages in text files.
 fn is_needed_by_open_tabs(path: &str) -> bool {
     is_static(path) || path.ends_with(".json") || path.starts_with("_next/")
 }
@@ -230,7 +257,11 @@ fn is_needed_by_open_tabs(path: &str) -> bool {
 impl SiteHead {
     /// The live release, or the preview of that name.
     pub fn shown(&self, preview: Option<&str>, now: WallTime) -> Option<&Release> {
-        preview.map_or(self.releases.first(), |name| self.previews.get(name).filter(|release| !release.is_expired_preview(now)))
+        preview.map_or(self.releases.first(), |name| {
+            self.previews
+                .get(name)
+                .filter(|release| !release.is_expired_preview(now))
+        })
     }
 
     /// All releases and previews.
@@ -238,19 +269,31 @@ impl SiteHead {
         self.releases.iter().chain(self.previews.values())
     }
 
-    /// The release that a rollback goes to: the one that was live before the live files were first published.
+    /// The release that a rollback goes to: the one that was live before the live files were first
+    /// published.
     pub fn previous(&self) -> Option<&Release> {
         let live = self.releases.first()?.original();
         self.releases.iter().find(|release| release.number < live)
     }
 
-    /// The passwords for files that are older than the live release: its own, and those of the releases that `is_later`
-    /// selects. For each path, the newest one counts.
+    /// The passwords for files that are older than the live release: its own, and those of the
+    /// releases that `is_later` selects. For each path, the newest one counts.
     pub fn passwords_since(&self, is_later: impl Fn(&Release) -> bool) -> Vec<Password> {
         let mut passwords = Vec::new();
         let mut paths = BTreeSet::new();
-        for (_, release) in self.releases.iter().enumerate().filter(|(at, release)| *at == 0 || is_later(release)) {
-            passwords.extend(release.passwords.iter().filter(|old| !paths.contains(&old.path)).cloned());
+        for (_, release) in self
+            .releases
+            .iter()
+            .enumerate()
+            .filter(|(at, release)| *at == 0 || is_later(release))
+        {
+            passwords.extend(
+                release
+                    .passwords
+                    .iter()
+                    .filter(|old| !paths.contains(&old.path))
+                    .cloned(),
+            );
             paths.extend(release.passwords.iter().map(|password| &password.path));
         }
         passwords
@@ -258,8 +301,12 @@ impl SiteHead {
 
     /// The next head. The release must have its serial as its number.
     pub fn with(&self, release: Release, preview: Option<&str>) -> Self {
-        let mut head = Self { serial: release.number, ..self.clone() };
-        head.previews.retain(|_, old| !old.is_expired_preview(release.created));
+        let mut head = Self {
+            serial: release.number,
+            ..self.clone()
+        };
+        head.previews
+            .retain(|_, old| !old.is_expired_preview(release.created));
         match preview {
             Some(name) => drop(head.previews.insert(name.to_owned(), release)),
             None => head.releases.insert(0, release),
@@ -295,34 +342,57 @@ impl File {
 impl Index {
     /// The file at a path, whether it is of this release or carried along.
     pub fn find(&self, path: &str) -> Option<&File> {
-        self.files.get(path).or_else(|| self.carried.get(path).map(|(file, _)| file))
+        self.files
+            .get(path)
+            .or_else(|| self.carried.get(path).map(|(file, _)| file))
     }
 
     /// Whether a file of an earlier release is still to be served.
     pub fn carries(&self, path: &str, now: WallTime) -> bool {
-        self.carried.get(path).is_some_and(|(_, until)| *until > now)
+        self.carried
+            .get(path)
+            .is_some_and(|(_, until)| *until > now)
     }
 
     /// The keys of all its files.
     pub fn keys(&self, series: Series) -> impl Iterator<Item = String> {
-        self.files.iter().chain(self.carried.iter().map(|(path, (file, _))| (path, file))).map(move |(path, file)| file.key(series, path))
+        self.files
+            .iter()
+            .chain(self.carried.iter().map(|(path, (file, _))| (path, file)))
+            .map(move |(path, file)| file.key(series, path))
     }
 
-    /// Carries along what the pages of the release before this one, and of its recent predecessors, may ask for. A file
-    /// that one of its `passwords` has protected is left behind.
+    /// Carries along what the pages of the release before this one, and of its recent predecessors,
+    /// may ask for. A file that one of its `passwords` has protected is left behind.
     pub fn carry_from(&mut self, before: &Self, passwords: &[Password], now: WallTime) {
         let globs = Vec::from_iter(passwords.iter().map(|password| Glob::new(&password.path)));
-        let is_protected = |path: &str| Spellings::of_file(path).iter().any(|name| globs.iter().any(|glob| glob.may_match(name)));
+        let is_protected = |path: &str| {
+            Spellings::of_file(path)
+                .iter()
+                .any(|name| globs.iter().any(|glob| glob.may_match(name)))
+        };
         let ended = before
             .files
             .iter()
             .filter(|(path, _)| is_needed_by_open_tabs(path))
             .map(|(path, file)| (path, (*file, WallTime(now.0 + CARRIED_FOR))));
-        let all = ended.chain(before.carried.iter().map(|(path, carried)| (path, *carried)));
-        let mut carried: Vec<_> =
-            all.filter(|(path, (_, until))| *until > now && !self.files.contains_key(*path) && !is_protected(path)).collect();
+        let all = ended.chain(
+            before
+                .carried
+                .iter()
+                .map(|(path, carried)| (path, *carried)),
+        );
+        let mut carried: Vec<_> = all
+            .filter(|(path, (_, until))| {
+                *until > now && !self.files.contains_key(*path) && !is_protected(path)
+            })
+            .collect();
         carried.sort_by_key(|(_, (_, until))| std::cmp::Reverse(*until));
-        self.carried = carried.into_iter().take(MAX_CARRIED).map(|(path, carried)| (path.clone(), carried)).collect();
+        self.carried = carried
+            .into_iter()
+            .take(MAX_CARRIED)
+            .map(|(path, carried)| (path.clone(), carried))
+            .collect();
     }
 }
 
@@ -331,11 +401,26 @@ mod tests {
     use super::*;
 
     fn index(paths: &[&str]) -> Index {
-        let file = File { upload: Uuid::nil(), hash: ContentHash([0; 32]), size: 0 };
-        Index { files: paths.iter().map(|path| ((*path).to_owned(), file)).collect(), ..Index::default() }
+        let file = File {
+            upload: Uuid::nil(),
+            hash: ContentHash([0; 32]),
+            size: 0,
+        };
+        Index {
+            files: paths
+                .iter()
+                .map(|path| ((*path).to_owned(), file))
+                .collect(),
+            ..Index::default()
+        }
     }
 
-    fn next(head: &SiteHead, rollback_of: Option<u64>, preview: Option<&str>, day: u64) -> SiteHead {
+    fn next(
+        head: &SiteHead,
+        rollback_of: Option<u64>,
+        preview: Option<&str>,
+        day: u64,
+    ) -> SiteHead {
         head.with(
             Release {
                 number: head.serial + 1,
@@ -352,14 +437,36 @@ mod tests {
     }
 
     #[test]
-    fn files_are_carried_along_for_a_week_after_their_release_but_pages_documents_and_protected_files_are_not() {
-        let mut live = index(&["a.js", "old.HTML", "kept.css", "robots.txt", "prices.pdf", "team/a.js"]);
-        for (day, file, carried) in [(100, "b.js", vec!["a.js"]), (106, "c.js", vec!["a.js", "b.js"]), (108, "b.js", vec!["c.js"])] {
+    fn files_are_carried_along_for_a_week_after_their_release_but_pages_documents_and_protected_files_are_not()
+     {
+        let mut live = index(&[
+            "a.js",
+            "old.HTML",
+            "kept.css",
+            "robots.txt",
+            "prices.pdf",
+            "team/a.js",
+        ]);
+        for (day, file, carried) in [
+            (100, "b.js", vec!["a.js"]),
+            (106, "c.js", vec!["a.js", "b.js"]),
+            (108, "b.js", vec!["c.js"]),
+        ] {
             let before = std::mem::replace(&mut live, index(&[file, "kept.css"]));
-            live.carry_from(&before, &[Password { path: "/team/*".into(), logins: Vec::new() }], WallTime(day * DAY));
+            live.carry_from(
+                &before,
+                &[Password {
+                    path: "/team/*".into(),
+                    logins: Vec::new(),
+                }],
+                WallTime(day * DAY),
+            );
             assert_eq!(live.carried.keys().collect::<Vec<_>>(), carried);
         }
-        assert_eq!([114, 115].map(|day| live.carries("c.js", WallTime(day * DAY))), [true, false]);
+        assert_eq!(
+            [114, 115].map(|day| live.carries("c.js", WallTime(day * DAY))),
+            [true, false]
+        );
     }
 
     #[test]
@@ -369,10 +476,19 @@ mod tests {
             assert_eq!(head.previous().map(Release::original), expected);
             head = next(&head, expected, None, 0);
         }
-        let fixed = [None, None, Some(1), None].into_iter().fold(SiteHead::default(), |head, of| next(&head, of, None, 0));
-        assert_eq!(fixed.previous().map(Release::original), Some(1), "a release that was rolled back does not return");
+        let fixed = [None, None, Some(1), None]
+            .into_iter()
+            .fold(SiteHead::default(), |head, of| next(&head, of, None, 0));
+        assert_eq!(
+            fixed.previous().map(Release::original),
+            Some(1),
+            "a release that was rolled back does not return"
+        );
         head = next(&head, None, Some("pr-7"), 0);
-        assert_eq!([30, 31].map(|day| head.shown(Some("pr-7"), WallTime(day * DAY)).is_some()), [true, false]);
+        assert_eq!(
+            [30, 31].map(|day| head.shown(Some("pr-7"), WallTime(day * DAY)).is_some()),
+            [true, false]
+        );
         head = (0..20).fold(head, |head, _| next(&head, None, None, 31));
         assert_eq!((head.all().count(), head.releases[0].number), (11, 27));
     }

@@ -7,11 +7,20 @@ use std::str::FromStr;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Size(pub u64);
 
-const UNITS: [(&str, u64); 5] = [("PiB", 1 << 50), ("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+const UNITS: [(&str, u64); 5] = [
+    ("PiB", 1 << 50),
+    ("TiB", 1 << 40),
+    ("GiB", 1 << 30),
+    ("MiB", 1 << 20),
+    ("KiB", 1 << 10),
+];
 
 impl fmt::Display for Size {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match UNITS.iter().find(|(_, unit)| self.0 > 0 && self.0.is_multiple_of(*unit)) {
+        match UNITS
+            .iter()
+            .find(|(_, unit)| self.0 > 0 && self.0.is_multiple_of(*unit))
+        {
             Some((name, unit)) => write!(f, "{}{name}", self.0 / unit),
             None => write!(f, "{}", self.0),
         }
@@ -22,8 +31,15 @@ impl FromStr for Size {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let bad = || format!("{text:?} is not a size: use a whole number with B, KiB, MiB, GiB, TiB or kB, MB, GB, TB, such as 64GiB");
-        let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+        let bad = || {
+            format!(
+                "{text:?} is not a size: use a whole number with B, KiB, MiB, GiB, TiB or kB, MB, \
+                 GB, TB, such as 64GiB"
+            )
+        };
+        let split = text
+            .find(|c: char| !c.is_ascii_digit())
+            .unwrap_or(text.len());
         let (number, unit) = text.split_at_checked(split).ok_or_else(bad)?;
         let factor: u64 = match unit.trim().to_ascii_lowercase().as_str() {
             "" | "b" => 1,
@@ -38,11 +54,17 @@ impl FromStr for Size {
             "tb" => 1_000_000_000_000,
             _ => return Err(bad()),
         };
-        number.parse::<u64>().ok().and_then(|number| number.checked_mul(factor)).map(Self).ok_or_else(bad)
+        number
+            .parse::<u64>()
+            .ok()
+            .and_then(|number| number.checked_mul(factor))
+            .map(Self)
+            .ok_or_else(bad)
     }
 }
 
-/// A number of bytes for people to read, such as `1.7 MiB`. The console rounds in the same way (`web/format.js`).
+/// A number of bytes for people to read, such as `1.7 MiB`. The console rounds in the same way
+/// (`web/format.js`).
 #[derive(Debug, Clone, Copy)]
 pub struct Rounded(pub u64);
 
@@ -68,16 +90,44 @@ mod tests {
 
     #[test]
     fn sizes_are_rounded_to_the_nearest_tenth_or_to_three_digits() {
-        let sizes = [1, 1023, 1024, 102_390, 1_024_000, 1_754_280, 250 << 30, u64::MAX].map(|bytes| Rounded(bytes).to_string());
-        assert_eq!(sizes, ["1 byte", "1023 bytes", "1.0 KiB", "100 KiB", "1.0 MiB", "1.7 MiB", "250 GiB", "16384 PiB"]);
+        let sizes = [
+            1,
+            1023,
+            1024,
+            102_390,
+            1_024_000,
+            1_754_280,
+            250 << 30,
+            u64::MAX,
+        ]
+        .map(|bytes| Rounded(bytes).to_string());
+        assert_eq!(
+            sizes,
+            [
+                "1 byte",
+                "1023 bytes",
+                "1.0 KiB",
+                "100 KiB",
+                "1.0 MiB",
+                "1.7 MiB",
+                "250 GiB",
+                "16384 PiB"
+            ]
+        );
     }
 
     #[test]
     fn sizes_are_read_in_both_kinds_of_units() {
         let read = |text: &str| text.parse::<Size>().map(|size| size.0);
         assert_eq!(read("0"), Ok(0));
-        assert_eq!(["64GiB", "64 GiB", "64g"].map(read), [Ok(64 << 30), Ok(64 << 30), Ok(64 << 30)]);
-        assert_eq!(["1MB", "1MiB", "7b"].map(read), [Ok(1_000_000), Ok(1 << 20), Ok(7)]);
+        assert_eq!(
+            ["64GiB", "64 GiB", "64g"].map(read),
+            [Ok(64 << 30), Ok(64 << 30), Ok(64 << 30)]
+        );
+        assert_eq!(
+            ["1MB", "1MiB", "7b"].map(read),
+            [Ok(1_000_000), Ok(1 << 20), Ok(7)]
+        );
         for bad in ["", "x", "1.5GiB", "-1", "99999999TiB", "1 apple", "GiB"] {
             assert!(read(bad).is_err(), "{bad}");
         }

@@ -22,7 +22,8 @@ pub struct StatusResponse {
     pub name: String,
     /// The name of the node's cluster.
     pub cluster: String,
-    /// Whether the node is open and listens beyond loopback, so that anybody who reaches it can read, write and delete.
+    /// Whether the node is open and listens beyond loopback, so that anybody who reaches it can
+    /// read, write and delete.
     pub exposed: bool,
     /// How the node stands with its network.
     #[serde(flatten)]
@@ -33,8 +34,8 @@ pub struct StatusResponse {
     pub reachability: ReachabilityStatus,
     /// The ids of the live members that cannot connect to this node at its address.
     pub blocked_callers: Vec<String>,
-    /// The addresses of members without relays that have called in the last two minutes, and to which this node cannot
-    /// connect.
+    /// The addresses of members without relays that have called in the last two minutes, and to
+    /// which this node cannot connect.
     pub uncallable: Vec<String>,
     /// The addresses of members whose links to this node pass small messages, but drop large ones.
     #[serde(default)]
@@ -43,15 +44,18 @@ pub struct StatusResponse {
     pub version: String,
     /// The version of the protocol between nodes that this node uses.
     pub protocol: u32,
-    /// The ids of the members that this node cannot talk to because of their protocol version, with that version.
+    /// The ids of the members that this node cannot talk to because of their protocol version, with
+    /// that version.
     pub incompatible: BTreeMap<String, u32>,
-    /// The node's incarnation number. It increases when the node restarts or refutes a report that it has failed.
+    /// The node's incarnation number. It increases when the node restarts or refutes a report that
+    /// it has failed.
     pub incarnation: u64,
     /// Whether the client that sent this request is allowed to upload blobs outside buckets.
     pub may_write: bool,
     /// The number of requests whose access key was sent over a network without encryption.
     pub plain_keys: u64,
-    /// Whether a TLS certificate that the node should have for its clients is missing or has expired.
+    /// Whether a TLS certificate that the node should have for its clients is missing or has
+    /// expired.
     pub lacks_certificate: bool,
     /// The number of signature checks that this node has performed for shared links.
     pub signatures_verified: u64,
@@ -63,7 +67,8 @@ pub struct StatusResponse {
     pub blobs: u64,
     /// The number of deleted blobs.
     pub tombstones: u64,
-    /// The number of objects that were deleted while this node was away for long, and that it keeps for a day.
+    /// The number of objects that were deleted while this node was away for long, and that it keeps
+    /// for a day.
     pub dropped: u64,
     /// The number of blobs with concurrent versions, including deleted blobs.
     pub conflicts: u64,
@@ -77,10 +82,11 @@ pub struct StatusResponse {
     pub wanted: usize,
     /// The number of live members that have responded to this node, plus the node itself.
     pub live_members: usize,
-    /// The multiplier for this node's failure detection timeouts, from 1 (healthy) to 8 (overloaded).
+    /// The multiplier for this node's failure detection timeouts, from 1 (healthy) to 8
+    /// (overloaded).
     pub local_health: u32,
-    /// For each bootstrap node, whether the last attempt to register with it succeeded. The value is null until the
-    /// first attempt has finished.
+    /// For each bootstrap node, whether the last attempt to register with it succeeded. The value
+    /// is null until the first attempt has finished.
     pub bootstraps: BTreeMap<String, Option<bool>>,
     /// The HTTP cache in front of the origins.
     pub cache: CacheResponse,
@@ -109,7 +115,8 @@ pub struct StatusResponse {
     pub jobs: BTreeMap<String, JobState>,
     /// Protocol violations by peers.
     pub misbehaviour: Vec<Misbehaved>,
-    /// Free space on the disk that contains the data folder, or null if the operating system does not report it.
+    /// Free space on the disk that contains the data folder, or null if the operating system does
+    /// not report it.
     pub disk: Option<Disk>,
     /// The disks besides the data folder.
     #[serde(default)]
@@ -135,21 +142,24 @@ pub struct Standing {
     pub address: String,
     /// Whether only invited nodes can join the network.
     pub closed: bool,
-    /// The most recent reason that another node gave for rejecting this node, or null if this node is accepted.
+    /// The most recent reason that another node gave for rejecting this node, or null if this node
+    /// is accepted.
     pub refused: Option<RefusalReason>,
     /// The addresses that have rejected this node in the last two minutes, with their reasons.
     pub refusals: BTreeMap<String, RefusalReason>,
-    /// The addresses of members of another closed network that have called in the last two minutes, while this node was
-    /// alone in a network that it created. This node may have lost its data folder. The addresses are not verified.
+    /// The addresses of members of another closed network that have called in the last two minutes,
+    /// while this node was alone in a network that it created. This node may have lost its data
+    /// folder. The addresses are not verified.
     pub foreign_callers: Vec<String>,
     /// The addresses of the members through which this node has entered its network.
     pub entrances: Vec<String>,
     /// The id of the closed network, or null in an open one.
     pub network: Option<String>,
-    /// Whether the network secret is being replaced, and the old one still counts for known members.
+    /// Whether the network secret is being replaced, and the old one still counts for known
+    /// members.
     pub has_old_secret: bool,
-    /// Whether the node is locked, and its settings would make it begin a network of its own if its data folder were
-    /// empty.
+    /// Whether the node is locked, and its settings would make it begin a network of its own if its
+    /// data folder were empty.
     pub founds_if_empty: bool,
     /// The folders in which the node has set a damaged database aside.
     pub set_aside: Vec<String>,
@@ -189,17 +199,19 @@ impl From<Reachability> for ReachabilityStatus {
 pub struct RefusalReason(pub String);
 
 impl RefusalReason {
-    /// Whether it is that reason. Nodes send only the sentence, which gains the HTTP status on its way.
+    /// Whether it is that reason. Nodes send only the sentence, which gains the HTTP status on its
+    /// way.
     pub fn is(&self, reason: NotAdmitted) -> bool {
         self.0.ends_with(&reason.to_string())
     }
 }
 
-/// The node's state in the consensus protocol that orders messages. A node has four roles, and each role is in the
-/// state `Connected` while it is idle.
+/// The node's state in the consensus protocol that orders messages. A node has four roles, and each
+/// role is in the state `Connected` while it is idle.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct TransactionResponse {
-    /// The overall state: the first of `coordinator`, `participant`, `asker` and `sender` that is not `Connected`.
+    /// The overall state: the first of `coordinator`, `participant`, `asker` and `sender` that is
+    /// not `Connected`.
     pub state: String,
     /// When the node entered the overall state (RFC 3339).
     pub since: String,
@@ -245,11 +257,13 @@ pub struct HistoryResponse {
     pub pending: usize,
     /// 0 for an original history. Each recovery from a lost majority chooses a higher number.
     pub timeline: u16,
-    /// Whether this node's records may lack writes to strong buckets, until it has compared them with another node's.
+    /// Whether this node's records may lack writes to strong buckets, until it has compared them
+    /// with another node's.
     pub catching_up: bool,
     /// Whether it has looked in vain for a node with complete records to compare them with.
     pub no_source: bool,
-    /// Whether a history in `apart` takes precedence, so that this node refuses requests for strong buckets.
+    /// Whether a history in `apart` takes precedence, so that this node refuses requests for strong
+    /// buckets.
     pub superseded: bool,
     /// Whether this node's disk is too full to apply further writes from the log.
     pub full: bool,
@@ -259,12 +273,13 @@ pub struct HistoryResponse {
     pub tail_bytes: u64,
     /// The number of payloads that this node keeps for writes that are not decided yet.
     pub pins: usize,
-    /// The ids of other message histories, used by nodes that were in contact with this node in the last two minutes.
+    /// The ids of other message histories, used by nodes that were in contact with this node in the
+    /// last two minutes.
     pub apart: Vec<String>,
     /// The ids of the message histories that this node has left and archived.
     pub set_aside: Vec<String>,
-    /// Up to 16 live members whose message log conflicts with this node's log. This is empty unless a node is malicious
-    /// or a voter has lost data from its disk.
+    /// Up to 16 live members whose message log conflicts with this node's log. This is empty unless
+    /// a node is malicious or a voter has lost data from its disk.
     pub forks: Vec<ForkResponse>,
 }
 
@@ -275,7 +290,8 @@ pub struct ForkResponse {
     pub node: String,
     /// The first log position at which the two logs differ, or null until it has been found.
     pub slot: Option<u64>,
-    /// The round number of the Paxos ballot in which this node voted on that position, or null if it did not vote.
+    /// The round number of the Paxos ballot in which this node voted on that position, or null if
+    /// it did not vote.
     pub ballot: Option<u64>,
     /// The id of the node that led that ballot.
     pub coordinator: Option<String>,
@@ -288,17 +304,19 @@ pub struct Disk {
     pub free: u64,
     /// The reserved space in bytes, which only deletes and the log of ordered writes may use.
     pub reserve: u64,
-    /// The space in bytes above the reserve that is kept for metadata and messages. Uploads may not use it.
+    /// The space in bytes above the reserve that is kept for metadata and messages. Uploads may not
+    /// use it.
     pub headroom: u64,
 }
 
-/// Counts of corrupted data. A payload that does not match its hash is treated as missing and is fetched again.
+/// Counts of corrupted data. A payload that does not match its hash is treated as missing and is
+/// fetched again.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Damage {
     /// The number of damaged payloads that have not been replaced yet.
     pub missing: u64,
-    /// The number of copies and shards that are kept, but do not count: they have failed a read or a check, or their
-    /// disk is offline.
+    /// The number of copies and shards that are kept, but do not count: they have failed a read or
+    /// a check, or their disk is offline.
     #[serde(default)]
     pub suspect: u64,
     /// The number of damaged payloads found since the node started.
@@ -307,7 +325,8 @@ pub struct Damage {
     pub replaced: u64,
     /// The number of damaged blob records found at startup. They are restored from other nodes.
     pub records: u64,
-    /// How often the indexes did not match the blob records, and were rebuilt, since the node started.
+    /// How often the indexes did not match the blob records, and were rebuilt, since the node
+    /// started.
     pub indexes: u64,
     /// The number of flipped bits that were corrected in the database since the node started.
     #[serde(default)]
@@ -319,8 +338,8 @@ pub struct Damage {
 pub struct TimeStatus {
     /// Where the node takes its time from.
     pub source: TimeSource,
-    /// The members whose clocks are more than a minute off, by their ids. Each has the seconds by which it is ahead of
-    /// the time that this node uses; negative if it is behind.
+    /// The members whose clocks are more than a minute off, by their ids. Each has the seconds by
+    /// which it is ahead of the time that this node uses; negative if it is behind.
     pub wrong_clocks: BTreeMap<String, i64>,
 }
 
@@ -342,23 +361,24 @@ pub enum TimeSource {
     Own,
     /// Its own clock. That clock has jumped by less than a day, so nothing expires for an hour.
     Jumped,
-    /// Its own clock. The time has jumped, so nothing expires until a second clock or the operator confirms it.
+    /// Its own clock. The time has jumped, so nothing expires until a second clock or the operator
+    /// confirms it.
     Unconfirmed,
-    /// Its own clock. Clocks have disagreed, so nothing expires, and no retention begins or ends, until they agree again
-    /// or the operator confirms the time.
+    /// Its own clock. Clocks have disagreed, so nothing expires, and no retention begins or ends,
+    /// until they agree again or the operator confirms the time.
     Disputed,
     /// It is waiting for the clocks of the voters.
     Measuring,
-    /// Its own clock, because no majority of the voters is known to agree. Nothing expires, and no retention begins or
-    /// ends.
+    /// Its own clock, because no majority of the voters is known to agree. Nothing expires, and no
+    /// retention begins or ends.
     Unknown,
 }
 
 /// The number of protocol violations of one kind by one peer.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Misbehaved {
-    /// The peer's node id, or its IP address if it could not be identified as a member. Only a limited number of peers
-    /// are tracked individually; null stands for all the others.
+    /// The peer's node id, or its IP address if it could not be identified as a member. Only a
+    /// limited number of peers are tracked individually; null stands for all the others.
     pub sender: Option<String>,
     /// The kind of violation.
     pub kind: String,

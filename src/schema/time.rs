@@ -16,21 +16,34 @@ impl FromStr for Span {
         if text == "0" {
             return Ok(Self(Duration::ZERO));
         }
-        let bad = |_| format!("{text:?} is not a duration: use a whole number with s, m, h or d, such as 30d, or 0");
+        let bad = |_| {
+            format!(
+                "{text:?} is not a duration: use a whole number with s, m, h or d, such as 30d, \
+                 or 0"
+            )
+        };
         humantime::parse_duration(text).map(Self).map_err(bad)
     }
 }
 
 /// Parses what [`rfc3339`] writes.
 pub fn parse_rfc3339(text: &str) -> Option<WallTime> {
-    humantime::parse_rfc3339(text).ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok().map(WallTime)
+    humantime::parse_rfc3339(text)
+        .ok()?
+        .duration_since(UNIX_EPOCH)
+        .ok()?
+        .as_millis()
+        .try_into()
+        .ok()
+        .map(WallTime)
 }
 
 /// A time in RFC 3339, in UTC.
 pub fn rfc3339(wall: WallTime) -> String {
     // The format ends with the year 9999, and so does humantime.
     let end = 253_402_300_799_999;
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(wall.0.min(end))).to_string()
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(wall.0.min(end)))
+        .to_string()
 }
 
 #[cfg(test)]
@@ -47,7 +60,12 @@ mod tests {
     fn times_are_read_as_people_write_them() {
         let span = |text: &str| text.parse::<Span>().map(|span| span.0);
         assert_eq!(span("30d"), Ok(Duration::from_secs(30 * 24 * 3600)));
-        assert_eq!([span("0"), span("90m")], [Ok(Duration::ZERO), Ok(Duration::from_secs(5400))]);
-        assert!(span("soon").unwrap_err().contains("30d") && span("3").is_err() && span("").is_err());
+        assert_eq!(
+            [span("0"), span("90m")],
+            [Ok(Duration::ZERO), Ok(Duration::from_secs(5400))]
+        );
+        assert!(
+            span("soon").unwrap_err().contains("30d") && span("3").is_err() && span("").is_err()
+        );
     }
 }

@@ -1,12 +1,16 @@
-//! Serves the console's static files (scripts, style sheet and icon) under `/-/assets/`. The files are embedded in the
-//! binary, so there is nothing to install.
+//! Serves the console's static files (scripts, style sheet and icon) under `/-/assets/`. The files
+//! are embedded in the binary, so there is nothing to install.
 //!
-//! 1. A file's `ETag` is a hash of its content, and browsers must revalidate the file on each use. Browsers therefore
-//!    load the new scripts as soon as the binary is upgraded.
+//! 1. A file's `ETag` is a hash of its content, and browsers must revalidate the file on each use.
+//!    Browsers therefore load the new scripts as soon as the binary is upgraded.
 //! 2. Uploaded files are never served under `/-/assets/`.
 //! 3. A browser gets the files compressed. Each is compressed once, when it is first requested.
 
-#![expect(unreachable_pub, reason = "the routing macros put the handler, with the visibility of its route, into a function")]
+#![expect(
+    unreachable_pub,
+    reason = "the routing macros put the handler, with the visibility of its route, into a \
+              function"
+)]
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -47,7 +51,9 @@ pub struct Assets(pub &'static [Asset]);
 impl Asset {
     /// Its folder, if the console loads that only when a view needs it.
     pub fn folder_on_demand(&self) -> Option<&'static str> {
-        ["manage/", "shared/", "traffic/"].into_iter().find(|folder| self.name.starts_with(folder))
+        ["manage/", "shared/", "traffic/"]
+            .into_iter()
+            .find(|folder| self.name.starts_with(folder))
     }
 
     fn media_type(&self) -> &'static str {
@@ -65,10 +71,16 @@ impl Asset {
         static GZIPPED: Mutex<BTreeMap<&str, Bytes>> = Mutex::new(BTreeMap::new());
         let compress = || {
             let mut bytes = Vec::new();
-            GzEncoder::new(self.body.as_bytes(), Compression::default()).read_to_end(&mut bytes).expect("it reads and writes only memory");
+            GzEncoder::new(self.body.as_bytes(), Compression::default())
+                .read_to_end(&mut bytes)
+                .expect("it reads and writes only memory");
             bytes.into()
         };
-        GZIPPED.lock().entry(self.body).or_insert_with(compress).clone()
+        GZIPPED
+            .lock()
+            .entry(self.body)
+            .or_insert_with(compress)
+            .clone()
     }
 
     fn entity_tag(&self, is_gzipped: bool) -> String {
@@ -84,7 +96,11 @@ impl Asset {
     responses((status = 200, description = "The file", body = String), (status = 304, description = "The file has not changed"),
         (status = 404, description = "No such file", content_type = "application/problem+json")))]
 #[get("/-/assets/{name:.*}")]
-pub async fn asset(request: HttpRequest, name: Path<String>, assets: Data<Assets>) -> Result<HttpResponse, Problem> {
+pub async fn asset(
+    request: HttpRequest,
+    name: Path<String>,
+    assets: Data<Assets>,
+) -> Result<HttpResponse, Problem> {
     assets.answer(&request, &name)
 }
 
@@ -95,8 +111,9 @@ impl Assets {
             return Err(Problem::of_status(StatusCode::NOT_FOUND));
         };
         let (gzip, identity) = (header::Encoding::gzip(), header::Encoding::identity());
-        let accepted =
-            request.get_header::<header::AcceptEncoding>().and_then(|accepted| accepted.negotiate([&gzip, &identity].into_iter()));
+        let accepted = request
+            .get_header::<header::AcceptEncoding>()
+            .and_then(|accepted| accepted.negotiate([&gzip, &identity].into_iter()));
         let is_gzipped = accepted == Some(gzip);
         let tag = file.entity_tag(is_gzipped);
         let is_known = match preconditions_of(request.headers()).of_response(Some(&tag), None) {
@@ -104,16 +121,26 @@ impl Assets {
             ReadOutcome::NotModified => true,
             ReadOutcome::Failed => return Err(Problem::of_status(StatusCode::PRECONDITION_FAILED)),
         };
-        let mut answer = if is_known { HttpResponse::NotModified() } else { HttpResponse::Ok() };
+        let mut answer = if is_known {
+            HttpResponse::NotModified()
+        } else {
+            HttpResponse::Ok()
+        };
         answer
             .insert_header((header::ETAG, tag))
             .insert_header((header::VARY, "Accept-Encoding"))
             .insert_header((header::CACHE_CONTROL, "no-cache"))
             .insert_header((header::X_CONTENT_TYPE_OPTIONS, "nosniff"))
-            .insert_header((header::CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox"));
+            .insert_header((
+                header::CONTENT_SECURITY_POLICY,
+                "default-src 'none'; sandbox",
+            ));
         Ok(match (is_known, is_gzipped) {
             (true, _) => answer.finish(),
-            (false, true) => answer.content_type(file.media_type()).insert_header((header::CONTENT_ENCODING, "gzip")).body(file.gzipped()),
+            (false, true) => answer
+                .content_type(file.media_type())
+                .insert_header((header::CONTENT_ENCODING, "gzip"))
+                .body(file.gzipped()),
             (false, false) => answer.content_type(file.media_type()).body(file.body),
         })
     }
@@ -128,21 +155,57 @@ mod tests {
 
     #[actix_web::test]
     async fn a_file_is_sent_once_and_another_name_is_nothing() {
-        let files = Assets(&[Asset { name: "a.js", body: "1" }, Asset { name: "b.css", body: "1" }]);
+        let files = Assets(&[
+            Asset {
+                name: "a.js",
+                body: "1",
+            },
+            Asset {
+                name: "b.css",
+                body: "1",
+            },
+        ]);
         let app = init_service(App::new().app_data(Data::new(files)).service(asset)).await;
         let ask = |path: &str| TestRequest::get().uri(path);
         let first = call_service(&app, ask("/-/assets/a.js").to_request()).await;
-        assert_eq!(first.headers().get("content-type").unwrap(), "text/javascript; charset=utf-8");
-        let again = ask("/-/assets/a.js").insert_header(("if-none-match", first.headers().get("etag").unwrap().clone())).to_request();
-        assert_eq!(call_service(&app, again).await.status(), StatusCode::NOT_MODIFIED);
+        assert_eq!(
+            first.headers().get("content-type").unwrap(),
+            "text/javascript; charset=utf-8"
+        );
+        let again = ask("/-/assets/a.js")
+            .insert_header((
+                "if-none-match",
+                first.headers().get("etag").unwrap().clone(),
+            ))
+            .to_request();
+        assert_eq!(
+            call_service(&app, again).await.status(),
+            StatusCode::NOT_MODIFIED
+        );
         let style = call_service(&app, ask("/-/assets/b.css").to_request()).await;
-        assert_eq!(style.headers().get("content-type").unwrap(), "text/css; charset=utf-8");
-        let packed = call_service(&app, ask("/-/assets/a.js").insert_header(("accept-encoding", "gzip, br")).to_request()).await;
+        assert_eq!(
+            style.headers().get("content-type").unwrap(),
+            "text/css; charset=utf-8"
+        );
+        let packed = call_service(
+            &app,
+            ask("/-/assets/a.js")
+                .insert_header(("accept-encoding", "gzip, br"))
+                .to_request(),
+        )
+        .await;
         assert_ne!(packed.headers().get("etag"), first.headers().get("etag"));
         let packed = actix_web::test::read_body(packed).await;
-        assert_eq!(std::io::read_to_string(flate2::read::GzDecoder::new(&packed[..])).unwrap(), "1");
+        assert_eq!(
+            std::io::read_to_string(flate2::read::GzDecoder::new(&packed[..])).unwrap(),
+            "1"
+        );
         for nothing in ["/-/assets/c.js", "/-/assets/..%2fa.js", "/-/assets/"] {
-            assert_eq!(call_service(&app, ask(nothing).to_request()).await.status(), StatusCode::NOT_FOUND, "{nothing}");
+            assert_eq!(
+                call_service(&app, ask(nothing).to_request()).await.status(),
+                StatusCode::NOT_FOUND,
+                "{nothing}"
+            );
         }
     }
 }

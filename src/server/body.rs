@@ -1,4 +1,5 @@
-//! Reads a request body as a stream, with a timeout for slow clients. The body is never buffered as a whole.
+//! Reads a request body as a stream, with a timeout for slow clients. The body is never buffered as
+//! a whole.
 
 use std::cell::RefCell;
 use std::io;
@@ -31,23 +32,40 @@ struct Inner {
 impl Body {
     /// Reads the `payload` of `request` until it ends or the client times out.
     pub fn new(request: &HttpRequest, mut payload: Payload, client_timeout: ClientTimeout) -> Self {
-        let open = request.conn_data::<Rc<Connection>>().map(|connection| (connection.read_ahead.open_body(), Rc::clone(connection)));
+        let open = request
+            .conn_data::<Rc<Connection>>()
+            .map(|connection| (connection.read_ahead.open_body(), Rc::clone(connection)));
         let payload = stream::poll_fn(move |waking| {
             let next = payload.poll_next_unpin(waking);
             match (&next, &open) {
                 (Poll::Pending, Some((open, _))) => open.on_drained(),
-                (Poll::Ready(Some(Ok(chunk))), Some((_, connection))) => connection.body_bytes.update(|bytes| bytes + chunk.len() as u64),
+                (Poll::Ready(Some(Ok(chunk))), Some((_, connection))) => connection
+                    .body_bytes
+                    .update(|bytes| bytes + chunk.len() as u64),
                 _ => {}
             }
             next
         });
-        let chunks = stream::unfold((payload, client_timeout.begin()), |(mut payload, mut left)| async move {
-            let next = left.wait(payload.next(), |chunk| chunk.as_ref().and_then(|chunk| chunk.as_ref().ok()).map_or(0, Bytes::len));
-            let chunk = next.await.unwrap_or_else(|| Some(Err(PayloadError::Io(io::ErrorKind::TimedOut.into()))))?;
-            Some((chunk, (payload, left)))
-        });
+        let chunks = stream::unfold(
+            (payload, client_timeout.begin()),
+            |(mut payload, mut left)| async move {
+                let next = left.wait(payload.next(), |chunk| {
+                    chunk
+                        .as_ref()
+                        .and_then(|chunk| chunk.as_ref().ok())
+                        .map_or(0, Bytes::len)
+                });
+                let chunk = next.await.unwrap_or_else(|| {
+                    Some(Err(PayloadError::Io(io::ErrorKind::TimedOut.into())))
+                })?;
+                Some((chunk, (payload, left)))
+            },
+        );
         // The form parser polls again after the end.
-        Self(Rc::new(RefCell::new(Inner { chunks: Box::pin(chunks.fuse()), digest: None })))
+        Self(Rc::new(RefCell::new(Inner {
+            chunks: Box::pin(chunks.fuse()),
+            digest: None,
+        })))
     }
 
     /// Digests everything that is read from now on.
@@ -58,7 +76,11 @@ impl Body {
 
     /// The digest of everything that was read.
     pub fn digest(&self) -> Option<Sha256Digest> {
-        self.0.borrow_mut().digest.take().map(|digest| Sha256Digest(digest.finalize().into()))
+        self.0
+            .borrow_mut()
+            .digest
+            .take()
+            .map(|digest| Sha256Digest(digest.finalize().into()))
     }
 }
 
@@ -77,8 +99,9 @@ impl Stream for Body {
 
 /// Keeps the body of a refused upload until its connection is closed.
 ///
-/// If a chunked body is dropped in the middle, the server drains it for as long as its sender likes, which may be for
-/// ever. If the body is kept, the server closes the connection after the answer.
+/// If a chunked body is dropped in the middle, the server drains it for as long as its sender
+/// likes, which may be for ever. If the body is kept, the server closes the connection after the
+/// answer.
 #[derive(Default)]
 pub struct GivenUp(RefCell<Option<Body>>);
 

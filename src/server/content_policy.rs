@@ -1,19 +1,26 @@
-//! Chooses the Content Security Policy (CSP) for serving an uploaded file, to prevent cross-site scripting (XSS).
+//! Chooses the Content Security Policy (CSP) for serving an uploaded file, to prevent cross-site
+//! scripting (XSS).
 //!
-//! If an uploaded script ran on the node's origin, it could steal the console's access key and call the API. Uploaded
-//! scripts may therefore run only when their bucket is served under its own host name.
+//! If an uploaded script ran on the node's origin, it could steal the console's access key and call
+//! the API. Uploaded scripts may therefore run only when their bucket is served under its own host
+//! name.
 
 use actix_web::http::header::HeaderValue;
 use gossip_cdn_schema::headers::essence;
 
-/// No script, no plug-in, no request: only what a browser needs to show an image, a sound or a video.
-const CSP: &str = "sandbox; default-src 'none'; img-src 'self'; media-src 'self'; style-src 'unsafe-inline'";
-/// The same for a PDF. Some browsers do not show one in a sandbox, and none runs anything of it on this origin.
+/// No script, no plug-in, no request: only what a browser needs to show an image, a sound or a
+/// video.
+const CSP: &str =
+    "sandbox; default-src 'none'; img-src 'self'; media-src 'self'; style-src 'unsafe-inline'";
+/// The same for a PDF. Some browsers do not show one in a sandbox, and none runs anything of it on
+/// this origin.
 const CSP_OF_PDF: &str = "default-src 'none'";
-/// No script and no form, but styles, fonts and pictures from this node. The page keeps its origin, because the files
-/// of a private bucket go to no other.
-const CSP_OF_PAGE: &str = "sandbox allow-same-origin allow-downloads allow-popups allow-popups-to-escape-sandbox; default-src 'none'; \
-                           img-src 'self' data:; media-src 'self'; font-src 'self' data:; style-src 'self' 'unsafe-inline'";
+/// No script and no form, but styles, fonts and pictures from this node. The page keeps its origin,
+/// because the files of a private bucket go to no other.
+const CSP_OF_PAGE: &str = "sandbox allow-same-origin allow-downloads allow-popups \
+                           allow-popups-to-escape-sandbox; default-src 'none'; img-src 'self' \
+                           data:; media-src 'self'; font-src 'self' data:; style-src 'self' \
+                           'unsafe-inline'";
 
 /// What a browser may do with a payload. That depends on the URL by which it gets it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +39,9 @@ impl ContentPolicy {
         Some(HeaderValue::from_static(match self {
             Self::Site => return None,
             // A browser takes the last type of a list.
-            _ if essence(media_type) == "application/pdf" && !media_type.contains(',') => CSP_OF_PDF,
+            _ if essence(media_type) == "application/pdf" && !media_type.contains(',') => {
+                CSP_OF_PDF
+            }
             Self::Blob => CSP,
             Self::Sandbox => CSP_OF_PAGE,
         }))

@@ -1,8 +1,13 @@
-//! The endpoints that every server provides: `/healthz` (liveness), `/readyz` (readiness) and `/openapi.json`.
+//! The endpoints that every server provides: `/healthz` (liveness), `/readyz` (readiness) and
+//! `/openapi.json`.
 //!
 //! The application must register [`Ready`] and [`Document`] as actix-web application data.
 
-#![expect(unreachable_pub, reason = "the routing macros put the handler, with the visibility of its route, into a function")]
+#![expect(
+    unreachable_pub,
+    reason = "the routing macros put the handler, with the visibility of its route, into a \
+              function"
+)]
 
 use std::sync::Arc;
 
@@ -40,13 +45,18 @@ impl Document {
     ///
     /// If a schema in `api` has a key that is not text. Schemas made by utoipa have none.
     pub fn new(api: &OpenApi) -> Self {
-        Self(Bytes::from(serde_json::to_vec(api).expect("an OpenAPI document can be serialised as JSON")))
+        Self(Bytes::from(
+            serde_json::to_vec(api).expect("an OpenAPI document can be serialised as JSON"),
+        ))
     }
 }
 
 /// The methods of each path of `api`.
 pub fn routes(api: &OpenApi) -> impl Iterator<Item = (String, Vec<Method>)> {
-    api.paths.paths.iter().map(|(path, item)| (path.clone(), methods(item)))
+    api.paths
+        .paths
+        .iter()
+        .map(|(path, item)| (path.clone(), methods(item)))
 }
 
 fn methods(item: &PathItem) -> Vec<Method> {
@@ -60,12 +70,17 @@ fn methods(item: &PathItem) -> Vec<Method> {
         (&item.options, Method::OPTIONS),
         (&item.trace, Method::TRACE),
     ];
-    operations.into_iter().filter(|(operation, _)| operation.is_some()).map(|(_, method)| method).collect()
+    operations
+        .into_iter()
+        .filter(|(operation, _)| operation.is_some())
+        .map(|(_, method)| method)
+        .collect()
 }
 
 /// Liveness check: reports that the process is running.
 ///
-/// If the process cannot serve requests, the body gives the reason. No restart is needed: recovery is automatic.
+/// If the process cannot serve requests, the body gives the reason. No restart is needed: recovery
+/// is automatic.
 #[utoipa::path(tag = "service", responses(
     (status = 200, description = "The process is running; the body is `ok`, or the reason why it cannot serve requests", body = String, content_type = "text/plain"),
 ))]
@@ -84,7 +99,10 @@ pub async fn healthz(ready: Data<Ready>) -> HttpResponse {
 ))]
 #[get("/readyz")]
 pub async fn readyz(readiness: Data<Ready>) -> Result<HttpResponse, Problem> {
-    readiness.check().map(|()| ready_response()).map_err(|why| not_ready("not-ready", why))
+    readiness
+        .check()
+        .map(|()| ready_response())
+        .map_err(|why| not_ready("not-ready", why))
 }
 
 /// The answer to a readiness check that passes.
@@ -101,11 +119,17 @@ pub fn not_ready(code: &'static str, why: String) -> Problem {
 #[utoipa::path(tag = "service", responses((status = 200, description = "An OpenAPI 3.1 document", content_type = "application/json")))]
 #[get("/openapi.json")]
 pub async fn openapi(document: Data<Document>) -> HttpResponse {
-    HttpResponse::Ok().content_type("application/json").insert_header(("cache-control", "no-cache")).body(document.0.clone())
+    HttpResponse::Ok()
+        .content_type("application/json")
+        .insert_header(("cache-control", "no-cache"))
+        .body(document.0.clone())
 }
 
 fn plain(text: String) -> HttpResponse {
-    HttpResponse::Ok().content_type("text/plain; charset=utf-8").insert_header(("cache-control", "no-store")).body(text)
+    HttpResponse::Ok()
+        .content_type("text/plain; charset=utf-8")
+        .insert_header(("cache-control", "no-store"))
+        .body(text)
 }
 
 #[cfg(test)]
@@ -117,13 +141,24 @@ mod tests {
     #[actix_web::test]
     async fn a_process_that_cannot_serve_says_why() {
         let ready = Data::new(Ready::new(|| Err("the store is opening".to_owned())));
-        let app = test::init_service(App::new().app_data(ready).service(readyz).service(healthz)).await;
-        let answer = test::call_service(&app, test::TestRequest::get().uri("/readyz").to_request()).await;
+        let app =
+            test::init_service(App::new().app_data(ready).service(readyz).service(healthz)).await;
+        let answer =
+            test::call_service(&app, test::TestRequest::get().uri("/readyz").to_request()).await;
         assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);
         assert!(answer.headers().contains_key("retry-after"));
-        assert!(test::read_body(answer).await.windows(20).any(|text| text == b"the store is opening"));
-        let answer = test::call_service(&app, test::TestRequest::get().uri("/healthz").to_request()).await;
+        assert!(
+            test::read_body(answer)
+                .await
+                .windows(20)
+                .any(|text| text == b"the store is opening")
+        );
+        let answer =
+            test::call_service(&app, test::TestRequest::get().uri("/healthz").to_request()).await;
         assert_eq!(answer.status(), StatusCode::OK, "it lives");
-        assert_eq!(test::read_body(answer).await, "degraded: the store is opening\n");
+        assert_eq!(
+            test::read_body(answer).await,
+            "degraded: the store is opening\n"
+        );
     }
 }

@@ -1,15 +1,19 @@
-//! Streams server-sent events (SSE; WHATWG HTML, section 9.2) to subscribed clients, called readers here. A slow reader
-//! can neither block the server nor make it use unbounded memory.
+//! Streams server-sent events (SSE; WHATWG HTML, section 9.2) to subscribed clients, called readers
+//! here. A slow reader can neither block the server nor make it use unbounded memory.
 //!
-//! 1. The next event is produced only when the reader has consumed the previous event (backpressure). Events that a
-//!    slow reader has not consumed yet stay in its [`Source`], and are not buffered a second time.
-//! 2. A [`Feed`] broadcasts changes to many readers and never blocks on any of them. It keeps the last [`AHEAD`]
-//!    changes in one buffer for all readers. A reader that falls further behind is disconnected, after a last event
-//!    that gives the reason.
-//! 3. A keep-alive comment is sent when a stream has been silent for [`QUIET`], so that dead connections are detected.
-//! 4. A reader that consumes nothing for [`SLOW`] is also disconnected. After the data already in flight, it receives
-//!    an event with the reason and the position to resume from, and the stream is closed.
-//! 5. Streams are closed before their server stops ([`Streams::end`]), so shutdown never waits for a reader.
+//! 1. The next event is produced only when the reader has consumed the previous event
+//!    (backpressure). Events that a slow reader has not consumed yet stay in its [`Source`], and
+//!    are not buffered a second time.
+//! 2. A [`Feed`] broadcasts changes to many readers and never blocks on any of them. It keeps the
+//!    last [`AHEAD`] changes in one buffer for all readers. A reader that falls further behind is
+//!    disconnected, after a last event that gives the reason.
+//! 3. A keep-alive comment is sent when a stream has been silent for [`QUIET`], so that dead
+//!    connections are detected.
+//! 4. A reader that consumes nothing for [`SLOW`] is also disconnected. After the data already in
+//!    flight, it receives an event with the reason and the position to resume from, and the stream
+//!    is closed.
+//! 5. Streams are closed before their server stops ([`Streams::end`]), so shutdown never waits for
+//!    a reader.
 
 use std::fmt;
 use std::time::Duration;
@@ -21,7 +25,8 @@ use futures_util::{StreamExt as _, stream};
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
-/// Most changes that a reader of a [`Feed`] may be behind. A guess: a second of a busy node, in some hundred kilobytes.
+/// Most changes that a reader of a [`Feed`] may be behind. A guess: a second of a busy node, in
+/// some hundred kilobytes.
 pub const AHEAD: usize = 4096;
 /// How long a stream may be silent.
 pub const QUIET: Duration = Duration::from_secs(15);
@@ -49,7 +54,9 @@ impl fmt::Display for Event {
             writeln!(f, "id: {id}")?;
         }
         writeln!(f, "event: {}", self.name)?;
-        self.data.lines().try_for_each(|line| writeln!(f, "data: {line}"))?;
+        self.data
+            .lines()
+            .try_for_each(|line| writeln!(f, "data: {line}"))?;
         f.write_str("\n")
     }
 }
@@ -89,10 +96,17 @@ impl Streams {
 
     /// Answers a reader with the events of `source`.
     pub fn open(&self, source: impl Source) -> HttpResponse {
-        let reader = Reader { source, ended: self.0.subscribe(), given: Instant::now(), last: None };
+        let reader = Reader {
+            source,
+            ended: self.0.subscribe(),
+            given: Instant::now(),
+            last: None,
+        };
         let events = stream::unfold(Some(reader), |reader| async { reader?.next().await });
         // The first bytes tell a reader that it is connected, before anything happens.
-        let body = stream::iter([Bytes::from_static(ALIVE)]).chain(events).map(Ok::<Bytes, actix_web::Error>);
+        let body = stream::iter([Bytes::from_static(ALIVE)])
+            .chain(events)
+            .map(Ok::<Bytes, actix_web::Error>);
         HttpResponse::Ok()
             .insert_header((header::CONTENT_TYPE, "text/event-stream"))
             .insert_header((header::CACHE_CONTROL, "no-store"))
@@ -111,18 +125,33 @@ struct Reader<S> {
 }
 
 impl<S: Source> Reader<S> {
-    /// The next bytes, and the reader unless they are the last. The server asks for them when the bytes before are on
-    /// their way.
+    /// The next bytes, and the reader unless they are the last. The server asks for them when the
+    /// bytes before are on their way.
     async fn next(mut self) -> Option<(Bytes, Option<Self>)> {
         let waited = self.given.elapsed();
         if waited >= SLOW {
-            tracing::info!(seconds = waited.as_secs(), "disconnected an event stream client that stopped reading");
+            tracing::info!(
+                seconds = waited.as_secs(),
+                "disconnected an event stream client that stopped reading"
+            );
             let go_on = match &self.last {
                 Some(last) => format!("reconnect with Last-Event-ID: {last}"),
                 None => "reload the current state and reconnect".to_owned(),
             };
-            let data = format!("The client read no events for {} seconds; {go_on}.", waited.as_secs());
-            return Some((Event { id: self.last, name: "dropped", data }.to_string().into(), None));
+            let data = format!(
+                "The client read no events for {} seconds; {go_on}.",
+                waited.as_secs()
+            );
+            return Some((
+                Event {
+                    id: self.last,
+                    name: "dropped",
+                    data,
+                }
+                .to_string()
+                .into(),
+                None,
+            ));
         }
         let next = tokio::select! {
             biased;
@@ -137,7 +166,16 @@ impl<S: Source> Reader<S> {
                 self.last = event.id.or(self.last);
                 Some((text.into(), Some(self)))
             }
-            Ok(Next::Dropped(why)) => Some((Event { id: None, name: "dropped", data: why }.to_string().into(), None)),
+            Ok(Next::Dropped(why)) => Some((
+                Event {
+                    id: None,
+                    name: "dropped",
+                    data: why,
+                }
+                .to_string()
+                .into(),
+                None,
+            )),
             Ok(Next::Over) => None,
             Err(_) => Some((Bytes::from_static(ALIVE), Some(self))),
         }
@@ -171,9 +209,13 @@ impl<T: Clone> Feed<T> {
         self.0.subscribe()
     }
 
-    /// The changes from now on, as events made by `event`. A change for which it returns `None` is skipped.
+    /// The changes from now on, as events made by `event`. A change for which it returns `None` is
+    /// skipped.
     pub fn listen<F: Fn(&T) -> Option<Event>>(&self, event: F) -> Listener<T, F> {
-        Listener { changes: self.subscribe(), event }
+        Listener {
+            changes: self.subscribe(),
+            event,
+        }
     }
 }
 
@@ -187,15 +229,27 @@ pub struct Listener<T, F> {
 impl<T: Clone + 'static, F: Fn(&T) -> Option<Event> + 'static> Source for Listener<T, F> {
     async fn next(&mut self) -> Next {
         let received = loop {
-            if let Some(received) = self.changes.recv().await.map(|change| (self.event)(&change)).transpose() {
+            if let Some(received) = self
+                .changes
+                .recv()
+                .await
+                .map(|change| (self.event)(&change))
+                .transpose()
+            {
                 break received;
             }
         };
         match received {
             Ok(event) => Next::Event(event),
             Err(broadcast::error::RecvError::Lagged(missed)) => {
-                tracing::info!(missed, "disconnected an event stream client that was too slow");
-                Next::Dropped(format!("The client was too slow and missed {missed} events; reload the current state and reconnect."))
+                tracing::info!(
+                    missed,
+                    "disconnected an event stream client that was too slow"
+                );
+                Next::Dropped(format!(
+                    "The client was too slow and missed {missed} events; reload the current state \
+                     and reconnect."
+                ))
             }
             Err(broadcast::error::RecvError::Closed) => Next::Over,
         }
@@ -209,7 +263,11 @@ mod tests {
     use super::*;
 
     fn number(change: &usize) -> Event {
-        Event { id: None, name: "number", data: change.to_string() }
+        Event {
+            id: None,
+            name: "number",
+            data: change.to_string(),
+        }
     }
 
     async fn text(response: HttpResponse) -> String {
@@ -224,21 +282,33 @@ mod tests {
         feed.announce(2);
         feed.announce(3);
         drop(feed);
-        assert_eq!(text(response).await, ":\n\nevent: number\ndata: 2\n\nevent: number\ndata: 3\n\n");
+        assert_eq!(
+            text(response).await,
+            ":\n\nevent: number\ndata: 2\n\nevent: number\ndata: 3\n\n"
+        );
     }
 
     #[actix_web::test]
     async fn a_reader_that_falls_behind_is_dropped_with_a_reason_and_holds_up_nobody() {
         let feed = Feed::default();
-        let (streams, mut quick) = (Streams::default(), feed.listen(|announced| Some(number(announced))));
+        let (streams, mut quick) = (
+            Streams::default(),
+            feed.listen(|announced| Some(number(announced))),
+        );
         let slow = streams.open(feed.listen(|announced| Some(number(announced))));
         for announced in 0..AHEAD + 7 {
             feed.announce(announced);
             assert_eq!(quick.next().await, Next::Event(number(&announced)));
         }
         let read = text(slow).await;
-        assert!(read.contains("event: dropped\ndata: The client was too slow and missed 7 events"), "{read}");
-        assert!(!read.contains("event: number"), "what it would go on with has a gap before it");
+        assert!(
+            read.contains("event: dropped\ndata: The client was too slow and missed 7 events"),
+            "{read}"
+        );
+        assert!(
+            !read.contains("event: number"),
+            "what it would go on with has a gap before it"
+        );
     }
 
     #[actix_web::test]
@@ -247,7 +317,11 @@ mod tests {
         let open = streams.open(feed.listen(|announced| Some(number(announced))));
         streams.end();
         assert_eq!(text(open).await, ":\n\n");
-        assert_eq!(text(streams.open(feed.listen(|announced| Some(number(announced))))).await, ":\n\n", "and one that comes late");
+        assert_eq!(
+            text(streams.open(feed.listen(|announced| Some(number(announced))))).await,
+            ":\n\n",
+            "and one that comes late"
+        );
     }
 
     #[actix_web::test]
@@ -265,7 +339,10 @@ mod tests {
             }
         }
         tokio::time::pause();
-        assert_eq!(text(Streams::default().open(Silent(2))).await, ":\n\n:\n\n:\n\n");
+        assert_eq!(
+            text(Streams::default().open(Silent(2))).await,
+            ":\n\n:\n\n:\n\n"
+        );
     }
 
     #[actix_web::test]
@@ -274,26 +351,52 @@ mod tests {
         impl Source for Numbers {
             async fn next(&mut self) -> Next {
                 self.0 += 1;
-                Next::Event(Event { id: Some(self.0.to_string()), name: "number", data: self.0.to_string() })
+                Next::Event(Event {
+                    id: Some(self.0.to_string()),
+                    name: "number",
+                    data: self.0.to_string(),
+                })
             }
         }
         tokio::time::pause();
         let streams = Streams::default();
         let mut body = Box::pin(streams.open(Numbers(0)).into_body());
-        let mut next = async || std::future::poll_fn(|context| body.as_mut().poll_next(context)).await.map(Result::unwrap);
+        let mut next = async || {
+            std::future::poll_fn(|context| body.as_mut().poll_next(context))
+                .await
+                .map(Result::unwrap)
+        };
         let mut read = Vec::new();
         for wait in [0, 9, 9, 11] {
             tokio::time::advance(Duration::from_secs(wait)).await;
             read.push(String::from_utf8(next().await.unwrap().to_vec()).unwrap());
         }
-        assert_eq!(read[..3], [":\n\n", "id: 1\nevent: number\ndata: 1\n\n", "id: 2\nevent: number\ndata: 2\n\n"]);
-        assert_eq!(read[3], "id: 2\nevent: dropped\ndata: The client read no events for 11 seconds; reconnect with Last-Event-ID: 2.\n\n");
+        assert_eq!(
+            read[..3],
+            [
+                ":\n\n",
+                "id: 1\nevent: number\ndata: 1\n\n",
+                "id: 2\nevent: number\ndata: 2\n\n"
+            ]
+        );
+        assert_eq!(
+            read[3],
+            "id: 2\nevent: dropped\ndata: The client read no events for 11 seconds; reconnect \
+             with Last-Event-ID: 2.\n\n"
+        );
         assert_eq!(next().await, None);
     }
 
     #[test]
     fn data_of_several_lines_cannot_end_its_event() {
-        let event = Event { id: Some("7".to_owned()), name: "a", data: "b\n\nevent: c".to_owned() };
-        assert_eq!(event.to_string(), "id: 7\nevent: a\ndata: b\ndata: \ndata: event: c\n\n");
+        let event = Event {
+            id: Some("7".to_owned()),
+            name: "a",
+            data: "b\n\nevent: c".to_owned(),
+        };
+        assert_eq!(
+            event.to_string(),
+            "id: 7\nevent: a\ndata: b\ndata: \ndata: event: c\n\n"
+        );
     }
 }

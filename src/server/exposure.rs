@@ -1,16 +1,16 @@
-//! Adjusts response headers so that shared caches do not store private responses (`Cache-Control`) and other web sites
-//! cannot read or embed them (CORS and `Cross-Origin-Resource-Policy`).
+//! Adjusts response headers so that shared caches do not store private responses (`Cache-Control`)
+//! and other web sites cannot read or embed them (CORS and `Cross-Origin-Resource-Policy`).
 
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
 
-/// Who may see a response besides the client: shared caches, and scripts of other origins in the client's browser.
-/// Later variants are stricter.
+/// Who may see a response besides the client: shared caches, and scripts of other origins in the
+/// client's browser. Later variants are stricter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exposure {
     /// Whoever the response's own headers allow.
     Public,
-    /// Everybody who can reach the node. Scripts of other origins must not, because they could guess a key and reach
-    /// the node through a browser in the node's network.
+    /// Everybody who can reach the node. Scripts of other origins must not, because they could
+    /// guess a key and reach the node through a browser in the node's network.
     Unguarded,
     /// Whoever has the shared link, until it expires.
     Shared,
@@ -19,11 +19,19 @@ pub enum Exposure {
 }
 
 impl Exposure {
-    /// Forbids shared caches to store a response that needed a key or a shared link, whatever its headers said.
+    /// Forbids shared caches to store a response that needed a key or a shared link, whatever its
+    /// headers said.
     pub fn restrict_caching(self, headers: &mut HeaderMap) {
         if matches!(self, Self::Shared | Self::Private) {
-            let said = headers.get(header::CACHE_CONTROL).and_then(|said| said.to_str().ok()).unwrap_or_default();
-            let cached = if said.contains("no-store") { "no-store" } else { "private, no-cache" };
+            let said = headers
+                .get(header::CACHE_CONTROL)
+                .and_then(|said| said.to_str().ok())
+                .unwrap_or_default();
+            let cached = if said.contains("no-store") {
+                "no-store"
+            } else {
+                "private, no-cache"
+            };
             headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(cached));
             headers.remove(header::EXPIRES);
         }
@@ -35,7 +43,10 @@ impl Exposure {
         if matches!(self, Self::Unguarded | Self::Private) {
             headers.remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
             // CORS does not apply to elements such as `<script src>` and `<img>`.
-            headers.insert(header::CROSS_ORIGIN_RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
+            headers.insert(
+                header::CROSS_ORIGIN_RESOURCE_POLICY,
+                HeaderValue::from_static("same-origin"),
+            );
         }
     }
 }

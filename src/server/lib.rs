@@ -1,5 +1,5 @@
-//! HTTP server infrastructure shared by the node and the bootstrap node: listening, TLS, request bodies, error
-//! responses, logging and shutdown.
+//! HTTP server infrastructure shared by the node and the bootstrap node: listening, TLS, request
+//! bodies, error responses, logging and shutdown.
 //!
 //! | module | contents |
 //! |---|---|
@@ -24,7 +24,8 @@
 //!
 //! # How an application is put together
 //!
-//! The last `wrap` is the outermost middleware. The one that renders errors must see all of them, so it is added last:
+//! The last `wrap` is the outermost middleware. The one that renders errors must see all of them,
+//! so it is added last:
 //!
 //! ```
 //! use actix_web::{App, middleware::from_fn, web};

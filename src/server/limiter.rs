@@ -1,4 +1,5 @@
-//! Limits the rate of each address, by the generic cell rate algorithm (ITU-T I.371), which is a token bucket.
+//! Limits the rate of each address, by the generic cell rate algorithm (ITU-T I.371), which is a
+//! token bucket.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -9,7 +10,8 @@ use tokio::time::Instant;
 
 use crate::pool::subnet_of;
 
-/// The most addresses that are remembered: about 3 MiB. Beyond that all are forgotten, which locks nobody out.
+/// The most addresses that are remembered: about 3 MiB. Beyond that all are forgotten, which locks
+/// nobody out.
 const MAX_ADDRESSES: usize = 65_536;
 
 /// Lets each address have `count` events at once, and then so many in each `period`.
@@ -25,7 +27,11 @@ pub struct Limiter {
 impl Limiter {
     /// `count` must be at least 1.
     pub fn new(count: u32, period: Duration) -> Self {
-        Self { period, interval: period / count, full_at: Mutex::default() }
+        Self {
+            period,
+            interval: period / count,
+            full_at: Mutex::default(),
+        }
     }
 
     /// Counts an event, or tells how long the address has to wait for its next one.
@@ -62,9 +68,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_address_gets_its_burst_and_then_its_rate_whatever_others_do() {
         let limiter = Limiter::new(4, Duration::from_secs(2));
-        let granted = |address: &str| (0..9).filter(|_| limiter.take(address.parse().unwrap()).is_ok()).count();
-        assert_eq!(["2001:db8::1", "2001:db8::2", "192.0.2.1"].map(granted), [4, 0, 4]);
-        assert_eq!(limiter.take([192, 0, 2, 1].into()), Err(Duration::from_millis(500)));
+        let granted = |address: &str| {
+            (0..9)
+                .filter(|_| limiter.take(address.parse().unwrap()).is_ok())
+                .count()
+        };
+        assert_eq!(
+            ["2001:db8::1", "2001:db8::2", "192.0.2.1"].map(granted),
+            [4, 0, 4]
+        );
+        assert_eq!(
+            limiter.take([192, 0, 2, 1].into()),
+            Err(Duration::from_millis(500))
+        );
         tokio::time::advance(Duration::from_secs(1)).await;
         assert_eq!(granted("192.0.2.1"), 2);
         tokio::time::advance(Duration::from_secs(60)).await;

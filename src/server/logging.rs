@@ -1,7 +1,7 @@
 //! Writes the log to standard error, as text or JSON.
 //!
-//! Log lines are queued and written by a dedicated thread, so that logging does not slow down requests. If the process
-//! is killed, the lines still in the queue are lost.
+//! Log lines are queued and written by a dedicated thread, so that logging does not slow down
+//! requests. If the process is killed, the lines still in the queue are lost.
 
 mod fields;
 mod queue;
@@ -38,21 +38,41 @@ pub enum LogFormat {
 #[error("--log: invalid filter: {0}; valid examples are `info` and `info,gossip_cdn=debug`")]
 pub struct FilterError(#[from] ParseError);
 
-/// Starts the log of this process. Call it once. `filter` is a level, and levels of targets: `info`, or
-/// `info,gossip_cdn=debug`. Drop the result before the process ends: that writes the last lines.
+/// Starts the log of this process. Call it once. `filter` is a level, and levels of targets:
+/// `info`, or `info,gossip_cdn=debug`. Drop the result before the process ends: that writes the
+/// last lines.
 pub fn init(format: LogFormat, filter: &str) -> Result<WorkerGuard, FilterError> {
-    // With this kind of filter, only a line's place in the code decides whether it is logged. So this is decided once.
-    // The crate s3s logs every refusal as an error, and signatures at `debug`.
-    let mut filter = filter.parse::<Targets>()?.with_target("s3s", LevelFilter::OFF);
-    if filter.default_level() == Some(LevelFilter::INFO) && filter.iter().all(|(target, _)| target != WORKERS) {
+    // With this kind of filter, only a line's place in the code decides whether it is logged. So
+    // this is decided once. The crate s3s logs every refusal as an error, and signatures at
+    // `debug`.
+    let mut filter = filter
+        .parse::<Targets>()?
+        .with_target("s3s", LevelFilter::OFF);
+    if filter.default_level() == Some(LevelFilter::INFO)
+        && filter.iter().all(|(target, _)| target != WORKERS)
+    {
         filter = filter.with_target(WORKERS, LevelFilter::WARN);
     }
     let (writer, guard) = Queue::start(BufWriter::new(io::stderr()), format);
     let lines = tracing_subscriber::fmt::layer().with_writer(writer);
     let log = tracing_subscriber::registry().with(filter);
     match format {
-        LogFormat::Pretty => log.with(lines.fmt_fields(Shortening(DefaultFields::new())).with_ansi(io::stderr().is_terminal())).init(),
-        LogFormat::Json => log.with(lines.json().flatten_event(true).with_current_span(true).with_span_list(false)).init(),
+        LogFormat::Pretty => log
+            .with(
+                lines
+                    .fmt_fields(Shortening(DefaultFields::new()))
+                    .with_ansi(io::stderr().is_terminal()),
+            )
+            .init(),
+        LogFormat::Json => log
+            .with(
+                lines
+                    .json()
+                    .flatten_event(true)
+                    .with_current_span(true)
+                    .with_span_list(false),
+            )
+            .init(),
     }
     Ok(guard)
 }

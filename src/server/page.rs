@@ -1,10 +1,11 @@
-//! Renders the HTML layout of the console and sets its Content Security Policy. Both the node and the bootstrap node use
-//! this module.
+//! Renders the HTML layout of the console and sets its Content Security Policy. Both the node and
+//! the bootstrap node use this module.
 //!
 //! 1. Untrusted text enters a page only through [`Text`], which escapes it.
-//! 2. The Content Security Policy (`policy`) allows only the scripts and styles whose tags carry the random nonce of
-//!    this response. It forbids all other scripts, including injected inline scripts, uploaded files, and scripts built
-//!    from strings (Trusted Types). The policy lists no host name, so the page works behind any proxy.
+//! 2. The Content Security Policy (`policy`) allows only the scripts and styles whose tags carry
+//!    the random nonce of this response. It forbids all other scripts, including injected inline
+//!    scripts, uploaded files, and scripts built from strings (Trusted Types). The policy lists no
+//!    host name, so the page works behind any proxy.
 
 use std::fmt::{self, Write as _};
 
@@ -33,21 +34,37 @@ pub struct Page<'a> {
 
 /// The content security policy of a page with that nonce; `live` allows scripts.
 fn policy(nonce: &str, live: bool) -> String {
-    let scripts = if live { format!("script-src 'nonce-{nonce}'; ") } else { String::new() };
+    let scripts = if live {
+        format!("script-src 'nonce-{nonce}'; ")
+    } else {
+        String::new()
+    };
     format!(
-        "default-src 'none'; {scripts}style-src 'nonce-{nonce}'; img-src 'self'; media-src 'self'; connect-src 'self'; form-action 'self'; \
-         base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
+        "default-src 'none'; {scripts}style-src 'nonce-{nonce}'; img-src 'self'; media-src \
+         'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'; \
+         require-trusted-types-for 'script'; trusted-types 'none'"
     )
 }
 
 impl Page<'_> {
-    /// Answers with this page. The browser loads the scripts among `assets` at once, instead of one import after another.
+    /// Answers with this page. The browser loads the scripts among `assets` at once, instead of one
+    /// import after another.
     pub fn respond(&self, assets: Assets, mut answer: HttpResponseBuilder) -> HttpResponse {
         // Without entropy the nonce is empty, and the page gets neither scripts nor styles.
-        let nonce = entropy().map(|bytes| bytes[..16].iter().map(|byte| format!("{byte:02x}")).collect::<String>()).unwrap_or_default();
+        let nonce = entropy()
+            .map(|bytes| {
+                bytes[..16]
+                    .iter()
+                    .map(|byte| format!("{byte:02x}"))
+                    .collect::<String>()
+            })
+            .unwrap_or_default();
         answer
             .content_type("text/html; charset=utf-8")
-            .insert_header((header::CONTENT_SECURITY_POLICY, policy(&nonce, self.script.is_some())))
+            .insert_header((
+                header::CONTENT_SECURITY_POLICY,
+                policy(&nonce, self.script.is_some()),
+            ))
             .insert_header((header::X_CONTENT_TYPE_OPTIONS, "nosniff"))
             .insert_header((header::REFERRER_POLICY, "same-origin"))
             .insert_header((header::CACHE_CONTROL, "no-store"))
@@ -56,24 +73,47 @@ impl Page<'_> {
 
     fn document(&self, assets: Assets, nonce: &str) -> String {
         let scripts = self.script.map_or_else(String::new, |script| {
-            let others =
-                assets.0.iter().filter(|asset| asset.name.ends_with(".js") && asset.name != script && asset.folder_on_demand().is_none());
-            let early: String =
-                others.map(|asset| format!("<link rel=\"modulepreload\" nonce=\"{nonce}\" href=\"/-/assets/{}\">", asset.name)).collect();
-            format!("{early}<script type=\"module\" nonce=\"{nonce}\" src=\"/-/assets/{script}\"></script>")
+            let others = assets.0.iter().filter(|asset| {
+                asset.name.ends_with(".js")
+                    && asset.name != script
+                    && asset.folder_on_demand().is_none()
+            });
+            let early: String = others
+                .map(|asset| {
+                    format!(
+                        "<link rel=\"modulepreload\" nonce=\"{nonce}\" href=\"/-/assets/{}\">",
+                        asset.name
+                    )
+                })
+                .collect();
+            format!(
+                "{early}<script type=\"module\" nonce=\"{nonce}\" \
+                 src=\"/-/assets/{script}\"></script>"
+            )
         });
         let preview = self.picture.map_or_else(String::new, |url| {
-            format!("<meta property=\"og:title\" content=\"{}\"><meta property=\"og:image\" content=\"{}\">", Text(self.title), Text(url))
+            format!(
+                "<meta property=\"og:title\" content=\"{}\"><meta property=\"og:image\" \
+                 content=\"{}\">",
+                Text(self.title),
+                Text(url)
+            )
         });
         format!(
-            "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>{title}</title>{preview}\
-             <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"><meta name=\"color-scheme\" content=\"light dark\">\
-             <link rel=\"icon\" href=\"/-/assets/icon.svg\" type=\"image/svg+xml\"><link rel=\"stylesheet\" nonce=\"{nonce}\" href=\"/-/assets/page.css\">{scripts}</head>\
-             <body><a class=\"skip\" href=\"#page\">Skip to the content</a>\
-             <header class=\"top\"><div><a class=\"brand\" href=\"/\"><img src=\"/-/assets/icon.svg\" width=\"28\" height=\"28\" alt=\"\">Gossip CDN</a>\
-             <nav id=\"views\" aria-label=\"Views\"></nav><span class=\"where\">{whose}</span></div></header>\
-             <div id=\"banner\" role=\"alert\" hidden></div><main id=\"page\" tabindex=\"-1\"><div class=\"plain\">{body}</div></main>\
-             <div id=\"said\" class=\"unseen\" role=\"status\"></div><div id=\"toasts\" role=\"status\"></div><footer>{foot}</footer></body></html>\n",
+            "<!doctype html>\n<html lang=\"en\"><head><meta \
+             charset=\"utf-8\"><title>{title}</title>{preview}<meta name=\"viewport\" \
+             content=\"width=device-width, initial-scale=1\"><meta name=\"color-scheme\" \
+             content=\"light dark\"><link rel=\"icon\" href=\"/-/assets/icon.svg\" \
+             type=\"image/svg+xml\"><link rel=\"stylesheet\" nonce=\"{nonce}\" \
+             href=\"/-/assets/page.css\">{scripts}</head><body><a class=\"skip\" \
+             href=\"#page\">Skip to the content</a><header class=\"top\"><div><a class=\"brand\" \
+             href=\"/\"><img src=\"/-/assets/icon.svg\" width=\"28\" height=\"28\" \
+             alt=\"\">Gossip CDN</a><nav id=\"views\" aria-label=\"Views\"></nav><span \
+             class=\"where\">{whose}</span></div></header><div id=\"banner\" role=\"alert\" \
+             hidden></div><main id=\"page\" tabindex=\"-1\"><div \
+             class=\"plain\">{body}</div></main><div id=\"said\" class=\"unseen\" \
+             role=\"status\"></div><div id=\"toasts\" \
+             role=\"status\"></div><footer>{foot}</footer></body></html>\n",
             title = Text(self.title),
             whose = Text(self.whose),
             body = self.body,
@@ -114,6 +154,9 @@ mod tests {
     #[test]
     fn what_runs_is_what_the_page_names() {
         assert!(policy("a1", true).contains("script-src 'nonce-a1'; style-src 'nonce-a1';"));
-        assert!(!policy("a1", false).contains("script-src"), "none but by default, which is none");
+        assert!(
+            !policy("a1", false).contains("script-src"),
+            "none but by default, which is none"
+        );
     }
 }

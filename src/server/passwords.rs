@@ -1,8 +1,9 @@
 //! Checks the passwords of sites and of shared links.
 //!
-//! 1. A check is slow on purpose. So a right password is remembered for some minutes, under a hash: browsers send it
-//!    with every file.
-//! 2. An address has a budget of wrong guesses. It does not apply to a password that is remembered for that address.
+//! 1. A check is slow on purpose. So a right password is remembered for some minutes, under a hash:
+//!    browsers send it with every file.
+//! 2. An address has a budget of wrong guesses. It does not apply to a password that is remembered
+//!    for that address.
 
 use std::io;
 use std::net::IpAddr;
@@ -32,7 +33,8 @@ pub struct Passwords {
     /// Whether a password is right, and since when that is known. See [`name_of`].
     results: Cache<blake3::Hash, (bool, Instant)>,
     guesses: Limiter,
-    /// One check runs at a time, because it takes 19 MiB. `guesses` bounds how many of one address wait.
+    /// One check runs at a time, because it takes 19 MiB. `guesses` bounds how many of one address
+    /// wait.
     turn: Semaphore,
     waiting: Semaphore,
 }
@@ -49,12 +51,23 @@ impl Default for Passwords {
 }
 
 impl Passwords {
-    /// Whether a password is the one that was hashed. Fails with the time to wait if the address has guessed too often.
-    pub async fn check(&self, password: &str, hash: &str, address: IpAddr) -> Result<bool, Duration> {
+    /// Whether a password is the one that was hashed. Fails with the time to wait if the address
+    /// has guessed too often.
+    pub async fn check(
+        &self,
+        password: &str,
+        hash: &str,
+        address: IpAddr,
+    ) -> Result<bool, Duration> {
         let name = name_of(hash, password, address);
-        self.results.remove_if(&name, |(_, since)| since.elapsed() > REMEMBERED_FOR);
+        self.results
+            .remove_if(&name, |(_, since)| since.elapsed() > REMEMBERED_FOR);
         // Requests that come together share one check.
-        Ok(self.results.get_or_insert_async(&name, self.verify(password, hash, address)).await?.0)
+        Ok(self
+            .results
+            .get_or_insert_async(&name, self.verify(password, hash, address))
+            .await?
+            .0)
     }
 
     /// Hashes a new password, in turn with the checks.
@@ -63,12 +76,22 @@ impl Passwords {
         spawn_blocking(move || hash(&password)).await?
     }
 
-    async fn verify(&self, password: &str, hash: &str, address: IpAddr) -> Result<(bool, Instant), Duration> {
-        let _place = self.waiting.try_acquire().map_err(|_| Duration::from_secs(1))?;
+    async fn verify(
+        &self,
+        password: &str,
+        hash: &str,
+        address: IpAddr,
+    ) -> Result<(bool, Instant), Duration> {
+        let _place = self
+            .waiting
+            .try_acquire()
+            .map_err(|_| Duration::from_secs(1))?;
         self.guesses.take(address)?;
         let _turn = self.turn.acquire().await;
         let (password, hash) = (password.to_owned(), hash.to_owned());
-        let is_right = spawn_blocking(move || verify(&password, &hash)).await.unwrap_or(false);
+        let is_right = spawn_blocking(move || verify(&password, &hash))
+            .await
+            .unwrap_or(false);
         if is_right {
             self.guesses.refund(address);
         }
@@ -76,7 +99,8 @@ impl Passwords {
     }
 }
 
-/// Names a check. With the address in it, a guess cannot get past the budget by meeting another visitor's result.
+/// Names a check. With the address in it, a guess cannot get past the budget by meeting another
+/// visitor's result.
 fn name_of(hash: &str, password: &str, address: IpAddr) -> blake3::Hash {
     blake3::hash(format!("{} {hash} {password}", subnet_of(address)).as_bytes())
 }

@@ -1,12 +1,15 @@
-//! A counting semaphore that shares a limited resource fairly among clients, such as upload slots or buffer memory.
+//! A counting semaphore that shares a limited resource fairly among clients, such as upload slots
+//! or buffer memory.
 //!
-//! The rule is the dynamic threshold of shared-memory switches (Choudhury and Hahne, 1998): a client may hold at most
-//! three times as much as it leaves free. It reserves capacity for latecomers, and never takes a permit back.
+//! The rule is the dynamic threshold of shared-memory switches (Choudhury and Hahne, 1998): a
+//! client may hold at most three times as much as it leaves free. It reserves capacity for
+//! latecomers, and never takes a permit back.
 //!
-//! 1. A lone key gets three quarters of a pool. A second key gets three quarters of the rest, and so on.
+//! 1. A lone key gets three quarters of a pool. A second key gets three quarters of the rest, and
+//!    so on.
 //! 2. A client that holds nothing gets its first permit if the pool has room for it.
-//! 3. All clients without a key count as one client, so together they leave a quarter for keys. They share their part
-//!    by the same rule.
+//! 3. All clients without a key count as one client, so together they leave a quarter for keys.
+//!    They share their part by the same rule.
 //! 4. The clients of an open node cannot be told apart, and may use the whole pool.
 //! 5. Nobody waits. A client is refused at once, and has to retry.
 
@@ -27,7 +30,8 @@ pub enum Client {
     Everybody,
     /// A client that has the access key with this number.
     Key(u64),
-    /// All users of that key's presigned URLs and shared links. They have no key, and cannot use up the key's share.
+    /// All users of that key's presigned URLs and shared links. They have no key, and cannot use up
+    /// the key's share.
     Links(u64),
     /// A client without a credential. See [`Client::at`].
     Address(IpAddr),
@@ -47,8 +51,8 @@ impl Client {
     }
 }
 
-/// The part of an address that identifies a client: all of an IPv4 address, and the /64 prefix of an IPv6 address,
-/// because a host can choose the rest freely.
+/// The part of an address that identifies a client: all of an IPv4 address, and the /64 prefix of
+/// an IPv6 address, because a host can choose the rest freely.
 pub fn subnet_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => address.into(),
@@ -82,7 +86,10 @@ pub struct Permit {
 impl Pool {
     /// A pool of `capacity` units, such as slots or bytes.
     pub fn new(capacity: usize) -> Self {
-        Self(Arc::new(Mutex::new(Usage { capacity, ..Usage::default() })))
+        Self(Arc::new(Mutex::new(Usage {
+            capacity,
+            ..Usage::default()
+        })))
     }
 
     /// Takes `amount` units; `None` if the client's share or the pool is used up.
@@ -93,13 +100,22 @@ impl Pool {
             return None;
         }
         usage.update(client, |held| held + amount);
-        Some(Permit { pool: self.clone(), client, amount })
+        Some(Permit {
+            pool: self.clone(),
+            client,
+            amount,
+        })
     }
 
-    /// Takes `amount` units without checking the limits, for something that was admitted before a restart.
+    /// Takes `amount` units without checking the limits, for something that was admitted before a
+    /// restart.
     pub fn restore(&self, client: Client, amount: usize) -> Permit {
         self.0.lock().update(client, |held| held + amount);
-        Permit { pool: self.clone(), client, amount }
+        Permit {
+            pool: self.clone(),
+            client,
+            amount,
+        }
     }
 
     /// How many units are in use.
@@ -115,8 +131,13 @@ impl Pool {
 
 impl Usage {
     fn allows(&self, client: Client, amount: usize) -> bool {
-        let (free, held) = (self.capacity.saturating_sub(self.used), self.held.get(&client).copied().unwrap_or_default());
-        let fits = |held: usize, room: usize| held == 0 || held + amount <= room.saturating_sub(amount).saturating_mul(RATIO);
+        let (free, held) = (
+            self.capacity.saturating_sub(self.used),
+            self.held.get(&client).copied().unwrap_or_default(),
+        );
+        let fits = |held: usize, room: usize| {
+            held == 0 || held + amount <= room.saturating_sub(amount).saturating_mul(RATIO)
+        };
         match client {
             _ if amount > free => false,
             Client::Everybody => true,
@@ -143,7 +164,10 @@ impl Usage {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.pool.0.lock().update(self.client, |held| held - self.amount);
+        self.pool
+            .0
+            .lock()
+            .update(self.client, |held| held - self.amount);
     }
 }
 
@@ -160,20 +184,32 @@ mod tests {
     /// Lets the clients take all that they can, one after the other, and returns how much each got.
     fn shares<const N: usize>(capacity: usize, clients: [Client; N]) -> [usize; N] {
         let pool = Pool::new(capacity);
-        let permits = clients.map(|client| std::iter::from_fn(|| pool.take(client, 1)).collect::<Vec<_>>());
+        let permits =
+            clients.map(|client| std::iter::from_fn(|| pool.take(client, 1)).collect::<Vec<_>>());
         permits.map(|permits| permits.len())
     }
 
     #[test]
     fn each_key_leaves_a_quarter_of_what_was_free() {
-        assert_eq!(shares(256, [1, 2, 3, 4, 5].map(Client::Key)), [192, 48, 12, 3, 1]);
+        assert_eq!(
+            shares(256, [1, 2, 3, 4, 5].map(Client::Key)),
+            [192, 48, 12, 3, 1]
+        );
     }
 
     #[test]
     fn anonymous_clients_leave_room_for_each_other_and_a_quarter_for_keys() {
-        assert_eq!(shares(256, [address(1), Client::Links(1), address(2), Client::Key(1)]), [144, 36, 9, 50]);
+        assert_eq!(
+            shares(
+                256,
+                [address(1), Client::Links(1), address(2), Client::Key(1)]
+            ),
+            [144, 36, 9, 50]
+        );
         let pool = Pool::new(256);
-        let crowd: Vec<_> = (0..=255).filter_map(|last| pool.take(address(last), 1)).collect();
+        let crowd: Vec<_> = (0..=255)
+            .filter_map(|last| pool.take(address(last), 1))
+            .collect();
         assert_eq!((crowd.len(), pool.refusals()), (192, 64));
     }
 

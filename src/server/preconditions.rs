@@ -5,5 +5,9 @@ use gossip_cdn_schema::preconditions::Preconditions;
 
 /// The preconditions in the headers of a request.
 pub fn preconditions_of(headers: &HeaderMap) -> Preconditions {
-    Preconditions::parse(headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())))
+    Preconditions::parse(
+        headers
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_bytes())),
+    )
 }

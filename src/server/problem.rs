@@ -1,13 +1,14 @@
-//! Formats HTTP errors as problem documents (`application/problem+json`, RFC 9457), or "problems" for short.
+//! Formats HTTP errors as problem documents (`application/problem+json`, RFC 9457), or "problems"
+//! for short.
 //!
-//! 1. Every response with status 400 or above is a problem document, unless a handler wrote its own body.
-//!    [`crate::request::observe`] converts the framework's own errors.
-//! 2. A problem has a public message for the client, and may have a private message for the log. The private message is
-//!    never sent to the client.
+//! 1. Every response with status 400 or above is a problem document, unless a handler wrote its own
+//!    body. [`crate::request::observe`] converts the framework's own errors.
+//! 2. A problem has a public message for the client, and may have a private message for the log.
+//!    The private message is never sent to the client.
 //! 3. A problem is logged once, by [`crate::request::observe`].
 //!
-//! Only the errors that actix-http sends before it has parsed a request have an empty body. This happens when the
-//! headers are malformed or arrive too slowly.
+//! Only the errors that actix-http sends before it has parsed a request have an empty body. This
+//! happens when the headers are malformed or arrive too slowly.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -43,22 +44,31 @@ struct Parts {
 }
 
 impl Problem {
-    /// A problem of type `urn:gossip-cdn:problem:<kind>`. `detail` says what happened this time and what to do about
-    /// it.
+    /// A problem of type `urn:gossip-cdn:problem:<kind>`. `detail` says what happened this time and
+    /// what to do about it.
     pub fn new(status: StatusCode, kind: &'static str, detail: impl Into<String>) -> Self {
-        Self(Box::new(Parts { status, kind, detail: detail.into(), members: Map::new(), headers: HeaderMap::new(), private: None }))
+        Self(Box::new(Parts {
+            status,
+            kind,
+            detail: detail.into(),
+            members: Map::new(),
+            headers: HeaderMap::new(),
+            private: None,
+        }))
     }
 
     /// An internal error. The client learns only that there was one; the log gets the reason.
     pub fn internal(private: impl fmt::Display) -> Self {
-        let detail = "An internal error occurred. For details, search the node's log for the request id.";
+        let detail =
+            "An internal error occurred. For details, search the node's log for the request id.";
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", detail).private(private)
     }
 
     /// Adds a header to the answer. An invalid one is left out.
     #[must_use]
     pub fn header(mut self, name: impl TryInto<HeaderName>, value: impl fmt::Display) -> Self {
-        if let (Ok(name), Ok(value)) = (name.try_into(), HeaderValue::from_str(&value.to_string())) {
+        if let (Ok(name), Ok(value)) = (name.try_into(), HeaderValue::from_str(&value.to_string()))
+        {
             self.0.headers.append(name, value);
         }
         self
@@ -76,7 +86,9 @@ impl Problem {
     /// Adds a sentence to what the client reads.
     #[must_use]
     fn hint(mut self, sentence: &str) -> Self {
-        self.0.detail = format!("{} {sentence}", self.0.detail).trim_end().to_owned();
+        self.0.detail = format!("{} {sentence}", self.0.detail)
+            .trim_end()
+            .to_owned();
         self
     }
 
@@ -114,7 +126,9 @@ impl Problem {
 
     /// The problem for programs, without its headers.
     pub(crate) fn answer(&self, request_id: Option<&str>) -> HttpResponse {
-        HttpResponse::build(self.0.status).content_type(MEDIA_TYPE).body(self.json(request_id))
+        HttpResponse::build(self.0.status)
+            .content_type(MEDIA_TYPE)
+            .body(self.json(request_id))
     }
 
     /// The problem as a page for people, without its headers.
@@ -129,34 +143,53 @@ impl Problem {
             other => other.canonical_reason().unwrap_or("Error"),
         };
         let hint = match self.0.status {
-            StatusCode::NOT_FOUND | StatusCode::GONE => "If somebody gave you this link, ask them for a new one.",
+            StatusCode::NOT_FOUND | StatusCode::GONE => {
+                "If somebody gave you this link, ask them for a new one."
+            }
             StatusCode::SERVICE_UNAVAILABLE => "Open the link again in a minute.",
             _ => "",
         };
         // The usual text of this problem explains how a program sends a key.
         let detail = match self.0.kind {
             "no-key-sent" => {
-                "If somebody sent you this address, ask them for a shared link. If you have an access key, sign in on the server's \
-                 start page and open it from there."
+                "If somebody sent you this address, ask them for a shared link. If you have an \
+                 access key, sign in on the server's start page and open it from there."
             }
             _ => &self.0.detail,
         };
-        let request = request_id.map(|id| format!("<p class=\"soft\">Request {}</p>", Text(id))).unwrap_or_default();
-        let body = format!("<h1>{}</h1><p class=\"lead\">{}</p><p>{hint}</p>{request}", Text(title), Text(detail));
+        let request = request_id
+            .map(|id| format!("<p class=\"soft\">Request {}</p>", Text(id)))
+            .unwrap_or_default();
+        let body = format!(
+            "<h1>{}</h1><p class=\"lead\">{}</p><p>{hint}</p>{request}",
+            Text(title),
+            Text(detail)
+        );
         let script = (self.0.kind == "link-password").then_some("shared/password.js");
-        Page { title, script, body: &body, ..Page::default() }.respond(Assets(&[]), HttpResponse::build(self.0.status))
+        Page {
+            title,
+            script,
+            body: &body,
+            ..Page::default()
+        }
+        .respond(Assets(&[]), HttpResponse::build(self.0.status))
     }
 
     /// Makes a problem of another error. The text of an internal error stays private.
     pub(crate) fn of_error(error: &Error) -> Self {
         let status = error.as_response_error().status_code();
-        if status.is_server_error() { Self::of_status(status).private(error) } else { Self::new(status, kind(status), error.to_string()) }
+        if status.is_server_error() {
+            Self::of_status(status).private(error)
+        } else {
+            Self::new(status, kind(status), error.to_string())
+        }
     }
 
     /// The problem for a status without further details.
     pub(crate) fn of_status(status: StatusCode) -> Self {
         let detail = if status == StatusCode::METHOD_NOT_ALLOWED {
-            "This HTTP method is not allowed for this path; the Allow header lists the allowed methods."
+            "This HTTP method is not allowed for this path; the Allow header lists the allowed \
+             methods."
         } else if status == StatusCode::NOT_FOUND {
             "There is nothing at this path."
         } else if status.is_server_error() {
@@ -221,18 +254,39 @@ fn kind(status: StatusCode) -> &'static str {
 
 /// Makes the extractors of JSON, path and query refuse with problems.
 pub fn configure(config: &mut ServiceConfig) {
-    let bad = |kind, error: &dyn fmt::Display| Error::from(Problem::new(StatusCode::BAD_REQUEST, kind, error.to_string()));
+    let bad = |kind, error: &dyn fmt::Display| {
+        Error::from(Problem::new(
+            StatusCode::BAD_REQUEST,
+            kind,
+            error.to_string(),
+        ))
+    };
     let on_json = move |error: JsonPayloadError, _: &HttpRequest| match error {
         JsonPayloadError::OverflowKnownLength { .. } | JsonPayloadError::Overflow { .. } => {
-            Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", error.to_string()).into()
+            Problem::new(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                "too-large",
+                error.to_string(),
+            )
+            .into()
         }
-        JsonPayloadError::ContentType => Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "media-type", error.to_string()).into(),
-        JsonPayloadError::Deserialize(_) | JsonPayloadError::Serialize(_) | JsonPayloadError::Payload(_) | _ => bad("bad-json", &error),
+        JsonPayloadError::ContentType => Problem::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "media-type",
+            error.to_string(),
+        )
+        .into(),
+        JsonPayloadError::Deserialize(_)
+        | JsonPayloadError::Serialize(_)
+        | JsonPayloadError::Payload(_)
+        | _ => bad("bad-json", &error),
     };
     config
         .app_data(web::JsonConfig::default().error_handler(on_json))
         .app_data(web::PathConfig::default().error_handler(move |error, _| bad("bad-path", &error)))
-        .app_data(web::QueryConfig::default().error_handler(move |error, _| bad("bad-query", &error)));
+        .app_data(
+            web::QueryConfig::default().error_handler(move |error, _| bad("bad-query", &error)),
+        );
 }
 
 /// Which methods each path takes, so that [`not_found`] can tell a wrong method from a wrong path.
@@ -243,16 +297,31 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// Takes path patterns as actix-web and OpenAPI write them, each with its methods. `HEAD` comes with `GET`. `hint`
-    /// says where the client finds what it looks for.
-    pub fn new(routes: impl IntoIterator<Item = (String, Vec<Method>)>, hint: &'static str) -> Self {
-        Self { routes: routes.into_iter().map(|(pattern, methods)| (ResourceDef::new(pattern), methods)).collect(), hint }
+    /// Takes path patterns as actix-web and OpenAPI write them, each with its methods. `HEAD` comes
+    /// with `GET`. `hint` says where the client finds what it looks for.
+    pub fn new(
+        routes: impl IntoIterator<Item = (String, Vec<Method>)>,
+        hint: &'static str,
+    ) -> Self {
+        Self {
+            routes: routes
+                .into_iter()
+                .map(|(pattern, methods)| (ResourceDef::new(pattern), methods))
+                .collect(),
+            hint,
+        }
     }
 
     /// The methods of the path; empty if the path does not exist.
     pub fn methods(&self, path: &str) -> BTreeSet<&str> {
-        let here = self.routes.iter().filter(|(pattern, _)| pattern.is_match(path));
-        let mut methods: BTreeSet<&str> = here.flat_map(|(_, methods)| methods).map(Method::as_str).collect();
+        let here = self
+            .routes
+            .iter()
+            .filter(|(pattern, _)| pattern.is_match(path));
+        let mut methods: BTreeSet<&str> = here
+            .flat_map(|(_, methods)| methods)
+            .map(Method::as_str)
+            .collect();
         if methods.contains("GET") {
             methods.insert("HEAD");
         }
@@ -263,24 +332,43 @@ impl Routes {
     }
 }
 
-/// HTTP's own methods. Those of other protocols, such as WebDAV, get 405 on every path, because a 404 would mean that
-/// the path is free.
-const METHODS: [Method; 7] = [Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::DELETE, Method::OPTIONS, Method::PATCH];
+/// HTTP's own methods. Those of other protocols, such as WebDAV, get 405 on every path, because a
+/// 404 would mean that the path is free.
+const METHODS: [Method; 7] = [
+    Method::GET,
+    Method::HEAD,
+    Method::POST,
+    Method::PUT,
+    Method::DELETE,
+    Method::OPTIONS,
+    Method::PATCH,
+];
 
-/// The default service: 404, or 405 with `Allow` if the application's [`Routes`] know the path with other methods.
-/// `OPTIONS` asks for these methods, and health checks of proxies use it.
-pub async fn not_found(request: HttpRequest, routes: Option<web::Data<Routes>>) -> Result<HttpResponse, Problem> {
-    let allowed = routes.as_ref().map(|routes| routes.methods(request.path())).unwrap_or_default();
+/// The default service: 404, or 405 with `Allow` if the application's [`Routes`] know the path with
+/// other methods. `OPTIONS` asks for these methods, and health checks of proxies use it.
+pub async fn not_found(
+    request: HttpRequest,
+    routes: Option<web::Data<Routes>>,
+) -> Result<HttpResponse, Problem> {
+    let allowed = routes
+        .as_ref()
+        .map(|routes| routes.methods(request.path()))
+        .unwrap_or_default();
     let hint = routes.as_ref().map_or("", |routes| routes.hint);
-    let is_ours = allowed.contains(request.method().as_str()) && request.method() != Method::OPTIONS;
+    let is_ours =
+        allowed.contains(request.method().as_str()) && request.method() != Method::OPTIONS;
     if METHODS.contains(request.method()) && (allowed.is_empty() || is_ours) {
         return Err(Problem::of_status(StatusCode::NOT_FOUND).hint(hint));
     }
     let allowed = allowed.into_iter().collect::<Vec<_>>().join(", ");
     if request.method() == Method::OPTIONS {
-        return Ok(HttpResponse::NoContent().insert_header(("Allow", allowed)).finish());
+        return Ok(HttpResponse::NoContent()
+            .insert_header(("Allow", allowed))
+            .finish());
     }
-    Err(Problem::of_status(StatusCode::METHOD_NOT_ALLOWED).hint(hint).header("Allow", allowed))
+    Err(Problem::of_status(StatusCode::METHOD_NOT_ALLOWED)
+        .hint(hint)
+        .header("Allow", allowed))
 }
 
 #[cfg(test)]
@@ -293,7 +381,9 @@ mod tests {
 
     #[test]
     fn a_problem_says_what_rfc_9457_asks_and_the_request_id() {
-        let problem = Problem::new(StatusCode::GONE, "deleted", "It was deleted.").member("version", "v1").header("Retry-After", 7);
+        let problem = Problem::new(StatusCode::GONE, "deleted", "It was deleted.")
+            .member("version", "v1")
+            .header("Retry-After", 7);
         let expected = serde_json::json!({
             "type": "urn:gossip-cdn:problem:deleted", "title": "Gone", "status": 410, "detail": "It was deleted.",
             "request_id": "r1", "version": "v1",
@@ -310,13 +400,16 @@ mod tests {
         assert!(!json(&problem).to_string().contains("fire"));
         assert!(!problem.to_string().contains("fire"));
         assert_eq!(problem.private_message(), Some("the disk is on fire"));
-        let foreign = Problem::of_error(&actix_web::error::ErrorInternalServerError("the disk is on fire"));
+        let foreign = Problem::of_error(&actix_web::error::ErrorInternalServerError(
+            "the disk is on fire",
+        ));
         assert!(!json(&foreign).to_string().contains("fire"));
     }
 
     #[test]
     fn a_header_cannot_be_split_by_what_it_says() {
-        let problem = Problem::new(StatusCode::CONFLICT, "x", "x").header("Version", "a\r\nSet-Cookie: b");
+        let problem =
+            Problem::new(StatusCode::CONFLICT, "x", "x").header("Version", "a\r\nSet-Cookie: b");
         assert!(problem.error_response().headers().get("version").is_none());
     }
 
@@ -330,8 +423,14 @@ mod tests {
             ],
             "",
         );
-        assert_eq!(routes.methods("/blobs/x"), BTreeSet::from(["GET", "HEAD", "OPTIONS", "PUT"]));
-        assert_eq!(routes.methods("/"), BTreeSet::from(["GET", "HEAD", "OPTIONS"]));
+        assert_eq!(
+            routes.methods("/blobs/x"),
+            BTreeSet::from(["GET", "HEAD", "OPTIONS", "PUT"])
+        );
+        assert_eq!(
+            routes.methods("/"),
+            BTreeSet::from(["GET", "HEAD", "OPTIONS"])
+        );
         assert!(routes.methods("/blobs/x/y").is_empty());
     }
 }

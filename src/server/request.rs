@@ -1,12 +1,14 @@
-//! Middleware that assigns each request an id, writes the access log, counts it, and formats error responses.
+//! Middleware that assigns each request an id, writes the access log, counts it, and formats error
+//! responses.
 //!
-//! 1. A request has one id: the client's `X-Request-Id` if that is valid, and otherwise a generated id. The id appears
-//!    in the log, in the response header and in the body of an error response.
+//! 1. A request has one id: the client's `X-Request-Id` if that is valid, and otherwise a generated
+//!    id. The id appears in the log, in the response header and in the body of an error response.
 //! 2. Peer routes (`/gossip/`) have no request id, to keep their messages small.
-//! 3. The APIs add what they learn about a request to its [`Details`]. The `log` module writes them, and
-//!    [`metrics`] counts the request.
-//! 4. If a `GET` request that accepts `text/html` fails, as when a user opens a link, the error is an HTML page. Other
-//!    requests get JSON. No error response is cacheable, unless it is [`Proxied`].
+//! 3. The APIs add what they learn about a request to its [`Details`]. The `log` module writes
+//!    them, and [`metrics`] counts the request.
+//! 4. If a `GET` request that accepts `text/html` fails, as when a user opens a link, the error is
+//!    an HTML page. Other requests get JSON. No error response is cacheable, unless it is
+//!    [`Proxied`].
 
 pub mod authorization;
 mod log;
@@ -44,11 +46,13 @@ pub const HEADER: HeaderName = HeaderName::from_static("x-request-id");
 /// Longest id taken from a client, in bytes.
 const MAX_ID: usize = 64;
 
-/// In the extensions of an answer: its header names stay in lower case. S3 clients read names of metadata from them.
+/// In the extensions of an answer: its header names stay in lower case. S3 clients read names of
+/// metadata from them.
 #[derive(Debug)]
 pub struct LowercaseHeaders;
 
-/// In the extensions of an answer: it comes from an origin, so it stays as it is even if its status is that of an error.
+/// In the extensions of an answer: it comes from an origin, so it stays as it is even if its status
+/// is that of an error.
 #[derive(Debug)]
 pub struct Proxied;
 
@@ -63,7 +67,10 @@ pub struct Sender {
 
 impl Default for Sender {
     fn default() -> Self {
-        Self { address: Ipv4Addr::UNSPECIFIED.into(), previous: None }
+        Self {
+            address: Ipv4Addr::UNSPECIFIED.into(),
+            previous: None,
+        }
     }
 }
 
@@ -105,39 +112,57 @@ pub fn note(request: &HttpRequest, change: impl FnOnce(&mut Details)) {
 
 /// The id of a request; empty on the routes of peers.
 pub fn id_of(request: &HttpRequest) -> String {
-    request.extensions().get::<Details>().and_then(|details| details.id.clone()).unwrap_or_default()
+    request
+        .extensions()
+        .get::<Details>()
+        .and_then(|details| details.id.clone())
+        .unwrap_or_default()
 }
 
 /// Where a request comes from.
 pub fn sender_of(request: &HttpRequest) -> Sender {
-    request.extensions().get::<Details>().map(|details| details.sender).unwrap_or_default()
+    request
+        .extensions()
+        .get::<Details>()
+        .map(|details| details.sender)
+        .unwrap_or_default()
 }
 
-/// The client that the pools charge for a request: the sender's address, until [`identify`] has been called.
+/// The client that the pools charge for a request: the sender's address, until [`identify`] has
+/// been called.
 pub fn client_of(request: &HttpRequest) -> Client {
-    let identified = request.extensions().get::<Details>().and_then(|details| details.client);
+    let identified = request
+        .extensions()
+        .get::<Details>()
+        .and_then(|details| details.client);
     identified.unwrap_or_else(|| Client::at(sender_of(request).address))
 }
 
-/// The id of the valid key that a request had. For a shared link, it is `link:` and the id of the link's creator.
+/// The id of the valid key that a request had. For a shared link, it is `link:` and the id of the
+/// link's creator.
 pub fn key_of(request: &HttpRequest) -> Option<String> {
     request.extensions().get::<Details>()?.key.clone()
 }
 
-/// Records who has sent a request, and the id of their key. The connection now belongs to that client, unless it is
-/// that of another node.
+/// Records who has sent a request, and the id of their key. The connection now belongs to that
+/// client, unless it is that of another node.
 pub fn identify(request: &HttpRequest, (mut client, key): (Client, Option<String>)) {
     if let Some(connection) = request.conn_data::<Rc<Connection>>() {
         match connection.client.get() {
             node @ Client::Node(_) if matches!(client, Client::Address(_)) => client = node,
             Client::Node(_) => {}
-            Client::Everybody | Client::Key(_) | Client::Links(_) | Client::Address(_) => connection.client.set(client),
+            Client::Everybody | Client::Key(_) | Client::Links(_) | Client::Address(_) => {
+                connection.client.set(client)
+            }
         }
     }
-    note(request, |details| (details.client, details.key) = (Some(client), key));
+    note(request, |details| {
+        (details.client, details.key) = (Some(client), key)
+    });
 }
 
-/// Keeps a permit until the response has been sent. Until then, the connection is not closed to make room for others.
+/// Keeps a permit until the response has been sent. Until then, the connection is not closed to
+/// make room for others.
 pub fn hold(request: &HttpRequest, permit: Permit) {
     if let Some(connection) = request.conn_data::<Rc<Connection>>() {
         connection.permits.borrow_mut().push(permit);
@@ -145,47 +170,105 @@ pub fn hold(request: &HttpRequest, permit: Permit) {
 }
 
 fn is_sane(id: &str) -> bool {
-    (1..=MAX_ID).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+    (1..=MAX_ID).contains(&id.len())
+        && id
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
 /// A number of this process and one of this request: cheap, and unique enough to find a line.
 fn fresh_id() -> String {
-    // Without entropy, ids are unique only within this process. That is no reason to refuse requests.
-    static PROCESS: LazyLock<u32> = LazyLock::new(|| rand::rngs::SysRng.try_next_u32().unwrap_or_default());
+    // Without entropy, ids are unique only within this process. That is no reason to refuse
+    // requests.
+    static PROCESS: LazyLock<u32> =
+        LazyLock::new(|| rand::rngs::SysRng.try_next_u32().unwrap_or_default());
     static REQUESTS: AtomicU32 = AtomicU32::new(0);
-    format!("{:08x}-{:08x}", *PROCESS, REQUESTS.fetch_add(1, Ordering::Relaxed))
+    format!(
+        "{:08x}-{:08x}",
+        *PROCESS,
+        REQUESTS.fetch_add(1, Ordering::Relaxed)
+    )
 }
 
-/// Middleware, the outermost one: gives the request its id, logs it, and makes problems of all errors.
+/// Middleware, the outermost one: gives the request its id, logs it, and makes problems of all
+/// errors.
 pub async fn observe<B: MessageBody + Unpin + 'static>(
     request: ServiceRequest,
     next: Next<B>,
 ) -> Result<ServiceResponse<ResponseBody<EitherBody<B, BoxBody>>>, Error> {
     let (start, method) = (Instant::now(), request.method().clone());
-    let given = request.headers().get(&HEADER).and_then(|id| id.to_str().ok()).filter(|id| is_sane(id));
-    let id = (!request.path().starts_with("/gossip/")).then(|| given.map_or_else(fresh_id, ToOwned::to_owned));
+    let given = request
+        .headers()
+        .get(&HEADER)
+        .and_then(|id| id.to_str().ok())
+        .filter(|id| is_sane(id));
+    let id = (!request.path().starts_with("/gossip/"))
+        .then(|| given.map_or_else(fresh_id, ToOwned::to_owned));
     // Without an id, the span would add nothing to the lines in it.
-    let span = if id.is_some() { tracing::info_span!("request", id) } else { Span::none() };
+    let span = if id.is_some() {
+        tracing::info_span!("request", id)
+    } else {
+        Span::none()
+    };
     let connection = request.conn_data::<Rc<Connection>>();
     let in_request = connection.map(Connection::begin_request);
-    let address = request.app_data::<TrustedProxies>().unwrap_or(&TrustedProxies::default()).client_of(request.head());
-    let sender = Sender { address, previous: connection.map(|connection| connection.client.get()) };
+    let address = request
+        .app_data::<TrustedProxies>()
+        .unwrap_or(&TrustedProxies::default())
+        .client_of(request.head());
+    let sender = Sender {
+        address,
+        previous: connection.map(|connection| connection.client.get()),
+    };
 
-    request.extensions_mut().insert(Details { id, sender, ..Details::default() });
+    request.extensions_mut().insert(Details {
+        id,
+        sender,
+        ..Details::default()
+    });
     identify(request.request(), (Client::at(address), None));
     let answer = next.call(request).instrument(span.clone()).await?;
-    let mut details: Details = answer.request().extensions_mut().remove().unwrap_or_default();
+    let mut details: Details = answer
+        .request()
+        .extensions_mut()
+        .remove()
+        .unwrap_or_default();
     let mut answer = span.in_scope(|| rendered(answer, &mut details));
-    let (status, bytes) = (answer.status().as_u16(), sized(answer.response().body().size()));
+    let (status, bytes) = (
+        answer.status().as_u16(),
+        sized(answer.response().body().size()),
+    );
     let micros = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
-    details.cache = details.cache.or_else(|| CacheResult::of_file(answer.headers()));
-    span.in_scope(|| log::write(answer.request(), &details, Outcome { method: method.clone(), status, bytes, micros }));
+    details.cache = details
+        .cache
+        .or_else(|| CacheResult::of_file(answer.headers()));
+    span.in_scope(|| {
+        log::write(
+            answer.request(),
+            &details,
+            Outcome {
+                method: method.clone(),
+                status,
+                bytes,
+                micros,
+            },
+        )
+    });
     let tapped = details.counted_for.and_then(|subject| {
         let request = answer.request().clone();
         let tap = request.app_data::<Tap>()?.clone();
         Some(Tapped {
             tap,
-            finished: Finished { request, subject, client: address, method, status, bytes: 0, micros, cache: details.cache },
+            finished: Finished {
+                request,
+                subject,
+                client: address,
+                method,
+                status,
+                bytes: 0,
+                micros,
+                cache: details.cache,
+            },
         })
     });
     if let Some(recorder) = answer.request().app_data::<Recorder>() {
@@ -197,12 +280,25 @@ pub async fn observe<B: MessageBody + Unpin + 'static>(
     }
     if status >= 400 && !answer.response().extensions().contains::<Proxied>() {
         // A cache may keep a 404 without this header, and the blob may be here a moment later.
-        answer.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        answer
+            .headers_mut()
+            .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     }
     // The boot loader GRUB and some libraries know header names only in their customary capitals.
-    let has_capitals = !answer.response().extensions().contains::<LowercaseHeaders>();
-    answer.response_mut().head_mut().set_camel_case_headers(has_capitals);
-    Ok(answer.map_body(|_, body| ResponseBody { body, sent: details.sent, tapped, request: in_request }))
+    let has_capitals = !answer
+        .response()
+        .extensions()
+        .contains::<LowercaseHeaders>();
+    answer
+        .response_mut()
+        .head_mut()
+        .set_camel_case_headers(has_capitals);
+    Ok(answer.map_body(|_, body| ResponseBody {
+        body,
+        sent: details.sent,
+        tapped,
+        request: in_request,
+    }))
 }
 
 fn sized(size: BodySize) -> Option<u64> {
@@ -213,17 +309,28 @@ fn sized(size: BodySize) -> Option<u64> {
     }
 }
 
-/// If an answer is an error, replaces its body with a problem that has the request's id. A handler's own text stays.
-fn rendered<B: MessageBody + 'static>(answer: ServiceResponse<B>, details: &mut Details) -> ServiceResponse<EitherBody<B, BoxBody>> {
+/// If an answer is an error, replaces its body with a problem that has the request's id. A
+/// handler's own text stays.
+fn rendered<B: MessageBody + 'static>(
+    answer: ServiceResponse<B>,
+    details: &mut Details,
+) -> ServiceResponse<EitherBody<B, BoxBody>> {
     let status = answer.status();
-    if !status.is_client_error() && !status.is_server_error() || answer.response().extensions().contains::<Proxied>() {
+    if !status.is_client_error() && !status.is_server_error()
+        || answer.response().extensions().contains::<Proxied>()
+    {
         return answer.map_into_left_body();
     }
     let problem = match answer.response().error() {
         Some(error) => {
-            let problem = error.as_error::<Problem>().cloned().unwrap_or_else(|| Problem::of_error(error));
+            let problem = error
+                .as_error::<Problem>()
+                .cloned()
+                .unwrap_or_else(|| Problem::of_error(error));
             let is_internal = status.is_server_error() && status != StatusCode::SERVICE_UNAVAILABLE;
-            problem.private_message().inspect(|cause| log_cause(problem.kind(), cause, is_internal));
+            problem
+                .private_message()
+                .inspect(|cause| log_cause(problem.kind(), cause, is_internal));
             problem
         }
         // It has no body, such as the framework's own 405.
@@ -233,7 +340,11 @@ fn rendered<B: MessageBody + 'static>(answer: ServiceResponse<B>, details: &mut 
     };
     details.error = Some(problem.kind().to_owned());
     let id = details.id.as_deref();
-    let written = if is_for_people(answer.request()) { problem.page(id) } else { problem.answer(id) };
+    let written = if is_for_people(answer.request()) {
+        problem.page(id)
+    } else {
+        problem.answer(id)
+    };
     answer.map_body(|head, _| {
         let (shown, body) = written.into_parts();
         for (name, value) in shown.headers() {
@@ -245,11 +356,20 @@ fn rendered<B: MessageBody + 'static>(answer: ServiceResponse<B>, details: &mut 
 
 /// Whether somebody opened a link. Browsers then ask for `text/html` by name.
 fn is_for_people(request: &HttpRequest) -> bool {
-    let accepts_html = |accept: &HeaderValue| accept.to_str().is_ok_and(|accept| accept.contains("text/html"));
-    request.method() == Method::GET && request.headers().get(header::ACCEPT).is_some_and(accepts_html)
+    let accepts_html = |accept: &HeaderValue| {
+        accept
+            .to_str()
+            .is_ok_and(|accept| accept.contains("text/html"))
+    };
+    request.method() == Method::GET
+        && request
+            .headers()
+            .get(header::ACCEPT)
+            .is_some_and(accepts_html)
 }
 
-/// Logs the details of an error that the client does not get: as an error if the node is to blame, else for debugging.
+/// Logs the details of an error that the client does not get: as an error if the node is to blame,
+/// else for debugging.
 pub fn log_cause(kind: &str, cause: &dyn std::fmt::Display, is_internal: bool) {
     if is_internal {
         tracing::error!(kind, "{cause}");
@@ -258,9 +378,13 @@ pub fn log_cause(kind: &str, cause: &dyn std::fmt::Display, is_internal: bool) {
     }
 }
 
-/// Middleware: answers `HEAD` as `GET`, because actix-web does not pass `HEAD` to handlers of `GET`. The server leaves
-/// the body out. Use it only for small bodies, because they are still made.
-pub async fn head_as_get<B: MessageBody + 'static>(mut request: ServiceRequest, next: Next<B>) -> Result<ServiceResponse<B>, Error> {
+/// Middleware: answers `HEAD` as `GET`, because actix-web does not pass `HEAD` to handlers of
+/// `GET`. The server leaves the body out. Use it only for small bodies, because they are still
+/// made.
+pub async fn head_as_get<B: MessageBody + 'static>(
+    mut request: ServiceRequest,
+    next: Next<B>,
+) -> Result<ServiceResponse<B>, Error> {
     if request.method() == Method::HEAD {
         request.head_mut().method = Method::GET;
     }
@@ -281,33 +405,60 @@ mod tests {
         let app = App::new()
             .app_data(web::Data::new(guard::Guards::default()))
             .configure(problem::configure)
-            .app_data(web::Data::new(problem::Routes::new([("/post".to_owned(), vec![Method::POST])], "")))
+            .app_data(web::Data::new(problem::Routes::new(
+                [("/post".to_owned(), vec![Method::POST])],
+                "",
+            )))
             .service(web::resource("/ok").route(web::get().to(async || "ok")))
             .service(web::resource("/gossip/ok").route(web::get().to(async || "ok")))
-            .service(web::resource("/secret").route(web::get().to(async || Err::<&str, _>(Problem::internal("the disk is on fire")))))
+            .service(web::resource("/secret").route(
+                web::get().to(async || Err::<&str, _>(Problem::internal("the disk is on fire"))),
+            ))
+            .service(web::resource("/foreign").route(
+                web::get().to(async || {
+                    Err::<&str, _>(actix_web::error::ErrorImATeapot("short and stout"))
+                }),
+            ))
             .service(
-                web::resource("/foreign")
-                    .route(web::get().to(async || Err::<&str, _>(actix_web::error::ErrorImATeapot("short and stout")))),
+                web::resource("/own")
+                    .route(web::get().to(async || HttpResponse::Conflict().body("own words"))),
             )
-            .service(web::resource("/own").route(web::get().to(async || HttpResponse::Conflict().body("own words"))))
-            .service(web::resource("/number/{n}").route(web::get().to(async |n: web::Path<u8>| n.to_string())))
-            .service(web::resource("/json").route(web::post().to(async |n: web::Json<u8>| n.to_string())))
+            .service(
+                web::resource("/number/{n}")
+                    .route(web::get().to(async |n: web::Path<u8>| n.to_string())),
+            )
+            .service(
+                web::resource("/json")
+                    .route(web::post().to(async |n: web::Json<u8>| n.to_string())),
+            )
             .default_service(web::to(problem::not_found))
             .wrap(from_fn(head_as_get))
             .wrap(from_fn(guard::keep_out))
             .wrap(from_fn(observe));
         let app = test::init_service(app).await;
-        let request = request.insert_header((header::HOST, "localhost")).to_request();
+        let request = request
+            .insert_header((header::HOST, "localhost"))
+            .to_request();
         let answer = test::call_service(&app, request).await;
-        (answer.status(), answer.headers().clone(), test::read_body(answer).await)
+        (
+            answer.status(),
+            answer.headers().clone(),
+            test::read_body(answer).await,
+        )
     }
 
     #[actix_web::test]
     async fn a_request_keeps_a_sane_id_and_gets_a_new_one_for_others() {
-        let (_, headers, _) = ask(test::TestRequest::get().uri("/ok").insert_header((HEADER, "my-id.1"))).await;
+        let (_, headers, _) = ask(test::TestRequest::get()
+            .uri("/ok")
+            .insert_header((HEADER, "my-id.1")))
+        .await;
         assert_eq!(headers.get(HEADER).unwrap(), "my-id.1");
         for insane in ["", "a b", &"x".repeat(65), "<script>"] {
-            let (_, headers, _) = ask(test::TestRequest::get().uri("/ok").insert_header((HEADER, insane))).await;
+            let (_, headers, _) = ask(test::TestRequest::get()
+                .uri("/ok")
+                .insert_header((HEADER, insane)))
+            .await;
             let id = headers.get(HEADER).unwrap().to_str().unwrap().to_owned();
             assert!(id.len() == 17 && id != insane, "{id}");
         }
@@ -315,7 +466,10 @@ mod tests {
 
     #[actix_web::test]
     async fn routes_of_peers_carry_no_id() {
-        let (status, headers, _) = ask(test::TestRequest::get().uri("/gossip/ok").insert_header((HEADER, "x"))).await;
+        let (status, headers, _) = ask(test::TestRequest::get()
+            .uri("/gossip/ok")
+            .insert_header((HEADER, "x")))
+        .await;
         assert_eq!((status, headers.get(HEADER)), (StatusCode::OK, None));
     }
 
@@ -324,22 +478,63 @@ mod tests {
         let json = (header::CONTENT_TYPE, "application/json");
         for (request, status, kind) in [
             (test::TestRequest::get().uri("/none"), 404, "not-found"),
-            (test::TestRequest::get().uri("/post"), 405, "method-not-allowed"),
-            (test::TestRequest::post().uri("/ok"), 405, "method-not-allowed"),
+            (
+                test::TestRequest::get().uri("/post"),
+                405,
+                "method-not-allowed",
+            ),
+            (
+                test::TestRequest::post().uri("/ok"),
+                405,
+                "method-not-allowed",
+            ),
             (test::TestRequest::get().uri("/secret"), 500, "internal"),
             (test::TestRequest::get().uri("/foreign"), 418, "refused"),
             (test::TestRequest::get().uri("/number/x"), 400, "bad-path"),
-            (test::TestRequest::post().uri("/json").set_payload("1"), 415, "media-type"),
-            (test::TestRequest::post().uri("/json").insert_header(json).set_payload("{"), 400, "bad-json"),
-            (test::TestRequest::post().uri("/json").insert_header((header::ORIGIN, "http://evil.example")), 403, "origin"),
-            (test::TestRequest::get().uri("http://evil.example/ok"), 421, "host"),
+            (
+                test::TestRequest::post().uri("/json").set_payload("1"),
+                415,
+                "media-type",
+            ),
+            (
+                test::TestRequest::post()
+                    .uri("/json")
+                    .insert_header(json)
+                    .set_payload("{"),
+                400,
+                "bad-json",
+            ),
+            (
+                test::TestRequest::post()
+                    .uri("/json")
+                    .insert_header((header::ORIGIN, "http://evil.example")),
+                403,
+                "origin",
+            ),
+            (
+                test::TestRequest::get().uri("http://evil.example/ok"),
+                421,
+                "host",
+            ),
         ] {
             let (found, headers, body) = ask(request.insert_header((HEADER, "r1"))).await;
             let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
-            assert_eq!((found.as_u16(), body["status"].as_u64()), (status, Some(u64::from(status))), "{body}");
-            assert_eq!(body["type"], format!("urn:gossip-cdn:problem:{kind}"), "{body}");
+            assert_eq!(
+                (found.as_u16(), body["status"].as_u64()),
+                (status, Some(u64::from(status))),
+                "{body}"
+            );
+            assert_eq!(
+                body["type"],
+                format!("urn:gossip-cdn:problem:{kind}"),
+                "{body}"
+            );
             assert_eq!(body["request_id"], "r1", "{body}");
-            assert_eq!(headers.get(header::CONTENT_TYPE).unwrap(), problem::MEDIA_TYPE, "{body}");
+            assert_eq!(
+                headers.get(header::CONTENT_TYPE).unwrap(),
+                problem::MEDIA_TYPE,
+                "{body}"
+            );
             assert!(!body.to_string().contains("fire"), "{body}");
         }
     }
@@ -355,7 +550,10 @@ mod tests {
     #[actix_web::test]
     async fn an_error_in_a_handlers_own_words_is_left_alone() {
         let (status, headers, body) = ask(test::TestRequest::get().uri("/own")).await;
-        assert_eq!((status, &body[..]), (StatusCode::CONFLICT, &b"own words"[..]));
+        assert_eq!(
+            (status, &body[..]),
+            (StatusCode::CONFLICT, &b"own words"[..])
+        );
         assert!(headers.contains_key(HEADER));
     }
 

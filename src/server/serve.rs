@@ -36,7 +36,8 @@ use actix_http::{Extensions, HttpService, Protocol, Request, Response};
 use actix_rt::net::TcpStream;
 use actix_server::{GracefulShutdownSignal, Server};
 use actix_service::{
-    IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt as _, apply_fn_factory, fn_factory, fn_service, map_config,
+    IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt as _, apply_fn_factory,
+    fn_factory, fn_service, map_config,
 };
 use actix_web::body::MessageBody;
 use actix_web::dev::AppConfig;
@@ -58,25 +59,26 @@ use self::pipeline::Pipeline;
 pub use self::tunnels::{Relayed, Tunnels};
 use crate::pool::Client;
 
-/// How long an idle connection is kept. Longer than clients and proxies keep theirs (nginx 60 s, Caddy 120 s), so that
-/// they never send into a closing one.
+/// How long an idle connection is kept. Longer than clients and proxies keep theirs (nginx 60 s,
+/// Caddy 120 s), so that they never send into a closing one.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(130);
 /// How long the headers of a request may take.
 pub const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client may take to close its end.
 pub const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a TLS handshake may take. A phone on a bad network needs several retransmissions, which take 1, 2, 4 and
-/// 8 seconds. The limit on waiting connections bounds what slow handshakes can occupy.
+/// How long a TLS handshake may take. A phone on a bad network needs several retransmissions, which
+/// take 1, 2, 4 and 8 seconds. The limit on waiting connections bounds what slow handshakes can
+/// occupy.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Most encrypted bytes that wait for a client. With rustls's own 64 KiB, a head and a body of 64 KiB take two writes,
-/// the second for a few hundred bytes. This is one record more.
+/// Most encrypted bytes that wait for a client. With rustls's own 64 KiB, a head and a body of 64
+/// KiB take two writes, the second for a few hundred bytes. This is one record more.
 const TLS_BUFFER: usize = 80 << 10;
 /// The first byte of a TLS connection (RFC 8446 section 5.1). No HTTP request begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// Connections that the system keeps until they are accepted. The standard library asks for 128. If more clients come
-/// at once, the system drops some, and they try again after a second.
+/// Connections that the system keeps until they are accepted. The standard library asks for 128. If
+/// more clients come at once, the system drops some, and they try again after a second.
 const BACKLOG: i32 = 4096;
 
 /// What differs between servers.
@@ -90,7 +92,8 @@ pub struct Settings {
     pub tls: Option<ChooseTls>,
     /// Most connections that have no admitted request; unlimited if `None`.
     pub max_waiting: Option<usize>,
-    /// How long the responses of an HTTP/2 connection may wait for its client. It matters only if `tls` offers HTTP/2.
+    /// How long the responses of an HTTP/2 connection may wait for its client. It matters only if
+    /// `tls` offers HTTP/2.
     pub max_stall: Duration,
     /// How to take part in relaying; not at all if `None`.
     pub tunnels: Option<Tunnels>,
@@ -118,15 +121,17 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     })
 }
 
-/// Chooses how to answer a client at that address that begins with TLS; `None` closes the connection.
-pub type ChooseTls = Arc<dyn Fn(&ClientHello<'_>, Option<SocketAddr>) -> Option<Arc<ServerConfig>> + Send + Sync>;
+/// Chooses how to answer a client at that address that begins with TLS; `None` closes the
+/// connection.
+pub type ChooseTls =
+    Arc<dyn Fn(&ClientHello<'_>, Option<SocketAddr>) -> Option<Arc<ServerConfig>> + Send + Sync>;
 
-/// Serves an application, which each thread makes anew. `greet` sees each connection before its first request. Poll the
-/// result, or spawn it.
+/// Serves an application, which each thread makes anew. `greet` sees each connection before its
+/// first request. Poll the result, or spawn it.
 ///
-/// This is `HttpServer` of actix-web, except that plain connections and those by TLS come to one port. Nagle's
-/// algorithm is off: it costs 40 ms for a body in two writes. We handle signals ourselves ([`crate::signals`]), because
-/// actix-web stops at once on Ctrl-C.
+/// This is `HttpServer` of actix-web, except that plain connections and those by TLS come to one
+/// port. Nagle's algorithm is off: it costs 40 ms for a body in two writes. We handle signals
+/// ourselves ([`crate::signals`]), because actix-web stops at once on Ctrl-C.
 pub fn serve<F, I, S, B>(
     listener: TcpListener,
     settings: Settings,
@@ -144,12 +149,29 @@ where
     <S::Service as Service<Request>>::Future: 'static,
     B: MessageBody + Unpin + 'static,
 {
-    let Settings { workers, drain, tls, max_waiting, max_stall, tunnels } = settings;
-    let workers = workers.unwrap_or_else(|| std::thread::available_parallelism().map_or(2, NonZero::get)).max(1);
-    let server = Server::build().disable_signals().shutdown_timeout(drain.as_secs()).workers(workers);
+    let Settings {
+        workers,
+        drain,
+        tls,
+        max_waiting,
+        max_stall,
+        tunnels,
+    } = settings;
+    let workers = workers
+        .unwrap_or_else(|| std::thread::available_parallelism().map_or(2, NonZero::get))
+        .max(1);
+    let server = Server::build()
+        .disable_signals()
+        .shutdown_timeout(drain.as_secs())
+        .workers(workers);
     let stopping = server.graceful_shutdown_signal();
     let make = move || {
-        let (stopping, tls, greet, tunnels) = (stopping.clone(), tls.clone(), greet.clone(), tunnels.clone());
+        let (stopping, tls, greet, tunnels) = (
+            stopping.clone(),
+            tls.clone(),
+            greet.clone(),
+            tunnels.clone(),
+        );
         let http = HttpService::build()
             .keep_alive(KEEP_ALIVE)
             .client_request_timeout(HEAD_TIMEOUT)
@@ -167,17 +189,32 @@ where
                 }
                 greet(&accepted.stream, data);
             });
-        let app = app().into_factory().map_err(|error| Response::from(error.into().error_response()));
+        let app = app()
+            .into_factory()
+            .map_err(|error| Response::from(error.into().error_response()));
         let app = apply_fn_factory(app, pipeline::call);
         let http = Rc::new(http.finish(map_config(app, |()| AppConfig::default())));
         let connections = max_waiting.map(|most| Connections::new(most / workers));
         fn_factory(move || {
-            let (http, tls, tunnels, connections) = (http.new_service(()), tls.clone(), tunnels.clone(), connections.clone());
+            let (http, tls, tunnels, connections) = (
+                http.new_service(()),
+                tls.clone(),
+                tunnels.clone(),
+                connections.clone(),
+            );
             async move {
-                let worker = Rc::new(Worker { http: http.await?, tls, tunnels, connections, max_stall });
+                let worker = Rc::new(Worker {
+                    http: http.await?,
+                    tls,
+                    tunnels,
+                    connections,
+                    max_stall,
+                });
                 if let Some(tunnels) = worker.tunnels.clone() {
                     let worker = Rc::clone(&worker);
-                    actix_rt::spawn(tunnels.each_relayed(move |tcp| drop(actix_rt::spawn(Rc::clone(&worker).serve(tcp, true)))));
+                    actix_rt::spawn(tunnels.each_relayed(move |tcp| {
+                        drop(actix_rt::spawn(Rc::clone(&worker).serve(tcp, true)))
+                    }));
                 }
                 Ok::<_, ()>(fn_service(move |tcp| Rc::clone(&worker).serve(tcp, false)))
             }
@@ -199,20 +236,41 @@ struct Worker<H> {
     max_stall: Duration,
 }
 
-impl<H: Service<(Accepted, Protocol, Option<SocketAddr>), Response = (), Error = DispatchError>> Worker<H> {
+impl<H: Service<(Accepted, Protocol, Option<SocketAddr>), Response = (), Error = DispatchError>>
+    Worker<H>
+{
     /// Serves a connection until it ends, or until a relay takes it over.
     async fn serve(self: Rc<Self>, tcp: TcpStream, is_relayed: bool) -> Result<(), DispatchError> {
         let peer = tcp.peer_addr().ok();
-        let connection = Connection::new(self.connections.clone(), peer.map_or(Client::Everybody, |peer| Client::at(peer.ip())));
+        let connection = Connection::new(
+            self.connections.clone(),
+            peer.map_or(Client::Everybody, |peer| Client::at(peer.ip())),
+        );
         let serving = Box::pin(async {
             let stream = self.accept(tcp, peer, is_relayed).await?;
-            if let Some(tunnels) = self.tunnels.as_ref().filter(|tunnels| tunnels.is_for_relay(&stream)) {
+            if let Some(tunnels) = self
+                .tunnels
+                .as_ref()
+                .filter(|tunnels| tunnels.is_for_relay(&stream))
+            {
                 (tunnels.relay)(stream);
                 return Ok(());
             }
-            let is_http2 = stream.tls().is_some_and(|tls| tls.alpn_protocol() == Some(http2::PROTOCOL));
-            let version = if is_http2 { Version::Http2(Frames::new()) } else { Version::Http1(Pipeline::new()) };
-            let accepted = Accepted { stream, connection: Rc::clone(&connection), is_relayed, version, refusal: None };
+            let is_http2 = stream
+                .tls()
+                .is_some_and(|tls| tls.alpn_protocol() == Some(http2::PROTOCOL));
+            let version = if is_http2 {
+                Version::Http2(Frames::new())
+            } else {
+                Version::Http1(Pipeline::new())
+            };
+            let accepted = Accepted {
+                stream,
+                connection: Rc::clone(&connection),
+                is_relayed,
+                version,
+                refusal: None,
+            };
             tokio::select! {
                 served = self.http.call((accepted, if is_http2 { Protocol::Http2 } else { Protocol::Http1 }, peer)) => served,
                 () = connection.stalls.exceed(self.max_stall), if is_http2 => Ok(()),
@@ -228,18 +286,33 @@ impl<H: Service<(Accepted, Protocol, Option<SocketAddr>), Response = (), Error =
     }
 
     /// Finds out whether a client begins with TLS, and if so answers it.
-    async fn accept(&self, tcp: TcpStream, peer: Option<SocketAddr>, is_relayed: bool) -> io::Result<Stream> {
+    async fn accept(
+        &self,
+        tcp: TcpStream,
+        peer: Option<SocketAddr>,
+        is_relayed: bool,
+    ) -> io::Result<Stream> {
         tcp.set_nodelay(true)?;
-        let only = self.tunnels.as_ref().filter(|_| is_relayed).map(|tunnels| Arc::clone(&tunnels.for_nodes));
+        let only = self
+            .tunnels
+            .as_ref()
+            .filter(|_| is_relayed)
+            .map(|tunnels| Arc::clone(&tunnels.for_nodes));
         if only.is_none() && (self.tls.is_none() || !begins_with_tls(&tcp).await?) {
             return Ok(Stream::Plain(tcp));
         }
         let shaking = async {
             let begun = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
-            let config = only.or_else(|| self.tls.as_ref()?(&begun.client_hello(), peer)).ok_or(io::ErrorKind::ConnectionRefused)?;
-            begun.into_stream_with(config, |tls| tls.set_buffer_limit(Some(TLS_BUFFER))).await
+            let config = only
+                .or_else(|| self.tls.as_ref()?(&begun.client_hello(), peer))
+                .ok_or(io::ErrorKind::ConnectionRefused)?;
+            begun
+                .into_stream_with(config, |tls| tls.set_buffer_limit(Some(TLS_BUFFER)))
+                .await
         };
-        Ok(Stream::Tls(Box::new(timeout(HANDSHAKE_TIMEOUT, shaking).await??.into())))
+        Ok(Stream::Tls(Box::new(
+            timeout(HANDSHAKE_TIMEOUT, shaking).await??.into(),
+        )))
     }
 }
 
@@ -267,14 +340,28 @@ enum Version {
 }
 
 impl AsyncRead for Accepted {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { stream, connection, version, refusal, .. } = &mut *self;
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Self {
+            stream,
+            connection,
+            version,
+            refusal,
+            ..
+        } = &mut *self;
         let before = buffer.filled().len();
         match version {
             Version::Http1(pipeline) => {
-                let read = pipeline.poll_read(context, buffer, |context, buffer| connection.read_ahead.poll_read(stream, context, buffer));
+                let read = pipeline.poll_read(context, buffer, |context, buffer| {
+                    connection.read_ahead.poll_read(stream, context, buffer)
+                });
                 if read.is_pending() && pipeline.is_in_overlong_line() {
-                    return refusal.get_or_insert_with(Refusal::new).poll_send(stream, context);
+                    return refusal
+                        .get_or_insert_with(Refusal::new)
+                        .poll_send(stream, context);
                 }
                 if pipeline.has_stopped_reading() {
                     // Otherwise a few bytes after its request would hide that the client has left.
@@ -285,7 +372,9 @@ impl AsyncRead for Accepted {
             Version::Http2(frames) => {
                 ready!(Pin::new(stream).poll_read(context, buffer))?;
                 if !frames.on_read(&buffer.filled()[before..]) {
-                    return Poll::Ready(Err(io::Error::other("the client has sent too many tiny frames")));
+                    return Poll::Ready(Err(io::Error::other(
+                        "the client has sent too many tiny frames",
+                    )));
                 }
             }
         }
@@ -295,15 +384,24 @@ impl AsyncRead for Accepted {
 }
 
 impl AsyncWrite for Accepted {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
-    fn poll_write_vectored(mut self: Pin<&mut Self>, context: &mut Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write_vectored(context, slices)
     }
 
-    /// Without vectored writes, actix-web copies each chunk of a body into a buffer that the connection keeps.
+    /// Without vectored writes, actix-web copies each chunk of a body into a buffer that the
+    /// connection keeps.
     fn is_write_vectored(&self) -> bool {
         self.stream.is_write_vectored()
     }
@@ -333,7 +431,8 @@ mod tests {
         let listener = listen(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let address = listener.local_addr().unwrap();
         // The server never accepts them. A client that is dropped tries again after a second.
-        let clients = (0..300).map(|_| TcpStream::connect_timeout(&address, Duration::from_millis(900)));
+        let clients =
+            (0..300).map(|_| TcpStream::connect_timeout(&address, Duration::from_millis(900)));
         assert_eq!(clients.collect::<io::Result<Vec<_>>>().unwrap().len(), 300);
     }
 
@@ -344,10 +443,22 @@ mod tests {
         client.write_all(&[TLS_HANDSHAKE]).unwrap();
         let (tcp, _) = listener.accept().await.unwrap();
         tcp.readable().await.unwrap();
-        let http = fn_service(async |_: (Accepted, Protocol, Option<SocketAddr>)| Ok::<_, DispatchError>(()));
-        let worker = Worker { http, tls: Some(Arc::new(|_, _| None)), tunnels: None, connections: None, max_stall: Duration::ZERO };
+        let http = fn_service(async |_: (Accepted, Protocol, Option<SocketAddr>)| {
+            Ok::<_, DispatchError>(())
+        });
+        let worker = Worker {
+            http,
+            tls: Some(Arc::new(|_, _| None)),
+            tunnels: None,
+            connections: None,
+            max_stall: Duration::ZERO,
+        };
         let mut accepting = std::pin::pin!(worker.accept(tcp, None, false));
-        assert!(timeout(Duration::from_secs(11), &mut accepting).await.is_err());
+        assert!(
+            timeout(Duration::from_secs(11), &mut accepting)
+                .await
+                .is_err()
+        );
         assert_eq!(accepting.await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 
@@ -357,6 +468,9 @@ mod tests {
         let address = first.local_addr().unwrap();
         let error = listen(address).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
-        assert_eq!(error.to_string(), format!("cannot listen on {address}: another process is using that address"));
+        assert_eq!(
+            error.to_string(),
+            format!("cannot listen on {address}: another process is using that address")
+        );
     }
 }

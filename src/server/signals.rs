@@ -1,12 +1,13 @@
-//! Signal handling: SIGINT (Ctrl-C), SIGTERM and SIGHUP (a closed terminal) all cause the same graceful shutdown.
+//! Signal handling: SIGINT (Ctrl-C), SIGTERM and SIGHUP (a closed terminal) all cause the same
+//! graceful shutdown.
 
 use std::future::Future;
 use std::io;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Takes over all these signals now, and resolves at the first of them. Call it on a tokio runtime, before the process
-/// says that it serves.
+/// Takes over all these signals now, and resolves at the first of them. Call it on a tokio runtime,
+/// before the process says that it serves.
 pub fn shutdown() -> io::Result<impl Future<Output = ()>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

@@ -1,6 +1,7 @@
 //! Runs work in a background task, so that it finishes even if the client disconnects.
 //!
-//! A request handler cannot do such work itself, because it is cancelled when its connection is reset.
+//! A request handler cannot do such work itself, because it is cancelled when its connection is
+//! reset.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -21,7 +22,8 @@ impl Tasks {
         Self(Arc::new(spawn))
     }
 
-    /// Runs `work` to its end. The receiver gives its result; it fails only if the process stops first.
+    /// Runs `work` to its end. The receiver gives its result; it fails only if the process stops
+    /// first.
     pub fn spawn<F>(&self, work: F) -> oneshot::Receiver<F::Output>
     where
         F: Future + Send + 'static,

@@ -33,5 +33,8 @@ pub use self::status::{Surroundings, misbehaviour, transfer_counters};
 
 /// The time that lies `ago` before `now`.
 fn before(now: WallTime, ago: Duration) -> WallTime {
-    WallTime(now.0.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)))
+    WallTime(
+        now.0
+            .saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
+    )
 }

@@ -1,24 +1,29 @@
 //! Access control: the single authorization check that all APIs use.
 //!
 //! An API parses a request once into a [`Principal`], a [`Right`] and a [`Resource`], and calls
-//! [`Service::authorize`]. The rules for requests from other nodes are in `gossip_cdn_runtime::gossip`.
+//! [`Service::authorize`]. The rules for requests from other nodes are in
+//! `gossip_cdn_runtime::gossip`.
 //!
-//! 1. An open node allows everything. A locked node denies by default, and the client's address never grants a right.
+//! 1. An open node allows everything. A locked node denies by default, and the client's address
+//!    never grants a right.
 //! 2. An issued key has the rights in its scope. There are no per-user ACLs or explicit deny rules.
 //! 3. The root key has every right on data, buckets, sites and access keys.
-//! 4. Only the admin key changes which nodes hold the data, and gets the network secret or a backup. Applications and
-//!    all nodes know the other keys, so one stolen key could otherwise take over the network or remove a locked
-//!    version.
-//! 5. Anybody may read a public blob, and the objects under a public prefix of a bucket. Listing these objects is
-//!    allowed only if the bucket is also listable. A bucket policy can allow the same. An object's own ACL overrides
-//!    both. Earlier versions are public only if the policy says so.
-//! 6. Anybody can compute an object's GUID from its bucket and key, so access by GUID needs the same right as access by
-//!    key. If the object is deleted or unknown, its bucket is unknown too, so only a right on all buckets is enough.
-//! 7. A refusal is the same whether or not the resource exists. The private buckets of other owners look as if they did
-//!    not exist, to every principal.
-//! 8. A restored node serves only the admin key and the root key until it has caught up, because it does not know what
-//!    was revoked, deleted or made private after its backup.
-//! 9. A node with a full disk treats nothing as public if it has had no room to store a change of its access.
+//! 4. Only the admin key changes which nodes hold the data, and gets the network secret or a
+//!    backup. Applications and all nodes know the other keys, so one stolen key could otherwise
+//!    take over the network or remove a locked version.
+//! 5. Anybody may read a public blob, and the objects under a public prefix of a bucket. Listing
+//!    these objects is allowed only if the bucket is also listable. A bucket policy can allow the
+//!    same. An object's own ACL overrides both. Earlier versions are public only if the policy says
+//!    so.
+//! 6. Anybody can compute an object's GUID from its bucket and key, so access by GUID needs the
+//!    same right as access by key. If the object is deleted or unknown, its bucket is unknown too,
+//!    so only a right on all buckets is enough.
+//! 7. A refusal is the same whether or not the resource exists. The private buckets of other owners
+//!    look as if they did not exist, to every principal.
+//! 8. A restored node serves only the admin key and the root key until it has caught up, because it
+//!    does not know what was revoked, deleted or made private after its backup.
+//! 9. A node with a full disk treats nothing as public if it has had no room to store a change of
+//!    its access.
 //!
 //! | module | contents |
 //! |---|---|
@@ -71,7 +76,8 @@ pub enum Resource<'a> {
     Node,
     /// Which nodes hold the data and vote on it: introductions, removals, placement and recovery.
     Membership,
-    /// An invitation. No session gets one, because it would outlast the session, and its node can make a backup.
+    /// An invitation. No session gets one, because it would outlast the session, and its node can
+    /// make a backup.
     Invitation,
     /// The network secret, from which the owner's key is made; also a backup, which may contain it.
     OwnerKey,
@@ -79,7 +85,8 @@ pub enum Resource<'a> {
     Blob(BlobId),
     /// A whole bucket, including its settings.
     Bucket(&'a str),
-    /// At least one part of a bucket. To read it means to learn that the bucket exists, which any right on it allows.
+    /// At least one part of a bucket. To read it means to learn that the bucket exists, which any
+    /// right on it allows.
     PartOf(&'a str),
     /// An object, by its owner, bucket and key.
     Object(OwnerId, &'a str, &'a str),
@@ -88,8 +95,14 @@ pub enum Resource<'a> {
 }
 
 impl Service {
-    /// Checks that the principal has the right on the resource. Returns who else may see the response.
-    pub fn authorize(&self, principal: &Principal, right: Right, resource: Resource<'_>) -> Result<Exposure, Error> {
+    /// Checks that the principal has the right on the resource. Returns who else may see the
+    /// response.
+    pub fn authorize(
+        &self,
+        principal: &Principal,
+        right: Right,
+        resource: Resource<'_>,
+    ) -> Result<Exposure, Error> {
         if !matches!(principal, Principal::Admin | Principal::AdminSession) {
             self.settings.unfilled.check()?;
         }
@@ -97,7 +110,10 @@ impl Service {
         if exposure == Exposure::Public && self.settings.is_locked {
             self.require_current_access(resource)?;
         }
-        if !matches!(principal, Principal::Admin | Principal::AdminSession | Principal::Root | Principal::Everybody) {
+        if !matches!(
+            principal,
+            Principal::Admin | Principal::AdminSession | Principal::Root | Principal::Everybody
+        ) {
             self.settings.unconfirmed.check()?;
         }
         Ok(exposure)
@@ -105,36 +121,56 @@ impl Service {
 
     /// Fails if this node has missed a change that may have closed the resource to strangers.
     pub fn require_current_access(&self, resource: Resource<'_>) -> Result<(), Error> {
-        let Some(missed) = self.driver.missed_restrictions() else { return Ok(()) };
+        let Some(missed) = self.driver.missed_restrictions() else {
+            return Ok(());
+        };
         let affects = |owner, bucket, key| missed.affects(BlobId::of_key(owner, bucket, key));
         let is_outdated = match resource {
             Resource::Blob(blob) => missed.affects(blob),
-            Resource::Bucket(bucket) | Resource::PartOf(bucket) => affects(self.buckets.owner, bucket, ""),
+            Resource::Bucket(bucket) | Resource::PartOf(bucket) => {
+                affects(self.buckets.owner, bucket, "")
+            }
             Resource::Listing(owner, bucket, _) => affects(owner, bucket, ""),
-            Resource::Object(owner, bucket, key) => affects(owner, bucket, "") || affects(owner, bucket, key),
-            Resource::Node | Resource::Membership | Resource::Invitation | Resource::OwnerKey => false,
+            Resource::Object(owner, bucket, key) => {
+                affects(owner, bucket, "") || affects(owner, bucket, key)
+            }
+            Resource::Node | Resource::Membership | Resource::Invitation | Resource::OwnerKey => {
+                false
+            }
         };
-        if is_outdated { Err(Unavailable::DiskFull.into()) } else { Ok(()) }
+        if is_outdated {
+            Err(Unavailable::DiskFull.into())
+        } else {
+            Ok(())
+        }
     }
 
-    fn decide(&self, principal: &Principal, right: Right, resource: Resource<'_>) -> Result<Exposure, Error> {
+    fn decide(
+        &self,
+        principal: &Principal,
+        right: Right,
+        resource: Resource<'_>,
+    ) -> Result<Exposure, Error> {
         if let Resource::Blob(blob) = resource {
             return self.authorize_blob(principal, right, blob);
         }
-        if matches!(resource, Resource::Object(owner, ..) | Resource::Listing(owner, ..) if owner != self.buckets.owner) {
+        if matches!(resource, Resource::Object(owner, ..) | Resource::Listing(owner, ..) if owner != self.buckets.owner)
+        {
             return self.authorize_foreign(principal, right, resource);
         }
         match principal.check(right, resource) {
             // A key or link has decided, so the settings of the bucket need not be read.
             Ok(exposure @ (Exposure::Private | Exposure::Shared)) => Ok(exposure),
             _ if right.is_reading() && self.is_public(resource)? => Ok(Exposure::Public),
-            Err(_) if right.is_reading() && self.is_public_but_not_listable(resource)? => Err(Denial::NotListable.into()),
+            Err(_) if right.is_reading() && self.is_public_but_not_listable(resource)? => {
+                Err(Denial::NotListable.into())
+            }
             verdict => Ok(verdict?),
         }
     }
 
-    /// Authorizes a request whose answer depends on the stored state of the resource, and passes the barrier that it
-    /// needs. The decision rests on records that are as fresh as the answer.
+    /// Authorizes a request whose answer depends on the stored state of the resource, and passes
+    /// the barrier that it needs. The decision rests on records that are as fresh as the answer.
     pub async fn authorize_fresh(
         &self,
         principal: &Principal,
@@ -148,7 +184,11 @@ impl Service {
             Err(Error::Denied(_)) => self.barriers.after_refusal(freshness, resource).await?,
             Err(_) => false,
         };
-        if is_outdated { self.authorize(principal, right, resource) } else { verdict }
+        if is_outdated {
+            self.authorize(principal, right, resource)
+        } else {
+            verdict
+        }
     }
 
     /// Whether the principal has the right on the resource.
@@ -156,13 +196,17 @@ impl Service {
         self.authorize(principal, right, resource).is_ok()
     }
 
-    /// Checks that the principal may read the version that a read has found. The object may have been replaced by a
-    /// private one since the request was authorized.
+    /// Checks that the principal may read the version that a read has found. The object may have
+    /// been replaced by a private one since the request was authorized.
     pub fn authorize_version(&self, principal: &Principal, found: &Found) -> Result<(), Error> {
-        let Some((object, owner)) = found.payload.object().zip(found.blob.owner()) else { return Ok(()) };
+        let Some((object, owner)) = found.payload.object().zip(found.blob.owner()) else {
+            return Ok(());
+        };
         let resource = Resource::Object(owner, &object.bucket, &object.key);
         let may_see_version = !object.is_archived || principal.require_key().is_ok();
-        let has_right = may_see_version && owner == self.buckets.owner && principal.check(Right::Read, resource).is_ok();
+        let has_right = may_see_version
+            && owner == self.buckets.owner
+            && principal.check(Right::Read, resource).is_ok();
         if has_right {
             Ok(())
         } else if is_public(&self.config_of(owner, &object.bucket)?, object) {
@@ -173,8 +217,14 @@ impl Service {
         }
     }
 
-    /// Like [`Self::authorize`], for what needs a right even where objects are public, such as earlier versions.
-    pub fn authorize_private(&self, principal: &Principal, right: Right, resource: Resource<'_>) -> Result<(), Error> {
+    /// Like [`Self::authorize`], for what needs a right even where objects are public, such as
+    /// earlier versions.
+    pub fn authorize_private(
+        &self,
+        principal: &Principal,
+        right: Right,
+        resource: Resource<'_>,
+    ) -> Result<(), Error> {
         Ok(principal.check(right, resource).map(drop)?)
     }
 
@@ -183,46 +233,80 @@ impl Service {
         blob.is_of_key() && blob.owner() != Some(self.buckets.owner)
     }
 
-    fn authorize_blob(&self, principal: &Principal, right: Right, blob: BlobId) -> Result<Exposure, Error> {
+    fn authorize_blob(
+        &self,
+        principal: &Principal,
+        right: Right,
+        blob: BlobId,
+    ) -> Result<Exposure, Error> {
         if blob.is_hidden() {
             return Err(Error::UnknownPath);
         }
         let Some(owner) = blob.owner().filter(|_| blob.is_of_key()) else {
-            // All concurrent versions must be public, because a client that may read a blob can ask for any of them.
-            let is_public = |record: Record| record.payloads().map(|payload| payload.is_public_blob()).min() == Some(true);
+            // All concurrent versions must be public, because a client that may read a blob can ask
+            // for any of them.
+            let is_public = |record: Record| {
+                record
+                    .payloads()
+                    .map(|payload| payload.is_public_blob())
+                    .min()
+                    == Some(true)
+            };
             return match principal.check(right, Resource::Blob(blob)) {
-                Err(_) if right == Right::Read && self.store.blob(blob)?.is_some_and(is_public) => Ok(Exposure::Public),
+                Err(_) if right == Right::Read && self.store.blob(blob)?.is_some_and(is_public) => {
+                    Ok(Exposure::Public)
+                }
                 verdict => Ok(verdict?),
             };
         };
         let is_foreign = self.settings.is_locked && owner != self.buckets.owner;
         if is_foreign && right != Right::Read && self.buckets.owner == OwnerId::FOUNDER {
-            // The founder may delete what an expelled guest has left behind. The core refuses all other such writes.
+            // The founder may delete what an expelled guest has left behind. The core refuses all
+            // other such writes.
             return self.authorize(principal, Right::Admin, Resource::Node);
         }
         let record = self.store.blob(blob)?.unwrap_or_default();
-        let is_archived = record.versions().iter().any(|version| version.content.is_archived());
+        let is_archived = record
+            .versions()
+            .iter()
+            .any(|version| version.content.is_archived());
         let named = record.place().map(|(bucket, key)| match key {
             "" if !is_foreign => self.authorize(principal, Right::Admin, Resource::Bucket(bucket)),
-            _ if is_archived && (is_foreign || principal.require_key().is_err()) => Err(principal.refusal(right).into()),
+            _ if is_archived && (is_foreign || principal.require_key().is_err()) => {
+                Err(principal.refusal(right).into())
+            }
             _ if is_archived => Ok(principal.check(right, Resource::Object(owner, bucket, key))?),
             _ => self.authorize(principal, right, Resource::Object(owner, bucket, key)),
         });
         match named {
             Some(Ok(exposure)) => Ok(exposure),
             _ if is_foreign => Err(Error::UnknownPath),
-            // The same refusal as for an unknown object, so that it reveals neither the name nor the existence.
+            // The same refusal as for an unknown object, so that it reveals neither the name nor
+            // the existence.
             Some(Err(_)) => Err(principal.refusal(right).into()),
-            None => Ok(principal.check(right, Resource::Blob(blob))?.max(Exposure::Unguarded)),
+            None => Ok(principal
+                .check(right, Resource::Blob(blob))?
+                .max(Exposure::Unguarded)),
         }
     }
 
-    fn authorize_foreign(&self, principal: &Principal, right: Right, resource: Resource<'_>) -> Result<Exposure, Error> {
+    fn authorize_foreign(
+        &self,
+        principal: &Principal,
+        right: Right,
+        resource: Resource<'_>,
+    ) -> Result<Exposure, Error> {
         if !right.is_reading() {
             principal.check(right, Resource::Node)?;
-            return Err(Error::OtherOwner("This bucket belongs to another owner, and only that owner's nodes can change it."));
+            return Err(Error::OtherOwner(
+                "This bucket belongs to another owner, and only that owner's nodes can change it.",
+            ));
         }
-        if self.is_public(resource)? { Ok(Exposure::Public) } else { Err(Error::UnknownPath) }
+        if self.is_public(resource)? {
+            Ok(Exposure::Public)
+        } else {
+            Err(Error::UnknownPath)
+        }
     }
 
     /// Whether the settings of a bucket let everybody read the resource.
@@ -233,25 +317,41 @@ impl Service {
                 !config.public_prefixes().is_empty() || config.policy_in_force().touches("")
             }
             Resource::Object(owner, bucket, key) => {
-                let (config, record) =
-                    (self.config_of(owner, bucket)?, self.store.blob(BlobId::of_key(owner, bucket, key))?.unwrap_or_default());
+                let (config, record) = (
+                    self.config_of(owner, bucket)?,
+                    self.store
+                        .blob(BlobId::of_key(owner, bucket, key))?
+                        .unwrap_or_default(),
+                );
                 // A client that may read an object can ask for any of its concurrent versions.
                 let objects = record.payloads().filter_map(|payload| payload.object());
-                objects.map(|object| is_public(&config, object)).min().unwrap_or_else(|| config.is_public_key(key))
+                objects
+                    .map(|object| is_public(&config, object))
+                    .min()
+                    .unwrap_or_else(|| config.is_public_key(key))
             }
-            Resource::Listing(owner, bucket, prefix) => self.config_of(owner, bucket)?.may_all_list(prefix),
-            Resource::Node | Resource::Membership | Resource::Invitation | Resource::OwnerKey | Resource::Blob(_) | Resource::Bucket(_) => {
-                false
+            Resource::Listing(owner, bucket, prefix) => {
+                self.config_of(owner, bucket)?.may_all_list(prefix)
             }
+            Resource::Node
+            | Resource::Membership
+            | Resource::Invitation
+            | Resource::OwnerKey
+            | Resource::Blob(_)
+            | Resource::Bucket(_) => false,
         })
     }
 
     fn is_public_but_not_listable(&self, resource: Resource<'_>) -> Result<bool, Error> {
-        let Resource::Listing(owner, bucket, prefix) = resource else { return Ok(false) };
+        let Resource::Listing(owner, bucket, prefix) = resource else {
+            return Ok(false);
+        };
         Ok(self.config_of(owner, bucket)?.is_public(prefix))
     }
 
     fn config_of(&self, owner: OwnerId, bucket: &str) -> Result<BucketConfig, Error> {
-        Ok(Bucket::read(&self.store, owner, bucket)?.map(|bucket| bucket.config).unwrap_or_default())
+        Ok(Bucket::read(&self.store, owner, bucket)?
+            .map(|bucket| bucket.config)
+            .unwrap_or_default())
     }
 }

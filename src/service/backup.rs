@@ -2,8 +2,9 @@
 //!
 //! 1. The backup shows one moment, which follows a read barrier if a majority answers.
 //! 2. A payload that the client has already is not sent.
-//! 3. A payload that this node lacks is passed on from another node, without being stored here. Those come before the
-//!    node's own files, because only the latter are protected from an overwrite.
+//! 3. A payload that this node lacks is passed on from another node, without being stored here.
+//!    Those come before the node's own files, because only the latter are protected from an
+//!    overwrite.
 //! 4. A node sends one backup at a time, and buffers only a few frames for it.
 
 use std::io::{self, BufWriter, Write};
@@ -26,7 +27,9 @@ use crate::{Error, Service};
 const QUEUE: usize = 16;
 
 /// The right to send the node's one backup.
-pub struct BackupTurn(#[expect(dead_code, reason = "it is held until the backup ends")] OwnedSemaphorePermit);
+pub struct BackupTurn(
+    #[expect(dead_code, reason = "it is held until the backup ends")] OwnedSemaphorePermit,
+);
 
 /// What a client asks for.
 #[derive(Debug)]
@@ -47,23 +50,44 @@ enum Source {
 impl Service {
     /// Fails while another backup of this node is under way.
     pub fn backup_turn(&self) -> Result<BackupTurn, Error> {
-        let busy = |_| Error::Busy(1, "Another backup of this node is under way; try again when it has ended.".to_owned());
-        Arc::clone(&self.backups).try_acquire_owned().map(BackupTurn).map_err(busy)
+        let busy = |_| {
+            Error::Busy(
+                1,
+                "Another backup of this node is under way; try again when it has ended.".to_owned(),
+            )
+        };
+        Arc::clone(&self.backups)
+            .try_acquire_owned()
+            .map(BackupTurn)
+            .map_err(busy)
     }
 
     /// The frames of a backup. Dropping the stream ends the backup.
-    pub fn backup(self: Arc<Self>, turn: BackupTurn, request: BackupRequest) -> impl Stream<Item = Frame> {
+    pub fn backup(
+        self: Arc<Self>,
+        turn: BackupTurn,
+        request: BackupRequest,
+    ) -> impl Stream<Item = Frame> {
         let (frames, mut queue) = mpsc::channel(QUEUE);
         let produce = async move {
-            let last = Box::pin(self.send_pieces(request, &frames)).await.map_or_else(failed, |manifest| Frame::End(Box::new(manifest)));
+            let last = Box::pin(self.send_pieces(request, &frames))
+                .await
+                .map_or_else(failed, |manifest| Frame::End(Box::new(manifest)));
             drop(turn);
             // The receiver belongs to the same stream, so it is still there.
             frames.send(last).await.ok();
         };
-        stream::select(stream::poll_fn(move |context| queue.poll_recv(context)), stream::once(produce).filter_map(|()| async { None }))
+        stream::select(
+            stream::poll_fn(move |context| queue.poll_recv(context)),
+            stream::once(produce).filter_map(|()| async { None }),
+        )
     }
 
-    async fn send_pieces(&self, request: BackupRequest, frames: &mpsc::Sender<Frame>) -> Result<Manifest, Error> {
+    async fn send_pieces(
+        &self,
+        request: BackupRequest,
+        frames: &mpsc::Sender<Frame>,
+    ) -> Result<Manifest, Error> {
         let is_local = request.is_local;
         let (mut manifest, mut rest) = self.send_database(request.saved, frames.clone()).await?;
         rest.sort_by_key(|payload| payload.is_here);
@@ -77,17 +101,30 @@ impl Service {
         Ok(manifest)
     }
 
-    /// Takes a snapshot, and sends all that it reads from the database. Returns the payloads that remain to be sent.
-    async fn send_database(&self, mut saved: Vec<ContentHash>, frames: mpsc::Sender<Frame>) -> Result<(Manifest, Vec<Needed>), Error> {
+    /// Takes a snapshot, and sends all that it reads from the database. Returns the payloads that
+    /// remain to be sent.
+    async fn send_database(
+        &self,
+        mut saved: Vec<ContentHash>,
+        frames: mpsc::Sender<Frame>,
+    ) -> Result<(Manifest, Vec<Needed>), Error> {
         // A barrier would make a node without a history found one.
-        let is_current = self.driver.status().await?.log.founding.is_none() || self.driver.barrier(Barrier::Read).await.is_ok();
-        let (store, settings, owner) = (self.store.clone(), Arc::clone(&self.settings), self.buckets.owner);
+        let is_current = self.driver.status().await?.log.founding.is_none()
+            || self.driver.barrier(Barrier::Read).await.is_ok();
+        let (store, settings, owner) = (
+            self.store.clone(),
+            Arc::clone(&self.settings),
+            self.buckets.owner,
+        );
         let driver = self.driver.clone();
         let send = move || {
             saved.sort_unstable();
             let is_saved = |hash| saved.binary_search(&hash).is_ok();
-            let (time, (snapshot, payloads)) = (rfc3339(driver.now()), store.snapshot(owner, is_saved)?);
-            let (kept, new): (Vec<_>, Vec<_>) = payloads.into_iter().partition(|payload| is_saved(payload.hash));
+            let (time, (snapshot, payloads)) =
+                (rfc3339(driver.now()), store.snapshot(owner, is_saved)?);
+            let (kept, new): (Vec<_>, Vec<_>) = payloads
+                .into_iter()
+                .partition(|payload| is_saved(payload.hash));
             let manifest = Manifest {
                 format: Snapshot::FORMAT,
                 release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -103,38 +140,62 @@ impl Service {
                 link_aliases: settings.link_aliases.stored.clone(),
             };
             for kept in kept.chunks(MAX_KEPT) {
-                frames.blocking_send(Frame::Keep(kept.iter().map(|payload| payload.hash).collect())).map_err(client_gone)?;
+                frames
+                    .blocking_send(Frame::Keep(
+                        kept.iter().map(|payload| payload.hash).collect(),
+                    ))
+                    .map_err(client_gone)?;
             }
             Ok((manifest, send_small(&snapshot, new, &frames)?))
         };
         spawn_blocking(send).await.map_err(Error::internal)?
     }
 
-    /// Sends a payload from this node's store, from another node, or from suspect pieces. Returns false if none works.
-    async fn send_payload(&self, &Needed { hash, size, .. }: &Needed, frames: &mpsc::Sender<Frame>) -> Result<bool, Error> {
+    /// Sends a payload from this node's store, from another node, or from suspect pieces. Returns
+    /// false if none works.
+    async fn send_payload(
+        &self,
+        &Needed { hash, size, .. }: &Needed,
+        frames: &mpsc::Sender<Frame>,
+    ) -> Result<bool, Error> {
         let store = self.store.clone();
-        if let Ok(Some(reader)) = spawn_blocking(move || store.payload(hash)).await.map_err(Error::internal)?
+        if let Ok(Some(reader)) = spawn_blocking(move || store.payload(hash))
+            .await
+            .map_err(Error::internal)?
             && send_from(hash, reader.size(), Source::Local(reader), frames).await?
         {
             return Ok(true);
         }
         let remote = self.reader.at_any_member(Block { hash, size }).await?;
         let combiner = remote.combiner();
-        Ok(send_from(hash, size, Source::Peers(remote), frames).await? || send_from(hash, size, Source::Combined(combiner), frames).await?)
+        Ok(send_from(hash, size, Source::Peers(remote), frames).await?
+            || send_from(hash, size, Source::Combined(combiner), frames).await?)
     }
 }
 
 /// Sends the dump as a piece, and returns its hash. Blocks.
 fn send_dump(snapshot: &Snapshot, frames: &mpsc::Sender<Frame>) -> Result<ContentHash, Error> {
-    let mut sink = BufWriter::with_capacity(MAX_DATA, DataFrames { frames, hasher: blake3::Hasher::new() });
+    let mut sink = BufWriter::with_capacity(
+        MAX_DATA,
+        DataFrames {
+            frames,
+            hasher: blake3::Hasher::new(),
+        },
+    );
     snapshot.dump(&mut sink)?;
     let hash = ContentHash(sink.get_ref().hasher.finalize().into());
-    frames.blocking_send(Frame::Piece(hash)).map_err(client_gone)?;
+    frames
+        .blocking_send(Frame::Piece(hash))
+        .map_err(client_gone)?;
     Ok(hash)
 }
 
 /// Sends the payloads that the snapshot has in its database, and returns the others. Blocks.
-fn send_small(snapshot: &Snapshot, payloads: Vec<Needed>, frames: &mpsc::Sender<Frame>) -> Result<Vec<Needed>, Error> {
+fn send_small(
+    snapshot: &Snapshot,
+    payloads: Vec<Needed>,
+    frames: &mpsc::Sender<Frame>,
+) -> Result<Vec<Needed>, Error> {
     let mut rest = Vec::new();
     for payload in payloads {
         match snapshot.small_payload(payload.hash)? {
@@ -150,7 +211,12 @@ fn send_small(snapshot: &Snapshot, payloads: Vec<Needed>, frames: &mpsc::Sender<
 }
 
 /// Sends a payload as a piece. Returns false if it cannot be read to its end.
-async fn send_from(hash: ContentHash, size: u64, source: Source, frames: &mpsc::Sender<Frame>) -> Result<bool, Error> {
+async fn send_from(
+    hash: ContentHash,
+    size: u64,
+    source: Source,
+    frames: &mpsc::Sender<Frame>,
+) -> Result<bool, Error> {
     let (mut offset, mut last) = (0, Frame::Piece(hash));
     while offset < size {
         let length = usize::try_from(size - offset).map_or(MAX_DATA, |left| left.min(MAX_DATA));
@@ -193,7 +259,9 @@ struct DataFrames<'a> {
 impl Write for DataFrames<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let bytes = &bytes[..bytes.len().min(MAX_DATA)];
-        self.frames.blocking_send(Frame::Data(Bytes::copy_from_slice(bytes))).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        self.frames
+            .blocking_send(Frame::Data(Bytes::copy_from_slice(bytes)))
+            .map_err(|_| io::ErrorKind::BrokenPipe)?;
         self.hasher.update(bytes);
         Ok(bytes.len())
     }

@@ -1,13 +1,17 @@
-//! Read barriers: makes a read in a strong bucket see every write that was acknowledged before it began.
+//! Read barriers: makes a read in a strong bucket see every write that was acknowledged before it
+//! began.
 //!
-//! Reads are always answered from the local store. A barrier waits until that store is up to date, which takes a round
-//! trip to other voters and fails in a minority.
+//! Reads are always answered from the local store. A barrier waits until that store is up to date,
+//! which takes a round trip to other voters and fails in a minority.
 //!
-//! 1. A read with credentials passes a barrier first, unless the client accepts a stale answer. Shared links and
-//!    presigned URLs are credentials, and every client of an open node counts as having some.
-//! 2. A read without credentials is answered at once. Only if it finds nothing, or is refused, does it try a barrier
-//!    and look again. So the public link of a new object opens at every node, and still opens in a minority.
-//! 3. A request passes one barrier, however many records it reads. Only a list may need more (`Barriers::list`).
+//! 1. A read with credentials passes a barrier first, unless the client accepts a stale answer.
+//!    Shared links and presigned URLs are credentials, and every client of an open node counts as
+//!    having some.
+//! 2. A read without credentials is answered at once. Only if it finds nothing, or is refused, does
+//!    it try a barrier and look again. So the public link of a new object opens at every node, and
+//!    still opens in a minority.
+//! 3. A request passes one barrier, however many records it reads. Only a list may need more
+//!    (`Barriers::list`).
 //! 4. Loose blobs, eventual buckets and the buckets of other owners are read without a barrier.
 
 use std::time::Duration;
@@ -23,9 +27,11 @@ use tokio::sync::OnceCell;
 use crate::Error;
 use crate::auth::{Principal, Resource};
 
-/// How long a read without credentials waits for a barrier. A guess: more than a round trip between continents.
+/// How long a read without credentials waits for a barrier. A guess: more than a round trip between
+/// continents.
 const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a page of a list is read if gossip keeps overtaking the log. The second try normally succeeds.
+/// How often a page of a list is read if gossip keeps overtaking the log. The second try normally
+/// succeeds.
 const LIST_TRIES: usize = 10;
 
 /// How fresh the reads of one request must be, and the barrier that it has tried.
@@ -45,25 +51,39 @@ enum Level {
 impl Freshness {
     /// The freshness that a client gets unless it asks for less.
     pub fn of(principal: &Principal) -> Self {
-        if matches!(principal, Principal::Anonymous | Principal::Rejected(_)) { Self::anonymous() } else { Self::latest() }
+        if matches!(principal, Principal::Anonymous | Principal::Rejected(_)) {
+            Self::anonymous()
+        } else {
+            Self::latest()
+        }
     }
 
     /// Linearizable reads.
     pub fn latest() -> Self {
-        Self { level: Level::Latest, barrier: OnceCell::new() }
+        Self {
+            level: Level::Latest,
+            barrier: OnceCell::new(),
+        }
     }
 
     /// Local reads that try a barrier after a miss.
     pub fn anonymous() -> Self {
-        Self { level: Level::Anonymous, barrier: OnceCell::new() }
+        Self {
+            level: Level::Anonymous,
+            barrier: OnceCell::new(),
+        }
     }
 
     /// Local reads.
     pub fn stale() -> Self {
-        Self { level: Level::Stale, barrier: OnceCell::new() }
+        Self {
+            level: Level::Stale,
+            barrier: OnceCell::new(),
+        }
     }
 
-    /// Whether the request has passed a barrier, so that waiting for gossip would bring it no ordered write.
+    /// Whether the request has passed a barrier, so that waiting for gossip would bring it no
+    /// ordered write.
     pub fn has_passed_barrier(&self) -> bool {
         matches!(self.barrier.get(), Some(Ok(_)))
     }
@@ -80,67 +100,123 @@ pub struct Barriers {
 
 impl Barriers {
     pub(crate) fn new(store: Store, driver: Handle) -> Self {
-        let charter = store.identity().node_credentials.and_then(|credentials| credentials.admission.charter);
-        let voting_owner = charter.is_none_or(|charter| charter.guest.votes).then(|| store.identity().owner());
-        Self { store, driver, voting_owner }
+        let charter = store
+            .identity()
+            .node_credentials
+            .and_then(|credentials| credentials.admission.charter);
+        let voting_owner = charter
+            .is_none_or(|charter| charter.guest.votes)
+            .then(|| store.identity().owner());
+        Self {
+            store,
+            driver,
+            voting_owner,
+        }
     }
 
-    /// Whether the log orders the bucket settings of this node's owner. If not, none of its buckets is strong.
+    /// Whether the log orders the bucket settings of this node's owner. If not, none of its buckets
+    /// is strong.
     pub fn orders_buckets(&self) -> bool {
         self.voting_owner.is_some()
     }
 
-    /// Whether the resource is a strong bucket or is in one, according to this node. An unknown bucket is strong.
+    /// Whether the resource is a strong bucket or is in one, according to this node. An unknown
+    /// bucket is strong.
     pub fn is_strong(&self, resource: Resource<'_>) -> Result<bool, StoreError> {
-        let Some(owner) = self.voting_owner.filter(|_| self.may_be_strong(resource)) else { return Ok(false) };
-        let record = |blob| self.store.blob(blob).map(Option::<Record>::unwrap_or_default);
+        let Some(owner) = self.voting_owner.filter(|_| self.may_be_strong(resource)) else {
+            return Ok(false);
+        };
+        let record = |blob| {
+            self.store
+                .blob(blob)
+                .map(Option::<Record>::unwrap_or_default)
+        };
         match resource {
             Resource::Blob(blob) => consistency::is_strong(self.voting_owner, blob, None, record),
-            Resource::Bucket(bucket) | Resource::PartOf(bucket) | Resource::Object(_, bucket, _) | Resource::Listing(_, bucket, _) => {
-                Ok(!consistency::is_eventual(&record(BlobId::of_key(owner, bucket, ""))?))
+            Resource::Bucket(bucket)
+            | Resource::PartOf(bucket)
+            | Resource::Object(_, bucket, _)
+            | Resource::Listing(_, bucket, _) => Ok(!consistency::is_eventual(&record(
+                BlobId::of_key(owner, bucket, ""),
+            )?)),
+            Resource::Node | Resource::Membership | Resource::Invitation | Resource::OwnerKey => {
+                Ok(false)
             }
-            Resource::Node | Resource::Membership | Resource::Invitation | Resource::OwnerKey => Ok(false),
         }
     }
 
-    /// Like [`Self::is_strong`], but whatever the settings say. So it reveals nothing about the resource.
+    /// Like [`Self::is_strong`], but whatever the settings say. So it reveals nothing about the
+    /// resource.
     fn may_be_strong(&self, resource: Resource<'_>) -> bool {
         self.voting_owner.is_some_and(|own| match resource {
             Resource::Blob(blob) => blob.is_of_key() && blob.owner() == Some(own),
             Resource::Object(owner, ..) | Resource::Listing(owner, ..) => owner == own,
             Resource::Bucket(_) | Resource::PartOf(_) => true,
-            Resource::Node | Resource::Membership | Resource::Invitation | Resource::OwnerKey => false,
+            Resource::Node | Resource::Membership | Resource::Invitation | Resource::OwnerKey => {
+                false
+            }
         })
     }
 
-    /// Passes the request's barrier if it needs one to read the resource. Returns whether it has just done so.
-    pub async fn before_read(&self, freshness: &Freshness, resource: Resource<'_>) -> Result<bool, Error> {
-        let is_due = freshness.level == Level::Latest && !freshness.has_passed_barrier() && !self.driver.needs_no_barrier();
-        if is_due && self.is_strong(resource)? { self.pass_once(freshness).await } else { Ok(false) }
+    /// Passes the request's barrier if it needs one to read the resource. Returns whether it has
+    /// just done so.
+    pub async fn before_read(
+        &self,
+        freshness: &Freshness,
+        resource: Resource<'_>,
+    ) -> Result<bool, Error> {
+        let is_due = freshness.level == Level::Latest
+            && !freshness.has_passed_barrier()
+            && !self.driver.needs_no_barrier();
+        if is_due && self.is_strong(resource)? {
+            self.pass_once(freshness).await
+        } else {
+            Ok(false)
+        }
     }
 
-    /// Call this when the resource was not found. Returns whether to look again, because a barrier has just passed.
-    pub async fn after_miss(&self, freshness: &Freshness, resource: Resource<'_>) -> Result<bool, Error> {
-        if self.is_strong(resource)? { self.pass_once(freshness).await } else { Ok(false) }
+    /// Call this when the resource was not found. Returns whether to look again, because a barrier
+    /// has just passed.
+    pub async fn after_miss(
+        &self,
+        freshness: &Freshness,
+        resource: Resource<'_>,
+    ) -> Result<bool, Error> {
+        if self.is_strong(resource)? {
+            self.pass_once(freshness).await
+        } else {
+            Ok(false)
+        }
     }
 
-    /// Like [`Self::after_miss`], for a refused request. The bucket may have become public, in either mode, or the
-    /// record that links a GUID to its bucket may be on its way.
-    pub(crate) async fn after_refusal(&self, freshness: &Freshness, resource: Resource<'_>) -> Result<bool, Error> {
-        if self.may_be_strong(resource) { self.pass_once(freshness).await } else { Ok(false) }
+    /// Like [`Self::after_miss`], for a refused request. The bucket may have become public, in
+    /// either mode, or the record that links a GUID to its bucket may be on its way.
+    pub(crate) async fn after_refusal(
+        &self,
+        freshness: &Freshness,
+        resource: Resource<'_>,
+    ) -> Result<bool, Error> {
+        if self.may_be_strong(resource) {
+            self.pass_once(freshness).await
+        } else {
+            Ok(false)
+        }
     }
 
-    /// Reads a page of the keys of `bucket`, or else of the list of buckets. `read` must use one view of the store.
+    /// Reads a page of the keys of `bucket`, or else of the list of buckets. `read` must use one
+    /// view of the store.
     ///
-    /// Gossip may bring a version ahead of its slot, so that a page would show a write without an earlier one. If that
-    /// may have happened, the barrier and the read are repeated.
+    /// Gossip may bring a version ahead of its slot, so that a page would show a write without an
+    /// earlier one. If that may have happened, the barrier and the read are repeated.
     pub(crate) async fn list<T>(
         &self,
         freshness: &Freshness,
         bucket: Option<Resource<'_>>,
         read: impl Fn() -> Result<T, StoreError>,
     ) -> Result<T, Error> {
-        if freshness.level != Level::Latest || !bucket.map_or(Ok(self.orders_buckets()), |bucket| self.is_strong(bucket))? {
+        if freshness.level != Level::Latest
+            || !bucket.map_or(Ok(self.orders_buckets()), |bucket| self.is_strong(bucket))?
+        {
             return Ok(read()?);
         }
         let mut early_versions = self.barrier_of(freshness).await?;
@@ -154,7 +230,8 @@ impl Barriers {
         Err(Unavailable::CatchingUp.into())
     }
 
-    /// Waits until the store has the latest settings of the owner's buckets, and the latest objects of the strong ones.
+    /// Waits until the store has the latest settings of the owner's buckets, and the latest objects
+    /// of the strong ones.
     pub async fn pass(&self) -> Result<(), Error> {
         if self.orders_buckets() {
             self.driver.barrier(Barrier::Read).await?;
@@ -178,7 +255,9 @@ impl Barriers {
             if freshness.level == Level::Latest {
                 return barrier.await;
             }
-            tokio::time::timeout(ANONYMOUS_TIMEOUT, barrier).await.unwrap_or(Err(Unavailable::NoMajority))
+            tokio::time::timeout(ANONYMOUS_TIMEOUT, barrier)
+                .await
+                .unwrap_or(Err(Unavailable::NoMajority))
         };
         // Most requests that hold this future never get here, so it is kept out of their size.
         *Box::pin(freshness.barrier.get_or_init(pass)).await

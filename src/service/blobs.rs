@@ -1,8 +1,8 @@
 //! The blob operations that all APIs share: upload, copy, restore and delete.
 //!
-//! Bytes go between the API and the store through [`gossip_cdn_blocks`]. The protocol core is involved only to create a
-//! new version, or to fetch a missing block from a peer. Records (the metadata of blobs) are read and listed directly
-//! from the store.
+//! Bytes go between the API and the store through [`gossip_cdn_blocks`]. The protocol core is
+//! involved only to create a new version, or to fetch a missing block from a peer. Records (the
+//! metadata of blobs) are read and listed directly from the store.
 //!
 //! | file | contents |
 //! |---|---|

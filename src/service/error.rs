@@ -1,9 +1,11 @@
 //! The error type that all APIs share, and its messages.
 //!
-//! Each error has a kind, a code and a message. An API maps the [`ErrorKind`] to an HTTP status. The code is a stable
-//! identifier for programs. The message tells the user what happened and what to do.
+//! Each error has a kind, a code and a message. An API maps the [`ErrorKind`] to an HTTP status.
+//! The code is a stable identifier for programs. The message tells the user what happened and what
+//! to do.
 //!
-//! A write that fails has changed nothing, unless the kind of its error is [`ErrorKind::Undecided`].
+//! A write that fails has changed nothing, unless the kind of its error is
+//! [`ErrorKind::Undecided`].
 
 use std::{fmt, io};
 
@@ -11,7 +13,9 @@ use gossip_cdn_protocol::io::{NoHolder, Unavailable, WriteError};
 use gossip_cdn_protocol::log::message::MAX_BODY;
 use gossip_cdn_protocol::model::blocks::MAX_BLOCKS;
 use gossip_cdn_protocol::model::condition::Rejection;
-use gossip_cdn_protocol::model::grant::ledger::{LedgerError, MAX_COUNTING, MAX_CURRENT, MAX_REVOKED_TO_ISSUE};
+use gossip_cdn_protocol::model::grant::ledger::{
+    LedgerError, MAX_COUNTING, MAX_CURRENT, MAX_REVOKED_TO_ISSUE,
+};
 use gossip_cdn_protocol::model::ids::NameError;
 use gossip_cdn_protocol::model::layout::{LayoutError, NoPlace};
 use gossip_cdn_protocol::model::object::ObjectError;
@@ -94,7 +98,8 @@ pub enum Error {
     Undecided,
     /// No other node took the bytes of a write, so it was not made.
     NoSecondCopy,
-    /// A write in an eventual bucket, or at an only voter, is durable here only, although another node would keep it.
+    /// A write in an eventual bucket, or at an only voter, is durable here only, although another
+    /// node would keep it.
     Unreplicated,
     /// The other nodes have no room for a write.
     NetworkFull,
@@ -130,7 +135,8 @@ pub enum Error {
     Internal(String),
     /// The client may not do that.
     Denied(Denial),
-    /// The quota of a key or a bucket does not allow the request. Has the code of the error, and a sentence.
+    /// The quota of a key or a bucket does not allow the request. Has the code of the error, and a
+    /// sentence.
     Quota(&'static str, String),
     /// The disk has failed.
     Disk(io::Error),
@@ -196,7 +202,14 @@ pub enum ErrorKind {
 impl Error {
     /// Converts an I/O error of a write. A full disk has an error of its own.
     pub fn of_disk(error: io::Error) -> Self {
-        if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) { Self::DiskFull } else { Self::Disk(error) }
+        if matches!(
+            error.kind(),
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+        ) {
+            Self::DiskFull
+        } else {
+            Self::Disk(error)
+        }
     }
 
     /// An internal error, whose reason the client does not get.
@@ -209,85 +222,311 @@ impl Error {
         use ErrorKind as K;
         match self {
             Self::Invalid(code, why) => (K::Invalid, *code, why.clone()),
-            Self::Object(why) => (K::InvalidObject(*why), "bad-object", format!("Nothing was written: {why}.")),
-            Self::NoNode { address, .. } => (K::Invalid, "no-node", format!("The server at {address} is not a Gossip CDN node.")),
-            Self::UnknownBlob => (K::NotFound, "unknown-blob", "No blob with that id was found on this node.".into()),
-            Self::UnknownPath => (K::NotFound, "not-found", "There is nothing at this path.".into()),
-            Self::UnknownBucket => (K::UnknownBucket, "unknown-bucket", "There is no bucket of that name; `gossip-cdn bucket ls` lists them.".into()),
-            Self::UnknownKey => (K::NotFound, "unknown-key", "This bucket has no file or folder of that name.".into()),
-            Self::SourceGone => (K::Busy(1), "source-gone", "The blocks that this write needs were released meanwhile; nothing was written. Try again.".into()),
-            Self::UnknownVersion => (K::NotFound, "unknown-version", "That version was replaced, is a deletion marker, or never existed; /blobs/{id}/versions lists the current versions.".into()),
-            Self::UnknownUpload => (K::UnknownUpload, "unknown-upload", "No multipart upload with that id exists for \
-             this key. It may have been completed or aborted, have expired after a week of inactivity, or have ended with its bucket or its node.".into()),
+            Self::Object(why) => (
+                K::InvalidObject(*why),
+                "bad-object",
+                format!("Nothing was written: {why}."),
+            ),
+            Self::NoNode { address, .. } => (
+                K::Invalid,
+                "no-node",
+                format!("The server at {address} is not a Gossip CDN node."),
+            ),
+            Self::UnknownBlob => (
+                K::NotFound,
+                "unknown-blob",
+                "No blob with that id was found on this node.".into(),
+            ),
+            Self::UnknownPath => (
+                K::NotFound,
+                "not-found",
+                "There is nothing at this path.".into(),
+            ),
+            Self::UnknownBucket => (
+                K::UnknownBucket,
+                "unknown-bucket",
+                "There is no bucket of that name; `gossip-cdn bucket ls` lists them.".into(),
+            ),
+            Self::UnknownKey => (
+                K::NotFound,
+                "unknown-key",
+                "This bucket has no file or folder of that name.".into(),
+            ),
+            Self::SourceGone => (
+                K::Busy(1),
+                "source-gone",
+                "The blocks that this write needs were released meanwhile; nothing was written. \
+                 Try again."
+                    .into(),
+            ),
+            Self::UnknownVersion => (
+                K::NotFound,
+                "unknown-version",
+                "That version was replaced, is a deletion marker, or never existed; \
+                 /blobs/{id}/versions lists the current versions."
+                    .into(),
+            ),
+            Self::UnknownUpload => (
+                K::UnknownUpload,
+                "unknown-upload",
+                "No multipart upload with that id exists for this key. It may have been completed \
+                 or aborted, have expired after a week of inactivity, or have ended with its \
+                 bucket or its node."
+                    .into(),
+            ),
             Self::NotFound(code, what) => (K::NotFound, *code, what.clone()),
-            Self::Deleted(version) => (K::Deleted(*version), "deleted", format!("The blob was deleted by version {version}.")),
-            Self::BucketNotEmpty => (K::BucketNotEmpty, "bucket-not-empty", "This bucket is not empty. Delete its objects first, or use `gossip-cdn bucket rm --recursive`. Earlier versions must expire, or be deleted by an S3 client.".into()),
+            Self::Deleted(version) => (
+                K::Deleted(*version),
+                "deleted",
+                format!("The blob was deleted by version {version}."),
+            ),
+            Self::BucketNotEmpty => (
+                K::BucketNotEmpty,
+                "bucket-not-empty",
+                "This bucket is not empty. Delete its objects first, or use `gossip-cdn bucket rm \
+                 --recursive`. Earlier versions must expire, or be deleted by an S3 client."
+                    .into(),
+            ),
             Self::BucketState(why) => (K::BucketState, "bucket-state", why.clone()),
             Self::Conflict(code, why) => (K::Conflict, *code, why.clone()),
-            Self::Precondition(current) => (K::Precondition(*current), "precondition", "The precondition failed. The ETag header, if there is one, identifies the current content.".into()),
-            Self::Digest(name) => (K::Digest, "digest-mismatch", format!("The body does not match the checksum in {name}; nothing was written.")),
+            Self::Precondition(current) => (
+                K::Precondition(*current),
+                "precondition",
+                "The precondition failed. The ETag header, if there is one, identifies the \
+                 current content."
+                    .into(),
+            ),
+            Self::Digest(name) => (
+                K::Digest,
+                "digest-mismatch",
+                format!("The body does not match the checksum in {name}; nothing was written."),
+            ),
             Self::Part(why) => (K::InvalidPart, "bad-part", why.clone()),
-            Self::Range(size) => (K::Range(*size), "range", format!("The requested range is outside the file, which has {size} bytes.")),
-            Self::TooLarge(most) => (K::TooLarge, "too-large", format!("The upload is larger than {most} bytes, the limit of this node (--max-blob).")),
-            Self::MessageTooLarge => (K::TooLarge, "too-large", format!("A message may have at most {MAX_BODY} bytes; upload larger content as a blob.")),
-            Self::ContentCoding => (K::UnsupportedCoding, "content-coding", "Content-Encoding is only supported for objects in buckets; send the body without encoding.".into()),
-            Self::BodyStalled(limits) => (K::Timeout, "body-stalled", format!("The request body arrived too slowly ({limits}); nothing was written.")),
-            Self::BodyCut(_) => (K::IncompleteBody, "body-cut", "The request body ended early; nothing was written.".into()),
-            Self::DiskFull => (K::Full, "disk-full", "This node is out of space: its disk is nearly full, or its --space limit is reached. Downloads and deletes still work.".into()),
+            Self::Range(size) => (
+                K::Range(*size),
+                "range",
+                format!("The requested range is outside the file, which has {size} bytes."),
+            ),
+            Self::TooLarge(most) => (
+                K::TooLarge,
+                "too-large",
+                format!(
+                    "The upload is larger than {most} bytes, the limit of this node (--max-blob)."
+                ),
+            ),
+            Self::MessageTooLarge => (
+                K::TooLarge,
+                "too-large",
+                format!(
+                    "A message may have at most {MAX_BODY} bytes; upload larger content as a blob."
+                ),
+            ),
+            Self::ContentCoding => (
+                K::UnsupportedCoding,
+                "content-coding",
+                "Content-Encoding is only supported for objects in buckets; send the body without \
+                 encoding."
+                    .into(),
+            ),
+            Self::BodyStalled(limits) => (
+                K::Timeout,
+                "body-stalled",
+                format!("The request body arrived too slowly ({limits}); nothing was written."),
+            ),
+            Self::BodyCut(_) => (
+                K::IncompleteBody,
+                "body-cut",
+                "The request body ended early; nothing was written.".into(),
+            ),
+            Self::DiskFull => (
+                K::Full,
+                "disk-full",
+                "This node is out of space: its disk is nearly full, or its --space limit is \
+                 reached. Downloads and deletes still work."
+                    .into(),
+            ),
             Self::NoPlace(why) => (K::Full, "no-place", why.to_string()),
-            Self::TooManyUploads => (K::Busy(1), "too-many-uploads", "This client has used up its share of the node's limit on concurrent uploads (--max-uploads); try again later.".into()),
+            Self::TooManyUploads => (
+                K::Busy(1),
+                "too-many-uploads",
+                "This client has used up its share of the node's limit on concurrent uploads \
+                 (--max-uploads); try again later."
+                    .into(),
+            ),
             Self::Busy(seconds, why) => (K::Busy(*seconds), "busy", why.clone()),
             Self::Unavailable(why) => describe_unavailable(*why),
-            Self::Undecided => (K::Undecided, "undecided", "The outcome of this write is not known yet; it may still take effect. Repeat the request, with the \
-                 same Idempotency-Key if it had one, to learn the result. If this continues, run `gossip-cdn doctor`.".into()),
-            Self::NoSecondCopy => (K::Unavailable(1), "no-second-copy", "This request changed nothing, because no other node has confirmed a copy in time. Try \
-                 again, or run `gossip-cdn doctor` to find the cause. To accept writes on one disk, run \
-                 `gossip-cdn data settings copies=1`.".into()),
-            Self::Unreplicated => (K::Undecided, "unreplicated", "The upload is stored on this node, but no other node has confirmed a copy in time. Repeat the request.".into()),
-            Self::NetworkFull => (K::Full, "network-full", "Nothing was written, because no other node has room for a second copy, or most voting nodes are \
-                 out of space. Delete something or add space; `gossip-cdn doctor` shows which nodes are full.".into()),
-            Self::NoRoom => (K::Unavailable(60), "no-room", "This node has no readable copy of the file and no disk space to fetch one; download it from another node.".into()),
-            Self::NoHolder => (K::Unavailable(2), "no-holder", "This node has no copy of the file and cannot reach a node that has one; try again later. `gossip-cdn ls --lost` lists the \
-                 files that no live node has.".into()),
-            Self::Lost => (K::Unavailable(60), "lost", "The content of this file is lost: no node of the network has a copy. \
-                 Upload it again, or delete it. \
-                 `gossip-cdn ls --lost` lists all such files, and `gossip-cdn data salvage` looks for their older versions.".into()),
-            Self::Damaged => (K::Unavailable(60), "damaged", "A part of this file is damaged in all its copies. The nodes keep these copies, serve \
-                 the ranges that they can verify, and keep trying to repair them. Uploading the same content again repairs the file.".into()),
-            Self::RemoteTierUnavailable => (K::Unavailable(5), "object-store", "The file cannot be read from this node's external object store; try again later.".into()),
+            Self::Undecided => (
+                K::Undecided,
+                "undecided",
+                "The outcome of this write is not known yet; it may still take effect. Repeat the \
+                 request, with the same Idempotency-Key if it had one, to learn the result. If \
+                 this continues, run `gossip-cdn doctor`."
+                    .into(),
+            ),
+            Self::NoSecondCopy => (
+                K::Unavailable(1),
+                "no-second-copy",
+                "This request changed nothing, because no other node has confirmed a copy in \
+                 time. Try again, or run `gossip-cdn doctor` to find the cause. To accept writes \
+                 on one disk, run `gossip-cdn data settings copies=1`."
+                    .into(),
+            ),
+            Self::Unreplicated => (
+                K::Undecided,
+                "unreplicated",
+                "The upload is stored on this node, but no other node has confirmed a copy in \
+                 time. Repeat the request."
+                    .into(),
+            ),
+            Self::NetworkFull => (
+                K::Full,
+                "network-full",
+                "Nothing was written, because no other node has room for a second copy, or most \
+                 voting nodes are out of space. Delete something or add space; `gossip-cdn \
+                 doctor` shows which nodes are full."
+                    .into(),
+            ),
+            Self::NoRoom => (
+                K::Unavailable(60),
+                "no-room",
+                "This node has no readable copy of the file and no disk space to fetch one; \
+                 download it from another node."
+                    .into(),
+            ),
+            Self::NoHolder => (
+                K::Unavailable(2),
+                "no-holder",
+                "This node has no copy of the file and cannot reach a node that has one; try \
+                 again later. `gossip-cdn ls --lost` lists the files that no live node has."
+                    .into(),
+            ),
+            Self::Lost => (
+                K::Unavailable(60),
+                "lost",
+                "The content of this file is lost: no node of the network has a copy. Upload it \
+                 again, or delete it. `gossip-cdn ls --lost` lists all such files, and \
+                 `gossip-cdn data salvage` looks for their older versions."
+                    .into(),
+            ),
+            Self::Damaged => (
+                K::Unavailable(60),
+                "damaged",
+                "A part of this file is damaged in all its copies. The nodes keep these copies, \
+                 serve the ranges that they can verify, and keep trying to repair them. Uploading \
+                 the same content again repairs the file."
+                    .into(),
+            ),
+            Self::RemoteTierUnavailable => (
+                K::Unavailable(5),
+                "object-store",
+                "The file cannot be read from this node's external object store; try again later."
+                    .into(),
+            ),
             Self::OtherOwner(why) => (K::Forbidden, "other-owner", (*why).to_owned()),
-            Self::KeyTaken => (K::Unavailable(1), "key-taken", "This node is replacing its identity key, because another node uses the same key or the data folder is an old copy. Nothing \
-                 was written; try again.".into()),
-            Self::NotAdmitted => (K::Unavailable(1), Unreadiness::NotAdmittedYet.code(), "No member of the network has admitted this node yet, so it accepts no writes. Check that \
-                 its peers, or the node that made its invitation, are running and reachable.".into()),
-            Self::Unreachable => (K::Unavailable(10), Unreadiness::Unreachable.code(), "No other node can connect to this one, so it accepts no writes: they could not be \
-                 copied. Use another node, and run `gossip-cdn doctor` here.".into()),
-            Self::Unfilled => (K::Unavailable(1), Unreadiness::CatchingUp.code(), "This node is new, and has not copied the records of its network \
-                 yet; try again later, or use another node.".into()),
-            Self::Unconfirmed => (K::Unavailable(1), Unreadiness::Restored.code(), "This node was restored from a backup, and has not caught up with a majority of \
-                 the voting nodes yet. If this continues, run `gossip-cdn doctor` at this node.".into()),
-            Self::Refused => (K::Unavailable(60), Unreadiness::Refused.code(), "The network refuses this node, so it accepts no writes, and its data may be outdated. Use \
-                 another node, and run `gossip-cdn doctor` at this one for the reason.".into()),
-            Self::Stopped => (K::Unavailable(5), Unreadiness::Stopping.code(), "This node is stopping.".into()),
-            Self::Store(_) => (K::Unavailable(5), "storage", "This node's storage failed and is being reopened; try again later. See /healthz for the reason.".into()),
-            Self::Internal(_) => (K::Internal, "internal", "An internal error occurred. For details, search the node's log for the request id.".into()),
+            Self::KeyTaken => (
+                K::Unavailable(1),
+                "key-taken",
+                "This node is replacing its identity key, because another node uses the same key \
+                 or the data folder is an old copy. Nothing was written; try again."
+                    .into(),
+            ),
+            Self::NotAdmitted => (
+                K::Unavailable(1),
+                Unreadiness::NotAdmittedYet.code(),
+                "No member of the network has admitted this node yet, so it accepts no writes. \
+                 Check that its peers, or the node that made its invitation, are running and \
+                 reachable."
+                    .into(),
+            ),
+            Self::Unreachable => (
+                K::Unavailable(10),
+                Unreadiness::Unreachable.code(),
+                "No other node can connect to this one, so it accepts no writes: they could not \
+                 be copied. Use another node, and run `gossip-cdn doctor` here."
+                    .into(),
+            ),
+            Self::Unfilled => (
+                K::Unavailable(1),
+                Unreadiness::CatchingUp.code(),
+                "This node is new, and has not copied the records of its network yet; try again \
+                 later, or use another node."
+                    .into(),
+            ),
+            Self::Unconfirmed => (
+                K::Unavailable(1),
+                Unreadiness::Restored.code(),
+                "This node was restored from a backup, and has not caught up with a majority of \
+                 the voting nodes yet. If this continues, run `gossip-cdn doctor` at this node."
+                    .into(),
+            ),
+            Self::Refused => (
+                K::Unavailable(60),
+                Unreadiness::Refused.code(),
+                "The network refuses this node, so it accepts no writes, and its data may be \
+                 outdated. Use another node, and run `gossip-cdn doctor` at this one for the \
+                 reason."
+                    .into(),
+            ),
+            Self::Stopped => (
+                K::Unavailable(5),
+                Unreadiness::Stopping.code(),
+                "This node is stopping.".into(),
+            ),
+            Self::Store(_) => (
+                K::Unavailable(5),
+                "storage",
+                "This node's storage failed and is being reopened; try again later. See /healthz \
+                 for the reason."
+                    .into(),
+            ),
+            Self::Internal(_) => (
+                K::Internal,
+                "internal",
+                "An internal error occurred. For details, search the node's log for the request \
+                 id."
+                .into(),
+            ),
             Self::Denied(denial) => denial.describe(),
             Self::Quota(code, why) => (K::QuotaExceeded, *code, why.clone()),
-            Self::Disk(error) if matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE)) => {
-                (K::Unavailable(5), "too-many-open-files", "This node has reached the system's limit of open files; try again later.".into())
+            Self::Disk(error)
+                if matches!(
+                    Errno::from_io_error(error),
+                    Some(Errno::MFILE | Errno::NFILE)
+                ) =>
+            {
+                (
+                    K::Unavailable(5),
+                    "too-many-open-files",
+                    "This node has reached the system's limit of open files; try again later."
+                        .into(),
+                )
             }
-            Self::Disk(error) if error.kind() == io::ErrorKind::ResourceBusy => {
-                (K::Unavailable(5), "disk-offline", "This node cannot use its disk at the moment. Try again, or use another node.".into())
-            }
-            Self::Disk(_) => (K::Internal, "storage", "A disk operation failed on this node. For details, search the node's log for the request id.".into()),
+            Self::Disk(error) if error.kind() == io::ErrorKind::ResourceBusy => (
+                K::Unavailable(5),
+                "disk-offline",
+                "This node cannot use its disk at the moment. Try again, or use another node."
+                    .into(),
+            ),
+            Self::Disk(_) => (
+                K::Internal,
+                "storage",
+                "A disk operation failed on this node. For details, search the node's log for the \
+                 request id."
+                    .into(),
+            ),
         }
     }
 
     /// The details that only the log gets.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "a new error has no private details unless it is listed here")]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "a new error has no private details unless it is listed here"
+    )]
     pub fn cause(&self) -> Option<&dyn fmt::Display> {
         match self {
-            Self::BodyCut(cause) | Self::Internal(cause) | Self::NoNode { cause, .. } => Some(cause),
+            Self::BodyCut(cause) | Self::Internal(cause) | Self::NoNode { cause, .. } => {
+                Some(cause)
+            }
             Self::Store(cause) => Some(cause),
             Self::Disk(cause) => Some(cause),
             _ => None,
@@ -300,33 +539,49 @@ fn describe_unavailable(why: Unavailable) -> (ErrorKind, &'static str, String) {
         Unavailable::NoMajority => (
             1,
             Unreadiness::NoMajority.code(),
-            "This node cannot reach a majority of the voting nodes, which strong buckets and conditional writes require. Try again \
-             later or on another node, or run `gossip-cdn doctor`. If most nodes are lost for good, run `gossip-cdn data recover`.",
+            "This node cannot reach a majority of the voting nodes, which strong buckets and \
+             conditional writes require. Try again later or on another node, or run `gossip-cdn \
+             doctor`. If most nodes are lost for good, run `gossip-cdn data recover`.",
         ),
         Unavailable::NoLog => (
             5,
             "no-history",
-            "This network has not chosen its voting nodes yet, which strong buckets and conditional writes require. If this \
-             continues, run `gossip-cdn data recover` on one node.",
+            "This network has not chosen its voting nodes yet, which strong buckets and \
+             conditional writes require. If this continues, run `gossip-cdn data recover` on one \
+             node.",
         ),
         Unavailable::Superseded => (
             5,
             "other-history",
-            "This node belongs to another history than the rest of its network. Use another node, or run `gossip-cdn doctor`, which \
-             shows the `gossip-cdn message adopt` command for this one.",
+            "This node belongs to another history than the rest of its network. Use another node, \
+             or run `gossip-cdn doctor`, which shows the `gossip-cdn message adopt` command for \
+             this one.",
         ),
-        Unavailable::CatchingUp => {
-            (1, Unreadiness::CatchingUp.code(), "This node is catching up with the others. Try again soon, or on another node.")
-        }
+        Unavailable::CatchingUp => (
+            1,
+            Unreadiness::CatchingUp.code(),
+            "This node is catching up with the others. Try again soon, or on another node.",
+        ),
         Unavailable::DiskFull => (
             5,
             Unreadiness::BehindFullDisk.code(),
-            "This node's disk is too full to follow the latest writes. Use another node, or free some space on this one.",
+            "This node's disk is too full to follow the latest writes. Use another node, or free \
+             some space on this one.",
         ),
-        Unavailable::Busy => return (ErrorKind::Busy(1), "busy", "Too many requests are waiting for other nodes; try again later.".into()),
+        Unavailable::Busy => {
+            return (
+                ErrorKind::Busy(1),
+                "busy",
+                "Too many requests are waiting for other nodes; try again later.".into(),
+            );
+        }
         Unavailable::Stopping => return Error::Stopped.describe(),
     };
-    (ErrorKind::Unavailable(seconds), code, format!("{sentence} This request changed nothing."))
+    (
+        ErrorKind::Unavailable(seconds),
+        code,
+        format!("{sentence} This request changed nothing."),
+    )
 }
 
 impl From<Unavailable> for Error {
@@ -359,34 +614,41 @@ impl From<LedgerError> for Error {
             LedgerError::TooManyKeys => Self::Conflict(
                 "too-many-keys",
                 format!(
-                    "No more keys can be issued: the limit is {MAX_CURRENT} keys in use and {MAX_REVOKED_TO_ISSUE} revoked ones. Revoke keys \
-                     that you no longer need, or use an existing key."
+                    "No more keys can be issued: the limit is {MAX_CURRENT} keys in use and \
+                     {MAX_REVOKED_TO_ISSUE} revoked ones. Revoke keys that you no longer need, or \
+                     use an existing key."
                 ),
             ),
             LedgerError::TooManyLinks => Self::Conflict(
                 "too-many-links",
-                "Too many unexpired links are already revoked. Ask an administrator to revoke this link, or the key that created it."
+                "Too many unexpired links are already revoked. Ask an administrator to revoke \
+                 this link, or the key that created it."
                     .to_owned(),
             ),
             LedgerError::EndedSecret => Self::Conflict(
                 "revoked-secret",
-                "This secret was revoked or replaced, and whoever knows it would get access again. Choose a new secret.".to_owned(),
+                "This secret was revoked or replaced, and whoever knows it would get access \
+                 again. Choose a new secret."
+                    .to_owned(),
             ),
             LedgerError::Unknown => Self::NotFound(
                 "unknown-access-key",
-                "This node does not know any access key with that id. `gossip-cdn key ls` lists the keys.".to_owned(),
+                "This node does not know any access key with that id. `gossip-cdn key ls` lists \
+                 the keys."
+                    .to_owned(),
             ),
             LedgerError::Spent(left) => Self::Quota(
                 "key-spent",
                 format!(
-                    "This write, including its metadata, exceeds the key's remaining quota of {left} bytes; nothing was written. Ask \
-                     for a new key."
+                    "This write, including its metadata, exceeds the key's remaining quota of \
+                     {left} bytes; nothing was written. Ask for a new key."
                 ),
             ),
             LedgerError::TooManyNodes => Self::Quota(
                 "key-spread",
                 format!(
-                    "A key with an upload quota can be used on at most {MAX_COUNTING} nodes. Use a node where it has been used before."
+                    "A key with an upload quota can be used on at most {MAX_COUNTING} nodes. Use \
+                     a node where it has been used before."
                 ),
             ),
             LedgerError::Store(error) => Self::Store(error),
@@ -397,17 +659,24 @@ impl From<LedgerError> for Error {
 impl From<LayoutError> for Error {
     fn from(error: LayoutError) -> Self {
         match error {
-            LayoutError::Guest => {
-                Self::OtherOwner("Only nodes of the founder (the owner who created the network) can change its settings.")
-            }
+            LayoutError::Guest => Self::OtherOwner(
+                "Only nodes of the founder (the owner who created the network) can change its \
+                 settings.",
+            ),
             LayoutError::AllCopies => Self::Invalid(
                 "all-copies",
                 "A node cannot be drained while the network has copies=all. Set a number first: \
                  `gossip-cdn data settings copies=3`."
                     .to_owned(),
             ),
-            LayoutError::Code(why) => Self::Invalid("code-does-not-fit", format!("The settings were not changed: {why}.")),
-            LayoutError::Needed(why) => Self::Invalid("code-does-not-fit", format!("This node cannot be drained: {why}.")),
+            LayoutError::Code(why) => Self::Invalid(
+                "code-does-not-fit",
+                format!("The settings were not changed: {why}."),
+            ),
+            LayoutError::Needed(why) => Self::Invalid(
+                "code-does-not-fit",
+                format!("This node cannot be drained: {why}."),
+            ),
             LayoutError::Stopped => Self::Stopped,
         }
     }
@@ -422,7 +691,10 @@ impl From<NameError> for Error {
 impl From<ListError> for Error {
     fn from(error: ListError) -> Self {
         match error {
-            ListError::InvalidCursor => Self::Invalid("bad-cursor", "The pagination cursor is not valid for this listing.".to_owned()),
+            ListError::InvalidCursor => Self::Invalid(
+                "bad-cursor",
+                "The pagination cursor is not valid for this listing.".to_owned(),
+            ),
             ListError::NoIndex => Self::Invalid("bad-query", format!("{error}.")),
             ListError::Store(error) => Self::Store(error),
         }
@@ -448,22 +720,28 @@ impl From<Rejection> for Error {
             Rejection::NoBucket => Self::UnknownBucket,
             Rejection::BucketNotEmpty => Self::BucketNotEmpty,
             Rejection::Locked => Denial::Locked.into(),
-            Rejection::Archived => {
-                bad("archived", "This GUID names an earlier version of an object. Change it through its key and version id.")
-            }
+            Rejection::Archived => bad(
+                "archived",
+                "This GUID names an earlier version of an object. Change it through its key and \
+                 version id.",
+            ),
             Rejection::MetadataTooLarge => Self::Object(ObjectError::HeadersTooLarge),
             Rejection::GuestCoordinates => Self::BucketState(
-                "A guest's node orders the writes at the moment, and cannot make versions or edit objects for another owner. \
-                 Versioning and events need a network in which no guest votes."
+                "A guest's node orders the writes at the moment, and cannot make versions or edit \
+                 objects for another owner. Versioning and events need a network in which no \
+                 guest votes."
                     .to_owned(),
             ),
             Rejection::NoRoom => Self::NetworkFull,
-            Rejection::StampsExhausted => {
-                bad("stamps-exhausted", "This blob has reached the highest possible version timestamp; upload it under another id.")
-            }
+            Rejection::StampsExhausted => bad(
+                "stamps-exhausted",
+                "This blob has reached the highest possible version timestamp; upload it under \
+                 another id.",
+            ),
             Rejection::ClockTooLong => bad(
                 "history-too-long",
-                "This blob has been written by more nodes than its vector clock can track; upload it under another id.",
+                "This blob has been written by more nodes than its vector clock can track; upload \
+                 it under another id.",
             ),
         }
     }
@@ -478,10 +756,15 @@ impl From<gossip_cdn_blocks::Error> for Error {
             Blocks::RemoteTierUnavailable => Self::RemoteTierUnavailable,
             // A part is not the client's write, which has had no effect yet.
             Blocks::NoSecondCopy | Blocks::Write(WriteError::Undecided) => Self::NoSecondCopy,
-            Blocks::TooManyBlocks => Self::Part(format!("A file may have at most {MAX_BLOCKS} blocks. Upload fewer and larger parts.")),
-            Blocks::Offloading => {
-                Self::Busy(1, "This node's disk is full of uploads that it is still copying to its object store; try again later.".into())
-            }
+            Blocks::TooManyBlocks => Self::Part(format!(
+                "A file may have at most {MAX_BLOCKS} blocks. Upload fewer and larger parts."
+            )),
+            Blocks::Offloading => Self::Busy(
+                1,
+                "This node's disk is full of uploads that it is still copying to its object \
+                 store; try again later."
+                    .into(),
+            ),
             Blocks::Write(error) => error.into(),
             Blocks::Disk(error) => Self::of_disk(error),
             Blocks::Store(error) => error.into(),
@@ -501,10 +784,14 @@ impl From<WriteError> for Error {
             WriteError::NoSecondCopy => Self::NoSecondCopy,
             WriteError::Unavailable(why) => Self::Unavailable(why),
             WriteError::Undecided => Self::Undecided,
-            WriteError::Busy => Self::Busy(1, "Too many writes are waiting for the disk; try again later.".to_owned()),
-            WriteError::OtherOwner => {
-                Self::OtherOwner("This GUID belongs to another owner, and only that owner's nodes can replace or delete it.")
-            }
+            WriteError::Busy => Self::Busy(
+                1,
+                "Too many writes are waiting for the disk; try again later.".to_owned(),
+            ),
+            WriteError::OtherOwner => Self::OtherOwner(
+                "This GUID belongs to another owner, and only that owner's nodes can replace or \
+                 delete it.",
+            ),
             WriteError::KeyTaken => Self::KeyTaken,
             WriteError::Store(error) => Self::Store(error),
         }
@@ -518,6 +805,9 @@ mod tests {
     #[test]
     fn running_out_of_open_files_is_temporary_and_a_broken_disk_is_not() {
         let kind = |errno: Errno| Error::Disk(errno.into()).describe().0;
-        assert_eq!([Errno::MFILE, Errno::IO].map(kind), [ErrorKind::Unavailable(5), ErrorKind::Internal]);
+        assert_eq!(
+            [Errno::MFILE, Errno::IO].map(kind),
+            [ErrorKind::Unavailable(5), ErrorKind::Internal]
+        );
     }
 }

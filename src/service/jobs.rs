@@ -29,8 +29,9 @@ impl JobStates {
     }
 }
 
-/// The rank of a node for work that one node does for all, such as ordering the certificate of a name. Among the nodes that
-/// can do the work, the one with the highest rank does. This is rendezvous hashing, so different work is spread evenly.
+/// The rank of a node for work that one node does for all, such as ordering the certificate of a
+/// name. Among the nodes that can do the work, the one with the highest rank does. This is
+/// rendezvous hashing, so different work is spread evenly.
 pub fn rank(work: &str, node: NodeId) -> [u8; 32] {
     *blake3::hash(format!("{node} {work}").as_bytes()).as_bytes()
 }
@@ -39,7 +40,12 @@ impl Service {
     /// Whether this node has the highest [`rank`] for that work among the live nodes of its owner.
     pub(crate) async fn is_in_charge(&self, work: &str) -> Result<bool, Error> {
         let own = rank(work, self.id());
-        Ok(self.own_nodes(None).await?.iter().filter_map(|other| other.id).all(|other| rank(work, other) < own))
+        Ok(self
+            .own_nodes(None)
+            .await?
+            .iter()
+            .filter_map(|other| other.id)
+            .all(|other| rank(work, other) < own))
     }
 }
 

@@ -1,7 +1,8 @@
 //! The service layer: the logic that all APIs share, independent of any HTTP framework.
 //!
-//! An API parses a request, calls [`Service`], and formats the result or the [`Error`]. A rule that two APIs need is
-//! written here, once. The store and the protocol core are private to this crate, so that no API can bypass a rule.
+//! An API parses a request, calls [`Service`], and formats the result or the [`Error`]. A rule that
+//! two APIs need is written here, once. The store and the protocol core are private to this crate,
+//! so that no API can bypass a rule.
 //!
 //! | module | contents |
 //! |---|---|
@@ -73,8 +74,8 @@ pub use self::settings::Settings;
 use self::shutdown::Shutdown;
 use self::sites::SiteRecords;
 
-/// The operations of a node. Each HTTP worker has its own instance; all instances share everything but `peers`
-/// and `reader`.
+/// The operations of a node. Each HTTP worker has its own instance; all instances share everything
+/// but `peers` and `reader`.
 pub struct Service {
     /// The records and payloads of this node.
     store: Store,
@@ -136,18 +137,39 @@ impl Service {
         (time.correct(own) != own).then_some(own.wall)
     }
 
-    /// Returns a function that each worker calls on its own thread to get its instance. `tasks` finishes the writes of
-    /// clients that have disconnected.
-    pub fn factory(store: Store, driver: Handle, settings: Settings, tasks: Tasks) -> impl Fn() -> Self + Clone + Send {
-        let blobs = Blobs::new(store.clone(), driver.clone(), tasks.clone(), settings.limits);
+    /// Returns a function that each worker calls on its own thread to get its instance. `tasks`
+    /// finishes the writes of clients that have disconnected.
+    pub fn factory(
+        store: Store,
+        driver: Handle,
+        settings: Settings,
+        tasks: Tasks,
+    ) -> impl Fn() -> Self + Clone + Send {
+        let blobs = Blobs::new(
+            store.clone(),
+            driver.clone(),
+            tasks.clone(),
+            settings.limits,
+        );
         let buckets = Buckets::new(store.clone(), blobs.clone());
         let health = DataHealth::new(
-            FileChecker { store: store.clone(), driver: driver.clone(), blocks: blobs.blocks.clone(), owner: buckets.owner },
+            FileChecker {
+                store: store.clone(),
+                driver: driver.clone(),
+                blocks: blobs.blocks.clone(),
+                owner: buckets.owner,
+            },
             tasks,
         );
         let multipart = MultipartUploads::new(store.clone(), blobs.clone(), buckets.clone());
-        let (auth, pools) = (Arc::new(AuthState::new(settings.failed_logins)), Pools::new(&settings));
-        let (settings, shutdown) = (Arc::new(settings), Shutdown::new(store.clone(), &blobs, pools.clone()));
+        let (auth, pools) = (
+            Arc::new(AuthState::new(settings.failed_logins)),
+            Pools::new(&settings),
+        );
+        let (settings, shutdown) = (
+            Arc::new(settings),
+            Shutdown::new(store.clone(), &blobs, pools.clone()),
+        );
         let (backups, sites) = (Arc::new(Semaphore::new(1)), Arc::new(SiteRecords::new()));
         let reports = Arc::new(Reports::default());
         let links = Links::default();
@@ -158,7 +180,11 @@ impl Service {
             move || Peers::new(&own_key(&store), driver.routes().clone())
         };
         let with_peers = move |peers: Peers| Self {
-            reader: Reader::new(blobs.blocks.clone(), peers.clone(), settings.cluster.clone()),
+            reader: Reader::new(
+                blobs.blocks.clone(),
+                peers.clone(),
+                settings.cluster.clone(),
+            ),
             peers,
             store: store.clone(),
             driver: driver.clone(),

@@ -1,23 +1,40 @@
-//! Extracts an object's metadata from the headers of its upload. These headers are stored and returned on download.
+//! Extracts an object's metadata from the headers of its upload. These headers are stored and
+//! returned on download.
 
-use gossip_cdn_protocol::model::object::{MAX_THUMBNAIL_HEADER, Object, ObjectError, THUMBNAIL_HEADERS, is_kept_header};
+use gossip_cdn_protocol::model::object::{
+    MAX_THUMBNAIL_HEADER, Object, ObjectError, THUMBNAIL_HEADERS, is_kept_header,
+};
 
 use crate::Error;
 use crate::read::thumbnails::thumbnail_of;
 
-/// Describes the object that an upload writes. `lines` are the request's headers, with their names in lowercase.
+/// Describes the object that an upload writes. `lines` are the request's headers, with their names
+/// in lowercase.
 ///
-/// Repeated headers are joined with commas (RFC 9110 section 5.3). Fails if a stored header is not UTF-8, or if the
-/// bucket name, the key or the headers break a limit.
-pub fn describe<'a>(bucket: &str, key: &str, lines: impl Iterator<Item = (&'a str, &'a [u8])>) -> Result<Object, Error> {
+/// Repeated headers are joined with commas (RFC 9110 section 5.3). Fails if a stored header is not
+/// UTF-8, or if the bucket name, the key or the headers break a limit.
+pub fn describe<'a>(
+    bucket: &str,
+    key: &str,
+    lines: impl Iterator<Item = (&'a str, &'a [u8])>,
+) -> Result<Object, Error> {
     let mut object = Object::new(bucket, key);
     for (name, value) in lines.filter(|(name, _)| is_kept_header(name)) {
         let value = str::from_utf8(value).map_err(|_| Error::Object(ObjectError::Header))?;
-        object.headers.entry(name.to_owned()).and_modify(|joined| joined.extend([", ", value])).or_insert_with(|| value.to_owned());
+        object
+            .headers
+            .entry(name.to_owned())
+            .and_modify(|joined| joined.extend([", ", value]))
+            .or_insert_with(|| value.to_owned());
     }
-    if THUMBNAIL_HEADERS.iter().any(|name| object.headers.contains_key(*name)) && thumbnail_of(&object).is_none() {
+    if THUMBNAIL_HEADERS
+        .iter()
+        .any(|name| object.headers.contains_key(*name))
+        && thumbnail_of(&object).is_none()
+    {
         let why = format!(
-            "A thumbnail must be a JPEG, PNG or WebP picture in base64, with at most {MAX_THUMBNAIL_HEADER} characters in each header."
+            "A thumbnail must be a JPEG, PNG or WebP picture in base64, with at most \
+             {MAX_THUMBNAIL_HEADER} characters in each header."
         );
         return Err(Error::Invalid("bad-thumbnail", why));
     }

@@ -14,7 +14,8 @@ pub struct Settings {
     pub name: String,
     /// The base URL under which other nodes reach this one.
     pub address: String,
-    /// Whether the node has found no address of its own, so that `address` is only the loopback address.
+    /// Whether the node has found no address of its own, so that `address` is only the loopback
+    /// address.
     pub is_address_unknown: bool,
     /// The base URL of links; if `None`, links use the one that each client uses.
     pub public_url: Option<String>,
@@ -34,7 +35,8 @@ pub struct Settings {
     pub peers: Vec<String>,
     /// Whether the configuration has the network secret, so that it outlasts the node's disk.
     pub has_configured_secret: bool,
-    /// Whether the node is locked, and would begin a network of its own if its data folder were empty.
+    /// Whether the node is locked, and would begin a network of its own if its data folder were
+    /// empty.
     pub founds_if_empty: bool,
     /// Whether the node is open and listens on another address than loopback.
     pub is_exposed: bool,

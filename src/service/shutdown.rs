@@ -1,11 +1,13 @@
 //! The waits before a node stops, so that no request fails and no file leaves with the node.
 //!
-//! 1. The node fails `/readyz`, and goes on serving until its load balancers have had time to notice.
-//! 2. It refuses new requests of clients, and finishes those in progress. Other nodes are still served.
+//! 1. The node fails `/readyz`, and goes on serving until its load balancers have had time to
+//!    notice.
+//! 2. It refuses new requests of clients, and finishes those in progress. Other nodes are still
+//!    served.
 //! 3. It has the files that no other node keeps copied, and logs how many are left.
 //!
-//! Each wait is bounded. Together they take at most 42 s, which leaves the rest of the shutdown enough of the 60 s
-//! that the files in `deploy/` allow.
+//! Each wait is bounded. Together they take at most 42 s, which leaves the rest of the shutdown
+//! enough of the 60 s that the files in `deploy/` allow.
 
 mod balancers;
 mod sole_copies;
@@ -53,14 +55,24 @@ pub struct Shutdown {
 
 impl fmt::Debug for Shutdown {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shutdown").field("has_begun", &self.has_begun).finish_non_exhaustive()
+        f.debug_struct("Shutdown")
+            .field("has_begun", &self.has_begun)
+            .finish_non_exhaustive()
     }
 }
 
 impl Shutdown {
     pub(crate) fn new(store: Store, blobs: &Blobs, pools: Pools) -> Self {
         let (driver, recent) = (blobs.driver.clone(), blobs.recent.clone());
-        Self { store, driver, pools, recent, balancers: Arc::default(), probed: Arc::default(), has_begun: Arc::default() }
+        Self {
+            store,
+            driver,
+            pools,
+            recent,
+            balancers: Arc::default(),
+            probed: Arc::default(),
+            has_begun: Arc::default(),
+        }
     }
 
     /// Whether the node is about to stop.
@@ -78,19 +90,29 @@ impl Shutdown {
         *self.probed.lock() = Some(Instant::now());
     }
 
-    /// Runs the three steps. `end_streams` ends the responses that never end by themselves. When `interrupted`
-    /// completes, the node waits no longer.
+    /// Runs the three steps. `end_streams` ends the responses that never end by themselves. When
+    /// `interrupted` completes, the node waits no longer.
     pub async fn prepare(&self, end_streams: impl FnOnce(), interrupted: impl Future<Output = ()>) {
-        let mut sole = SoleCopies::new(self.store.clone(), self.driver.clone(), self.recent.clone());
+        let mut sole =
+            SoleCopies::new(self.store.clone(), self.driver.clone(), self.recent.clone());
         let steps = async {
             self.leave_balancers().await;
             self.pools.close();
             end_streams();
-            if timeout(REQUESTS_TIMEOUT, self.finish_requests()).await.is_err() {
-                tracing::warn!(requests = self.pools.requests_running(), "some requests are still in progress, and may be cut off");
+            if timeout(REQUESTS_TIMEOUT, self.finish_requests())
+                .await
+                .is_err()
+            {
+                tracing::warn!(
+                    requests = self.pools.requests_running(),
+                    "some requests are still in progress, and may be cut off"
+                );
             }
             if let Ok(Err(error)) = timeout(COPIES_TIMEOUT, sole.replicate()).await {
-                tracing::warn!("cannot check the copies of this node's files: {}", error.describe().2);
+                tracing::warn!(
+                    "cannot check the copies of this node's files: {}",
+                    error.describe().2
+                );
             }
         };
         tokio::select! {
@@ -102,18 +124,38 @@ impl Shutdown {
 
     async fn leave_balancers(&self) {
         self.has_begun.store(true, Ordering::Relaxed);
-        let is_probed = self.probed.lock().is_some_and(|probed| probed.elapsed() < NAME_SERVERS_WAIT);
-        let least = if is_probed { NAME_SERVERS_WAIT } else { Duration::ZERO };
-        let wait = self.balancers.lock().time_to_notice(Instant::now()).clamp(least, BALANCERS_TIMEOUT);
+        let is_probed = self
+            .probed
+            .lock()
+            .is_some_and(|probed| probed.elapsed() < NAME_SERVERS_WAIT);
+        let least = if is_probed {
+            NAME_SERVERS_WAIT
+        } else {
+            Duration::ZERO
+        };
+        let wait = self
+            .balancers
+            .lock()
+            .time_to_notice(Instant::now())
+            .clamp(least, BALANCERS_TIMEOUT);
         if !wait.is_zero() {
-            tracing::info!("failing /readyz for {wait:.1?}, so that load balancers notice; a second signal ends the wait");
+            tracing::info!(
+                "failing /readyz for {wait:.1?}, so that load balancers notice; a second signal \
+                 ends the wait"
+            );
             sleep(wait).await;
         }
     }
 
-    /// Does not wait for clients that only wait for other nodes. They get their response when the core concludes.
+    /// Does not wait for clients that only wait for other nodes. They get their response when the
+    /// core concludes.
     async fn finish_requests(&self) {
-        while self.driver.look(|node, _| node.waiting_clients()).await.is_ok_and(|waiting| self.pools.requests_running() > waiting) {
+        while self
+            .driver
+            .look(|node, _| node.waiting_clients())
+            .await
+            .is_ok_and(|waiting| self.pools.requests_running() > waiting)
+        {
             sleep(POLL).await;
         }
     }

@@ -1,8 +1,8 @@
 //! The records of the sites, and which host name leads to which (proposal 0059).
 //!
 //! 1. A site is part of the settings of the bucket of its name. Each node serves from its own copy.
-//! 2. A site never gets a name under which the node's API answers. Of two sites with one name, the first in the
-//!    alphabet has it.
+//! 2. A site never gets a name under which the node's API answers. Of two sites with one name, the
+//!    first in the alphabet has it.
 
 mod api_hosts;
 mod releases;
@@ -63,7 +63,8 @@ pub struct SiteRecords {
     parsed: ParsedObjects,
     /// The host names of the API: those of this node's configuration, and those of the network.
     pub api_names: Hosts,
-    /// The names that clients have used at this node, and that the owner's settings do not have yet.
+    /// The names that clients have used at this node, and that the owner's settings do not have
+    /// yet.
     unsaved_hosts: Mutex<ApiHosts>,
 }
 
@@ -88,17 +89,32 @@ impl SiteRecords {
         }
     }
 
-    /// What the host name that `host` gives leads to. It is called only if there are sites, and returns lowercase.
+    /// What the host name that `host` gives leads to. It is called only if there are sites, and
+    /// returns lowercase.
     pub fn find(&self, host: impl FnOnce() -> Option<String>) -> Option<SiteName> {
         let host = self.has_names.load(Ordering::Relaxed).then(host)??;
         let table = self.table.read();
-        if let Some(record) = table.by_domain.get(&host).filter(|_| !host.starts_with('*')) {
-            return Some(SiteName { domain: host.clone(), host, preview: None, record: Arc::clone(record) });
+        if let Some(record) = table
+            .by_domain
+            .get(&host)
+            .filter(|_| !host.starts_with('*'))
+        {
+            return Some(SiteName {
+                domain: host.clone(),
+                host,
+                preview: None,
+                record: Arc::clone(record),
+            });
         }
         let (label, parent) = host.split_once('.')?;
         let domain = format!("*.{parent}");
         let record = Arc::clone(table.by_domain.get(&domain)?);
-        Some(SiteName { preview: Some(label.to_owned()), host, domain, record })
+        Some(SiteName {
+            preview: Some(label.to_owned()),
+            host,
+            domain,
+            record,
+        })
     }
 
     /// The site of that name.
@@ -119,24 +135,47 @@ impl SiteRecords {
     /// The domains that lead to a site at this node.
     pub fn domains_of(&self, name: &str) -> Vec<String> {
         let table = self.table.read();
-        let domains = table.by_name.get(name).into_iter().flat_map(|record| &record.settings.domains);
-        domains.filter(|domain| table.by_domain.get(*domain).is_some_and(|record| record.name == name)).cloned().collect()
+        let domains = table
+            .by_name
+            .get(name)
+            .into_iter()
+            .flat_map(|record| &record.settings.domains);
+        domains
+            .filter(|domain| {
+                table
+                    .by_domain
+                    .get(*domain)
+                    .is_some_and(|record| record.name == name)
+            })
+            .cloned()
+            .collect()
     }
 
-    /// Whether this node has had a site since its start. Removing one does not take back what its scripts have read.
+    /// Whether this node has had a site since its start. Removing one does not take back what its
+    /// scripts have read.
     pub fn has_hosted(&self) -> bool {
         self.has_hosted.load(Ordering::Relaxed)
     }
 }
 
 impl Service {
-    /// Fails if a site cannot have this host name, because another site has it, or because clients would lose the API.
-    /// `hosts` are the names of the API as they will be when the site is stored.
+    /// Fails if a site cannot have this host name, because another site has it, or because clients
+    /// would lose the API. `hosts` are the names of the API as they will be when the site is
+    /// stored.
     pub fn check_domain(&self, hosts: &ApiHosts, site: &str, name: &str) -> Result<(), Error> {
-        let holder = self.sites.table.read().by_domain.get(name).map(|record| record.name.clone());
+        let holder = self
+            .sites
+            .table
+            .read()
+            .by_domain
+            .get(name)
+            .map(|record| record.name.clone());
         match holder {
             Some(holder) if holder == site => Ok(()),
-            Some(holder) => Err(Error::Conflict("domain-taken", format!("{name} belongs to the site {holder}. Remove it there first."))),
+            Some(holder) => Err(Error::Conflict(
+                "domain-taken",
+                format!("{name} belongs to the site {holder}. Remove it there first."),
+            )),
             None => self.check_api_keeps_its_names(hosts, name),
         }
     }
@@ -152,28 +191,60 @@ impl Service {
         let _refreshing = self.sites.refreshing.lock();
         // In this order, no site is seen without the names that were declared before it.
         let buckets = self.buckets.list("", "", usize::MAX)?;
-        let hosts = OwnerSettings::of(&self.store.blob(OwnerSettings::blob(self.buckets.owner))?.unwrap_or_default()).hosts;
+        let hosts = OwnerSettings::of(
+            &self
+                .store
+                .blob(OwnerSettings::blob(self.buckets.owner))?
+                .unwrap_or_default(),
+        )
+        .hosts;
         let api_names = self.api_names_with(&hosts);
-        let mut table = Table { hosts, ..Table::default() };
+        let mut table = Table {
+            hosts,
+            ..Table::default()
+        };
         for bucket in buckets {
-            let Some(settings) = bucket.config.site else { continue };
-            let record = SiteRecord { name: bucket.name, settings };
-            let record = self.sites.named(&record.name).filter(|old| **old == record).unwrap_or_else(|| Arc::new(record));
-            for name in record.settings.names().filter(|name| !captures_api(name, &api_names)) {
-                table.by_domain.entry(name.clone()).or_insert_with(|| Arc::clone(&record));
+            let Some(settings) = bucket.config.site else {
+                continue;
+            };
+            let record = SiteRecord {
+                name: bucket.name,
+                settings,
+            };
+            let record = self
+                .sites
+                .named(&record.name)
+                .filter(|old| **old == record)
+                .unwrap_or_else(|| Arc::new(record));
+            for name in record
+                .settings
+                .names()
+                .filter(|name| !captures_api(name, &api_names))
+            {
+                table
+                    .by_domain
+                    .entry(name.clone())
+                    .or_insert_with(|| Arc::clone(&record));
             }
             table.by_name.insert(record.name.clone(), record);
         }
         self.sites.api_names.replace(api_names);
-        self.sites.has_hosted.fetch_or(!table.by_domain.is_empty(), Ordering::Relaxed);
-        self.sites.has_names.store(!table.by_domain.is_empty(), Ordering::Relaxed);
+        self.sites
+            .has_hosted
+            .fetch_or(!table.by_domain.is_empty(), Ordering::Relaxed);
+        self.sites
+            .has_names
+            .store(!table.by_domain.is_empty(), Ordering::Relaxed);
         *self.sites.table.write() = table;
         Ok(())
     }
 
     /// Keeps the sites and the host names of the API up to date. Never returns.
     pub async fn follow_sites(&self) {
-        tokio::join!(self.keep_refreshing(), Box::pin(self.keep_saving_used_hosts()));
+        tokio::join!(
+            self.keep_refreshing(),
+            Box::pin(self.keep_saving_used_hosts())
+        );
     }
 
     /// Reads the sites whenever the store has changed, in at most a hundredth of the time.
@@ -190,9 +261,19 @@ impl Service {
 
     /// Whether the script of a site or an origin may have run under that host name since that time.
     pub(crate) fn may_have_hosted(&self, host: &str, since: WallTime) -> bool {
-        let was_declared = self.sites.table.read().hosts.declared.get(host).is_some_and(|declared| *declared <= since);
-        let is_reserved = !host.contains('.') || was_declared || captures_api(host, &self.settings.own_names);
-        let was_restarted = u128::from(self.now().0.saturating_sub(since.0)) > self.uptime().as_millis();
-        self.sites.find(|| Some(host.to_owned())).is_some() || !is_reserved && (self.sites.has_hosted() || was_restarted)
+        let was_declared = self
+            .sites
+            .table
+            .read()
+            .hosts
+            .declared
+            .get(host)
+            .is_some_and(|declared| *declared <= since);
+        let is_reserved =
+            !host.contains('.') || was_declared || captures_api(host, &self.settings.own_names);
+        let was_restarted =
+            u128::from(self.now().0.saturating_sub(since.0)) > self.uptime().as_millis();
+        self.sites.find(|| Some(host.to_owned())).is_some()
+            || !is_reserved && (self.sites.has_hosted() || was_restarted)
     }
 }

@@ -19,7 +19,11 @@ const MAX_DAYS: u64 = 36_500;
 
 /// The settings that differ from the defaults.
 pub(crate) fn describe(config: &BucketConfig) -> BucketSetup {
-    let public = if config.has_public_prefix("") { Public::Whole(true) } else { Public::Prefixes(config.public.clone()) };
+    let public = if config.has_public_prefix("") {
+        Public::Whole(true)
+    } else {
+        Public::Prefixes(config.public.clone())
+    };
     BucketSetup {
         public: (!config.public.is_empty()).then_some(public),
         listable: config.is_listable.then_some(true),
@@ -41,46 +45,88 @@ pub(crate) fn describe(config: &BucketConfig) -> BucketSetup {
 }
 
 /// Gives the bucket `name` the wanted settings. With `prunes`, the others get their defaults.
-pub(crate) fn configure(name: &str, wanted: &BucketSetup, prunes: bool, config: &mut BucketConfig) -> Result<(), Error> {
+pub(crate) fn configure(
+    name: &str,
+    wanted: &BucketSetup,
+    prunes: bool,
+    config: &mut BucketConfig,
+) -> Result<(), Error> {
     let wanted = wanted.clone();
-    let kept = if prunes { BucketSetup::default() } else { describe(config) };
+    let kept = if prunes {
+        BucketSetup::default()
+    } else {
+        describe(config)
+    };
     config.public = match wanted.public.or(kept.public) {
         None | Some(Public::Whole(false)) => BTreeSet::new(),
         Some(Public::Whole(true)) => BTreeSet::from([String::new()]),
-        Some(Public::Prefixes(prefixes)) if prefixes.iter().all(|prefix| prefix.ends_with('/')) => prefixes,
+        Some(Public::Prefixes(prefixes)) if prefixes.iter().all(|prefix| prefix.ends_with('/')) => {
+            prefixes
+        }
         Some(Public::Prefixes(_)) => return Err(invalid("A public prefix must end in a slash.")),
     };
     if wanted.listable == Some(true) && config.public.is_empty() {
         return Err(invalid("Only public objects can be listable."));
     }
-    config.is_listable = wanted.listable.or(kept.listable) == Some(true) && !config.public.is_empty();
+    config.is_listable =
+        wanted.listable.or(kept.listable) == Some(true) && !config.public.is_empty();
     config.allows_public_uploads = wanted.public_uploads.or(kept.public_uploads) == Some(true);
     // Pruning must not give effect to the public ACLs that an application has always sent.
     config.ignores_acls = wanted.ignore_acls.unwrap_or(config.ignores_acls);
-    let policy = wanted.policy.or(kept.policy).filter(|text| !text.is_empty()).map(|text| Policy::parse(name, &text));
-    config.policy = policy.transpose().map_err(|why| invalid(format!("The policy cannot be used: {why}.")))?;
+    let policy = wanted
+        .policy
+        .or(kept.policy)
+        .filter(|text| !text.is_empty())
+        .map(|text| Policy::parse(name, &text));
+    config.policy = policy
+        .transpose()
+        .map_err(|why| invalid(format!("The policy cannot be used: {why}.")))?;
     config.max_bytes = bytes_in(wanted.max_bytes.or(kept.max_bytes))?;
     config.max_objects = wanted.max_objects.or(kept.max_objects);
     config.is_uncompressed = wanted.compression.or(kept.compression) == Some(false);
-    config.is_eventual = wanted.consistency.map_or(config.is_eventual, |mode| mode == Consistency::Eventual);
+    config.is_eventual = wanted
+        .consistency
+        .map_or(config.is_eventual, |mode| mode == Consistency::Eventual);
     config.versioning = wanted.versioning.or(config.versioning);
     config.lock = wanted.lock.or(config.lock);
     config.max_retention_days = wanted.max_retention_days.or(kept.max_retention_days);
     config.tags = wanted.tags.or(kept.tags).unwrap_or_default();
-    config.cors = wanted.cors.or(kept.cors).filter(|rules| !rules.is_empty()).map(CorsRules);
-    config.lifecycle = lifecycle(wanted.lifecycle.or(kept.lifecycle).unwrap_or_default(), &config.lifecycle)?;
+    config.cors = wanted
+        .cors
+        .or(kept.cors)
+        .filter(|rules| !rules.is_empty())
+        .map(CorsRules);
+    config.lifecycle = lifecycle(
+        wanted.lifecycle.or(kept.lifecycle).unwrap_or_default(),
+        &config.lifecycle,
+    )?;
     config.events = wanted.events.or(kept.events).unwrap_or_default();
 
-    let default_days = config.lock.and_then(|lock| lock.default_retention).map(|retention| retention.period.days());
-    if !default_days.into_iter().chain(config.max_retention_days.map(u64::from)).all(|days| (1..=MAX_DAYS).contains(&days)) {
+    let default_days = config
+        .lock
+        .and_then(|lock| lock.default_retention)
+        .map(|retention| retention.period.days());
+    if !default_days
+        .into_iter()
+        .chain(config.max_retention_days.map(u64::from))
+        .all(|days| (1..=MAX_DAYS).contains(&days))
+    {
         return Err(invalid("A retention lasts from a day to 100 years."));
     }
-    config.cors.iter().try_for_each(CorsRules::check).map_err(invalid)
+    config
+        .cors
+        .iter()
+        .try_for_each(CorsRules::check)
+        .map_err(invalid)
 }
 
 /// The rules of access logs stay, because their files would otherwise never expire.
 fn lifecycle(mut rules: Vec<Rule>, before: &Lifecycle) -> Result<Lifecycle, Error> {
-    for kept in before.0.iter().filter(|rule| rule.id.starts_with(RULE_PREFIX)) {
+    for kept in before
+        .0
+        .iter()
+        .filter(|rule| rule.id.starts_with(RULE_PREFIX))
+    {
         if rules.iter().all(|rule| rule.id != kept.id) {
             rules.push(kept.clone());
         }
@@ -97,5 +143,10 @@ fn lifecycle(mut rules: Vec<Rule>, before: &Lifecycle) -> Result<Lifecycle, Erro
 
 /// Parses a size such as `10GiB`.
 pub(crate) fn bytes_in(text: Option<String>) -> Result<Option<u64>, Error> {
-    text.map(|text| text.parse().map(|Size(bytes)| bytes).map_err(|why| invalid(format!("{why}.")))).transpose()
+    text.map(|text| {
+        text.parse()
+            .map(|Size(bytes)| bytes)
+            .map_err(|why| invalid(format!("{why}.")))
+    })
+    .transpose()
 }

@@ -1,4 +1,5 @@
-//! Plans the access keys of a setup. No field of a key ever changes, so a different one replaces it.
+//! Plans the access keys of a setup. No field of a key ever changes, so a different one replaces
+//! it.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,12 @@ pub(crate) async fn issued(service: &Service) -> Result<BTreeMap<String, HeldKey
         return Ok(BTreeMap::new());
     }
     service.await_ledger().await?;
-    Ok(service.issued_keys().await?.into_iter().map(|(entry, validity)| (entry.key.public_id(), (entry.key, validity))).collect())
+    Ok(service
+        .issued_keys()
+        .await?
+        .into_iter()
+        .map(|(entry, validity)| (entry.key.public_id(), (entry.key, validity)))
+        .collect())
 }
 
 /// The entry of a key, without its secret.
@@ -38,10 +44,13 @@ impl Plan<'_> {
     pub(crate) async fn plan_keys(&mut self) -> Result<(), Error> {
         let mut held = issued(self.service).await?;
         for (id, wanted) in &self.setup.keys {
-            self.check_secret(id, wanted, &held).await.map_err(|error| in_entry("key", id, error))?;
+            self.check_secret(id, wanted, &held)
+                .await
+                .map_err(|error| in_entry("key", id, error))?;
         }
         for (id, wanted) in self.setup.keys.clone() {
-            self.plan_key(&id, wanted, held.remove(&id)).map_err(|error| in_entry("key", &id, error))?;
+            self.plan_key(&id, wanted, held.remove(&id))
+                .map_err(|error| in_entry("key", &id, error))?;
         }
         if self.prunes {
             for (id, (key, _)) in held {
@@ -52,23 +61,48 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// A secret that was revoked or replaced may have leaked, so a file that still has it must not bring it back.
-    async fn check_secret(&self, id: &str, wanted: &KeySetup, held: &BTreeMap<String, HeldKey>) -> Result<(), Error> {
-        let Some(secret) = &wanted.secret else { return Ok(()) };
+    /// A secret that was revoked or replaced may have leaked, so a file that still has it must not
+    /// bring it back.
+    async fn check_secret(
+        &self,
+        id: &str,
+        wanted: &KeySetup,
+        held: &BTreeMap<String, HeldKey>,
+    ) -> Result<(), Error> {
+        let Some(secret) = &wanted.secret else {
+            return Ok(());
+        };
         if held.get(id).is_some_and(|(key, _)| key.secret == *secret) {
             return Ok(());
         }
         for (other, (_, validity)) in held.iter().filter(|(_, (key, _))| key.secret == *secret) {
-            let next_secret = self.setup.keys.get(other).and_then(|key| key.secret.as_ref());
-            if *validity == Err(Invalid::Exposed) || next_secret.is_some_and(|next| next != secret) {
-                return Err(invalid(format!("This is the old secret of the key {other}. Choose a new one.")));
+            let next_secret = self
+                .setup
+                .keys
+                .get(other)
+                .and_then(|key| key.secret.as_ref());
+            if *validity == Err(Invalid::Exposed) || next_secret.is_some_and(|next| next != secret)
+            {
+                return Err(invalid(format!(
+                    "This is the old secret of the key {other}. Choose a new one."
+                )));
             }
         }
-        self.service.check_chosen_secret(id.to_owned(), secret.clone()).await
+        self.service
+            .check_chosen_secret(id.to_owned(), secret.clone())
+            .await
     }
 
-    fn plan_key(&mut self, id: &str, mut wanted: KeySetup, held: Option<HeldKey>) -> Result<(), Error> {
-        let before = held.as_ref().map(|(key, _)| KeySetup { secret: Some(key.secret.clone()), ..describe(key) });
+    fn plan_key(
+        &mut self,
+        id: &str,
+        mut wanted: KeySetup,
+        held: Option<HeldKey>,
+    ) -> Result<(), Error> {
+        let before = held.as_ref().map(|(key, _)| KeySetup {
+            secret: Some(key.secret.clone()),
+            ..describe(key)
+        });
         wanted.secret = wanted.secret.or_else(|| before.as_ref()?.secret.clone());
         if let Some(kept) = before.clone().filter(|_| !self.prunes) {
             wanted = KeySetup {
@@ -78,24 +112,30 @@ impl Plan<'_> {
                 ..wanted
             };
         }
-        let secret =
-            wanted.secret.clone().ok_or_else(|| invalid(r#"A new key needs a secret, such as secret = { from_env = "NAME" }."#))?;
+        let secret = wanted.secret.clone().ok_or_else(|| {
+            invalid(r#"A new key needs a secret, such as secret = { from_env = "NAME" }."#)
+        })?;
         let until = wanted.until.as_deref().map_or(Some(NEVER), parse_rfc3339);
         let request = KeyRequest {
             name: wanted.name.clone().unwrap_or_default(),
             scope: wanted.may.clone(),
-            until: until.ok_or_else(|| invalid("until must be a time such as 2030-01-31T00:00:00Z."))?,
-            chosen: Some(ChosenKey { id: id.to_owned(), secret: secret.clone(), may_replace: true }),
+            until: until
+                .ok_or_else(|| invalid("until must be a time such as 2030-01-31T00:00:00Z."))?,
+            chosen: Some(ChosenKey {
+                id: id.to_owned(),
+                secret: secret.clone(),
+                may_replace: true,
+            }),
             bytes: bytes_in(wanted.bytes.clone())?,
         };
         match held {
-            Some((key, Err(Invalid::Exposed))) if key.secret == secret => {
-                Err(invalid("An expelled node knows this secret. Choose a new one."))
-            }
+            Some((key, Err(Invalid::Exposed))) if key.secret == secret => Err(invalid(
+                "An expelled node knows this secret. Choose a new one.",
+            )),
             Some((key, _)) if request.is_met_by(&key) => Ok(()),
-            Some((key, _)) if key.chosen_id.is_none() => {
-                Err(invalid("A key with a generated id cannot change. Declare one with another id."))
-            }
+            Some((key, _)) if key.chosen_id.is_none() => Err(invalid(
+                "A key with a generated id cannot change. Declare one with another id.",
+            )),
             Some(_) | None => {
                 self.service.check_key_request(&request)?;
                 self.difference.add("key", id, before, Some(wanted));

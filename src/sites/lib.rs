@@ -75,42 +75,77 @@ struct Checked {
 
 impl Sites {
     /// The sites in those records, whose origins use that cache.
-    pub fn new(records: Arc<SiteRecords>, cache: Arc<Cache>, lacks_certificate: LacksCertificate) -> Self {
-        Self { records, cache, checked: RwLock::default(), passwords: Passwords::default(), keeper: Keeper::default(), lacks_certificate }
+    pub fn new(
+        records: Arc<SiteRecords>,
+        cache: Arc<Cache>,
+        lacks_certificate: LacksCertificate,
+    ) -> Self {
+        Self {
+            records,
+            cache,
+            checked: RwLock::default(),
+            passwords: Passwords::default(),
+            keeper: Keeper::default(),
+            lacks_certificate,
+        }
     }
 
     /// An origin, by the name of its site and its own.
     pub fn origin(&self, site: &str, name: &str) -> Option<Arc<Origin>> {
-        self.site(&self.records.named(site)?).ok()?.origins.get(name).cloned()
+        self.site(&self.records.named(site)?)
+            .ok()?
+            .origins
+            .get(name)
+            .cloned()
     }
 
     /// The size of the cache, and the state of all origins.
     pub fn describe_cache(&self) -> CacheResponse {
-        let sites = self.records.all().into_iter().filter_map(|record| self.site(&record).ok());
-        self.cache.describe(&Vec::from_iter(sites.flat_map(|site| Vec::from_iter(site.origins.values().cloned()))))
+        let sites = self
+            .records
+            .all()
+            .into_iter()
+            .filter_map(|record| self.site(&record).ok());
+        self.cache.describe(&Vec::from_iter(
+            sites.flat_map(|site| Vec::from_iter(site.origins.values().cloned())),
+        ))
     }
 
-    /// The URL under which a response is cached, for a path and a query that a visitor sends. `None` if the host name
-    /// has no origin.
+    /// The URL under which a response is cached, for a path and a query that a visitor sends.
+    /// `None` if the host name has no origin.
     pub fn cached_path(&self, host: &str, path: &str) -> Option<String> {
         let name = self.records.find(|| Some(host.to_owned()))?;
-        let site = self.site(&name.record).ok().filter(|site| !site.origins.is_empty())?;
+        let site = self
+            .site(&name.record)
+            .ok()
+            .filter(|site| !site.origins.is_empty())?;
         Some(site.without_ignored_parameters(&name, path))
     }
 
-    /// The site of a record. Those of its origins that have not changed keep their health and their counters.
+    /// The site of a record. Those of its origins that have not changed keep their health and their
+    /// counters.
     fn site(&self, record: &Arc<SiteRecord>) -> Result<Arc<Site>, SiteError> {
         let current = |all: &BTreeMap<String, Checked>| {
-            all.get(&record.name).filter(|checked| Arc::ptr_eq(&checked.record, record)).map(|checked| checked.site.clone())
+            all.get(&record.name)
+                .filter(|checked| Arc::ptr_eq(&checked.record, record))
+                .map(|checked| checked.site.clone())
         };
         if let Some(site) = current(&self.checked.read()) {
             return site;
         }
         let mut all = self.checked.write();
         current(&all).unwrap_or_else(|| {
-            let before = all.get(&record.name).and_then(|checked| checked.site.as_deref().ok());
+            let before = all
+                .get(&record.name)
+                .and_then(|checked| checked.site.as_deref().ok());
             let site = Site::new(record, &self.cache, before).map(Arc::new);
-            all.insert(record.name.clone(), Checked { record: Arc::clone(record), site: site.clone() });
+            all.insert(
+                record.name.clone(),
+                Checked {
+                    record: Arc::clone(record),
+                    site: site.clone(),
+                },
+            );
             site
         })
     }

@@ -1,8 +1,10 @@
-//! Handles the headers, such as `X-Original-URL`, from which some servers take the path of a request.
+//! Handles the headers, such as `X-Original-URL`, from which some servers take the path of a
+//! request.
 //!
 //! 1. The guards of such a path apply in addition to those of the request's own path.
-//! 2. The origin gets the header only if the site would send a request for that path there too, with the same headers.
-//!    In any doubt it is removed, and so it is for a proxy rule, whose allowed prefix it could leave.
+//! 2. The origin gets the header only if the site would send a request for that path there too,
+//!    with the same headers. In any doubt it is removed, and so it is for a proxy rule, whose
+//!    allowed prefix it could leave.
 
 use actix_web::HttpRequest;
 use gossip_cdn_schema::site::forwarding::Override;
@@ -25,23 +27,41 @@ pub(crate) struct PathOverrides {
 
 impl PathOverrides {
     pub(crate) fn of(request: &HttpRequest) -> Self {
-        let lines = request.headers().iter().filter(|(name, _)| Override::of(name.as_str()) == Some(Override::Path));
-        let mut overrides = Self { paths: Vec::new(), is_plain: false };
+        let lines = request
+            .headers()
+            .iter()
+            .filter(|(name, _)| Override::of(name.as_str()) == Some(Override::Path));
+        let mut overrides = Self {
+            paths: Vec::new(),
+            is_plain: false,
+        };
         for (index, (_, value)) in lines.take(MAX_READ).enumerate() {
             let value = String::from_utf8_lossy(value.as_bytes());
             let url = value.split('?').next().unwrap_or_default();
             let is_plain_byte = |byte: u8| byte.is_ascii_graphic() && !b":,#\\".contains(&byte);
-            overrides.is_plain = index == 0 && !url.contains("//") && url.bytes().all(is_plain_byte);
+            overrides.is_plain =
+                index == 0 && !url.contains("//") && url.bytes().all(is_plain_byte);
             let path = split_url(url).map_or(url, |(_, path)| path);
-            overrides.paths.extend(Spellings::of_request(&format!("/{path}")));
+            overrides
+                .paths
+                .extend(Spellings::of_request(&format!("/{path}")));
         }
         overrides
     }
 
     /// Whether the origin of a request with that decision may get the header.
-    pub(crate) fn may_be_sent(&self, rules: &Rules, name: &SiteName, decision: &Decision<'_>) -> bool {
-        let Some(path) = self.paths.first().filter(|_| self.is_plain) else { return false };
+    pub(crate) fn may_be_sent(
+        &self,
+        rules: &Rules,
+        name: &SiteName,
+        decision: &Decision<'_>,
+    ) -> bool {
+        let Some(path) = self.paths.first().filter(|_| self.is_plain) else {
+            return false;
+        };
         let named = rules.decide(name, path, &Asked::default());
-        named.origin == decision.origin && named.terms.headers == decision.terms.headers && !rules.may_redirect(name, path)
+        named.origin == decision.origin
+            && named.terms.headers == decision.terms.headers
+            && !rules.may_redirect(name, path)
     }
 }

@@ -1,7 +1,7 @@
 //! Bounds the memory of a response over HTTP/2.
 //!
-//! The library takes up to 400 KiB for each stream whose client has opened its window, even if that client reads
-//! nothing. So a body gives it a further chunk only when it has let go of all but one.
+//! The library takes up to 400 KiB for each stream whose client has opened its window, even if that
+//! client reads nothing. So a body gives it a further chunk only when it has let go of all but one.
 
 use std::sync::Arc;
 
@@ -32,11 +32,22 @@ pub(crate) fn paced(body: BoxBody) -> BoxBody {
     if matches!(size, BodySize::None | BodySize::Sized(..=SMALL)) {
         return body;
     }
-    let chunks = stream::unfold((body, Arc::new(Semaphore::new(UNSENT))), async |(mut body, places)| {
-        let place = Arc::clone(&places).acquire_owned().await.ok();
-        let chunk = poll_fn(|context| body.as_pin_mut().poll_next(context)).await?;
-        Some((chunk.map(|bytes| Bytes::from_owner(Unsent { bytes, _place: place })), (body, places)))
-    });
+    let chunks = stream::unfold(
+        (body, Arc::new(Semaphore::new(UNSENT))),
+        async |(mut body, places)| {
+            let place = Arc::clone(&places).acquire_owned().await.ok();
+            let chunk = poll_fn(|context| body.as_pin_mut().poll_next(context)).await?;
+            Some((
+                chunk.map(|bytes| {
+                    Bytes::from_owner(Unsent {
+                        bytes,
+                        _place: place,
+                    })
+                }),
+                (body, places),
+            ))
+        },
+    );
     match size {
         BodySize::Sized(length) => BoxBody::new(SizedStream::new(length, chunks)),
         BodySize::None | BodySize::Stream => BoxBody::new(BodyStream::new(chunks)),

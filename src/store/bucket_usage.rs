@@ -1,9 +1,11 @@
-//! Counts the objects and bytes in each bucket, so that a quota can be checked without listing the bucket.
+//! Counts the objects and bytes in each bucket, so that a quota can be checked without listing the
+//! bucket.
 //!
-//! 1. The counters of a bucket are one row of [`tables::BUCKET_USAGE`]. That row changes in the same commit as the
-//!    records, so it is exact after a crash. An empty bucket has no row.
-//! 2. An object counts if its winner is not a delete. Bytes count for every live version, because concurrent versions
-//!    occupy the disk too. So do the bytes of archived versions. The settings of a bucket do not count.
+//! 1. The counters of a bucket are one row of [`tables::BUCKET_USAGE`]. That row changes in the
+//!    same commit as the records, so it is exact after a crash. An empty bucket has no row.
+//! 2. An object counts if its winner is not a delete. Bytes count for every live version, because
+//!    concurrent versions occupy the disk too. So do the bytes of archived versions. The settings
+//!    of a bucket do not count.
 //! 3. The unfinished multipart uploads of a bucket and their parts are counted in a second row.
 
 use std::collections::BTreeMap;
@@ -20,8 +22,8 @@ use crate::tables;
 use crate::view::{Changes, View};
 use crate::{Store, reading};
 
-/// The bytes that every write costs in addition to its content and its texts. This is roughly what the record and the
-/// index rows of an empty object occupy on each node.
+/// The bytes that every write costs in addition to its content and its texts. This is roughly what
+/// the record and the index rows of an empty object occupy on each node.
 pub const RECORD_OVERHEAD: u64 = 512;
 
 /// Ends the key of the row that counts a bucket's unfinished uploads.
@@ -47,32 +49,54 @@ pub enum Destination {
     Part(BlobId),
 }
 
-/// The cost of a record in bytes: the overhead, the media type, and the key and headers if it is an object.
+/// The cost of a record in bytes: the overhead, the media type, and the key and headers if it is an
+/// object.
 pub fn record_cost(media_type: &str, object: Option<&Object>) -> u64 {
-    let headers = |object: &Object| object.headers.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
-    RECORD_OVERHEAD + (media_type.len() + object.map_or(0, |object| object.key.len() + headers(object))) as u64
+    let headers = |object: &Object| {
+        object
+            .headers
+            .iter()
+            .map(|(name, value)| name.len() + value.len())
+            .sum::<usize>()
+    };
+    RECORD_OVERHEAD
+        + (media_type.len() + object.map_or(0, |object| object.key.len() + headers(object))) as u64
 }
 
 /// The cost of a version in bytes: its content, its record and its file name.
 pub fn version_cost(payload: &Payload) -> u64 {
     let name = payload.file_name().map_or(0, str::len) as u64;
-    payload.size.saturating_add(record_cost(&payload.media_type, payload.object()) + name)
+    payload
+        .size
+        .saturating_add(record_cost(&payload.media_type, payload.object()) + name)
 }
 
 impl BucketUsage {
-    /// The usage of one record. The queue of a webhook is counted like a bucket, with its events as objects.
+    /// The usage of one record. The queue of a webhook is counted like a bucket, with its events as
+    /// objects.
     fn of(record: &Record) -> Self {
         if let Some(batch) = EventBatch::of(record) {
-            return Self { objects: batch.events.len() as u64, bytes: 0 };
+            return Self {
+                objects: batch.events.len() as u64,
+                bytes: 0,
+            };
         }
-        let costs = record.versions().iter().map(|version| match &version.content {
-            Content::Payload(payload) => version_cost(payload),
-            Content::DeleteMarker(marker) => RECORD_OVERHEAD + marker.key.len() as u64,
-            Content::Upload(upload) => record_cost(&upload.media_type, Some(&upload.object)),
-            Content::Tombstone | Content::Bucket(_) | Content::System(_) => 0,
-        });
-        let is_current = record.winner().is_some_and(|winner| winner.object().is_some() && !winner.content.is_archived());
-        Self { objects: is_current.into(), bytes: costs.fold(0, u64::saturating_add) }
+        let costs = record
+            .versions()
+            .iter()
+            .map(|version| match &version.content {
+                Content::Payload(payload) => version_cost(payload),
+                Content::DeleteMarker(marker) => RECORD_OVERHEAD + marker.key.len() as u64,
+                Content::Upload(upload) => record_cost(&upload.media_type, Some(&upload.object)),
+                Content::Tombstone | Content::Bucket(_) | Content::System(_) => 0,
+            });
+        let is_current = record
+            .winner()
+            .is_some_and(|winner| winner.object().is_some() && !winner.content.is_archived());
+        Self {
+            objects: is_current.into(),
+            bytes: costs.fold(0, u64::saturating_add),
+        }
     }
 }
 
@@ -84,7 +108,13 @@ impl Store {
 
     /// How many events wait for a webhook.
     pub fn waiting_events(&self, owner: OwnerId, webhook: &str) -> Result<u64, StoreError> {
-        reading(|| Ok(BucketUsage::from(stored(&self.shared.view()?, &index_key(owner, "", webhook))?).objects))
+        reading(|| {
+            Ok(BucketUsage::from(stored(
+                &self.shared.view()?,
+                &index_key(owner, "", webhook),
+            )?)
+            .objects)
+        })
     }
 
     /// The bytes of a bucket's unfinished multipart uploads.
@@ -92,7 +122,8 @@ impl Store {
         reading(|| unfinished_bytes(&self.shared.view()?, owner, bucket))
     }
 
-    /// The usage of a bucket including its unfinished uploads, and of each destination, all as of the same moment.
+    /// The usage of a bucket including its unfinished uploads, and of each destination, all as of
+    /// the same moment.
     pub fn occupancy(
         &self,
         owner: OwnerId,
@@ -102,36 +133,61 @@ impl Store {
         reading(|| {
             let view = self.shared.view()?;
             let mut total = BucketUsage::from(stored(&view, &index_key(owner, bucket, ""))?);
-            total.bytes = total.bytes.saturating_add(unfinished_bytes(&view, owner, bucket)?);
-            let of_record = |blob| Ok(BucketUsage::of(&view.record(self.key(blob))?.unwrap_or_default()));
+            total.bytes = total
+                .bytes
+                .saturating_add(unfinished_bytes(&view, owner, bucket)?);
+            let of_record = |blob| {
+                Ok(BucketUsage::of(
+                    &view.record(self.key(blob))?.unwrap_or_default(),
+                ))
+            };
             let of_destination = |destination: &Destination| -> Result<BucketUsage, Error> {
                 match *destination {
                     Destination::Object(blob) | Destination::Part(blob) => of_record(blob),
                     Destination::Upload(upload) => {
                         let parts = self.parts_in(&view, (owner, upload), 0, usize::MAX)?;
-                        let costs = parts.iter().filter_map(|(_, part)| part.content.payload()).map(version_cost);
-                        Ok(BucketUsage { objects: 0, bytes: costs.fold(of_record(upload.record(owner))?.bytes, u64::saturating_add) })
+                        let costs = parts
+                            .iter()
+                            .filter_map(|(_, part)| part.content.payload())
+                            .map(version_cost);
+                        Ok(BucketUsage {
+                            objects: 0,
+                            bytes: costs
+                                .fold(of_record(upload.record(owner))?.bytes, u64::saturating_add),
+                        })
                     }
                 }
             };
-            Ok((total, destinations.iter().map(of_destination).collect::<Result<_, _>>()?))
+            Ok((
+                total,
+                destinations
+                    .iter()
+                    .map(of_destination)
+                    .collect::<Result<_, _>>()?,
+            ))
         })
     }
 }
 
-/// The objects and bytes of a row, or a change of them. A peer can claim any size, so the type is wide enough that a
-/// sum never overflows and can always be undone.
+/// The objects and bytes of a row, or a change of them. A peer can claim any size, so the type is
+/// wide enough that a sum never overflows and can always be undone.
 type Counters = (i128, i128);
 
 impl From<Counters> for BucketUsage {
     fn from((objects, bytes): Counters) -> Self {
         let clamp = |count: i128| u64::try_from(count.max(0)).unwrap_or(u64::MAX);
-        Self { objects: clamp(objects), bytes: clamp(bytes) }
+        Self {
+            objects: clamp(objects),
+            bytes: clamp(bytes),
+        }
     }
 }
 
 fn stored(view: &View, key: &[u8]) -> Result<Counters, Error> {
-    Ok(view.get(tables::BUCKET_USAGE, key)?.map(|row| row.value()).unwrap_or_default())
+    Ok(view
+        .get(tables::BUCKET_USAGE, key)?
+        .map(|row| row.value())
+        .unwrap_or_default())
 }
 
 fn unfinished_bytes(view: &View, owner: OwnerId, bucket: &str) -> Result<u64, Error> {
@@ -149,7 +205,14 @@ fn row_of(blob: BlobId, record: &Record) -> Option<Vec<u8>> {
     }
     let content = &record.winner()?.content;
     let of_part = || Some(&content.payload()?.part()?.multipart.as_ref()?.bucket);
-    Some(index_key(blob.owner()?, content.upload().map(|upload| &upload.object.bucket).or_else(of_part)?, UNFINISHED))
+    Some(index_key(
+        blob.owner()?,
+        content
+            .upload()
+            .map(|upload| &upload.object.bucket)
+            .or_else(of_part)?,
+        UNFINISHED,
+    ))
 }
 
 /// How one commit changes the counters, by the key of each bucket's row.
@@ -160,23 +223,33 @@ impl UsageChanges {
     /// Notes that the record of a blob changed from `old` to `new`.
     pub(crate) fn note(&mut self, blob: BlobId, old: Option<&Record>, new: &Record) {
         for (record, sign) in old.map(|old| (old, -1)).into_iter().chain([(new, 1)]) {
-            let Some(row) = row_of(blob, record) else { continue };
+            let Some(row) = row_of(blob, record) else {
+                continue;
+            };
             let usage = BucketUsage::of(record);
             let counters = self.0.entry(row).or_default();
-            *counters = (counters.0 + sign * i128::from(usage.objects), counters.1 + sign * i128::from(usage.bytes));
+            *counters = (
+                counters.0 + sign * i128::from(usage.objects),
+                counters.1 + sign * i128::from(usage.bytes),
+            );
         }
     }
 
     /// The change of each row.
     pub(crate) fn counters(&self) -> impl Iterator<Item = (&[u8], Counters)> {
-        self.0.iter().map(|(key, counters)| (key.as_slice(), *counters))
+        self.0
+            .iter()
+            .map(|(key, counters)| (key.as_slice(), *counters))
     }
 
     /// Adds the changes to the stored counters.
     pub(crate) fn apply(self, rows: &mut Changes) -> Result<(), Error> {
         for (key, change) in self.0.into_iter().filter(|(_, change)| *change != (0, 0)) {
             let before = stored(rows, &key)?;
-            match (before.0.saturating_add(change.0), before.1.saturating_add(change.1)) {
+            match (
+                before.0.saturating_add(change.0),
+                before.1.saturating_add(change.1),
+            ) {
                 (0, 0) => rows.remove(tables::BUCKET_USAGE, &key),
                 after => rows.insert(tables::BUCKET_USAGE, &key, after),
             }
@@ -202,12 +275,26 @@ mod tests {
 
     fn object(key: &str, size: u64) -> Content {
         let payload = content(b"", None).payload().unwrap().clone();
-        Content::Payload(Payload { size, kind: Object::new("app", key).into(), ..payload })
+        Content::Payload(Payload {
+            size,
+            kind: Object::new("app", key).into(),
+            ..payload
+        })
     }
 
     /// Writes a version of a key over `before`, and merges it into the stored record.
-    async fn put(fixture: &Fixture, owner: OwnerId, key: &str, before: &Record, writer: u8, content: Content) -> Record {
-        let (blob, written) = (BlobId::of_key(owner, "app", key), write(before, writer, 5 + u64::from(writer), content));
+    async fn put(
+        fixture: &Fixture,
+        owner: OwnerId,
+        key: &str,
+        before: &Record,
+        writer: u8,
+        content: Content,
+    ) -> Record {
+        let (blob, written) = (
+            BlobId::of_key(owner, "app", key),
+            write(before, writer, 5 + u64::from(writer), content),
+        );
         let mut record = fixture.store.blob(blob).unwrap().unwrap_or_default();
         record.merge(&written);
         fixture.persist(&[(blob, &record)]).await;
@@ -222,7 +309,9 @@ mod tests {
     #[tokio::test]
     async fn a_bucket_has_objects_while_a_key_other_than_its_settings_is_live() {
         let (fixture, none) = (Fixture::new(), Record::default());
-        let has_objects = |bucket| gossip_cdn_protocol::Store::has_objects(&fixture.store, OWNER, bucket).unwrap();
+        let has_objects = |bucket| {
+            gossip_cdn_protocol::Store::has_objects(&fixture.store, OWNER, bucket).unwrap()
+        };
         put(&fixture, OWNER, "", &none, 1, object("", 0)).await;
         put(&fixture, OwnerId(7), "a", &none, 1, object("a", 1)).await;
         assert!(!has_objects("app"));
@@ -237,33 +326,68 @@ mod tests {
         let (fixture, none) = (Fixture::new(), Record::default());
         put(&fixture, OWNER, "", &none, 1, object("", 0)).await;
         put(&fixture, OwnerId(7), "a", &none, 1, object("a", 1000)).await;
-        assert_eq!(usage(&fixture), (0, 0), "neither the settings nor another owner's bucket count");
+        assert_eq!(
+            usage(&fixture),
+            (0, 0),
+            "neither the settings nor another owner's bucket count"
+        );
         let first = put(&fixture, OWNER, "a", &none, 1, object("a", 100)).await;
         let second = put(&fixture, OWNER, "a", &first, 1, object("a", 30)).await;
         assert_eq!(usage(&fixture), (1, EMPTY + 30));
         put(&fixture, OWNER, "a", &first, 2, object("a", 4)).await;
-        assert_eq!(usage(&fixture), (1, 2 * EMPTY + 34), "both concurrent versions count");
+        assert_eq!(
+            usage(&fixture),
+            (1, 2 * EMPTY + 34),
+            "both concurrent versions count"
+        );
         let both = put(&fixture, OWNER, "a", &second, 9, Content::Tombstone).await;
-        assert_eq!(usage(&fixture), (0, EMPTY + 4), "a version that lost to a delete is still stored");
+        assert_eq!(
+            usage(&fixture),
+            (0, EMPTY + 4),
+            "a version that lost to a delete is still stored"
+        );
         let huge = put(&fixture, OWNER, "b", &none, 1, object("b", u64::MAX)).await;
         assert_eq!(usage(&fixture), (1, u64::MAX));
         put(&fixture, OWNER, "b", &huge, 1, Content::Tombstone).await;
         let fixture = fixture.after_a_crash();
         assert_eq!(usage(&fixture), (0, EMPTY + 4));
         put(&fixture, OWNER, "a", &both, 1, Content::Tombstone).await;
-        assert_eq!(fixture.store.shared.view().unwrap().range(tables::BUCKET_USAGE, ..).unwrap().count(), 1, "only the other owner's row");
+        assert_eq!(
+            fixture
+                .store
+                .shared
+                .view()
+                .unwrap()
+                .range(tables::BUCKET_USAGE, ..)
+                .unwrap()
+                .count(),
+            1,
+            "only the other owner's row"
+        );
     }
 
     #[tokio::test]
     async fn the_counters_are_rebuilt_after_a_corrupt_record() {
         let mut fixture = Fixture::new();
         for key in ["a", "b", "c"] {
-            put(&fixture, OWNER, key, &Record::default(), 1, object(key, 100)).await;
+            put(
+                &fixture,
+                OWNER,
+                key,
+                &Record::default(),
+                1,
+                object(key, 100),
+            )
+            .await;
         }
         fixture.fill_tables().await;
         let transaction = fixture.store.shared.database.begin_write().unwrap();
         let key = tables::key_bytes(fixture.store.key(BlobId::of_key(OWNER, "app", "a")));
-        transaction.open_table(tables::RECORDS.definition).unwrap().insert(&key, &b"corrupt"[..]).unwrap();
+        transaction
+            .open_table(tables::RECORDS.definition)
+            .unwrap()
+            .insert(&key, &b"corrupt"[..])
+            .unwrap();
         transaction.commit().unwrap();
         fixture = fixture.reopened();
         assert_eq!(usage(&fixture), (2, 2 * (EMPTY + 100)));
@@ -271,32 +395,86 @@ mod tests {
 
     #[tokio::test]
     async fn unfinished_uploads_count_until_they_are_removed_also_after_a_crash() {
-        let (fixture, id) = (Fixture::new(), UploadId::new(node(1), true, WallTime(1), [0; 10]));
+        let (fixture, id) = (
+            Fixture::new(),
+            UploadId::new(node(1), true, WallTime(1), [0; 10]),
+        );
         let set = async |number, content| {
             let blob = id.part(OWNER, number);
-            fixture.persist(&[(blob, &write(&fixture.store.blob(blob).unwrap().unwrap_or_default(), 1, 5, content))]).await;
+            fixture
+                .persist(&[(
+                    blob,
+                    &write(
+                        &fixture.store.blob(blob).unwrap().unwrap_or_default(),
+                        1,
+                        5,
+                        content,
+                    ),
+                )])
+                .await;
         };
         let (media_type, incarnation) = ("text/plain".into(), Incarnation(1));
-        let upload = Upload { id, object: Object::new("app", "a"), media_type, checksum: None, incarnation, charged_to: None };
+        let upload = Upload {
+            id,
+            object: Object::new("app", "a"),
+            media_type,
+            checksum: None,
+            incarnation,
+            charged_to: None,
+        };
         set(0, Content::Upload(upload.into())).await;
         for (number, size) in [(1, 100), (2, 20), (1, 3)] {
-            let multipart = Some(ClientPart { bucket: "app".into(), digests: Default::default() });
-            let kind = PayloadKind::Part(UploadPart { upload: id, number, target: BlobId::of_key(OWNER, "app", "a"), multipart }.into());
-            set(number, Content::Payload(Payload::new(content(&vec![0; size], None).payload().unwrap().extent(), String::new(), kind)))
-                .await;
+            let multipart = Some(ClientPart {
+                bucket: "app".into(),
+                digests: Default::default(),
+            });
+            let kind = PayloadKind::Part(
+                UploadPart {
+                    upload: id,
+                    number,
+                    target: BlobId::of_key(OWNER, "app", "a"),
+                    multipart,
+                }
+                .into(),
+            );
+            set(
+                number,
+                Content::Payload(Payload::new(
+                    content(&vec![0; size], None).payload().unwrap().extent(),
+                    String::new(),
+                    kind,
+                )),
+            )
+            .await;
         }
         for store in [&fixture.store, &fixture.after_a_crash().store] {
             assert_eq!(
                 ["app", "other"].map(|bucket| store.unfinished_bytes(OWNER, bucket).unwrap()),
                 [EMPTY + 2 * RECORD_OVERHEAD + 23, 0]
             );
-            assert_eq!((store.unfinished_uploads(OWNER).unwrap(), store.parts(OWNER, id, 1, 9).unwrap().len()), (vec![id], 1));
+            assert_eq!(
+                (
+                    store.unfinished_uploads(OWNER).unwrap(),
+                    store.parts(OWNER, id, 1, 9).unwrap().len()
+                ),
+                (vec![id], 1)
+            );
         }
         for number in 0..3 {
             set(number, Content::Tombstone).await;
         }
-        assert_eq!((fixture.store.unfinished_bytes(OWNER, "app").unwrap(), fixture.store.unfinished_uploads(OWNER).unwrap()), (0, vec![]));
+        assert_eq!(
+            (
+                fixture.store.unfinished_bytes(OWNER, "app").unwrap(),
+                fixture.store.unfinished_uploads(OWNER).unwrap()
+            ),
+            (0, vec![])
+        );
         let usage = fixture.store.usage();
-        assert_eq!((usage.live_blobs, usage.tombstones), (0, 0), "hidden records are no blobs");
+        assert_eq!(
+            (usage.live_blobs, usage.tombstones),
+            (0, 0),
+            "hidden records are no blobs"
+        );
     }
 }

@@ -1,13 +1,15 @@
-//! Opens the embedded database (redb), and reopens it after a disk error. Handles to the store stay valid throughout.
+//! Opens the embedded database (redb), and reopens it after a disk error. Handles to the store stay
+//! valid throughout.
 //!
-//! After an I/O error, redb refuses every operation, including reads. So until the file is reopened, the store serves
-//! the last commit through a read-only [`Overlay`].
+//! After an I/O error, redb refuses every operation, including reads. So until the file is
+//! reopened, the store serves the last commit through a read-only [`Overlay`].
 //!
-//! 1. At most one database handle is open on the file. Opening a new handle ends all access through the previous
-//!    handle.
-//! 2. Every I/O error on the file is reported to [`Health`], which marks the store as degraded (read-only).
-//! 3. Every block that is read from the file is verified ([`checked`]). After a mismatch, [`triage`] decides whether the
-//!    database can be opened again.
+//! 1. At most one database handle is open on the file. Opening a new handle ends all access through
+//!    the previous handle.
+//! 2. Every I/O error on the file is reported to [`Health`], which marks the store as degraded
+//!    (read-only).
+//! 3. Every block that is read from the file is verified ([`checked`]). After a mismatch,
+//!    [`triage`] decides whether the database can be opened again.
 
 pub(super) mod checked;
 pub(super) mod health;
@@ -25,7 +27,10 @@ use checked::{Checked, sums_path};
 use health::Health;
 use overlay::Overlay;
 use parking_lot::{Mutex, RwLock};
-use redb::{Builder, DatabaseError, Error, ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
+use redb::{
+    Builder, DatabaseError, Error, ReadTransaction, ReadableDatabase, StorageBackend,
+    WriteTransaction,
+};
 use trim::Marks;
 
 use super::folder::faults::{Faults, Operation};
@@ -45,7 +50,14 @@ pub(super) struct Database {
 impl Database {
     /// No database is open yet.
     pub(super) fn new(cache_bytes: usize, health: Arc<Health>, faults: Faults) -> Self {
-        Self { database: RwLock::default(), cache_bytes, checkpoint: Mutex::default(), health, marks: Marks::default(), faults }
+        Self {
+            database: RwLock::default(),
+            cache_bytes,
+            checkpoint: Mutex::default(),
+            health,
+            marks: Marks::default(),
+            faults,
+        }
     }
 
     /// How many bytes of pages a commit can change, so that they stay in the cache until it ends.
@@ -56,30 +68,53 @@ impl Database {
     /// Begins to read the last commit.
     pub(super) fn begin_read(&self) -> Result<ReadTransaction, Error> {
         let database = self.database.read();
-        Ok(database.as_ref().ok_or(Error::DatabaseClosed)?.begin_read()?)
+        Ok(database
+            .as_ref()
+            .ok_or(Error::DatabaseClosed)?
+            .begin_read()?)
     }
 
     /// Begins a commit. There is one at a time.
     pub(super) fn begin_write(&self) -> Result<WriteTransaction, Error> {
         let database = self.database.read();
-        Ok(database.as_ref().ok_or(Error::DatabaseClosed)?.begin_write()?)
+        Ok(database
+            .as_ref()
+            .ok_or(Error::DatabaseClosed)?
+            .begin_write()?)
     }
 
-    /// Opens a database, and creates it if it does not exist. It is not used before it is [`Self::put`].
+    /// Opens a database, and creates it if it does not exist. It is not used before it is
+    /// [`Self::put`].
     pub(super) fn open(&self, path: &Path) -> Result<redb::Database, Error> {
         Ok(self.build(self.open_files(path)?)?)
     }
 
-    /// Opens the file of a database and that of its checksums, and creates them if they do not exist.
+    /// Opens the file of a database and that of its checksums, and creates them if they do not
+    /// exist.
     fn open_files(&self, path: &Path) -> io::Result<Checked<DatabaseFile>> {
         let open = |path: &Path, marks, faults| {
             // Only the owner may read the database: it holds a private key.
-            let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
+            let file = OpenOptions::new()
+                .read(true)
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .mode(0o600)
+                .open(path)?;
             let file = RwLock::new(Some(file));
-            io::Result::Ok(DatabaseFile { file, health: Arc::clone(&self.health), marks, faults })
+            io::Result::Ok(DatabaseFile {
+                file,
+                health: Arc::clone(&self.health),
+                marks,
+                faults,
+            })
         };
-        // No trim punches holes into the checksums. Their faults take the same path as those of the pages.
-        self.checked(open(path, self.marks.clone(), self.faults.clone())?, open(&sums_path(path), Marks::default(), Faults::default())?)
+        // No trim punches holes into the checksums. Their faults take the same path as those of the
+        // pages.
+        self.checked(
+            open(path, self.marks.clone(), self.faults.clone())?,
+            open(&sums_path(path), Marks::default(), Faults::default())?,
+        )
     }
 
     fn checked<B: StorageBackend>(&self, data: B, sums: B) -> io::Result<Checked<B>> {
@@ -87,7 +122,9 @@ impl Database {
     }
 
     fn build(&self, file: impl StorageBackend) -> Result<redb::Database, DatabaseError> {
-        Builder::new().set_cache_size(self.cache_bytes).create_with_backend(file)
+        Builder::new()
+            .set_cache_size(self.cache_bytes)
+            .create_with_backend(file)
     }
 
     /// Makes this the database that is read and written from now on.
@@ -107,10 +144,15 @@ impl Database {
         // Readers wait for this lock.
         let mut place = self.database.write();
         *place = None;
-        let overlay = |path: &Path| File::open(path).inspect(drop_page_cache).and_then(Overlay::of);
+        let overlay = |path: &Path| {
+            File::open(path)
+                .inspect(drop_page_cache)
+                .and_then(Overlay::of)
+        };
         let open = || {
             let file = self.checked(overlay(&path)?, overlay(&sums_path(&path))?)?;
-            // The failed write may have torn the header. redb finds the intact one of its two commits.
+            // The failed write may have torn the header. redb finds the intact one of its two
+            // commits.
             if file.read(0, &mut []).is_err() {
                 file.accept(0)?;
             }
@@ -118,13 +160,15 @@ impl Database {
         };
         match crate::unless_damaged(open) {
             Ok(database) => *place = Some(database),
-            Err(error) => tracing::warn!(%error, "cannot reopen the failed database for reading; reads fail until the store recovers"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot reopen the failed database for reading; reads fail until the store recovers")
+            }
         }
     }
 }
 
-/// Drops the cached pages of a file, so that the next reads come from the disk. After a failed sync the page cache may
-/// hold writes that never reached the disk.
+/// Drops the cached pages of a file, so that the next reads come from the disk. After a failed sync
+/// the page cache may hold writes that never reached the disk.
 pub(super) fn drop_page_cache(file: &File) {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed) {
@@ -147,12 +191,18 @@ struct DatabaseFile {
 impl DatabaseFile {
     fn at<T>(&self, act: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
         let file = self.file.read();
-        let file = file.as_ref().ok_or_else(|| io::Error::other("the database is closed"))?;
+        let file = file
+            .as_ref()
+            .ok_or_else(|| io::Error::other("the database is closed"))?;
         act(file).inspect_err(|error| self.health.on_io_error(error))
     }
 
     /// Like [`Self::at`], for an operation that a test can make fail.
-    fn perform(&self, operation: Operation<'_>, act: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+    fn perform(
+        &self,
+        operation: Operation<'_>,
+        act: impl FnOnce(&File) -> io::Result<()>,
+    ) -> io::Result<()> {
         self.at(|file| self.faults.inject(file, operation).and_then(|()| act(file)))
     }
 }
@@ -176,7 +226,9 @@ impl StorageBackend for DatabaseFile {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.marks.mark(offset, data.len());
-        self.perform(Operation::Write(offset, data), |file| file.write_all_at(data, offset))
+        self.perform(Operation::Write(offset, data), |file| {
+            file.write_all_at(data, offset)
+        })
     }
 
     fn close(&self) -> io::Result<()> {

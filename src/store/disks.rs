@@ -1,11 +1,13 @@
 //! The disks that hold a node's payload files, and the choice among them (proposal 0060).
 //!
-//! The data folder is always one of them. If the node has further disks, only those get new files, and the files in the
-//! data folder move there. The database says on which disk each file is: its [`Location`].
+//! The data folder is always one of them. If the node has further disks, only those get new files,
+//! and the files in the data folder move there. The database says on which disk each file is: its
+//! [`Location`].
 //!
-//! 1. A new file goes to the disk that is least full, as a share of its size. If that disk fails or runs out of room
-//!    meanwhile, another one is tried.
-//! 2. The files of a disk that is offline are [suspects](crate::suspects). When it returns, they count again.
+//! 1. A new file goes to the disk that is least full, as a share of its size. If that disk fails or
+//!    runs out of room meanwhile, another one is tried.
+//! 2. The files of a disk that is offline are [suspects](crate::suspects). When it returns, they
+//!    count again.
 //! 3. Neither the store's writer nor a thread that serves HTTP ever waits for a further disk.
 //!
 //! | module | subject |
@@ -60,7 +62,8 @@ impl DiskId {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Location {
     pub(crate) disk: DiskId,
-    /// Distinguishes the file from earlier ones of the same payload, so that a late report of damage spares it.
+    /// Distinguishes the file from earlier ones of the same payload, so that a late report of
+    /// damage spares it.
     pub(crate) serial: u64,
 }
 
@@ -86,7 +89,8 @@ pub enum DiskState {
     ReadOnly,
     /// It is missing, fails or hangs. The node keeps trying it.
     Offline,
-    /// The settings name it, but it has no marker that the node can accept. Nothing is written to it.
+    /// The settings name it, but it has no marker that the node can accept. Nothing is written to
+    /// it.
     Unmarked,
 }
 
@@ -118,16 +122,24 @@ pub(crate) struct Disks {
     unmarked: Mutex<BTreeMap<PathBuf, String>>,
     /// Held while the list changes.
     changing: Mutex<()>,
-    /// Whether the node has all records of its network, so that it knows which inherited files are needed.
+    /// Whether the node has all records of its network, so that it knows which inherited files are
+    /// needed.
     has_all_records: AtomicBool,
     serial: AtomicU64,
 }
 
 impl Disks {
-    /// No further disk yet. The incarnation of the node keeps the serials of this run apart from earlier ones.
+    /// No further disk yet. The incarnation of the node keeps the serials of this run apart from
+    /// earlier ones.
     pub(crate) fn new(incarnation: u64) -> Self {
         let (further, unmarked, changing, has_all_records) = Default::default();
-        Self { further, unmarked, changing, has_all_records, serial: (incarnation << 40).into() }
+        Self {
+            further,
+            unmarked,
+            changing,
+            has_all_records,
+            serial: (incarnation << 40).into(),
+        }
     }
 
     pub(crate) fn further(&self) -> Vec<Arc<Disk>> {
@@ -146,7 +158,10 @@ impl Disks {
 
     /// The location of a file that has just got its final name.
     pub(crate) fn locate(&self, disk: &Disk) -> Location {
-        Location { disk: disk.id, serial: self.serial.fetch_add(1, Ordering::Relaxed) }
+        Location {
+            disk: disk.id,
+            serial: self.serial.fetch_add(1, Ordering::Relaxed),
+        }
     }
 }
 
@@ -156,26 +171,47 @@ impl Shared {
         if id == DiskId::FOLDER {
             return Some(Arc::clone(&self.folder.disk));
         }
-        self.disks.further.read().iter().find(|disk| disk.id == id && disk.is_online()).cloned()
+        self.disks
+            .further
+            .read()
+            .iter()
+            .find(|disk| disk.id == id && disk.is_online())
+            .cloned()
     }
 
-    /// What to note of a file whose disk is not online. It is gone only if the operator has removed that disk.
+    /// What to note of a file whose disk is not online. It is gone only if the operator has removed
+    /// that disk.
     pub(crate) fn evidence_of_absent_disk(&self, location: Location) -> Evidence {
-        if self.disks.knows(location.disk) { Evidence::File(location, SuspectCause::Offline) } else { Evidence::NoFile(location) }
+        if self.disks.knows(location.disk) {
+            Evidence::File(location, SuspectCause::Offline)
+        } else {
+            Evidence::NoFile(location)
+        }
     }
 
     pub(crate) fn usage_of(&self, disk: &Disk) -> DiskUsage {
-        self.usage.lock().disks.get(&disk.id).copied().unwrap_or_default()
+        self.usage
+            .lock()
+            .disks
+            .get(&disk.id)
+            .copied()
+            .unwrap_or_default()
     }
 
-    /// The further disks that take new files, each with its usage and the bytes that it can still take.
+    /// The further disks that take new files, each with its usage and the bytes that it can still
+    /// take.
     pub(crate) fn writable_disks(&self) -> Vec<(Arc<Disk>, DiskUsage, u64)> {
         let measured = |disk: Arc<Disk>| {
             let usage = self.usage_of(&disk);
             let room = disk.room(usage);
             (disk, usage, room)
         };
-        self.disks.further().into_iter().filter(|disk| disk.takes_files()).map(measured).collect()
+        self.disks
+            .further()
+            .into_iter()
+            .filter(|disk| disk.takes_files())
+            .map(measured)
+            .collect()
     }
 
     /// The best disk for a new file of so many bytes, among those that were not tried.
@@ -184,29 +220,47 @@ impl Shared {
             return tried.is_empty().then(|| Arc::clone(&self.folder.disk));
         }
         let mut disks = self.writable_disks();
-        disks.retain(|(disk, usage, room)| !tried.contains(&disk.id) && room + usage.cached_bytes >= bytes);
+        disks.retain(|(disk, usage, room)| {
+            !tried.contains(&disk.id) && room + usage.cached_bytes >= bytes
+        });
         let rank = |(disk, usage, room): &(Arc<Disk>, DiskUsage, u64)| {
             let taken = u128::from(usage.bytes + disk.unlisted());
             // A slow disk may be about to hang.
-            (disk.is_slow(), (taken << 32) / (taken + u128::from(*room)).max(1))
+            (
+                disk.is_slow(),
+                (taken << 32) / (taken + u128::from(*room)).max(1),
+            )
         };
         disks.into_iter().min_by_key(rank).map(|(disk, ..)| disk)
     }
 
-    /// The error for a file that no disk takes. With all disks offline, that is no lack of space, and may pass.
+    /// The error for a file that no disk takes. With all disks offline, that is no lack of space,
+    /// and may pass.
     fn lack_of_room(&self) -> io::Error {
         let disks = self.disks.further();
-        let are_offline = !disks.is_empty() && !disks.iter().any(|disk| disk.is_online() && !disk.is_read_only());
+        let are_offline = !disks.is_empty()
+            && !disks
+                .iter()
+                .any(|disk| disk.is_online() && !disk.is_read_only());
         if are_offline {
-            io::Error::new(io::ErrorKind::ResourceBusy, "all disks are offline or read-only")
+            io::Error::new(
+                io::ErrorKind::ResourceBusy,
+                "all disks are offline or read-only",
+            )
         } else {
             io::ErrorKind::StorageFull.into()
         }
     }
 
-    /// Writes a new file of about so many bytes with `work`, on one disk after the other until that succeeds. Adds each
-    /// disk to `tried`. Fails with [`io::ErrorKind::StorageFull`] if none has room.
-    pub(crate) fn on_any_disk<T>(&self, bytes: u64, tried: &mut Vec<DiskId>, work: impl Fn(&Arc<Disk>) -> io::Result<T>) -> io::Result<T> {
+    /// Writes a new file of about so many bytes with `work`, on one disk after the other until that
+    /// succeeds. Adds each disk to `tried`. Fails with [`io::ErrorKind::StorageFull`] if none has
+    /// room.
+    pub(crate) fn on_any_disk<T>(
+        &self,
+        bytes: u64,
+        tried: &mut Vec<DiskId>,
+        work: impl Fn(&Arc<Disk>) -> io::Result<T>,
+    ) -> io::Result<T> {
         let mut last = self.lack_of_room();
         while let Some(disk) = self.choose_disk(bytes, tried) {
             tried.push(disk.id);
@@ -220,31 +274,60 @@ impl Shared {
 }
 
 impl Store {
-    /// The further disks, in the order of their paths. The data folder's `payloads` is among them if its files cannot
-    /// be moved to these.
+    /// The further disks, in the order of their paths. The data folder's `payloads` is among them
+    /// if its files cannot be moved to these.
     pub fn disks(&self) -> Vec<DiskReport> {
         let Shared { disks, folder, .. } = &*self.shared;
         let unused = |path, state, reason| {
             let (usage, room, limit, is_inherited, is_on_root) = Default::default();
-            DiskReport { path, state, reason: Some(reason), usage, room, limit, is_inherited, is_on_root }
+            DiskReport {
+                path,
+                state,
+                reason: Some(reason),
+                usage,
+                room,
+                limit,
+                is_inherited,
+                is_on_root,
+            }
         };
-        let mut reports = Vec::from_iter(disks.further().iter().map(|disk| disk.report(self.shared.usage_of(disk))));
-        let stuck = folder.disk.chores.lock().stuck.clone().filter(|_| !reports.is_empty());
+        let mut reports = Vec::from_iter(
+            disks
+                .further()
+                .iter()
+                .map(|disk| disk.report(self.shared.usage_of(disk))),
+        );
+        let stuck = folder
+            .disk
+            .chores
+            .lock()
+            .stuck
+            .clone()
+            .filter(|_| !reports.is_empty());
         reports.extend(stuck.map(|why| unused(folder.disk.payloads(), DiskState::Emptying, why)));
-        reports.extend(disks.unmarked.lock().iter().map(|(path, why)| unused(path.clone(), DiskState::Unmarked, why.clone())));
+        reports.extend(
+            disks
+                .unmarked
+                .lock()
+                .iter()
+                .map(|(path, why)| unused(path.clone(), DiskState::Unmarked, why.clone())),
+        );
         reports.sort_by(|one, other| one.path.cmp(&other.path));
         reports
     }
 
-    /// Why [`Self::room_for`] has said no: [`io::ErrorKind::StorageFull`], or [`io::ErrorKind::ResourceBusy`] if all
-    /// disks are offline.
+    /// Why [`Self::room_for`] has said no: [`io::ErrorKind::StorageFull`], or
+    /// [`io::ErrorKind::ResourceBusy`] if all disks are offline.
     pub fn lack_of_room(&self) -> io::Error {
         self.shared.lack_of_room()
     }
 
-    /// Notes that the node is complete, and has compared all records with a trusted node. From now on it deletes the
-    /// inherited files that no record names.
+    /// Notes that the node is complete, and has compared all records with a trusted node. From now
+    /// on it deletes the inherited files that no record names.
     pub fn on_all_records(&self) {
-        self.shared.disks.has_all_records.store(true, Ordering::Relaxed);
+        self.shared
+            .disks
+            .has_all_records
+            .store(true, Ordering::Relaxed);
     }
 }

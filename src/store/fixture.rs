@@ -8,7 +8,10 @@ use bytes::Bytes;
 use gossip_cdn_protocol::io::RecordChange;
 use gossip_cdn_protocol::model::item::ItemHasher;
 use gossip_cdn_protocol::model::version::{Blob, PayloadKind};
-use gossip_cdn_protocol::{BlobId, Content, ContentHash, NodeId, Payload, Persist, Record, Sha256Digest, Stamp, StoreError, Version};
+use gossip_cdn_protocol::{
+    BlobId, Content, ContentHash, NodeId, Payload, Persist, Record, Sha256Digest, Stamp,
+    StoreError, Version,
+};
 use proptest::test_runner::{Config, FileFailurePersistence};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
@@ -22,9 +25,15 @@ pub(super) fn options() -> Options {
     Options::small(CLUSTER, [7; 32])
 }
 
-/// The configuration of a property test. Seeds that failed are saved inside this crate; the default is beside it.
+/// The configuration of a property test. Seeds that failed are saved inside this crate; the default
+/// is beside it.
 pub(super) fn cases(cases: u32) -> Config {
-    Config { cases, ..Config::with_failure_persistence(FileFailurePersistence::SourceParallel("store/proptest-regressions")) }
+    Config {
+        cases,
+        ..Config::with_failure_persistence(FileFailurePersistence::SourceParallel(
+            "store/proptest-regressions",
+        ))
+    }
 }
 
 /// A store whose writer runs until the fixture is dropped.
@@ -45,7 +54,11 @@ impl Fixture {
 
     pub(super) fn with(dir: TempDir, options: Options) -> Result<Self, OpenError> {
         let (store, writer) = Store::open(dir.path(), options)?;
-        Ok(Self { store, writer: Some(start(writer)), dir: Some(dir) })
+        Ok(Self {
+            store,
+            writer: Some(start(writer)),
+            dir: Some(dir),
+        })
     }
 
     /// Opens a copy of the folder, as a power cut at this moment would leave it.
@@ -65,7 +78,9 @@ impl Fixture {
 
     pub(super) fn stop(&mut self) -> Result<(), StoreError> {
         self.store.close();
-        self.writer.take().map_or(Ok(()), |writer| writer.join().unwrap())
+        self.writer
+            .take()
+            .map_or(Ok(()), |writer| writer.join().unwrap())
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -83,7 +98,12 @@ impl Fixture {
 
     /// Persists records. They are on disk when this returns.
     pub(super) async fn persist(&self, records: &[(BlobId, &Record)]) {
-        self.store.persist(persist(records)).await.await.unwrap().unwrap();
+        self.store
+            .persist(persist(records))
+            .await
+            .await
+            .unwrap()
+            .unwrap();
     }
 
     /// Waits until everything queued before is committed and its files are unlinked.
@@ -93,11 +113,14 @@ impl Fixture {
         self.persist(&[]).await;
     }
 
-    /// Puts everything but one small row into the tables: a change longer than half of the journal does not fit into
-    /// it.
+    /// Puts everything but one small row into the tables: a change longer than half of the journal
+    /// does not fit into it.
     pub(super) async fn fill_tables(&self) {
         for contacts in [vec!["a".repeat(super::journal::CAPACITY / 2)], vec![]] {
-            let change = Persist { contacts: Some(contacts), ..persist(&[]) };
+            let change = Persist {
+                contacts: Some(contacts),
+                ..persist(&[])
+            };
             self.store.persist(change).await.await.unwrap().unwrap();
         }
     }
@@ -114,7 +137,10 @@ impl Fixture {
 
 impl Store {
     /// Queues a change, and waits for room.
-    pub(crate) async fn persist(&self, persist: Persist) -> oneshot::Receiver<Result<(), StoreError>> {
+    pub(crate) async fn persist(
+        &self,
+        persist: Persist,
+    ) -> oneshot::Receiver<Result<(), StoreError>> {
         let (reply, durable) = oneshot::channel();
         self.clone().room().await.persist(persist, reply);
         durable
@@ -125,29 +151,44 @@ impl Store {
 pub(super) fn bytes(store: &Store, hash: ContentHash) -> Option<Vec<u8>> {
     match store.payload(hash).unwrap()? {
         super::PayloadReader::Inline(bytes) => Some(bytes.to_vec()),
-        super::PayloadReader::File(file) => match file.read(0, usize::try_from(file.size()).unwrap()) {
-            Ok(bytes) => Some(bytes.to_vec()),
-            Err(super::ReadError::Damaged) => None,
-            Err(super::ReadError::Local(error)) => panic!("{error}"),
-        },
+        super::PayloadReader::File(file) => {
+            match file.read(0, usize::try_from(file.size()).unwrap()) {
+                Ok(bytes) => Some(bytes.to_vec()),
+                Err(super::ReadError::Damaged) => None,
+                Err(super::ReadError::Local(error)) => panic!("{error}"),
+            }
+        }
     }
 }
 
 impl Drop for Fixture {
     fn drop(&mut self) {
-        assert!(self.stop().is_ok() || std::thread::panicking(), "the writer ended with an error");
+        assert!(
+            self.stop().is_ok() || std::thread::panicking(),
+            "the writer ended with an error"
+        );
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a test has no app to make its threads")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test has no app to make its threads"
+)]
 pub(super) fn start(writer: Writer) -> JoinHandle<Result<(), StoreError>> {
-    std::thread::Builder::new().spawn(move || writer.run()).unwrap()
+    std::thread::Builder::new()
+        .spawn(move || writer.run())
+        .unwrap()
 }
 
 /// The files below a folder, in order.
 pub(super) fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = walkdir::WalkDir::new(folder).sort_by_file_name();
-    entries.into_iter().map(Result::unwrap).filter(|entry| entry.file_type().is_file()).map(walkdir::DirEntry::into_path).collect()
+    entries
+        .into_iter()
+        .map(Result::unwrap)
+        .filter(|entry| entry.file_type().is_file())
+        .map(walkdir::DirEntry::into_path)
+        .collect()
 }
 
 pub(super) fn copy_dir(from: &Path, to: &Path) {
@@ -164,7 +205,11 @@ pub(super) fn copy_dir(from: &Path, to: &Path) {
 
 /// Flips a bit of a file.
 pub(super) fn flip(path: &Path, offset: u64) {
-    let file = std::fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
+    let file = std::fs::OpenOptions::new()
+        .read(true)
+        .write(true)
+        .open(path)
+        .unwrap();
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).unwrap();
     file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
@@ -173,7 +218,10 @@ pub(super) fn flip(path: &Path, offset: u64) {
 /// Returns `size` bytes that do not repeat from group to group.
 pub(super) fn noise(size: usize, seed: u8) -> Vec<u8> {
     let mut bytes = vec![0; size];
-    blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut bytes);
+    blake3::Hasher::new()
+        .update(&[seed])
+        .finalize_xof()
+        .fill(&mut bytes);
     bytes
 }
 
@@ -193,7 +241,10 @@ pub(super) fn content(bytes: &[u8], name: Option<&str>) -> Content {
         list: Default::default(),
         size: bytes.len() as u64,
         media_type: "text/plain".into(),
-        kind: PayloadKind::Blob(Blob { file_name: name.map(Into::into), ..Blob::default() }),
+        kind: PayloadKind::Blob(Blob {
+            file_name: name.map(Into::into),
+            ..Blob::default()
+        }),
     })
 }
 
@@ -214,5 +265,8 @@ pub(super) fn persist(records: &[(BlobId, &Record)]) -> Persist {
         record: (*record).clone(),
         state: hasher.state(record),
     };
-    Persist { records: records.iter().map(change).collect(), ..Persist::default() }
+    Persist {
+        records: records.iter().map(change).collect(),
+        ..Persist::default()
+    }
 }

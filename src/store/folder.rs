@@ -1,5 +1,5 @@
-//! Manages the data folder, which holds all files of a node. This module locks the folder, checks its format version
-//! and cluster name, and defines where each file is stored.
+//! Manages the data folder, which holds all files of a node. This module locks the folder, checks
+//! its format version and cluster name, and defines where each file is stored.
 //!
 //! ```text
 //! DIR/store.json     the format file; it is checked before anything else is touched
@@ -21,9 +21,10 @@
 //! DIR/tmp/           uploads in progress; emptied at startup
 //! ```
 //!
-//! 1. A folder of another cluster or of an unsupported format is refused before anything is written to it.
-//! 2. A new database is created in `tmp/` and renamed when it is complete, so a crash during the first start is
-//!    harmless.
+//! 1. A folder of another cluster or of an unsupported format is refused before anything is written
+//!    to it.
+//! 2. A new database is created in `tmp/` and renamed when it is complete, so a crash during the
+//!    first start is harmless.
 
 pub mod checked_json;
 pub(super) mod faults;
@@ -84,7 +85,8 @@ pub enum OpenError {
     },
     /// It belongs to a node of another cluster.
     #[error(
-        "the data folder belongs to the cluster {found:?}, not to {wanted:?}; pass --cluster {found:?}, or choose another folder with --data"
+        "the data folder belongs to the cluster {found:?}, not to {wanted:?}; pass --cluster \
+         {found:?}, or choose another folder with --data"
     )]
     OtherCluster {
         /// The cluster it belongs to.
@@ -94,8 +96,8 @@ pub enum OpenError {
     },
     /// It belongs to a node of another closed network or owner than the invitation or the secret.
     #[error(
-        "this data folder belongs to a different closed network or owner than the invitation or the secret does; use \
-         those of its network, or choose another folder with --data"
+        "this data folder belongs to a different closed network or owner than the invitation or \
+         the secret does; use those of its network, or choose another folder with --data"
     )]
     OtherNetwork,
     /// It belongs to an open network, and the options refuse such a folder.
@@ -103,13 +105,15 @@ pub enum OpenError {
     OpenNetwork,
     /// It has blobs, and the invitation is for a node of a guest.
     #[error(
-        "this data folder already contains blobs, but a node that joins with a guest invitation must start empty; \
-         choose an empty folder with --data"
+        "this data folder already contains blobs, but a node that joins with a guest invitation \
+         must start empty; choose an empty folder with --data"
     )]
     NotEmpty,
     /// The node cannot replace its key.
     #[error(
-        "--new-key works only for members of a closed network, and at most {MAX_SUCCESSORS} times per node; `gossip-cdn restore --in-place` gives this node a new identity and keeps its blobs"
+        "--new-key works only for members of a closed network, and at most {MAX_SUCCESSORS} times \
+         per node; `gossip-cdn restore --in-place` gives this node a new identity and keeps its \
+         blobs"
     )]
     NoSuccessor,
     /// A file or folder cannot be made, read or written.
@@ -171,15 +175,28 @@ impl Folder {
         check(dir, cluster)?;
         at(dir, make_dir(dir))?;
         let path = dir.join("lock");
-        let lock = at(&path, OpenOptions::new().create(true).append(true).open(&path))?;
+        let lock = at(
+            &path,
+            OpenOptions::new().create(true).append(true).open(&path),
+        )?;
         match lock.try_lock() {
             Ok(()) => (),
-            Err(TryLockError::WouldBlock) => return Err(OpenError::Locked { dir: dir.to_owned() }),
+            Err(TryLockError::WouldBlock) => {
+                return Err(OpenError::Locked {
+                    dir: dir.to_owned(),
+                });
+            }
             Err(TryLockError::Error(source)) => return Err(OpenError::Io { path, source }),
         }
-        // Check again: another process may have written a format file between the first check and the lock.
+        // Check again: another process may have written a format file between the first check and
+        // the lock.
         let has_format_file = check(dir, cluster)?;
-        let folder = Self { dir: dir.to_owned(), disk: Disk::of_folder(dir, faults.clone()), faults, _lock: lock };
+        let folder = Self {
+            dir: dir.to_owned(),
+            disk: Disk::of_folder(dir, faults.clone()),
+            faults,
+            _lock: lock,
+        };
         at(dir, folder.disk.prepare())?;
         if !has_format_file {
             at(dir, folder.write_format_file(cluster))?;
@@ -209,7 +226,10 @@ impl Folder {
 
     /// Gives the database its name, durably.
     pub(super) fn publish_database(&self) -> io::Result<()> {
-        fs::rename(sums_path(&self.temporary_database()), sums_path(&self.database()))?;
+        fs::rename(
+            sums_path(&self.temporary_database()),
+            sums_path(&self.database()),
+        )?;
         fs::rename(self.temporary_database(), self.database())?;
         sync_dir(&self.dir)
     }
@@ -220,12 +240,19 @@ impl Folder {
     }
 
     /// Removes the payload files for which `known` returns false.
-    pub(super) fn sweep<E: From<io::Error>>(&self, known: impl Fn(ContentHash) -> Result<bool, E>) -> Result<(), E> {
+    pub(super) fn sweep<E: From<io::Error>>(
+        &self,
+        known: impl Fn(ContentHash) -> Result<bool, E>,
+    ) -> Result<(), E> {
         for byte in 0..=u8::MAX {
             let Shelf { files, trees } = self.disk.shelf(byte)?;
             for hash in files.union(&trees) {
                 if !known(*hash)? {
-                    self.disk.remove(Removal { hash: *hash, size: None, reason: Reason::Unnamed });
+                    self.disk.remove(Removal {
+                        hash: *hash,
+                        size: None,
+                        reason: Reason::Unnamed,
+                    });
                 }
             }
         }
@@ -244,7 +271,13 @@ impl Folder {
 
     fn write_format_file(&self, cluster: &str) -> io::Result<()> {
         let format_file = self.disk.temporary()?;
-        format_file.file.write(0, &serde_json::to_vec(&FormatFile { format: FORMAT, cluster: cluster.to_owned() })?)?;
+        format_file.file.write(
+            0,
+            &serde_json::to_vec(&FormatFile {
+                format: FORMAT,
+                cluster: cluster.to_owned(),
+            })?,
+        )?;
         format_file.keep(&self.dir, FORMAT_FILE)
     }
 }
@@ -257,15 +290,28 @@ fn check(dir: &Path, cluster: &str) -> Result<bool, OpenError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(source) => return Err(OpenError::Io { path, source }),
     };
-    let format_file: FormatFile = at(&path, serde_json::from_slice(&json).map_err(io::Error::from))?;
+    let format_file: FormatFile = at(
+        &path,
+        serde_json::from_slice(&json).map_err(io::Error::from),
+    )?;
     if format_file.format > FORMAT {
-        return Err(OpenError::NewerFormat { dir: dir.to_owned(), found: format_file.format, ours: FORMAT });
+        return Err(OpenError::NewerFormat {
+            dir: dir.to_owned(),
+            found: format_file.format,
+            ours: FORMAT,
+        });
     }
     if format_file.format < FORMAT {
-        return Err(OpenError::OlderFormat { dir: dir.to_owned(), found: format_file.format });
+        return Err(OpenError::OlderFormat {
+            dir: dir.to_owned(),
+            found: format_file.format,
+        });
     }
     if format_file.cluster != cluster {
-        return Err(OpenError::OtherCluster { found: format_file.cluster, wanted: cluster.to_owned() });
+        return Err(OpenError::OtherCluster {
+            found: format_file.cluster,
+            wanted: cluster.to_owned(),
+        });
     }
     Ok(true)
 }
@@ -273,7 +319,10 @@ fn check(dir: &Path, cluster: &str) -> Result<bool, OpenError> {
 /// The cluster that an existing folder belongs to.
 pub(super) fn cluster_of(dir: &Path) -> Result<String, OpenError> {
     let path = format_file_path(dir);
-    at(&path, fs::read(&path).and_then(|json| Ok(serde_json::from_slice::<FormatFile>(&json)?.cluster)))
+    at(
+        &path,
+        fs::read(&path).and_then(|json| Ok(serde_json::from_slice::<FormatFile>(&json)?.cluster)),
+    )
 }
 
 pub(super) fn format_file_path(dir: &Path) -> PathBuf {
@@ -281,7 +330,10 @@ pub(super) fn format_file_path(dir: &Path) -> PathBuf {
 }
 
 pub(super) fn at<T>(path: &Path, result: io::Result<T>) -> Result<T, OpenError> {
-    result.map_err(|source| OpenError::Io { path: path.to_owned(), source })
+    result.map_err(|source| OpenError::Io {
+        path: path.to_owned(),
+        source,
+    })
 }
 
 /// Creates a folder and its parents durably. Only the owner may enter it: it holds a private key.
@@ -289,7 +341,10 @@ pub(super) fn make_dir(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let parent = path
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
     make_dir(parent)?;
     DirBuilder::new().mode(0o700).create(path)?;
     sync_dir(parent)
@@ -299,7 +354,12 @@ pub(super) fn make_dir(path: &Path) -> io::Result<()> {
 #[cfg(target_os = "linux")]
 pub(super) fn punch_hole(file: &File, offset: u64, length: u64) -> io::Result<()> {
     use rustix::fs::{FallocateFlags, fallocate};
-    Ok(fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, length)?)
+    Ok(fallocate(
+        file,
+        FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
+        offset,
+        length,
+    )?)
 }
 
 #[cfg(not(target_os = "linux"))]

@@ -1,9 +1,11 @@
 //! Receives large payloads (blob contents) from other nodes, in downloads that can be resumed.
 //!
-//! 1. Bytes are verified against the payload's Merkle tree in groups of 16 KiB. Only verified groups are written,
-//!    counted and shown to readers.
-//! 2. Verified bytes are kept, so another transfer can resume from them, even after a restart ([`arrivals`]).
-//! 3. A transfer asks one peer for one missing part after the other ([`progress`]), and then makes the payload durable.
+//! 1. Bytes are verified against the payload's Merkle tree in groups of 16 KiB. Only verified
+//!    groups are written, counted and shown to readers.
+//! 2. Verified bytes are kept, so another transfer can resume from them, even after a restart
+//!    ([`arrivals`]).
+//! 3. A transfer asks one peer for one missing part after the other ([`progress`]), and then makes
+//!    the payload durable.
 
 pub(super) mod arrivals;
 pub(super) mod arriving;
@@ -30,15 +32,18 @@ use super::payloads::tree::{BLOCK, TREELESS_MAX, chunks};
 use super::writer::queue::{PayloadRow, Request};
 use super::{INLINE_MAX, Shared, Store, Stripe};
 
-/// After so many bytes, a transfer turns to a reader that waits elsewhere, and a throttled one pauses.
+/// After so many bytes, a transfer turns to a reader that waits elsewhere, and a throttled one
+/// pauses.
 const STRIDE: u64 = 4 << 20;
 
 /// Payload bytes from other nodes, since the start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TrafficCounts {
-    /// Bytes of all bodies that carried payloads, with their framing and their proofs, whether they were kept or not.
+    /// Bytes of all bodies that carried payloads, with their framing and their proofs, whether they
+    /// were kept or not.
     pub received: u64,
-    /// Bytes of payloads that were verified and kept. `received / kept` is how many bytes one kept byte cost.
+    /// Bytes of payloads that were verified and kept. `received / kept` is how many bytes one kept
+    /// byte cost.
     pub kept: u64,
     /// Bytes of payloads that matched their hash, but were here already.
     pub redundant: u64,
@@ -46,7 +51,8 @@ pub struct TrafficCounts {
     pub wrong: u64,
     /// Parts of large payloads that were completed.
     pub parts: u64,
-    /// Bytes of payloads that an earlier run left, that were verified, and that were not fetched again.
+    /// Bytes of payloads that an earlier run left, that were verified, and that were not fetched
+    /// again.
     pub resumed: u64,
     /// Shards that were computed for this node, instead of being copied from another one.
     pub computed_shards: u64,
@@ -81,16 +87,20 @@ pub enum Next {
 }
 
 impl Store {
-    /// Begins a transfer of a large payload that continues where earlier ones stopped. Fails if the payload is
-    /// arriving in another size, or if there is no room for its missing bytes. Blocks while it reads what an earlier run
-    /// left of the payload.
+    /// Begins a transfer of a large payload that continues where earlier ones stopped. Fails if the
+    /// payload is arriving in another size, or if there is no room for its missing bytes. Blocks
+    /// while it reads what an earlier run left of the payload.
     pub fn incoming(&self, hash: ContentHash, size: u64) -> Result<Incoming, StoreError> {
         let arrival = self.shared.arrivals.join(&self.shared, hash, size)?;
-        Ok(Incoming { shared: Arc::clone(&self.shared), arrival })
+        Ok(Incoming {
+            shared: Arc::clone(&self.shared),
+            arrival,
+        })
     }
 }
 
-/// One transfer of a large payload. When it is dropped, its verified bytes stay for later transfers.
+/// One transfer of a large payload. When it is dropped, its verified bytes stay for later
+/// transfers.
 pub struct Incoming {
     shared: Arc<Shared>,
     arrival: Arc<Arrival>,
@@ -114,7 +124,11 @@ impl Incoming {
         match state.progress.next() {
             None => Next::Whole,
             Some(_) if self.arrival.is_pointless(&state) => Next::Over,
-            Some(range) => Next::Part(Part { shared: Arc::clone(&self.shared), arrival: Arc::clone(&self.arrival), range }),
+            Some(range) => Next::Part(Part {
+                shared: Arc::clone(&self.shared),
+                arrival: Arc::clone(&self.arrival),
+                range,
+            }),
         }
     }
 
@@ -144,12 +158,20 @@ impl Incoming {
         }
         if !self.is_complete() {
             let here = self.shared.holds(self.arrival.hash)?;
-            return if here { Ok(()) } else { Err(PutError::Incomplete) };
+            return if here {
+                Ok(())
+            } else {
+                Err(PutError::Incomplete)
+            };
         }
-        // This runs to its end on the blocking pool, so that a caller who gives up leaves nothing half done.
+        // This runs to its end on the blocking pool, so that a caller who gives up leaves nothing
+        // half done.
         let durable = spawn_blocking(move || {
-            // After a failure only one of the two files may have its final name. The next transfer begins anew.
-            let result = self.make_durable().inspect_err(|_| self.shared.arrivals.forget(self.arrival.hash));
+            // After a failure only one of the two files may have its final name. The next transfer
+            // begins anew.
+            let result = self
+                .make_durable()
+                .inspect_err(|_| self.shared.arrivals.forget(self.arrival.hash));
             *placed = result.is_ok();
             result
         });
@@ -157,18 +179,35 @@ impl Incoming {
     }
 
     fn make_durable(&self) -> Result<(), PutError> {
-        let Self { shared, arrival, .. } = self;
+        let Self {
+            shared, arrival, ..
+        } = self;
         let (hash, size) = (arrival.hash, arrival.size);
         let row = if size > INLINE_MAX as u64 {
-            let placed = shared.place(hash, size, &arrival.data, Some(&arrival.outboard).filter(|_| size > TREELESS_MAX as u64));
-            placed.map_err(|error| if arrival.data.disk().is_further() { PutError::Incomplete } else { error.into() })?
+            let placed = shared.place(
+                hash,
+                size,
+                &arrival.data,
+                Some(&arrival.outboard).filter(|_| size > TREELESS_MAX as u64),
+            );
+            placed.map_err(|error| {
+                if arrival.data.disk().is_further() {
+                    PutError::Incomplete
+                } else {
+                    error.into()
+                }
+            })?
         } else {
             let mut bytes = vec![0; usize::try_from(size).map_err(io::Error::other)?];
             arrival.data.file.read_exact_at(0, &mut bytes)?;
             PayloadRow::small(shared, hash, bytes.into())
         };
-        let row = PayloadRow { is_cache: shared.space.is_for_cache(hash), ..row };
-        Ok(Handle::current().block_on(shared.queue.ask(|reply| Request::Payload(row, Some(reply))))?)
+        let row = PayloadRow {
+            is_cache: shared.space.is_for_cache(hash),
+            ..row
+        };
+        Ok(Handle::current()
+            .block_on(shared.queue.ask(|reply| Request::Payload(row, Some(reply))))?)
     }
 }
 
@@ -181,7 +220,10 @@ pub struct Part {
 
 impl std::fmt::Debug for Part {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Part").field("hash", &self.arrival.hash).field("range", &self.range).finish_non_exhaustive()
+        f.debug_struct("Part")
+            .field("hash", &self.arrival.hash)
+            .field("range", &self.range)
+            .finish_non_exhaustive()
     }
 }
 
@@ -194,10 +236,14 @@ impl Part {
     /// Only its beginning, for a transfer that must not send long bursts.
     #[must_use]
     pub fn shortened(self) -> Self {
-        Self { range: self.range.start..self.range.end.min(self.range.start + STRIDE), ..self }
+        Self {
+            range: self.range.start..self.range.end.min(self.range.start + STRIDE),
+            ..self
+        }
     }
 
-    /// Takes a holder's bao encoding of [`Self::range`]. Ends early if other bytes have become more urgent. Blocks.
+    /// Takes a holder's bao encoding of [`Self::range`]. Ends early if other bytes have become more
+    /// urgent. Blocks.
     pub fn receive(&self, encoded: impl Read) -> Result<(), ReceiveError> {
         let mut sink = Sink::new(&self.shared, &self.arrival, self.range.start);
         let decoded = self.decode(&self.range, encoded, &mut sink);
@@ -213,10 +259,24 @@ impl Part {
         sink.flush().map_err(|error| self.unwritten(error))
     }
 
-    fn decode(&self, range: &Range<u64>, encoded: impl Read, sink: &mut Sink<'_>) -> Result<(), ReceiveError> {
-        let Arrival { hash, size, outboard, .. } = &*self.arrival;
+    fn decode(
+        &self,
+        range: &Range<u64>,
+        encoded: impl Read,
+        sink: &mut Sink<'_>,
+    ) -> Result<(), ReceiveError> {
+        let Arrival {
+            hash,
+            size,
+            outboard,
+            ..
+        } = &*self.arrival;
         let (ranges, tree) = (chunks(range), BaoTree::new(*size, BLOCK));
-        let mut outboard = PostOrderOutboard { root: hash.0.into(), tree, data: outboard.file.clone() };
+        let mut outboard = PostOrderOutboard {
+            root: hash.0.into(),
+            tree,
+            data: outboard.file.clone(),
+        };
         for item in DecodeResponseIter::new(hash.0.into(), tree, encoded, &ranges) {
             let written = match item.map_err(|error| self.received(&error))? {
                 BaoContentItem::Parent(parent) => outboard.save(parent.node, &parent.pair),
@@ -228,13 +288,21 @@ impl Part {
         Ok(())
     }
 
-    /// Whether to break off before that offset, because a reader waits for bytes that are not about to come.
+    /// Whether to break off before that offset, because a reader waits for bytes that are not about
+    /// to come.
     fn gives_way_at(&self, offset: u64) -> bool {
-        let is_due = offset > self.range.start && (offset - self.range.start).is_multiple_of(STRIDE);
-        is_due && self.arrival.state().progress.is_awaited_only_outside(self.range.start..offset + STRIDE)
+        let is_due =
+            offset > self.range.start && (offset - self.range.start).is_multiple_of(STRIDE);
+        is_due
+            && self
+                .arrival
+                .state()
+                .progress
+                .is_awaited_only_outside(self.range.start..offset + STRIDE)
     }
 
-    /// After an error of a further disk, the next transfer begins again on the disk that is best then.
+    /// After an error of a further disk, the next transfer begins again on the disk that is best
+    /// then.
     fn unwritten(&self, error: io::Error) -> ReceiveError {
         if !self.arrival.data.disk().is_further() {
             return ReceiveError::Local(error);
@@ -248,7 +316,9 @@ impl Part {
         let wrong = match error {
             DecodeError::ParentHashMismatch(_) => 64,
             DecodeError::LeafHashMismatch(_) => GROUP,
-            DecodeError::ParentNotFound(_) | DecodeError::LeafNotFound(_) | DecodeError::Io(_) => return ReceiveError::Ended,
+            DecodeError::ParentNotFound(_) | DecodeError::LeafNotFound(_) | DecodeError::Io(_) => {
+                return ReceiveError::Ended;
+            }
         };
         self.shared.traffic.lock().wrong += wrong;
         ReceiveError::WrongBytes
@@ -268,7 +338,9 @@ mod tests {
     use super::*;
 
     fn read(file: &crate::FileReader, length: u64) -> Vec<u8> {
-        file.read(0, usize::try_from(length).unwrap()).unwrap().to_vec()
+        file.read(0, usize::try_from(length).unwrap())
+            .unwrap()
+            .to_vec()
     }
 
     impl Incoming {
@@ -303,7 +375,8 @@ mod tests {
         encoded
     }
 
-    /// The first half of the encoding of a payload of [`SIZE`], as if its holder died in the middle.
+    /// The first half of the encoding of a payload of [`SIZE`], as if its holder died in the
+    /// middle.
     fn half(holder: &Fixture, hash: ContentHash) -> Vec<u8> {
         let mut whole = encoded(holder, hash, 0..SIZE);
         whole.truncate(whole.len() / 2);
@@ -342,16 +415,31 @@ mod tests {
         assert_eq!(node.store.missing(None, 9).unwrap().len(), 1);
         let (first, short) = (begin(&node, hash, LARGE), encoded(&holder, hash, 0..PART));
         assert_eq!(part(&first).range(), 0..PART);
-        assert!(matches!(part(&first).receive(&short[..short.len() / 2]), Err(ReceiveError::Ended)));
+        assert!(matches!(
+            part(&first).receive(&short[..short.len() / 2]),
+            Err(ReceiveError::Ended)
+        ));
         let here = first.received();
         drop(first);
-        assert_eq!(part(&begin(&node, hash, LARGE)).range(), here..PART, "what was verified is not asked for again");
+        assert_eq!(
+            part(&begin(&node, hash, LARGE)).range(),
+            here..PART,
+            "what was verified is not asked for again"
+        );
         bring_all(&holder, &node, hash, LARGE).await;
         assert!(node.bytes(hash) == Some(bytes));
         assert_eq!(node.store.missing(None, 9).unwrap(), []);
         assert!(node.files("partial").is_empty());
         let traffic = node.store.traffic();
-        assert_eq!((traffic.kept, traffic.redundant, traffic.wrong, traffic.parts), (LARGE, 0, 0, 2));
+        assert_eq!(
+            (
+                traffic.kept,
+                traffic.redundant,
+                traffic.wrong,
+                traffic.parts
+            ),
+            (LARGE, 0, 0, 2)
+        );
 
         // A node that received a payload in parts is a holder like any other, also after a crash.
         let node = node.after_a_crash();
@@ -368,9 +456,14 @@ mod tests {
         let late = begin(&node, hash, SIZE);
         let whole = part(&late);
         bring_all(&holder, &node, hash, SIZE).await;
-        whole.receive(&encoded(&holder, hash, whole.range())[..]).unwrap();
+        whole
+            .receive(&encoded(&holder, hash, whole.range())[..])
+            .unwrap();
         late.finish().await.unwrap();
-        assert_eq!((node.store.traffic().kept, node.store.traffic().redundant), (SIZE, SIZE));
+        assert_eq!(
+            (node.store.traffic().kept, node.store.traffic().redundant),
+            (SIZE, SIZE)
+        );
         assert!(node.bytes(hash) == Some(bytes));
     }
 
@@ -381,20 +474,33 @@ mod tests {
         let (holder, node) = two_nodes(&bytes).await;
         let good = encoded(&holder, hash, 0..SIZE);
         let at = usize::try_from(5 * GROUP).unwrap();
-        let fifth = good.windows(64).position(|window| *window == bytes[at..at + 64]).unwrap();
+        let fifth = good
+            .windows(64)
+            .position(|window| *window == bytes[at..at + 64])
+            .unwrap();
         let mut bad = good.clone();
         bad[fifth + 70] ^= 1;
         let incoming = begin(&node, hash, SIZE);
-        assert!(matches!(part(&incoming).receive(&bad[..]), Err(ReceiveError::WrongBytes)));
+        assert!(matches!(
+            part(&incoming).receive(&bad[..]),
+            Err(ReceiveError::WrongBytes)
+        ));
         assert_eq!(incoming.received(), 5 * GROUP);
-        assert!(matches!(part(&incoming).receive(&self::bytes(SIZE, 9)[..]), Err(ReceiveError::WrongBytes)));
+        assert!(matches!(
+            part(&incoming).receive(&self::bytes(SIZE, 9)[..]),
+            Err(ReceiveError::WrongBytes)
+        ));
         let rest = part(&incoming);
         assert_eq!(rest.range(), 5 * GROUP..SIZE);
-        rest.receive(&encoded(&holder, hash, rest.range())[..]).unwrap();
+        rest.receive(&encoded(&holder, hash, rest.range())[..])
+            .unwrap();
         drop(rest);
         incoming.finish().await.unwrap();
         assert!(node.bytes(hash) == Some(bytes));
-        assert_eq!((node.store.traffic().kept, node.store.traffic().wrong), (SIZE, GROUP + 64));
+        assert_eq!(
+            (node.store.traffic().kept, node.store.traffic().wrong),
+            (SIZE, GROUP + 64)
+        );
     }
 
     #[tokio::test]
@@ -404,15 +510,32 @@ mod tests {
         let (holder, node) = two_nodes(&bytes).await;
         for size in [1, SIZE - 1, SIZE + 1, 2 * SIZE] {
             let incoming = begin(&node, hash, size);
-            assert!(part(&incoming).receive(&encoded(&holder, hash, 0..SIZE)[..]).is_err(), "{size}");
-            assert!(matches!(incoming.finish().await, Err(PutError::Incomplete)), "{size}");
+            assert!(
+                part(&incoming)
+                    .receive(&encoded(&holder, hash, 0..SIZE)[..])
+                    .is_err(),
+                "{size}"
+            );
+            assert!(
+                matches!(incoming.finish().await, Err(PutError::Incomplete)),
+                "{size}"
+            );
         }
-        assert!(matches!(begin(&node, hash, 0).finish().await, Err(PutError::Incomplete)));
+        assert!(matches!(
+            begin(&node, hash, 0).finish().await,
+            Err(PutError::Incomplete)
+        ));
         assert!(!node.store.holds(hash).unwrap());
         let incoming = begin(&node, hash, SIZE);
-        assert!(node.store.incoming(hash, SIZE + 1).is_err(), "one size at a time");
+        assert!(
+            node.store.incoming(hash, SIZE + 1).is_err(),
+            "one size at a time"
+        );
         drop(incoming);
-        assert!(node.files("partial").is_empty(), "a transfer that brought nothing leaves nothing");
+        assert!(
+            node.files("partial").is_empty(),
+            "a transfer that brought nothing leaves nothing"
+        );
     }
 
     #[tokio::test]
@@ -421,12 +544,17 @@ mod tests {
         let hash = ContentHash::of(&bytes);
         let (holder, node) = two_nodes(&bytes).await;
         let incoming = begin(&node, hash, LARGE);
-        part(&incoming).receive(&encoded(&holder, hash, 0..PART)[..]).unwrap();
+        part(&incoming)
+            .receive(&encoded(&holder, hash, 0..PART)[..])
+            .unwrap();
         // The damaged group is found, whatever part of the tree was written.
         let crashed = node.after_a_crash();
         let files = crashed.files("partial");
         assert_eq!(files.len(), 2);
-        let data = std::fs::OpenOptions::new().write(true).open(&files[0]).unwrap();
+        let data = std::fs::OpenOptions::new()
+            .write(true)
+            .open(&files[0])
+            .unwrap();
         data.write_all_at(&[0; 10], 3 * GROUP).unwrap();
         let sent = bring_all(&holder, &crashed, hash, LARGE).await;
         let missing = LARGE - PART + GROUP;
@@ -446,7 +574,9 @@ mod tests {
         holder.drain().await;
         for hash in [hash, stranger.hash] {
             let incoming = begin(&node, hash, SIZE);
-            part(&incoming).receive(&half(&holder, hash)[..]).unwrap_err();
+            part(&incoming)
+                .receive(&half(&holder, hash)[..])
+                .unwrap_err();
         }
         assert_eq!(node.files("partial").len(), 4);
         let node = node.reopened();
@@ -454,7 +584,12 @@ mod tests {
         let incoming = begin(&node, hash, SIZE);
         assert!(incoming.received() > SIZE / 3);
         drop(incoming);
-        let deleted = write(&node.store.blob(blob(1)).unwrap().unwrap(), 1, 9, Content::Tombstone);
+        let deleted = write(
+            &node.store.blob(blob(1)).unwrap().unwrap(),
+            1,
+            9,
+            Content::Tombstone,
+        );
         node.persist(&[(blob(1), &deleted)]).await;
         assert!(node.files("partial").is_empty());
     }
@@ -464,7 +599,9 @@ mod tests {
         let bytes = bytes(SIZE, 1);
         let hash = ContentHash::of(&bytes);
         let (holder, node) = two_nodes(&bytes).await;
-        part(&begin(&node, hash, SIZE)).receive(&half(&holder, hash)[..]).unwrap_err();
+        part(&begin(&node, hash, SIZE))
+            .receive(&half(&holder, hash)[..])
+            .unwrap_err();
         assert_eq!(begin(&node, hash, 2 * SIZE).received(), 0);
         let node = node.reopened();
         bring_all(&holder, &node, hash, SIZE).await;
@@ -474,7 +611,12 @@ mod tests {
     #[tokio::test]
     async fn a_payload_for_which_there_is_no_room_is_not_begun() {
         let fixture = Fixture::new();
-        assert!(fixture.store.incoming(ContentHash([1; 32]), u64::MAX / 2).is_err());
+        assert!(
+            fixture
+                .store
+                .incoming(ContentHash([1; 32]), u64::MAX / 2)
+                .is_err()
+        );
         assert!(fixture.files("partial").is_empty());
     }
 
@@ -489,7 +631,9 @@ mod tests {
         let transfer = async {
             let short = encoded(&holder, hash, 0..SIZE);
             let incoming = begin(&node, hash, SIZE);
-            part(&incoming).receive(&short[..short.len() / 2]).unwrap_err();
+            part(&incoming)
+                .receive(&short[..short.len() / 2])
+                .unwrap_err();
             incoming
         };
         let (mut reader, incoming) = futures_util::future::join(reader, transfer).await;
@@ -497,7 +641,9 @@ mod tests {
         let verified = reader.wait_beyond(0).await.unwrap();
         assert_eq!(verified, incoming.received());
         assert!(bytes.starts_with(&read(&reader.file(), verified)));
-        part(&incoming).receive(&encoded(&holder, hash, verified..SIZE)[..]).unwrap();
+        part(&incoming)
+            .receive(&encoded(&holder, hash, verified..SIZE)[..])
+            .unwrap();
         assert_eq!(reader.wait_beyond(verified).await, Ok(SIZE));
         incoming.finish().await.unwrap();
         assert!(node.store.arriving(hash).is_none());
@@ -512,10 +658,15 @@ mod tests {
         let (holder, node) = two_nodes(&bytes).await;
         let incoming = begin(&node, hash, SIZE);
         let short = encoded(&holder, hash, 0..SIZE);
-        part(&incoming).receive(&short[..short.len() / 2]).unwrap_err();
+        part(&incoming)
+            .receive(&short[..short.len() / 2])
+            .unwrap_err();
         incoming.arrival.data.file.write(0, &[!bytes[0]]).unwrap();
         let file = node.store.arriving(hash).unwrap().file();
-        assert!(matches!(file.read(0, 1), Err(crate::ReadError::Damaged)) && file.read_if_cached(0, 1).is_none());
+        assert!(
+            matches!(file.read(0, 1), Err(crate::ReadError::Damaged))
+                && file.read_if_cached(0, 1).is_none()
+        );
         assert_eq!(file.read(GROUP, 1).unwrap()[0], bytes[16 << 10]);
     }
 
@@ -531,10 +682,16 @@ mod tests {
             tokio::task::yield_now().await;
             let awaited = part(&incoming);
             assert_eq!(awaited.range(), 15 * GROUP..SIZE);
-            awaited.receive(&encoded(&holder, hash, awaited.range())[..]).unwrap();
+            awaited
+                .receive(&encoded(&holder, hash, awaited.range())[..])
+                .unwrap();
         };
         assert_eq!(futures_util::future::join(read, fetch).await.0, Ok(SIZE));
-        assert_eq!(part(&incoming).range(), 0..15 * GROUP, "and then the lowest again");
+        assert_eq!(
+            part(&incoming).range(),
+            0..15 * GROUP,
+            "and then the lowest again"
+        );
     }
 
     #[tokio::test]
@@ -545,8 +702,13 @@ mod tests {
         let incoming = begin(&node, hash, LARGE);
         let first = part(&incoming);
         incoming.arrival.state().progress.begin_wait(PART - 1);
-        first.receive(&encoded(&holder, hash, first.range())[..]).unwrap();
-        assert_eq!((incoming.received(), part(&incoming).range()), (STRIDE, PART - GROUP..PART));
+        first
+            .receive(&encoded(&holder, hash, first.range())[..])
+            .unwrap();
+        assert_eq!(
+            (incoming.received(), part(&incoming).range()),
+            (STRIDE, PART - GROUP..PART)
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -555,7 +717,10 @@ mod tests {
         let hash = ContentHash([1; 32]);
         let incoming = begin(&node, hash, SIZE);
         let start = tokio::time::Instant::now();
-        assert_eq!(node.store.arriving(hash).unwrap().wait_beyond(0).await, Err(Stalled));
+        assert_eq!(
+            node.store.arriving(hash).unwrap().wait_beyond(0).await,
+            Err(Stalled)
+        );
         assert_eq!(start.elapsed().as_secs(), 30);
         drop(incoming);
     }
@@ -566,12 +731,19 @@ mod tests {
         let hash = ContentHash::of(&bytes);
         let (holder, node) = two_nodes(&bytes).await;
         let incoming = begin(&node, hash, SIZE);
-        part(&incoming).receive(&half(&holder, hash)[..]).unwrap_err();
+        part(&incoming)
+            .receive(&half(&holder, hash)[..])
+            .unwrap_err();
         let mut reader = node.store.arriving(hash).unwrap();
         drop(incoming);
         assert!(node.store.arriving(hash).is_none(), "nobody is at it");
         assert_eq!(node.files("partial").len(), 2);
-        let deleted = write(&node.store.blob(blob(1)).unwrap().unwrap(), 1, 9, Content::Tombstone);
+        let deleted = write(
+            &node.store.blob(blob(1)).unwrap().unwrap(),
+            1,
+            9,
+            Content::Tombstone,
+        );
         node.persist(&[(blob(1), &deleted)]).await;
         assert!(node.files("partial").is_empty());
         let verified = reader.wait_beyond(0).await.unwrap();
@@ -586,9 +758,16 @@ mod tests {
         let (holder, node) = two_nodes(&bytes).await;
         let incoming = begin(&node, hash, SIZE);
         let reader = node.store.arriving(hash).unwrap();
-        let deleted = write(&node.store.blob(blob(1)).unwrap().unwrap(), 1, 9, Content::Tombstone);
+        let deleted = write(
+            &node.store.blob(blob(1)).unwrap().unwrap(),
+            1,
+            9,
+            Content::Tombstone,
+        );
         node.persist(&[(blob(1), &deleted)]).await;
-        part(&incoming).receive(&half(&holder, hash)[..]).unwrap_err();
+        part(&incoming)
+            .receive(&half(&holder, hash)[..])
+            .unwrap_err();
         drop(reader);
         incoming.pointless().await;
         assert!(matches!(incoming.next(), Next::Over));
@@ -611,14 +790,20 @@ mod tests {
             // One group of two arrives: the stream is cut before its end.
             let encoded = encoded(&holder, stored.hash, 0..size);
             let incoming = begin(&node, stored.hash, size);
-            part(&incoming).receive(&encoded[..encoded.len() - 1]).unwrap_err();
+            part(&incoming)
+                .receive(&encoded[..encoded.len() - 1])
+                .unwrap_err();
             hashes.push(stored.hash);
         }
         assert_eq!(node.files("partial").len(), 2 * hashes.len());
         for hash in hashes.into_iter().rev() {
             assert_eq!(begin(&node, hash, size).received(), GROUP);
         }
-        assert_eq!(node.store.traffic().resumed, 3 * GROUP, "three were closed, and read again");
+        assert_eq!(
+            node.store.traffic().resumed,
+            3 * GROUP,
+            "three were closed, and read again"
+        );
     }
 
     #[tokio::test]
@@ -636,7 +821,8 @@ mod tests {
     #[derive(Debug, Clone, Copy)]
     enum Step {
         Begin,
-        /// That many bytes of the next part arrive, the last one perhaps flipped. Then the holder dies.
+        /// That many bytes of the next part arrive, the last one perhaps flipped. Then the holder
+        /// dies.
         Bring(usize, bool),
         /// The node is closed and opened again.
         Restart,
@@ -656,8 +842,8 @@ mod tests {
     proptest! {
         #![proptest_config(crate::fixture::cases(8))]
 
-        /// However transfers begin, lie, die and are restarted: every byte is kept once, no wrong byte is ever kept,
-        /// and the payload ends up whole.
+        /// However transfers begin, lie, die and are restarted: every byte is kept once, no wrong
+        /// byte is ever kept, and the payload ends up whole.
         #[test]
         fn any_history_of_transfers_ends_with_the_payload_and_each_byte_kept_once(steps in steps()) {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

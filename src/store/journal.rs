@@ -1,27 +1,30 @@
-//! The journal is the write-ahead log (WAL). It holds commits that are durable but not yet checkpointed into the
-//! database. Each commit is appended as one record, followed by one fsync.
+//! The journal is the write-ahead log (WAL). It holds commits that are durable but not yet
+//! checkpointed into the database. Each commit is appended as one record, followed by one fsync.
 //!
 //! ```text
 //! record   sequence number (8), length of the body (4), checksum (16), body, zero padding to the end of the block
 //! mark     sequence number of the next record (8), zeros (4), checksum (16), zero padding to the end of the block
 //! ```
 //!
-//! Sizes are in bytes, and integers are big-endian. A record here is an entry of the journal, not the record of a blob.
-//! The checksum is a keyed BLAKE3 hash of the sequence number and the body. The key is secret, so a client or peer
-//! cannot upload bytes that recovery would mistake for a record.
+//! Sizes are in bytes, and integers are big-endian. A record here is an entry of the journal, not
+//! the record of a blob. The checksum is a keyed BLAKE3 hash of the sequence number and the body.
+//! The key is secret, so a client or peer cannot upload bytes that recovery would mistake for a
+//! record.
 //!
-//! 1. A record is durable when its append returns. The file is preallocated with zeros, so an append changes no file
-//!    system metadata.
+//! 1. A record is durable when its append returns. The file is preallocated with zeros, so an
+//!    append changes no file system metadata.
 //! 2. A record is overwritten only after a checkpoint has made its changes durable in the database
-//!    ([`Journal::restart`], [`Journal::release`]). Each record starts a new block of 4 KiB, so an append never
-//!    rewrites a block of an earlier record.
-//! 3. Recovery replays a prefix of the records that includes every acknowledged record. An invalid last record is
-//!    treated as a torn write and erased. An invalid record that is followed by a valid record or by a mark is
-//!    corruption, and recovery fails.
-//! 4. A *commit mark* proves that the records before it were durable. It is written after each fsync, where the next record
-//!    will overwrite it. It is not synced itself, so a power cut may lose it.
-//! 5. The file has a fixed size. Appends go to one half while the other half is checkpointed. A record that is too
-//!    large for one half is refused, and the caller writes it directly to the database.
+//!    ([`Journal::restart`], [`Journal::release`]). Each record starts a new block of 4 KiB, so an
+//!    append never rewrites a block of an earlier record.
+//! 3. Recovery replays a prefix of the records that includes every acknowledged record. An invalid
+//!    last record is treated as a torn write and erased. An invalid record that is followed by a
+//!    valid record or by a mark is corruption, and recovery fails.
+//! 4. A *commit mark* proves that the records before it were durable. It is written after each
+//!    fsync, where the next record will overwrite it. It is not synced itself, so a power cut may
+//!    lose it.
+//! 5. The file has a fixed size. Appends go to one half while the other half is checkpointed. A
+//!    record that is too large for one half is refused, and the caller writes it directly to the
+//!    database.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -37,8 +40,8 @@ const BLOCK: usize = 4096;
 const HEAD: usize = 28;
 /// Bytes of the file.
 pub(super) const CAPACITY: usize = 16 << 20;
-/// If the tables lack more bytes than this while they are taking some, a client's write might soon wait: one half of
-/// the journal is full, and half of the other.
+/// If the tables lack more bytes than this while they are taking some, a client's write might soon
+/// wait: one half of the journal is full, and half of the other.
 pub(super) const BEHIND: u64 = 12 << 20;
 
 /// The journal of a folder, open for appending.
@@ -61,12 +64,25 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// Opens the file, and creates it if it does not exist. Returns the bodies of its records from `sequence` on, which
-    /// the tables lack. New records are appended behind them.
-    pub(super) fn open(path: &Path, key: [u8; 32], sequence: u64, capacity: usize, faults: Faults) -> io::Result<(Self, Vec<Vec<u8>>)> {
+    /// Opens the file, and creates it if it does not exist. Returns the bodies of its records from
+    /// `sequence` on, which the tables lack. New records are appended behind them.
+    pub(super) fn open(
+        path: &Path,
+        key: [u8; 32],
+        sequence: u64,
+        capacity: usize,
+        faults: Faults,
+    ) -> io::Result<(Self, Vec<Vec<u8>>)> {
         // Only the owner may read the file, like the database.
-        let mut file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
-        // After a failed sync, memory may hold writes that never reached the disk. They must not count as durable.
+        let mut file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(path)?;
+        // After a failed sync, memory may hold writes that never reached the disk. They must not
+        // count as durable.
         drop_page_cache(&file);
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
@@ -76,7 +92,17 @@ impl Journal {
             faults.inject(&file, Operation::Sync)?;
             file.sync_all()?;
         }
-        let mut journal = Self { file, key, sequence, offset: 0, start: 0, turned: sequence, first: sequence, capacity, faults };
+        let mut journal = Self {
+            file,
+            key,
+            sequence,
+            offset: 0,
+            start: 0,
+            turned: sequence,
+            first: sequence,
+            capacity,
+            faults,
+        };
         let records = journal.chain(&bytes, sequence);
         journal.sequence += records.len() as u64;
         journal.expect_no_later_record(&bytes)?;
@@ -84,23 +110,30 @@ impl Journal {
         if let Some((place, body)) = records.last() {
             journal.start = place / journal.half() * journal.half();
             journal.offset = place + blocks(body.len());
-            let in_this_half =
-                records.iter().rev().take_while(|(place, _)| (journal.start..journal.start + journal.half()).contains(place));
+            let in_this_half = records.iter().rev().take_while(|(place, _)| {
+                (journal.start..journal.start + journal.half()).contains(place)
+            });
             journal.turned = journal.sequence - in_this_half.count() as u64;
         }
         Ok((journal, records.into_iter().map(|(_, body)| body).collect()))
     }
 
-    /// The records from that sequence on, wherever it is in the file, each with its offset and its body. The next
-    /// record follows directly, or begins one of the halves.
+    /// The records from that sequence on, wherever it is in the file, each with its offset and its
+    /// body. The next record follows directly, or begins one of the halves.
     fn chain(&self, bytes: &[u8], from: u64) -> Vec<(usize, Vec<u8>)> {
         let is_first = |offset: &usize| self.body_at(bytes, *offset, from..=from).is_some();
-        let Some(mut offset) = (0..bytes.len()).step_by(BLOCK).find(is_first) else { return Vec::new() };
+        let Some(mut offset) = (0..bytes.len()).step_by(BLOCK).find(is_first) else {
+            return Vec::new();
+        };
         let (mut records, mut sequence) = (Vec::new(), from);
         loop {
             let places = [offset, 0, self.half()];
-            let found = places.into_iter().find_map(|place| Some((place, self.body_at(bytes, place, sequence..=sequence)?)));
-            let Some((place, body)) = found else { return records };
+            let found = places
+                .into_iter()
+                .find_map(|place| Some((place, self.body_at(bytes, place, sequence..=sequence)?)));
+            let Some((place, body)) = found else {
+                return records;
+            };
             records.push((place, body.to_vec()));
             offset = place + blocks(body.len());
             sequence += 1;
@@ -112,13 +145,19 @@ impl Journal {
     }
 
     /// The body of the record at `offset`, if it is whole and has one of these sequences.
-    fn body_at<'bytes>(&self, bytes: &'bytes [u8], offset: usize, sequences: std::ops::RangeInclusive<u64>) -> Option<&'bytes [u8]> {
+    fn body_at<'bytes>(
+        &self,
+        bytes: &'bytes [u8],
+        offset: usize,
+        sequences: std::ops::RangeInclusive<u64>,
+    ) -> Option<&'bytes [u8]> {
         let (sequence, rest) = bytes.get(offset..)?.split_first_chunk::<8>()?;
         let (length, rest) = rest.split_first_chunk::<4>()?;
         let (checksum, rest) = rest.split_first_chunk::<16>()?;
         let sequence = u64::from_be_bytes(*sequence);
         let body = rest.get(..usize::try_from(u32::from_be_bytes(*length)).ok()?)?;
-        (sequences.contains(&sequence) && self.checksum(sequence, body) == *checksum).then_some(body)
+        (sequences.contains(&sequence) && self.checksum(sequence, body) == *checksum)
+            .then_some(body)
     }
 
     fn checksum(&self, sequence: u64, body: &[u8]) -> [u8; 16] {
@@ -129,48 +168,74 @@ impl Journal {
         half
     }
 
-    /// The head of the mark for all records before `sequence`. It is no valid record, whose body would be empty.
+    /// The head of the mark for all records before `sequence`. It is no valid record, whose body
+    /// would be empty.
     fn mark(&self, sequence: u64) -> Vec<u8> {
-        [&sequence.to_be_bytes()[..], &[0; 4], &self.checksum(sequence, b"commit mark")].concat()
+        [
+            &sequence.to_be_bytes()[..],
+            &[0; 4],
+            &self.checksum(sequence, b"commit mark"),
+        ]
+        .concat()
     }
 
     /// The sequence of the mark at `offset`, if there is one.
     fn mark_at(&self, bytes: &[u8], offset: usize) -> Option<u64> {
-        let head = bytes.get(offset..offset + HEAD).filter(|head| head[8..12] == [0; 4])?;
+        let head = bytes
+            .get(offset..offset + HEAD)
+            .filter(|head| head[8..12] == [0; 4])?;
         let sequence = u64::from_be_bytes(*head.first_chunk()?);
         (sequence > 0 && *head == self.mark(sequence)).then_some(sequence)
     }
 
-    /// Fails if there is a record or a mark behind the last readable record. Each is written after all records before
-    /// it are on disk, so nothing can follow a record that a crash cut. Either a record was damaged, or the database is
-    /// older than its journal because it was restored without it.
+    /// Fails if there is a record or a mark behind the last readable record. Each is written after
+    /// all records before it are on disk, so nothing can follow a record that a crash cut. Either a
+    /// record was damaged, or the database is older than its journal because it was restored
+    /// without it.
     fn expect_no_later_record(&self, bytes: &[u8]) -> io::Result<()> {
         let later = self.sequence + 1..=u64::MAX;
         let is_later = |offset| {
-            self.body_at(bytes, offset, later.clone()).is_some() || self.mark_at(bytes, offset).is_some_and(|next| later.contains(&next))
+            self.body_at(bytes, offset, later.clone()).is_some()
+                || self
+                    .mark_at(bytes, offset)
+                    .is_some_and(|next| later.contains(&next))
         };
         if (0..bytes.len()).step_by(BLOCK).any(is_later) {
-            Err(io::Error::new(io::ErrorKind::InvalidData, "the journal has a corrupt record, or the database is older than the journal"))
+            Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the journal has a corrupt record, or the database is older than the journal",
+            ))
         } else {
             Ok(())
         }
     }
 
-    /// Wipes the first blocks that a crash left of the next record. Otherwise that record could become whole again: if
-    /// a later one is written to the same place, ends alike, and a crash cuts only its first block.
+    /// Wipes the first blocks that a crash left of the next record. Otherwise that record could
+    /// become whole again: if a later one is written to the same place, ends alike, and a crash
+    /// cuts only its first block.
     fn wipe_torn(&self, bytes: &[u8], records: &[(usize, Vec<u8>)]) -> io::Result<()> {
-        let is_kept = |offset| records.iter().any(|(place, body)| (*place..place + blocks(body.len())).contains(&offset));
+        let is_kept = |offset| {
+            records
+                .iter()
+                .any(|(place, body)| (*place..place + blocks(body.len())).contains(&offset))
+        };
         let next = self.sequence.to_be_bytes();
         let is_torn = |offset: &usize| {
-            bytes.get(*offset..).is_some_and(|rest| rest.starts_with(&next)) && !is_kept(*offset) && self.mark_at(bytes, *offset).is_none()
+            bytes
+                .get(*offset..)
+                .is_some_and(|rest| rest.starts_with(&next))
+                && !is_kept(*offset)
+                && self.mark_at(bytes, *offset).is_none()
         };
         let torn: Vec<_> = (0..bytes.len()).step_by(BLOCK).filter(is_torn).collect();
-        torn.iter().try_for_each(|offset| self.write(&[0; BLOCK], *offset))?;
+        torn.iter()
+            .try_for_each(|offset| self.write(&[0; BLOCK], *offset))?;
         if torn.is_empty() { Ok(()) } else { self.sync() }
     }
 
     fn write(&self, bytes: &[u8], offset: usize) -> io::Result<()> {
-        self.faults.inject(&self.file, Operation::Write(offset as u64, bytes))?;
+        self.faults
+            .inject(&self.file, Operation::Write(offset as u64, bytes))?;
         self.file.write_all_at(bytes, offset as u64)
     }
 
@@ -179,9 +244,12 @@ impl Journal {
         self.file.sync_data()
     }
 
-    /// Appends a record durably. Returns false, and writes nothing, if there is no room for it and its mark.
+    /// Appends a record durably. Returns false, and writes nothing, if there is no room for it and
+    /// its mark.
     pub(super) fn append(&mut self, body: &[u8]) -> io::Result<bool> {
-        let Ok(length) = u32::try_from(body.len()) else { return Ok(false) };
+        let Ok(length) = u32::try_from(body.len()) else {
+            return Ok(false);
+        };
         let size = blocks(body.len());
         if self.offset + size + BLOCK > self.start + self.half() {
             return Ok(false);
@@ -202,7 +270,8 @@ impl Journal {
         Ok(true)
     }
 
-    /// Continues in the other half. Returns false if the database does not have all records of that half yet.
+    /// Continues in the other half. Returns false if the database does not have all records of that
+    /// half yet.
     pub(super) fn turn(&mut self) -> bool {
         if self.first < self.turned {
             return false;
@@ -212,18 +281,21 @@ impl Journal {
         true
     }
 
-    /// Notes that everything before `sequence` is durable in the database. Its half may be overwritten.
+    /// Notes that everything before `sequence` is durable in the database. Its half may be
+    /// overwritten.
     pub(super) fn release(&mut self, sequence: u64) {
         self.first = self.first.max(sequence);
     }
 
-    /// Notes that everything appended so far is durable in the database. The next records overwrite it.
+    /// Notes that everything appended so far is durable in the database. The next records overwrite
+    /// it.
     pub(super) fn restart(&mut self) {
         (self.offset, self.start) = (0, 0);
         (self.turned, self.first) = (self.sequence, self.sequence);
     }
 
-    /// The sequence of the next record. Before a restart the database must have all records before it.
+    /// The sequence of the next record. Before a restart the database must have all records before
+    /// it.
     pub(super) fn sequence(&self) -> u64 {
         self.sequence
     }
@@ -258,9 +330,16 @@ mod tests {
     impl Journal {
         /// The bodies of the records that the tables lack, with their sequences.
         pub(crate) fn bodies(&self) -> io::Result<Vec<(u64, Vec<u8>)>> {
-            let mut bytes = vec![0; usize::try_from(self.file.metadata()?.len()).unwrap_or(self.capacity)];
+            let mut bytes =
+                vec![0; usize::try_from(self.file.metadata()?.len()).unwrap_or(self.capacity)];
             self.file.read_exact_at(&mut bytes, 0)?;
-            Ok((self.first..self.sequence).zip(self.chain(&bytes, self.first).into_iter().map(|(_, body)| body)).collect())
+            Ok((self.first..self.sequence)
+                .zip(
+                    self.chain(&bytes, self.first)
+                        .into_iter()
+                        .map(|(_, body)| body),
+                )
+                .collect())
         }
     }
 
@@ -287,14 +366,25 @@ mod tests {
         let (mut journal, found) = open(&path, 1);
         assert!(found.is_empty() && path.metadata().unwrap().len() == SMALL as u64);
         assert!(journal.append(b"first").unwrap() && journal.append(&[1; 5000]).unwrap());
-        assert_eq!((path.metadata().unwrap().len(), journal.offset, journal.sequence()), (SMALL as u64, 3 * BLOCK, 3));
+        assert_eq!(
+            (
+                path.metadata().unwrap().len(),
+                journal.offset,
+                journal.sequence()
+            ),
+            (SMALL as u64, 3 * BLOCK, 3)
+        );
     }
 
     #[test]
     fn what_does_not_fit_is_refused_and_leaves_nothing() {
         let (_folder, path) = folder();
         let (mut journal, _) = open(&path, 1);
-        assert!(journal.append(&vec![1; SMALL / 2 - HEAD - 2 * BLOCK]).unwrap());
+        assert!(
+            journal
+                .append(&vec![1; SMALL / 2 - HEAD - 2 * BLOCK])
+                .unwrap()
+        );
         assert!(!journal.append(&[2; BLOCK]).unwrap());
         assert!(journal.append(b"fits").unwrap() && !journal.append(b"full").unwrap());
         assert_eq!(open(&path, 1).1.last().unwrap(), b"fits");
@@ -308,7 +398,10 @@ mod tests {
         let mut end = [0; BLOCK];
         journal.file.read_exact_at(&mut end, BLOCK as u64).unwrap();
         // The crash has lost the second block, and came before the mark.
-        journal.file.write_all_at(&[0; 2 * BLOCK], BLOCK as u64).unwrap();
+        journal
+            .file
+            .write_all_at(&[0; 2 * BLOCK], BLOCK as u64)
+            .unwrap();
         assert!(open(&path, 1).1.is_empty());
         // Simulate a later record that ends alike and lacks its first block.
         journal.file.write_all_at(&end, BLOCK as u64).unwrap();
@@ -333,15 +426,34 @@ mod tests {
         fill(&mut journal, &[b"1", b"2"]);
         assert!(journal.turn() && journal.has_full_half());
         fill(&mut journal, &[b"3", &vec![4; SMALL / 2 - 3 * BLOCK]]);
-        assert!(!journal.turn(), "the database does not have the first half yet");
+        assert!(
+            !journal.turn(),
+            "the database does not have the first half yet"
+        );
         assert_eq!(open(&path, 1).1.len(), 4);
         journal.release(3);
-        let sequences = |journal: &Journal| journal.bodies().unwrap().into_iter().map(|(sequence, _)| sequence).collect::<Vec<_>>();
+        let sequences = |journal: &Journal| {
+            journal
+                .bodies()
+                .unwrap()
+                .into_iter()
+                .map(|(sequence, _)| sequence)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(sequences(&journal), [3, 4]);
         assert!(journal.turn());
         fill(&mut journal, &[b"5"]);
-        assert_eq!((sequences(&journal), open(&path, 3).1.len()), (vec![3, 4, 5], 3));
-        assert_eq!(Journal::open(&path, KEY, 1, SMALL, Faults::default()).unwrap_err().kind(), io::ErrorKind::InvalidData, "it is older");
+        assert_eq!(
+            (sequences(&journal), open(&path, 3).1.len()),
+            (vec![3, 4, 5], 3)
+        );
+        assert_eq!(
+            Journal::open(&path, KEY, 1, SMALL, Faults::default())
+                .unwrap_err()
+                .kind(),
+            io::ErrorKind::InvalidData,
+            "it is older"
+        );
         journal.restart();
         assert!(journal.is_empty() && open(&path, 6).1.is_empty());
     }
@@ -351,7 +463,12 @@ mod tests {
         let (_folder, path) = folder();
         let (mut journal, _) = open(&path, 1);
         assert!(journal.append(b"whose?").unwrap());
-        assert!(Journal::open(&path, [8; 32], 1, SMALL, Faults::default()).unwrap().1.is_empty());
+        assert!(
+            Journal::open(&path, [8; 32], 1, SMALL, Faults::default())
+                .unwrap()
+                .1
+                .is_empty()
+        );
     }
 
     #[test]
@@ -362,8 +479,16 @@ mod tests {
                 let (mut journal, _) = open(&path, 1);
                 fill(&mut journal, &[b"1", b"2", b"3"]);
                 assert_eq!(open(&path, 1).1.len(), 3, "an opening leaves the mark");
-                journal.file.write_all_at(b"x", (record * BLOCK + field) as u64).unwrap();
-                assert_eq!(Journal::open(&path, KEY, 1, SMALL, Faults::default()).unwrap_err().kind(), io::ErrorKind::InvalidData);
+                journal
+                    .file
+                    .write_all_at(b"x", (record * BLOCK + field) as u64)
+                    .unwrap();
+                assert_eq!(
+                    Journal::open(&path, KEY, 1, SMALL, Faults::default())
+                        .unwrap_err()
+                        .kind(),
+                    io::ErrorKind::InvalidData
+                );
             }
         }
     }
@@ -376,14 +501,24 @@ mod tests {
         journal.restart();
         fill(&mut journal, &[b"4"]);
         assert_eq!(open(&path, 4).1, [b"4"]);
-        assert_eq!(open(&path, 3).1, [b"3", b"4"], "nothing is written over yet of what it lacks");
-        assert_eq!(Journal::open(&path, KEY, 2, SMALL, Faults::default()).unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert_eq!(
+            open(&path, 3).1,
+            [b"3", b"4"],
+            "nothing is written over yet of what it lacks"
+        );
+        assert_eq!(
+            Journal::open(&path, KEY, 2, SMALL, Faults::default())
+                .unwrap_err()
+                .kind(),
+            io::ErrorKind::InvalidData
+        );
     }
 
     proptest! {
         #![proptest_config(crate::fixture::cases(300))]
-        /// Appends, restarts, turns, and crashes in the middle of an append, which leave any of its blocks on disk. The
-        /// next run continues behind what it found, or begins anew if the tables have it.
+        /// Appends, restarts, turns, and crashes in the middle of an append, which leave any of its
+        /// blocks on disk. The next run continues behind what it found, or begins anew if the
+        /// tables have it.
         #[test]
         fn a_start_reads_what_was_reported_and_at_most_one_more(
             runs in prop::collection::vec((any::<bool>(), prop::collection::vec((0..9000usize, 0..6u8), 0..16), 0..9000usize, any::<u8>()), 1..6),

@@ -1,5 +1,6 @@
-//! The storage engine of a node. Records, members, messages and small payloads are stored in one embedded database
-//! (redb). Large payloads are content-addressed files next to it. To the store, each block of a file is a payload.
+//! The storage engine of a node. Records, members, messages and small payloads are stored in one
+//! embedded database (redb). Large payloads are content-addressed files next to it. To the store,
+//! each block of a file is a payload.
 //!
 //! ```text
 //!  changes from the core ──> bounded queue ──> writer thread ──> journal (write-ahead log), one fsync per batch
@@ -9,11 +10,15 @@
 //!  readers ──────────────────> snapshots of the tables and the memtable, and open payload files
 //! ```
 //!
-//! 1. A write is acknowledged only after its commit is durable. Writes commit in the order in which they were queued.
-//! 2. The record (metadata) of an upload never becomes durable before the uploaded payload (content).
-//! 3. A payload file is synced, then renamed to its final name, and only then added to the database.
+//! 1. A write is acknowledged only after its commit is durable. Writes commit in the order in which
+//!    they were queued.
+//! 2. The record (metadata) of an upload never becomes durable before the uploaded payload
+//!    (content).
+//! 3. A payload file is synced, then renamed to its final name, and only then added to the
+//!    database.
 //! 4. Readers see only committed state, and never wait for the writer.
-//! 5. After a disk error the store is degraded: it serves reads but refuses writes until [`Store::reopen`] succeeds.
+//! 5. After a disk error the store is degraded: it serves reads but refuses writes until
+//!    [`Store::reopen`] succeeds.
 //!
 //! | module | subject |
 //! |---|---|
@@ -80,7 +85,9 @@ use database::Database;
 pub use database::health::Degraded;
 pub use database::trim::Trimmer;
 use disks::Disks;
-pub use disks::{DiskError, DiskId, DiskReport, DiskSetting, DiskState, DiskUsage, Owner, owner_of_disks};
+pub use disks::{
+    DiskError, DiskId, DiskReport, DiskSetting, DiskState, DiskUsage, Owner, owner_of_disks,
+};
 use folder::Folder;
 use folder::faults::Faults;
 pub use folder::{OpenError, checked_json};
@@ -91,7 +98,9 @@ use gossip_cdn_protocol::model::layout::SuspectCause;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::model::summary::Summary;
-use gossip_cdn_protocol::{BlobId, ContentHash, Member, NodeId, Payload, Persist, PublicKey, Record, StoreError};
+use gossip_cdn_protocol::{
+    BlobId, ContentHash, Member, NodeId, Payload, Persist, PublicKey, Record, StoreError,
+};
 use incoming::arrivals::Arrivals;
 pub use incoming::arriving::{Arriving, Stalled};
 pub use incoming::{Incoming, Next, Part, ReceiveError, TrafficCounts};
@@ -129,8 +138,8 @@ pub const INLINE_MAX: usize = 65_472;
 // Peers ask in batches for exactly the payloads that are kept inside the database.
 const _: () = assert!(INLINE_MAX as u64 == gossip_cdn_protocol::placement::transfer::SMALL);
 
-/// A store that failed on a full disk is reopened once this many bytes are free, even if the reserve is larger. A
-/// guess: a few commits of the greatest size.
+/// A store that failed on a full disk is reopened once this many bytes are free, even if the
+/// reserve is larger. A guess: a few commits of the greatest size.
 const ENOUGH: u64 = 64 << 20;
 /// That store is not reopened with fewer bytes free than this, even if there is no reserve.
 const LEAST: u64 = 1 << 20;
@@ -152,17 +161,21 @@ pub struct Options {
     pub cluster: String,
     /// Memory for the database's pages, in bytes.
     pub cache_bytes: usize,
-    /// Disk space that records and messages leave free. Payloads leave more: see [`FileSystem::headroom`].
+    /// Disk space that records and messages leave free. Payloads leave more: see
+    /// [`FileSystem::headroom`].
     pub reserve: Reserve,
     /// Most bytes of payloads; if `None`, only the disk limits them.
     pub space: Option<u64>,
     /// An Ed25519 seed from a secure random source, used if the folder is new or takes a new key.
     pub fresh_key: [u8; 32],
-    /// Whether the node replaces its key. The old key signs the new one, so it keeps its id in its closed network.
+    /// Whether the node replaces its key. The old key signs the new one, so it keeps its id in its
+    /// closed network.
     pub new_key: bool,
-    /// How the node comes into a closed network, or which key of that network it trusts from now on.
+    /// How the node comes into a closed network, or which key of that network it trusts from now
+    /// on.
     pub entry: Option<Enrolment>,
-    /// Whether to fail with [`OpenError::OpenNetwork`] if a node of an open network has used the folder.
+    /// Whether to fail with [`OpenError::OpenNetwork`] if a node of an open network has used the
+    /// folder.
     pub refuses_open_folder: bool,
 }
 
@@ -198,34 +211,62 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The identity of the node with that key and incarnation. `node_credentials` are those that it had before.
-    fn new(secret: [u8; 32], incarnation: u64, node_credentials: Option<&NodeCredentials>, entry: Option<&Enrolment>) -> Self {
+    /// The identity of the node with that key and incarnation. `node_credentials` are those that it
+    /// had before.
+    fn new(
+        secret: [u8; 32],
+        incarnation: u64,
+        node_credentials: Option<&NodeCredentials>,
+        entry: Option<&Enrolment>,
+    ) -> Self {
         let key = SecretKey::from(secret);
-        let node_credentials =
-            node_credentials.map(|node_credentials| node_credentials.renewed(&key, entry)).or_else(|| entry?.node_credentials(&key));
-        let PublicKey(public) = node_credentials.as_ref().map_or(key.public(), |node_credentials| node_credentials.first);
-        Self { secret, public, id: NodeId::from_public_key(&public), incarnation, node_credentials }
+        let node_credentials = node_credentials
+            .map(|node_credentials| node_credentials.renewed(&key, entry))
+            .or_else(|| entry?.node_credentials(&key));
+        let PublicKey(public) = node_credentials
+            .as_ref()
+            .map_or(key.public(), |node_credentials| node_credentials.first);
+        Self {
+            secret,
+            public,
+            id: NodeId::from_public_key(&public),
+            incarnation,
+            node_credentials,
+        }
     }
 
     /// Whether the node belongs to a closed network, and its admission is for its present identity.
     pub fn is_admitted(&self) -> bool {
-        self.node_credentials.as_ref().is_some_and(NodeCredentials::is_admitted)
+        self.node_credentials
+            .as_ref()
+            .is_some_and(NodeCredentials::is_admitted)
     }
 
     /// The owner of the node. All nodes of an open network belong to the founder.
     pub fn owner(&self) -> OwnerId {
-        self.node_credentials.as_ref().map_or(OwnerId::FOUNDER, |credentials| credentials.admission.owner())
+        self.node_credentials
+            .as_ref()
+            .map_or(OwnerId::FOUNDER, |credentials| {
+                credentials.admission.owner()
+            })
     }
 
     /// What the core needs to sign; `None` in an open network.
     pub fn credentials(self) -> Option<Credentials> {
-        Some(Credentials { node: self.node_credentials?, key: self.secret.into(), name: None })
+        Some(Credentials {
+            node: self.node_credentials?,
+            key: self.secret.into(),
+            name: None,
+        })
     }
 }
 
 impl std::fmt::Debug for Identity {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Identity").field("id", &self.id).field("incarnation", &self.incarnation).finish_non_exhaustive()
+        f.debug_struct("Identity")
+            .field("id", &self.id)
+            .field("incarnation", &self.incarnation)
+            .finish_non_exhaustive()
     }
 }
 
@@ -284,7 +325,8 @@ pub struct FileSystem {
     pub free: u64,
     /// Bytes that records and messages leave free.
     pub reserve: u64,
-    /// Bytes above the reserve that payloads leave free for records and messages. None if there is no reserve.
+    /// Bytes above the reserve that payloads leave free for records and messages. None if there is
+    /// no reserve.
     pub headroom: u64,
 }
 
@@ -304,7 +346,8 @@ struct Shared {
     commits: AtomicU64,
     identity: Mutex<Identity>,
     recent: Memtables,
-    /// The summary of the records, counted at the opening. `None` once it was read or a batch wrote something.
+    /// The summary of the records, counted at the opening. `None` once it was read or a batch wrote
+    /// something.
     counted: Mutex<Option<Summary>>,
     /// Whether all records were checked since the opening.
     is_verified: AtomicBool,
@@ -321,12 +364,13 @@ struct Shared {
     owed: AtomicU64,
     /// Bytes that are about to be written to payload files.
     claimed: AtomicU64,
-    /// About how many bytes of the database small payloads have freed since the last trim, and not taken again.
+    /// About how many bytes of the database small payloads have freed since the last trim, and not
+    /// taken again.
     freed: AtomicU64,
     /// Whether a background checkpoint is running.
     is_checkpointing: AtomicBool,
-    /// How often the store was reopened since the start. Requests queued in one generation are not written in a later
-    /// one.
+    /// How often the store was reopened since the start. Requests queued in one generation are not
+    /// written in a later one.
     generations: AtomicU64,
     hasher: ItemHasher,
     options: Options,
@@ -336,8 +380,8 @@ struct Shared {
     folder: Folder,
 }
 
-/// The store of a node. Clones are handles to the same store. The folder stays locked until all of them and the
-/// [`Writer`] are dropped.
+/// The store of a node. Clones are handles to the same store. The folder stays locked until all of
+/// them and the [`Writer`] are dropped.
 #[derive(Clone)]
 pub struct Store {
     shared: Arc<Shared>,
@@ -345,7 +389,9 @@ pub struct Store {
 
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Store").field("dir", &self.shared.folder.dir).finish_non_exhaustive()
+        f.debug_struct("Store")
+            .field("dir", &self.shared.folder.dir)
+            .finish_non_exhaustive()
     }
 }
 
@@ -355,21 +401,25 @@ impl Store {
         matches!(folder::format_file_path(dir).try_exists(), Ok(false))
     }
 
-    /// Opens the folder and creates what is missing. Locks and checks it, raises the incarnation durably, and sweeps
-    /// what a crash left.
+    /// Opens the folder and creates what is missing. Locks and checks it, raises the incarnation
+    /// durably, and sweeps what a crash left.
     pub fn open(dir: &Path, options: Options) -> Result<(Self, Writer), OpenError> {
         Self::open_with(dir, options, Faults::default())
     }
 
     /// The same, on a disk that may fail as a test plans it.
-    fn open_with(dir: &Path, options: Options, faults: Faults) -> Result<(Self, Writer), OpenError> {
+    fn open_with(
+        dir: &Path,
+        options: Options,
+        faults: Faults,
+    ) -> Result<(Self, Writer), OpenError> {
         let (shared, requests, committer) = opening::open(dir, options, faults)?;
         let writer = Writer::new(Arc::clone(&shared), committer, requests);
         Ok((Self { shared }, writer))
     }
 
-    /// Opens the store again, in a new generation, after everything queued before was answered. Reads fail meanwhile.
-    /// The store counts as degraded until [`Self::recovered`].
+    /// Opens the store again, in a new generation, after everything queued before was answered.
+    /// Reads fail meanwhile. The store counts as degraded until [`Self::recovered`].
     pub async fn reopen(&self) -> Result<(), StoreError> {
         self.shared.queue.ask(Request::Reopen).await
     }
@@ -389,11 +439,14 @@ impl Store {
         self.shared.database.health.watch()
     }
 
-    /// Whether the store failed because the disk was full, and too little is free to reopen it. It needs as much as the
-    /// reserve, but at least 1 MiB and at most 64 MiB.
+    /// Whether the store failed because the disk was full, and too little is free to reopen it. It
+    /// needs as much as the reserve, but at least 1 MiB and at most 64 MiB.
     pub fn is_too_full(&self) -> bool {
         let wanted = |disk: FileSystem| disk.reserve.clamp(LEAST, ENOUGH);
-        self.degraded().is_some_and(|degraded| degraded.no_room) && self.file_system().is_ok_and(|disk| disk.free < wanted(disk))
+        self.degraded().is_some_and(|degraded| degraded.no_room)
+            && self
+                .file_system()
+                .is_ok_and(|disk| disk.free < wanted(disk))
     }
 
     /// How often the store failed since the start, and how often it was opened again.
@@ -406,25 +459,38 @@ impl Store {
         self.shared.generation()
     }
 
-    /// The identity of this node. It changes with every opening, and when the node takes another key.
+    /// The identity of this node. It changes with every opening, and when the node takes another
+    /// key.
     pub fn identity(&self) -> Identity {
         self.shared.identity.lock().clone()
     }
 
-    /// Takes another key, made from a secure random seed, after everything queued. The key is durable when this
-    /// returns.
+    /// Takes another key, made from a secure random seed, after everything queued. The key is
+    /// durable when this returns.
     pub async fn take_key(&self, secret: [u8; 32]) -> Result<(), StoreError> {
-        self.shared.queue.ask(|reply| Request::Key(secret, reply)).await
+        self.shared
+            .queue
+            .ask(|reply| Request::Key(secret, reply))
+            .await
     }
 
     async fn put_meta(&self, name: &'static str, value: &impl Serialize) -> Result<(), StoreError> {
         let json = tables::to_json(&[], value).map_err(|error| StoreError(error.to_string()))?;
-        self.shared.queue.ask(|reply| Request::Meta(name, json, reply)).await
+        self.shared
+            .queue
+            .ask(|reply| Request::Meta(name, json, reply))
+            .await
     }
 
     /// The persisted members, in the order of their node ids.
     pub fn members(&self) -> Result<Vec<Member>, StoreError> {
-        reading(|| self.shared.view()?.range(tables::MEMBERS, ..)?.map(|row| tables::from_json(row?.1.value())).collect())
+        reading(|| {
+            self.shared
+                .view()?
+                .range(tables::MEMBERS, ..)?
+                .map(|row| tables::from_json(row?.1.value()))
+                .collect()
+        })
     }
 
     /// The addresses that were introduced by hand and never answered.
@@ -454,7 +520,16 @@ impl Store {
             let noted = self.shared.damages.noted();
             let view = self.shared.view()?;
             let record = view.record(self.key(blob))?;
-            Ok(record.map(|record| (record, ReadView { shared: Arc::clone(&self.shared), noted, view })))
+            Ok(record.map(|record| {
+                (
+                    record,
+                    ReadView {
+                        shared: Arc::clone(&self.shared),
+                        noted,
+                        view,
+                    },
+                )
+            }))
         })
     }
 
@@ -463,14 +538,15 @@ impl Store {
         reading(|| Ok(list::page(&self.shared, query)))?
     }
 
-    /// A payload; `None` if it is not here or its copy is damaged. A small payload is verified at once, and a large one
-    /// whenever its bytes are read.
+    /// A payload; `None` if it is not here or its copy is damaged. A small payload is verified at
+    /// once, and a large one whenever its bytes are read.
     pub fn payload(&self, hash: ContentHash) -> Result<Option<PayloadReader>, StoreError> {
         payloads::open(&self.shared, None, hash)
     }
 
-    /// Takes a small payload from a peer. It is durable when this returns, unless nothing names or pins it. Like an upload,
-    /// it fails with [`io::ErrorKind::StorageFull`] if the disk has no room for it.
+    /// Takes a small payload from a peer. It is durable when this returns, unless nothing names or
+    /// pins it. Like an upload, it fails with [`io::ErrorKind::StorageFull`] if the disk has no
+    /// room for it.
     pub async fn put_verified(&self, hash: ContentHash, bytes: Bytes) -> Result<(), PutError> {
         if bytes.len() > INLINE_MAX {
             return Err(PutError::TooLarge);
@@ -487,8 +563,14 @@ impl Store {
             return Ok(());
         }
         self.shared.require_room(size)?;
-        let row = PayloadRow { is_cache: self.shared.space.is_for_cache(hash), ..PayloadRow::small(&self.shared, hash, bytes) };
-        self.shared.queue.ask(|reply| Request::Payload(row, Some(reply))).await?;
+        let row = PayloadRow {
+            is_cache: self.shared.space.is_for_cache(hash),
+            ..PayloadRow::small(&self.shared, hash, bytes)
+        };
+        self.shared
+            .queue
+            .ask(|reply| Request::Payload(row, Some(reply)))
+            .await?;
         self.shared.traffic.lock().kept += size;
         Ok(())
     }
@@ -503,8 +585,8 @@ impl Store {
         *self.shared.traffic.lock()
     }
 
-    /// Pins a payload for a write that names it without bringing its bytes. If it is here afterwards, it stays. Blocks
-    /// while it is being removed.
+    /// Pins a payload for a write that names it without bringing its bytes. If it is here
+    /// afterwards, it stays. Blocks while it is being removed.
     pub fn pin(&self, hash: ContentHash) -> Pin {
         let pin = Pin::new(&self.shared, hash);
         self.shared.pins.wait_until_spared(hash);
@@ -516,15 +598,18 @@ impl Store {
         self.pin(hash).into_cache_pin()
     }
 
-    /// Pins a payload for a reader who will open it later. Never blocks, so a collection under way still removes it.
+    /// Pins a payload for a reader who will open it later. Never blocks, so a collection under way
+    /// still removes it.
     pub fn pin_for_reader(&self, hash: ContentHash) -> Pin {
         Pin::new(&self.shared, hash)
     }
 
-    /// Pins in memory the payloads that `persist` pins durably. Hold the result until the persist is committed, because
-    /// a transfer may bring the bytes before that. Never blocks.
+    /// Pins in memory the payloads that `persist` pins durably. Hold the result until the persist
+    /// is committed, because a transfer may bring the bytes before that. Never blocks.
     pub fn pin_ahead(&self, persist: &Persist) -> Vec<Pin> {
-        newly_pinned(persist).map(|hash| Pin::new(&self.shared, hash)).collect()
+        newly_pinned(persist)
+            .map(|hash| Pin::new(&self.shared, hash))
+            .collect()
     }
 
     /// How much of the data folder's file system is free, and how much of that is the reserve.
@@ -534,7 +619,10 @@ impl Store {
 
     /// Counts of the damage found and repaired since the start.
     pub fn damage(&self) -> DamageCounts {
-        DamageCounts { corrected_bits: self.shared.database.health.corrected_bits(), ..self.shared.damages.count(|counts| *counts) }
+        DamageCounts {
+            corrected_bits: self.shared.database.health.corrected_bits(),
+            ..self.shared.damages.count(|counts| *counts)
+        }
     }
 
     /// How many commits were made since the start. Each is synced to the disk.
@@ -557,28 +645,43 @@ pub struct ReadView {
 }
 
 impl ReadView {
-    /// A payload of the blob for a client, like [`Store::payload`]. A payload that is read often comes from memory.
+    /// A payload of the blob for a client, like [`Store::payload`]. A payload that is read often
+    /// comes from memory.
     pub fn payload(self, hash: ContentHash) -> Result<Option<PayloadReader>, StoreError> {
-        let Self { shared, noted, view } = self;
-        if let Some(bytes) = shared.hot.get(hash).filter(|_| !shared.damages.is_noted(hash)) {
+        let Self {
+            shared,
+            noted,
+            view,
+        } = self;
+        if let Some(bytes) = shared
+            .hot
+            .get(hash)
+            .filter(|_| !shared.damages.is_noted(hash))
+        {
             shared.space.on_read(hash);
             return Ok(Some(PayloadReader::Inline(bytes)));
         }
-        let reader = payloads::open(&shared, Some(view).filter(|_| !noted.contains_key(&hash)), hash)?;
+        let reader = payloads::open(
+            &shared,
+            Some(view).filter(|_| !noted.contains_key(&hash)),
+            hash,
+        )?;
         if let Some(PayloadReader::File(file)) = &reader
             && let Some(object) = file.object()
         {
             object.recall();
         }
-        let Some(reader) = reader else { return Ok(None) };
+        let Some(reader) = reader else {
+            return Ok(None);
+        };
         shared.space.on_read(hash);
         Ok(Some(shared.hot.keep(hash, reader)))
     }
 }
 
 impl Shared {
-    /// Notes that the copy of a payload is damaged. The payload is no longer here for readers, and the next commit
-    /// makes it a suspect.
+    /// Notes that the copy of a payload is damaged. The payload is no longer here for readers, and
+    /// the next commit makes it a suspect.
     fn note_damage(&self, hash: ContentHash, evidence: Evidence) {
         if let Evidence::File(location, SuspectCause::ReadError) = evidence
             && let Some(disk) = self.online_disk(location.disk)
@@ -596,10 +699,14 @@ impl Shared {
         reading(|| self.view()?.has(tables::PAYLOADS, &hash.0))
     }
 
-    /// Takes the payloads that waited for these records or pins. From now on they are written with them, even if their
-    /// pins in memory are dropped.
+    /// Takes the payloads that waited for these records or pins. From now on they are written with
+    /// them, even if their pins in memory are dropped.
     fn take_waiting(self: &Arc<Self>, persist: &Persist) -> Vec<PayloadRow> {
-        let blocks = persist.records.iter().flat_map(|change| change.record.payloads()).filter_map(Payload::only_block);
+        let blocks = persist
+            .records
+            .iter()
+            .flat_map(|change| change.record.payloads())
+            .filter_map(Payload::only_block);
         let rows = blocks
             .map(|block| block.hash)
             .chain(newly_pinned(persist))
@@ -618,7 +725,13 @@ impl Shared {
 }
 
 fn newly_pinned(persist: &Persist) -> impl Iterator<Item = ContentHash> {
-    persist.pins.iter().filter_map(|change| if let PinChange::Add(pin) = change { Some(pin.hash) } else { None })
+    persist.pins.iter().filter_map(|change| {
+        if let PinChange::Add(pin) = change {
+            Some(pin.hash)
+        } else {
+            None
+        }
+    })
 }
 
 /// Reads the database. redb may panic on a damaged page, and that becomes an error like any other.
@@ -656,7 +769,10 @@ mod tests {
                 record = write(&record, 2, 100 + n, Content::Tombstone);
             }
             fixture.persist(&[(blob(u128::from(n)), &record)]).await;
-            expected.push((hasher.key(blob(u128::from(n))), hasher.item(blob(u128::from(n)), &record)));
+            expected.push((
+                hasher.key(blob(u128::from(n))),
+                hasher.item(blob(u128::from(n)), &record),
+            ));
         }
         expected.sort_unstable();
         let fixture = fixture.after_a_crash();
@@ -672,7 +788,10 @@ mod tests {
         }
         for (key, _) in &expected {
             assert_eq!(fixture.store.keys(key.hash).unwrap(), [*key]);
-            assert_eq!(fixture.store.record(*key).unwrap(), fixture.store.blob(key.blob).unwrap());
+            assert_eq!(
+                fixture.store.record(*key).unwrap(),
+                fixture.store.blob(key.blob).unwrap()
+            );
         }
         assert_eq!(fixture.store.keys(KeyHash(1)).unwrap(), []);
         assert_eq!(fixture.store.blob(blob(1000)).unwrap(), None);
@@ -683,7 +802,10 @@ mod tests {
         let fixture = Fixture::new();
         let record = write(&Record::default(), 1, 5, content(&[1], None));
         let mut change = persist(&[(blob(1), &record), (blob(2), &record)]);
-        change.records.iter_mut().for_each(|change| change.key.hash = KeyHash(7));
+        change
+            .records
+            .iter_mut()
+            .for_each(|change| change.key.hash = KeyHash(7));
         let keys: Vec<RecordKey> = change.records.iter().map(|change| change.key).collect();
         fixture.store.persist(change).await.await.unwrap().unwrap();
         assert_eq!(fixture.store.keys(KeyHash(7)).unwrap(), keys);
@@ -701,8 +823,18 @@ mod tests {
             proof: None,
         };
         assert_eq!(fixture.store.contacts().unwrap(), Vec::<String>::new());
-        let mut change = Persist { members: vec![member(1, 1), member(2, 1)], contacts: Some(vec!["http://a".into()]), ..persist(&[]) };
-        fixture.store.persist(change.clone()).await.await.unwrap().unwrap();
+        let mut change = Persist {
+            members: vec![member(1, 1), member(2, 1)],
+            contacts: Some(vec!["http://a".into()]),
+            ..persist(&[])
+        };
+        fixture
+            .store
+            .persist(change.clone())
+            .await
+            .await
+            .unwrap()
+            .unwrap();
         change.members = vec![member(2, 5)];
         change.contacts = None;
         fixture.store.persist(change).await.await.unwrap().unwrap();
@@ -716,10 +848,21 @@ mod tests {
     #[tokio::test]
     async fn small_payloads_from_peers_leave_the_reserve_alone() {
         let dir = tempfile::tempdir().unwrap();
-        let (store, writer) = Store::open(dir.path(), Options { reserve: Reserve::Bytes(u64::MAX / 2), ..fixture::options() }).unwrap();
+        let (store, writer) = Store::open(
+            dir.path(),
+            Options {
+                reserve: Reserve::Bytes(u64::MAX / 2),
+                ..fixture::options()
+            },
+        )
+        .unwrap();
         let writer = fixture::start(writer);
-        let refused = store.put_verified(ContentHash::of(b"right"), Bytes::from_static(b"right")).await;
-        assert!(matches!(refused, Err(PutError::Local(error)) if error.kind() == io::ErrorKind::StorageFull));
+        let refused = store
+            .put_verified(ContentHash::of(b"right"), Bytes::from_static(b"right"))
+            .await;
+        assert!(
+            matches!(refused, Err(PutError::Local(error)) if error.kind() == io::ErrorKind::StorageFull)
+        );
         store.close();
         writer.join().unwrap().unwrap();
     }
@@ -730,11 +873,27 @@ mod tests {
         let record = write(&Record::default(), 1, 5, content(b"right", None));
         fixture.persist(&[(blob(1), &record)]).await;
         let hash = ContentHash::of(b"right");
-        assert!(matches!(fixture.store.put_verified(hash, Bytes::from_static(b"wrong")).await, Err(PutError::WrongBytes)));
+        assert!(matches!(
+            fixture
+                .store
+                .put_verified(hash, Bytes::from_static(b"wrong"))
+                .await,
+            Err(PutError::WrongBytes)
+        ));
         let large = noise(INLINE_MAX + 1, 1);
-        assert!(matches!(fixture.store.put_verified(ContentHash::of(&large), large.into()).await, Err(PutError::TooLarge)));
+        assert!(matches!(
+            fixture
+                .store
+                .put_verified(ContentHash::of(&large), large.into())
+                .await,
+            Err(PutError::TooLarge)
+        ));
         assert!(!fixture.store.holds(hash).unwrap());
-        fixture.store.put_verified(hash, Bytes::from_static(b"right")).await.unwrap();
+        fixture
+            .store
+            .put_verified(hash, Bytes::from_static(b"right"))
+            .await
+            .unwrap();
         let fixture = fixture.after_a_crash();
         assert!(fixture.store.holds(hash).unwrap());
         assert_eq!(fixture.store.payload_bytes(), Ok(5));

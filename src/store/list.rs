@@ -1,8 +1,8 @@
 //! Lists blobs page by page, sorted by time, name or GUID.
 //!
-//! The cursor is the index key of the last entry of the previous page (keyset pagination). So every page costs one seek
-//! plus its entries. A write between two page requests cannot cause a blob to be repeated or skipped, unless it changes
-//! that blob's sort key.
+//! The cursor is the index key of the last entry of the previous page (keyset pagination). So every
+//! page costs one seek plus its entries. A write between two page requests cannot cause a blob to
+//! be repeated or skipped, unless it changes that blob's sort key.
 
 use std::ops::Bound;
 
@@ -46,8 +46,8 @@ pub enum Which {
 pub struct ListQuery {
     /// The order of the list.
     pub order: Order,
-    /// Only blobs with a word in their file name that begins with this, whatever its case and accents. Needs
-    /// [`Order::Name`]. Names that begin with it come first.
+    /// Only blobs with a word in their file name that begins with this, whatever its case and
+    /// accents. Needs [`Order::Name`]. Names that begin with it come first.
     pub name: Option<String>,
     /// The blobs to list. Deleted blobs and conflicts need [`Order::Newest`].
     pub which: Which,
@@ -74,8 +74,9 @@ pub enum ListError {
     InvalidCursor,
     /// No index serves this query.
     #[error(
-        "this combination of filter and sort order is not supported: a name search must be sorted by name; lists of \
-         deleted blobs or conflicts must be sorted newest first and cannot be searched"
+        "this combination of filter and sort order is not supported: a name search must be sorted \
+         by name; lists of deleted blobs or conflicts must be sorted newest first and cannot be \
+         searched"
     )]
     NoIndex,
     /// The store cannot be read.
@@ -109,12 +110,20 @@ impl Index {
             (Which::Conflicts, Order::Newest, None) => Ok(Self::Conflicts),
             (Which::Live, Order::Newest | Order::Id, Some(_))
             | (Which::Deleted | Which::Conflicts, Order::Newest, Some(_))
-            | (Which::Deleted | Which::Conflicts, Order::Name | Order::Id, _) => Err(ListError::NoIndex),
+            | (Which::Deleted | Which::Conflicts, Order::Name | Order::Id, _) => {
+                Err(ListError::NoIndex)
+            }
         }
     }
 
     /// The next places after that key, at most `count`. `search` is folded, and only for names.
-    fn places(self, view: &View, search: &str, after: Option<Vec<u8>>, count: usize) -> Result<Vec<ListPlace>, ListError> {
+    fn places(
+        self,
+        view: &View,
+        search: &str,
+        after: Option<Vec<u8>>,
+        count: usize,
+    ) -> Result<Vec<ListPlace>, ListError> {
         match self {
             Self::Newest => by_stamp(view, tables::NEWEST, after, count),
             Self::Tombstones => by_stamp(view, tables::TOMBSTONES, after, count),
@@ -142,7 +151,9 @@ impl Index {
 
     /// The key behind a cursor of this index.
     fn key(self, cursor: &str) -> Result<Vec<u8>, ListError> {
-        let bytes = URL_SAFE_NO_PAD.decode(cursor).map_err(|_| ListError::InvalidCursor)?;
+        let bytes = URL_SAFE_NO_PAD
+            .decode(cursor)
+            .map_err(|_| ListError::InvalidCursor)?;
         match bytes.split_first() {
             Some((letter, key)) if *letter == self.letter() => Ok(key.to_vec()),
             Some(_) | None => Err(ListError::InvalidCursor),
@@ -156,24 +167,37 @@ type ListPlace = (Vec<u8>, BlobId);
 /// Reads a page.
 pub(super) fn page(shared: &Shared, query: &ListQuery) -> Result<ListPage, ListError> {
     let index = Index::of(query)?;
-    let mut after = query.after.as_deref().map(|cursor| index.key(cursor)).transpose()?;
+    let mut after = query
+        .after
+        .as_deref()
+        .map(|cursor| index.key(cursor))
+        .transpose()?;
     let (view, limit) = (shared.view()?, query.limit.max(1));
     let search = folded(query.name.as_deref().unwrap_or_default());
-    let is_listed = |cursor: &[u8], record: &Record| !matches!(index, Index::Name) || is_first(cursor, &search, record);
+    let is_listed = |cursor: &[u8], record: &Record| {
+        !matches!(index, Index::Name) || is_first(cursor, &search, record)
+    };
     let (mut cursors, mut entries) = (Vec::new(), Vec::new());
     // One entry more than asked for tells whether there is a next page.
     while entries.len() <= limit {
         let places = index.places(&view, &search, after.take(), limit + 1 - entries.len())?;
-        let Some((last, _)) = places.last() else { break };
+        let Some((last, _)) = places.last() else {
+            break;
+        };
         after = Some(last.clone());
         for (cursor, blob) in places {
-            if let Some(record) = view.record(shared.hasher.key(blob))?.filter(|record| is_listed(&cursor, record)) {
+            if let Some(record) = view
+                .record(shared.hasher.key(blob))?
+                .filter(|record| is_listed(&cursor, record))
+            {
                 cursors.push(cursor);
                 entries.push((blob, record));
             }
         }
     }
-    let next = entries.get(limit).and_then(|_| Some(index.cursor(cursors.get(limit - 1)?)));
+    let next = entries
+        .get(limit)
+        .and_then(|_| Some(index.cursor(cursors.get(limit - 1)?)));
     entries.truncate(limit);
     Ok(ListPage { entries, next })
 }
@@ -187,33 +211,61 @@ fn by_stamp(
     let before: Option<StampBytes> = exactly(after)?;
     let end = before.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
     let place = |key: &StampBytes| (key.to_vec(), tables::stamp_blob(key));
-    view.range_back(table, (Bound::Unbounded, end))?.take(count).map(|row| Ok(place(row?.0.value()))).collect()
+    view.range_back(table, (Bound::Unbounded, end))?
+        .take(count)
+        .map(|row| Ok(place(row?.0.value())))
+        .collect()
 }
 
 fn by_id(view: &View, after: Option<Vec<u8>>, count: usize) -> Result<Vec<ListPlace>, ListError> {
     let after: Option<[u8; 16]> = exactly(after)?;
     let start = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
     let place = |id: &[u8; 16]| (id.to_vec(), BlobId(Uuid::from_bytes(*id)));
-    view.range(tables::IDS, (start, Bound::Unbounded))?.take(count).map(|row| Ok(place(row?.0.value()))).collect()
+    view.range(tables::IDS, (start, Bound::Unbounded))?
+        .take(count)
+        .map(|row| Ok(place(row?.0.value())))
+        .collect()
 }
 
-/// Names that begin with `search`, then names with a further word that does; without a search all names.
-fn by_name(view: &View, search: &str, after: Option<Vec<u8>>, count: usize) -> Result<Vec<ListPlace>, ListError> {
-    if after.as_deref().is_some_and(|after| indexes::name_and_blob(after).is_none()) {
+/// Names that begin with `search`, then names with a further word that does; without a search all
+/// names.
+fn by_name(
+    view: &View,
+    search: &str,
+    after: Option<Vec<u8>>,
+    count: usize,
+) -> Result<Vec<ListPlace>, ListError> {
+    if after
+        .as_deref()
+        .is_some_and(|after| indexes::name_and_blob(after).is_none())
+    {
         return Err(ListError::InvalidCursor);
     }
-    let (names, words, mark) = (search.to_owned(), format!("{WORDS}{search}"), WORDS.to_string());
+    let (names, words, mark) = (
+        search.to_owned(),
+        format!("{WORDS}{search}"),
+        WORDS.to_string(),
+    );
     let mut places = Vec::new();
     for prefix in std::iter::once(names).chain((!search.is_empty()).then_some(words)) {
         // Begin at the prefix, even if the cursor lies before it.
         let start = match &after {
-            Some(after) if after.as_slice() >= prefix.as_bytes() => Bound::Excluded(after.as_slice()),
+            Some(after) if after.as_slice() >= prefix.as_bytes() => {
+                Bound::Excluded(after.as_slice())
+            }
             Some(_) | None => Bound::Included(prefix.as_bytes()),
         };
-        for row in view.range(tables::NAMES, (start, Bound::Unbounded))?.take(count - places.len()) {
+        for row in view
+            .range(tables::NAMES, (start, Bound::Unbounded))?
+            .take(count - places.len())
+        {
             let key = row?.0.value().to_vec();
-            let Some((_, blob)) = indexes::name_and_blob(&key) else { continue };
-            if !key.starts_with(prefix.as_bytes()) || prefix.is_empty() && key.starts_with(mark.as_bytes()) {
+            let Some((_, blob)) = indexes::name_and_blob(&key) else {
+                continue;
+            };
+            if !key.starts_with(prefix.as_bytes())
+                || prefix.is_empty() && key.starts_with(mark.as_bytes())
+            {
                 break;
             }
             places.push((key, blob));
@@ -222,16 +274,24 @@ fn by_name(view: &View, search: &str, after: Option<Vec<u8>>, count: usize) -> R
     Ok(places)
 }
 
-/// Whether the entry of that cursor is the first of its name that the search finds. So no blob is listed twice.
+/// Whether the entry of that cursor is the first of its name that the search finds. So no blob is
+/// listed twice.
 fn is_first(cursor: &[u8], search: &str, record: &Record) -> bool {
     let payload = record.winner().and_then(|winner| winner.content.payload());
-    let name = payload.and_then(|payload| payload.file_name()).unwrap_or_default();
-    let first = indexed_names(name).into_iter().find(|name| name.trim_start_matches(WORDS).starts_with(search));
-    first.is_some_and(|first| indexes::name_and_blob(cursor).is_some_and(|(name, _)| name == first.as_bytes()))
+    let name = payload
+        .and_then(|payload| payload.file_name())
+        .unwrap_or_default();
+    let first = indexed_names(name)
+        .into_iter()
+        .find(|name| name.trim_start_matches(WORDS).starts_with(search));
+    first.is_some_and(|first| {
+        indexes::name_and_blob(cursor).is_some_and(|(name, _)| name == first.as_bytes())
+    })
 }
 
 fn exactly<const N: usize>(key: Option<Vec<u8>>) -> Result<Option<[u8; N]>, ListError> {
-    key.map(|key| key.try_into().map_err(|_| ListError::InvalidCursor)).transpose()
+    key.map(|key| key.try_into().map_err(|_| ListError::InvalidCursor))
+        .transpose()
 }
 
 #[cfg(test)]
@@ -243,7 +303,11 @@ mod tests {
     use super::*;
 
     fn query(order: Order) -> ListQuery {
-        ListQuery { order, limit: 100, ..ListQuery::default() }
+        ListQuery {
+            order,
+            limit: 100,
+            ..ListQuery::default()
+        }
     }
 
     /// Reads all pages of a query. Returns the numbers of the blobs.
@@ -252,7 +316,10 @@ mod tests {
         let mut found = Vec::new();
         loop {
             let page = fixture.store.list(&query).unwrap();
-            assert!(page.entries.len() <= query.limit && (page.next.is_none() || page.entries.len() == query.limit));
+            assert!(
+                page.entries.len() <= query.limit
+                    && (page.next.is_none() || page.entries.len() == query.limit)
+            );
             found.extend(page.entries.iter().map(|(blob, _)| blob.0.as_u128()));
             match page.next {
                 Some(cursor) => query.after = Some(cursor),
@@ -263,7 +330,15 @@ mod tests {
 
     async fn seven_blobs() -> Fixture {
         let fixture = Fixture::new();
-        let names = [Some("b/2"), Some("a"), None, Some("b/1"), Some("b/1"), Some("é"), Some("b")];
+        let names = [
+            Some("b/2"),
+            Some("a"),
+            None,
+            Some("b/1"),
+            Some("b/1"),
+            Some("é"),
+            Some("b"),
+        ];
         for (n, name) in (1..).zip(names) {
             let stamp = if n % 2 == 0 { 100 + n } else { n };
             let record = write(&Record::default(), 1, stamp, content(&[1], name));
@@ -276,14 +351,39 @@ mod tests {
     async fn every_order_lists_everything_once_whatever_the_size_of_a_page() {
         let fixture = seven_blobs().await;
         for limit in [1, 2, 3, 6, 7, 8] {
-            let walk = |order| walk(&fixture, &ListQuery { limit, ..query(order) });
+            let walk = |order| {
+                walk(
+                    &fixture,
+                    &ListQuery {
+                        limit,
+                        ..query(order)
+                    },
+                )
+            };
             assert_eq!(walk(Order::Newest), [6, 4, 2, 7, 5, 3, 1]);
             assert_eq!(walk(Order::Id), [1, 2, 3, 4, 5, 6, 7]);
             assert_eq!(walk(Order::Name), [3, 2, 7, 4, 5, 1, 6]);
         }
-        for (name, expected) in [("b", vec![7, 4, 5, 1]), ("b/", vec![4, 5, 1]), ("B/1", vec![4, 5]), ("é", vec![6]), ("z", vec![])] {
+        for (name, expected) in [
+            ("b", vec![7, 4, 5, 1]),
+            ("b/", vec![4, 5, 1]),
+            ("B/1", vec![4, 5]),
+            ("é", vec![6]),
+            ("z", vec![]),
+        ] {
             for limit in [1, 2, 9] {
-                assert_eq!(walk(&fixture, &ListQuery { limit, name: Some(name.into()), ..query(Order::Name) }), expected, "{name}");
+                assert_eq!(
+                    walk(
+                        &fixture,
+                        &ListQuery {
+                            limit,
+                            name: Some(name.into()),
+                            ..query(Order::Name)
+                        }
+                    ),
+                    expected,
+                    "{name}"
+                );
             }
         }
     }
@@ -291,10 +391,26 @@ mod tests {
     #[tokio::test]
     async fn a_search_finds_any_word_of_a_name_and_each_blob_once() {
         let fixture = Fixture::new();
-        let names = ["IMG_2041 Coffee.jpg", "coffee, more coffee.txt", "Büro/ÄRGER.pdf", "会議資料.pdf", "decoffeinated", "Coffee"];
-        let others = ["2026-12-22 Minutes of the board meeting in New York final", "Straße οδος", "chez Amélie"];
+        let names = [
+            "IMG_2041 Coffee.jpg",
+            "coffee, more coffee.txt",
+            "Büro/ÄRGER.pdf",
+            "会議資料.pdf",
+            "decoffeinated",
+            "Coffee",
+        ];
+        let others = [
+            "2026-12-22 Minutes of the board meeting in New York final",
+            "Straße οδος",
+            "chez Amélie",
+        ];
         for (n, name) in (1..).zip(names.into_iter().chain(others)) {
-            fixture.persist(&[(blob(n), &write(&Record::default(), 1, 5, content(&[1], Some(name))))]).await;
+            fixture
+                .persist(&[(
+                    blob(n),
+                    &write(&Record::default(), 1, 5, content(&[1], Some(name))),
+                )])
+                .await;
         }
         for (search, expected) in [
             ("coffee", vec![6, 2, 1]),
@@ -312,19 +428,34 @@ mod tests {
             ("amelie", vec![9]),
         ] {
             for limit in [1, 2, 9] {
-                let query = ListQuery { limit, name: Some(search.into()), ..query(Order::Name) };
+                let query = ListQuery {
+                    limit,
+                    name: Some(search.into()),
+                    ..query(Order::Name)
+                };
                 assert_eq!(walk(&fixture, &query), expected, "{search}");
             }
         }
-        assert_eq!(walk(&fixture, &query(Order::Name)), [7, 3, 9, 6, 2, 5, 1, 8, 4]);
+        assert_eq!(
+            walk(&fixture, &query(Order::Name)),
+            [7, 3, 9, 6, 2, 5, 1, 8, 4]
+        );
     }
 
     #[tokio::test]
     async fn a_deleted_blob_moves_to_the_deleted_ones_and_back() {
         let fixture = seven_blobs().await;
-        let deleted = ListQuery { which: Which::Deleted, ..query(Order::Newest) };
+        let deleted = ListQuery {
+            which: Which::Deleted,
+            ..query(Order::Newest)
+        };
         for n in [4, 2] {
-            let tombstone = write(&fixture.store.blob(blob(n)).unwrap().unwrap(), 1, 300 - u64::try_from(n).unwrap(), Content::Tombstone);
+            let tombstone = write(
+                &fixture.store.blob(blob(n)).unwrap().unwrap(),
+                1,
+                300 - u64::try_from(n).unwrap(),
+                Content::Tombstone,
+            );
             fixture.persist(&[(blob(n), &tombstone)]).await;
         }
         assert_eq!(walk(&fixture, &deleted), [2, 4]);
@@ -333,7 +464,12 @@ mod tests {
         assert_eq!(walk(&fixture, &query(Order::Id)), [1, 3, 5, 6, 7]);
         let usage = fixture.store.usage();
         assert_eq!((usage.live_blobs, usage.tombstones), (5, 2));
-        let again = write(&fixture.store.blob(blob(4)).unwrap().unwrap(), 1, 400, content(&[1], Some("new")));
+        let again = write(
+            &fixture.store.blob(blob(4)).unwrap().unwrap(),
+            1,
+            400,
+            content(&[1], Some("new")),
+        );
         fixture.persist(&[(blob(4), &again)]).await;
         assert_eq!(walk(&fixture, &deleted), [2]);
         assert_eq!(walk(&fixture, &query(Order::Newest)), [4, 6, 7, 5, 3, 1]);
@@ -342,11 +478,19 @@ mod tests {
     #[tokio::test]
     async fn conflicts_are_found_among_any_number_of_blobs_and_go_when_they_are_resolved() {
         let fixture = seven_blobs().await;
-        let conflicts = ListQuery { which: Which::Conflicts, ..query(Order::Newest) };
+        let conflicts = ListQuery {
+            which: Which::Conflicts,
+            ..query(Order::Newest)
+        };
         let versions = |n| fixture.store.blob(blob(n)).unwrap().unwrap();
         assert_eq!(walk(&fixture, &conflicts), [0; 0]);
-        // Two old blobs get a second version. A third gets a tombstone from a node that knows nothing else of it.
-        for (n, said) in [(1, content(&[2], Some("a"))), (3, content(&[3], None)), (2, Content::Tombstone)] {
+        // Two old blobs get a second version. A third gets a tombstone from a node that knows
+        // nothing else of it.
+        for (n, said) in [
+            (1, content(&[2], Some("a"))),
+            (3, content(&[3], None)),
+            (2, Content::Tombstone),
+        ] {
             let mut record = versions(n);
             let other = write(&Record::default(), 2, 500 + u64::try_from(n).unwrap(), said);
             record.insert(other.winner().unwrap().clone());
@@ -354,26 +498,76 @@ mod tests {
             fixture.persist(&[(blob(n), &record)]).await;
         }
         for limit in [1, 2, 3, 4] {
-            assert_eq!(walk(&fixture, &ListQuery { limit, ..conflicts.clone() }), [3, 2, 1], "{limit} a page");
+            assert_eq!(
+                walk(
+                    &fixture,
+                    &ListQuery {
+                        limit,
+                        ..conflicts.clone()
+                    }
+                ),
+                [3, 2, 1],
+                "{limit} a page"
+            );
         }
         assert_eq!(fixture.store.usage().conflicts, 3);
-        fixture.persist(&[(blob(3), &write(&versions(3), 1, 900, content(&[4], None)))]).await;
+        fixture
+            .persist(&[(blob(3), &write(&versions(3), 1, 900, content(&[4], None)))])
+            .await;
         assert_eq!(walk(&fixture, &conflicts), [2, 1]);
         assert_eq!(fixture.store.usage().conflicts, 2);
-        assert_eq!(fixture.store.list(&ListQuery { which: Which::Conflicts, ..query(Order::Id) }), Err(ListError::NoIndex));
+        assert_eq!(
+            fixture.store.list(&ListQuery {
+                which: Which::Conflicts,
+                ..query(Order::Id)
+            }),
+            Err(ListError::NoIndex)
+        );
     }
 
     #[tokio::test]
     async fn a_cursor_is_good_for_its_own_order_only() {
         let fixture = seven_blobs().await;
-        let next = |order| fixture.store.list(&ListQuery { limit: 2, ..query(order) }).unwrap().next;
-        let after = |order, cursor| fixture.store.list(&ListQuery { after: cursor, ..query(order) });
-        assert_eq!(after(Order::Id, next(Order::Newest)), Err(ListError::InvalidCursor));
-        assert_eq!(after(Order::Newest, next(Order::Name)), Err(ListError::InvalidCursor));
+        let next = |order| {
+            fixture
+                .store
+                .list(&ListQuery {
+                    limit: 2,
+                    ..query(order)
+                })
+                .unwrap()
+                .next
+        };
+        let after = |order, cursor| {
+            fixture.store.list(&ListQuery {
+                after: cursor,
+                ..query(order)
+            })
+        };
+        assert_eq!(
+            after(Order::Id, next(Order::Newest)),
+            Err(ListError::InvalidCursor)
+        );
+        assert_eq!(
+            after(Order::Newest, next(Order::Name)),
+            Err(ListError::InvalidCursor)
+        );
         let page = after(Order::Id, next(Order::Id)).unwrap();
         assert_eq!((page.entries.len(), page.next), (5, None));
-        assert_eq!(fixture.store.list(&ListQuery { name: Some("b".into()), ..query(Order::Id) }), Err(ListError::NoIndex));
-        assert_eq!(fixture.store.list(&ListQuery { which: Which::Deleted, ..query(Order::Name) }), Err(ListError::NoIndex));
+        assert_eq!(
+            fixture.store.list(&ListQuery {
+                name: Some("b".into()),
+                ..query(Order::Id)
+            }),
+            Err(ListError::NoIndex)
+        );
+        assert_eq!(
+            fixture.store.list(&ListQuery {
+                which: Which::Deleted,
+                ..query(Order::Name)
+            }),
+            Err(ListError::NoIndex)
+        );
     }
 
     #[test]

@@ -1,10 +1,12 @@
-//! Reads the log and its Paxos state from the database. Writes are in [`changes`], and the encoding is in [`rows`].
+//! Reads the log and its Paxos state from the database. Writes are in [`changes`], and the encoding
+//! is in [`rows`].
 //!
-//! A node can switch from one log to another, so the tables may hold several logs, each under its own id.
+//! A node can switch from one log to another, so the tables may hold several logs, each under its
+//! own id.
 //!
 //! 1. A [`Log`] is a snapshot: later commits do not change it.
-//! 2. The cost of startup depends on the number of undelivered messages and the number of nodes that have sent
-//!    messages. It does not depend on the length of the log.
+//! 2. The cost of startup depends on the number of undelivered messages and the number of nodes
+//!    that have sent messages. It does not depend on the length of the log.
 //! 3. When the node switches to another log, the messages of the old log are kept under its id.
 
 mod changes;
@@ -45,8 +47,8 @@ pub struct Log {
 }
 
 impl Store {
-    /// The log that the node belongs to. Before it belongs to one, this holds the messages that it keeps until
-    /// then. `None` if there is nothing at all.
+    /// The log that the node belongs to. Before it belongs to one, this holds the messages that it
+    /// keeps until then. `None` if there is nothing at all.
     pub fn log(&self) -> Result<Option<Log>, StoreError> {
         reading(|| Log::current(self.shared.view()?))
     }
@@ -62,8 +64,13 @@ impl Store {
     }
 
     /// Reads from the current log. Returns `nothing` if there is none.
-    fn of_log<T>(&self, nothing: T, read: impl FnOnce(&Log) -> Result<T, Error>) -> Result<T, StoreError> {
-        self.log()?.map_or(Ok(nothing), |log| reading(|| read(&log)))
+    fn of_log<T>(
+        &self,
+        nothing: T,
+        read: impl FnOnce(&Log) -> Result<T, Error>,
+    ) -> Result<T, StoreError> {
+        self.log()?
+            .map_or(Ok(nothing), |log| reading(|| read(&log)))
     }
 }
 
@@ -112,7 +119,10 @@ impl Log {
     }
 
     fn open(view: View, id: Uuid) -> Result<Option<Self>, Error> {
-        let state = view.get(tables::LOGS, id.as_bytes())?.map(|row| tables::from_json(row.value())).transpose()?;
+        let state = view
+            .get(tables::LOGS, id.as_bytes())?
+            .map(|row| tables::from_json(row.value()))
+            .transpose()?;
         Ok(state.map(|state| Self { view, id, state }))
     }
 
@@ -121,8 +131,8 @@ impl Log {
         self.state.size()
     }
 
-    /// At most `limit` messages that were delivered here after that index, in this node's order; see [`PAGE_BYTES`].
-    /// The page is empty if there are none.
+    /// At most `limit` messages that were delivered here after that index, in this node's order;
+    /// see [`PAGE_BYTES`]. The page is empty if there are none.
     pub fn page(&self, after: u64, limit: usize) -> Result<Vec<(Place, Message)>, StoreError> {
         reading(|| {
             let (mut page, mut bytes, mut slot) = (Vec::new(), 0, None);
@@ -146,27 +156,67 @@ impl Log {
 
     /// What the core needs to continue the log.
     pub(super) fn remembered(&self) -> Result<Remembered, Error> {
-        let LogState { founding, promised, decided, lacks, cut: _, epoch, slot, index, number, bytes: _, withheld, owner } =
-            self.state.clone();
-        let mut remembered =
-            Remembered { founding, promised, decided, lacks, epoch, slot, index, number, withheld, owner, ..Remembered::default() };
-        for row in self.view.range(tables::SLOTS, &self.at(decided + 1)..=&self.at(u64::MAX))? {
+        let LogState {
+            founding,
+            promised,
+            decided,
+            lacks,
+            cut: _,
+            epoch,
+            slot,
+            index,
+            number,
+            bytes: _,
+            withheld,
+            owner,
+        } = self.state.clone();
+        let mut remembered = Remembered {
+            founding,
+            promised,
+            decided,
+            lacks,
+            epoch,
+            slot,
+            index,
+            number,
+            withheld,
+            owner,
+            ..Remembered::default()
+        };
+        for row in self
+            .view
+            .range(tables::SLOTS, &self.at(decided + 1)..=&self.at(u64::MAX))?
+        {
             let (slot, accepted) = row?;
-            remembered.accepted.insert(rows::number_of(slot.value()), rows::accepted_of(accepted.value())?);
+            remembered.accepted.insert(
+                rows::number_of(slot.value()),
+                rows::accepted_of(accepted.value())?,
+            );
         }
         if decided > 0 && link(&self.view, self.id, decided)?.is_none() {
             return Err(damaged("the hash of the last decided log slot is missing"));
         }
         remembered.kept = self.kept()?;
-        remembered.left = set_aside(&self.view)?.into_iter().map(|(founding, _)| founding.id).collect();
+        remembered.left = set_aside(&self.view)?
+            .into_iter()
+            .map(|(founding, _)| founding.id)
+            .collect();
         let (first, last) = rows::all_of(self.id);
         for row in self.view.range(tables::LAST, &first..=&last)? {
             let (line, sequence) = row?;
             let ((sender, channel), sequence) = (rows::line_of(line.value())?, sequence.value());
             match channel {
                 Channel::Causal => {
-                    let delivered = self.delivered(MessageId { sender, channel, sequence })?;
-                    remembered.causal.push(delivered.ok_or_else(|| damaged("a delivered causal message is missing"))?.1);
+                    let delivered = self.delivered(MessageId {
+                        sender,
+                        channel,
+                        sequence,
+                    })?;
+                    remembered.causal.push(
+                        delivered
+                            .ok_or_else(|| damaged("a delivered causal message is missing"))?
+                            .1,
+                    );
                 }
                 Channel::Ordered => _ = remembered.ordered.insert(sender, sequence),
             }
@@ -179,44 +229,84 @@ impl Log {
     }
 
     fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, Error> {
-        let slots = self.view.range(tables::SLOTS, &self.at(from)..=&self.at(u64::MAX))?;
+        let slots = self
+            .view
+            .range(tables::SLOTS, &self.at(from)..=&self.at(u64::MAX))?;
         let slots = slots.map(|row| row.map(|(slot, row)| (rows::number_of(slot.value()), row)));
         // The rows after the decided slots hold what was accepted.
-        let decided = slots.take_while(|row| row.as_ref().map_or(true, |(slot, _)| *slot <= self.state.decided));
-        decided.take(limit).map(|row| row.and_then(|(slot, row)| Ok((slot, rows::batch_of(row.value())?)))).collect()
+        let decided = slots.take_while(|row| {
+            row.as_ref()
+                .map_or(true, |(slot, _)| *slot <= self.state.decided)
+        });
+        decided
+            .take(limit)
+            .map(|row| row.and_then(|(slot, row)| Ok((slot, rows::batch_of(row.value())?))))
+            .collect()
     }
 
     fn tail(&self) -> Result<Vec<u64>, Error> {
-        let slots = self.view.range(tables::TAIL, &self.at(self.state.cut + 1)..=&self.at(u64::MAX))?;
-        slots.map(|row| Ok(rows::number_of(row?.0.value()))).collect()
+        let slots = self.view.range(
+            tables::TAIL,
+            &self.at(self.state.cut + 1)..=&self.at(u64::MAX),
+        )?;
+        slots
+            .map(|row| Ok(rows::number_of(row?.0.value())))
+            .collect()
     }
 
     fn ballot(&self, slot: u64) -> Result<Option<Ballot>, Error> {
-        let row = self.view.get(tables::SLOTS, &self.at(slot))?.filter(|_| slot <= self.state.decided);
+        let row = self
+            .view
+            .get(tables::SLOTS, &self.at(slot))?
+            .filter(|_| slot <= self.state.decided);
         row.map_or(Ok(None), |row| rows::ballot_of(row.value()))
     }
 
     /// The places from that index on, each with where its message is stored.
-    fn placed(&self, from: u64) -> Result<impl Iterator<Item = Result<(Place, Standing<Message>), Error>>, Error> {
-        let rows = self.view.range(tables::PLACES, &self.at(from)..=&self.at(u64::MAX))?;
-        Ok(rows.map(|row| row.and_then(|(index, row)| rows::place_of(rows::number_of(index.value()), row.value()))))
+    fn placed(
+        &self,
+        from: u64,
+    ) -> Result<impl Iterator<Item = Result<(Place, Standing<Message>), Error>>, Error> {
+        let rows = self
+            .view
+            .range(tables::PLACES, &self.at(from)..=&self.at(u64::MAX))?;
+        Ok(rows.map(|row| {
+            row.and_then(|(index, row)| rows::place_of(rows::number_of(index.value()), row.value()))
+        }))
     }
 
     fn places(&self, from: u64, limit: usize) -> Result<Vec<Place>, Error> {
-        self.placed(from)?.take(limit).map(|row| row.map(|(place, _)| place)).collect()
+        self.placed(from)?
+            .take(limit)
+            .map(|row| row.map(|(place, _)| place))
+            .collect()
     }
 
-    /// The message of a place. `last` caches the slot read last, because a page reads all messages of a slot in turn.
-    fn message_of(&self, place: &Place, standing: Standing<Message>, last: &mut Option<(u64, Batch)>) -> Result<Message, Error> {
+    /// The message of a place. `last` caches the slot read last, because a page reads all messages
+    /// of a slot in turn.
+    fn message_of(
+        &self,
+        place: &Place,
+        standing: Standing<Message>,
+        last: &mut Option<(u64, Batch)>,
+    ) -> Result<Message, Error> {
         let (entry, slot) = match (standing, place.order) {
             (Standing::Here(message), _) => return Ok(message),
             (Standing::InSlot(entry), order) => (entry, order.map_or(0, |order| order.slot)),
         };
         let batch = match last.take().filter(|(last, _)| *last == slot) {
             Some((_, batch)) => batch,
-            None => self.view.get(tables::SLOTS, &self.at(slot))?.map(|row| rows::batch_of(row.value())).transpose()?.unwrap_or_default(),
+            None => self
+                .view
+                .get(tables::SLOTS, &self.at(slot))?
+                .map(|row| rows::batch_of(row.value()))
+                .transpose()?
+                .unwrap_or_default(),
         };
-        let found = match usize::try_from(entry).ok().and_then(|entry| batch.entries.get(entry)) {
+        let found = match usize::try_from(entry)
+            .ok()
+            .and_then(|entry| batch.entries.get(entry))
+        {
             Some(Entry::Message(message)) if message.id == place.id => Ok(message.clone()),
             Some(_) | None => Err(damaged("an ordered message is missing from its log slot")),
         };
@@ -226,8 +316,17 @@ impl Log {
 
     /// A delivered message and its place.
     fn delivered(&self, id: MessageId) -> Result<Option<(Place, Message)>, Error> {
-        let Some(index) = self.view.get(tables::INDEXES, &rows::name(self.id, id))?.map(|row| row.value()) else { return Ok(None) };
-        let row = self.view.get(tables::PLACES, &self.at(index))?.ok_or_else(|| damaged("the row of a delivered message is missing"))?;
+        let Some(index) = self
+            .view
+            .get(tables::INDEXES, &rows::name(self.id, id))?
+            .map(|row| row.value())
+        else {
+            return Ok(None);
+        };
+        let row = self
+            .view
+            .get(tables::PLACES, &self.at(index))?
+            .ok_or_else(|| damaged("the row of a delivered message is missing"))?;
         let (place, standing) = rows::place_of(index, row.value())?;
         Ok(Some((place, self.message_of(&place, standing, &mut None)?)))
     }
@@ -242,11 +341,13 @@ impl Log {
         // The message may be decided, and wait for what comes before it.
         let waiting = self.slots(self.state.slot + 1, usize::MAX)?;
         let mut messages = waiting.iter().flat_map(|(_, batch)| batch.messages());
-        Ok(messages.find(|message| message.id == id).map(|message| (message.clone(), None)))
+        Ok(messages
+            .find(|message| message.id == id)
+            .map(|message| (message.clone(), None)))
     }
 
-    /// The undelivered messages kept here, in the order of their names: causal ones, and ordered ones that this node
-    /// took from its clients.
+    /// The undelivered messages kept here, in the order of their names: causal ones, and ordered
+    /// ones that this node took from its clients.
     fn kept(&self) -> Result<Vec<Message>, Error> {
         let (first, last) = rows::all_of(self.id);
         let rows = self.view.range(tables::KEPT, &first..=&last)?;
@@ -254,20 +355,33 @@ impl Log {
     }
 
     fn first_index_after(&self, slot: u64) -> Result<u64, Error> {
-        let mut firsts = self.view.range(tables::FIRSTS, &self.at(slot + 1)..=&self.at(u64::MAX))?;
-        Ok(firsts.next().transpose()?.map_or(self.state.index + 1, |(_, index)| index.value()))
+        let mut firsts = self
+            .view
+            .range(tables::FIRSTS, &self.at(slot + 1)..=&self.at(u64::MAX))?;
+        Ok(firsts
+            .next()
+            .transpose()?
+            .map_or(self.state.index + 1, |(_, index)| index.value()))
     }
 }
 
 impl LogState {
     fn size(&self) -> LogSize {
-        LogSize { messages: self.index, bytes: self.bytes }
+        LogSize {
+            messages: self.index,
+            bytes: self.bytes,
+        }
     }
 }
 
 /// The link of a decided slot.
 fn link(view: &View, log: Uuid, slot: u64) -> Result<Option<Link>, Error> {
-    Ok(view.get(tables::CHAIN, &rows::at(log, slot))?.map(|row| Link { slot, hash: ContentHash(*row.value()) }))
+    Ok(view
+        .get(tables::CHAIN, &rows::at(log, slot))?
+        .map(|row| Link {
+            slot,
+            hash: ContentHash(*row.value()),
+        }))
 }
 
 /// The logs that the node left for another one.
@@ -276,7 +390,9 @@ fn set_aside(view: &View) -> Result<Vec<(Founding, LogSize)>, Error> {
     let mut aside = Vec::new();
     for row in view.range(tables::LOGS, ..)? {
         let state: LogState = tables::from_json(row?.1.value())?;
-        let founding = state.founding.filter(|founding| Some(founding.id) != current);
+        let founding = state
+            .founding
+            .filter(|founding| Some(founding.id) != current);
         aside.extend(founding.map(|founding| (founding, state.size())));
     }
     Ok(aside)

@@ -1,12 +1,13 @@
-//! Reads payloads (blob contents) for clients and for other nodes. Reads verify the content hash to detect bit rot.
+//! Reads payloads (blob contents) for clients and for other nodes. Reads verify the content hash to
+//! detect bit rot.
 //!
-//! 1. Every byte is verified each time that it is read from the disk: a small payload against its hash, and a large one
-//!    by its [`FileReader`].
-//! 2. A copy that fails verification no longer counts, and stays as a [suspect](crate::suspects). So does a copy whose
-//!    file has the wrong length, or gives an I/O error.
+//! 1. Every byte is verified each time that it is read from the disk: a small payload against its
+//!    hash, and a large one by its [`FileReader`].
+//! 2. A copy that fails verification no longer counts, and stays as a [suspect](crate::suspects).
+//!    So does a copy whose file has the wrong length, or gives an I/O error.
 //!
-//! Garbage collection does not interrupt a reader. The file is only unlinked, and its space is freed when the last
-//! reader closes it.
+//! Garbage collection does not interrupt a reader. The file is only unlinked, and its space is
+//! freed when the last reader closes it.
 
 mod buffers;
 pub(super) mod checksums;
@@ -76,17 +77,25 @@ pub enum PutError {
     Store(#[from] StoreError),
 }
 
-/// How often to look for a payload: it may be collected and come back between the look-up and the opening of its file.
+/// How often to look for a payload: it may be collected and come back between the look-up and the
+/// opening of its file.
 const LOOKS: usize = 3;
 
-/// Opens a payload without waiting for a further disk. Looks for it in `snapshot` first, if that is given. `None` if it
-/// is not here or its copy is damaged.
-pub(super) fn open(shared: &Arc<Shared>, snapshot: Option<View>, hash: ContentHash) -> Result<Option<PayloadReader>, StoreError> {
+/// Opens a payload without waiting for a further disk. Looks for it in `snapshot` first, if that is
+/// given. `None` if it is not here or its copy is damaged.
+pub(super) fn open(
+    shared: &Arc<Shared>,
+    snapshot: Option<View>,
+    hash: ContentHash,
+) -> Result<Option<PayloadReader>, StoreError> {
     open_with(shared, snapshot, hash, false)
 }
 
 /// The same, but it also opens a file on a further disk. Blocks.
-pub(super) fn open_now(shared: &Arc<Shared>, hash: ContentHash) -> Result<Option<PayloadReader>, StoreError> {
+pub(super) fn open_now(
+    shared: &Arc<Shared>,
+    hash: ContentHash,
+) -> Result<Option<PayloadReader>, StoreError> {
     open_with(shared, None, hash, true)
 }
 
@@ -103,11 +112,12 @@ fn open_with(
     for _ in 0..LOOKS {
         let snapshot = snapshot.take();
         let is_from_snapshot = snapshot.is_some();
-        let (size, location) = match reading(|| look(&snapshot.map_or_else(|| shared.view(), Ok)?, hash))? {
-            None => return Ok(None),
-            Some(PayloadPlace::Inline(bytes)) => return Ok(small(shared, hash, bytes)),
-            Some(PayloadPlace::File(size, location)) => (size, location),
-        };
+        let (size, location) =
+            match reading(|| look(&snapshot.map_or_else(|| shared.view(), Ok)?, hash))? {
+                None => return Ok(None),
+                Some(PayloadPlace::Inline(bytes)) => return Ok(small(shared, hash, bytes)),
+                Some(PayloadPlace::File(size, location)) => (size, location),
+            };
         missed = location;
         let Some(disk) = shared.online_disk(location.disk) else {
             if is_from_snapshot {
@@ -124,7 +134,8 @@ fn open_with(
             Ok(Some(file)) => Ok(Medium::File(file, location)),
             Ok(None) => match shared.object(hash, size)? {
                 Some(object) => Ok(Medium::Object(object)),
-                // The payload was collected or moved between the look-up and the opening: look again.
+                // The payload was collected or moved between the look-up and the opening: look
+                // again.
                 None => continue,
             },
             Err(error) => Err(error),
@@ -132,13 +143,17 @@ fn open_with(
         match medium.and_then(|medium| Files::with_tree(shared, &disk, (hash, size), medium)) {
             Ok(files) => return Ok(files.map(Some).map(reader)),
             Err(error) => {
-                let cause = cause_of(&error).ok_or_else(|| StoreError(format!("cannot open the file of payload {hash}: {error}")))?;
+                let cause = cause_of(&error).ok_or_else(|| {
+                    StoreError(format!("cannot open the file of payload {hash}: {error}"))
+                })?;
                 shared.note_damage(hash, Evidence::File(location, cause));
                 return Ok(None);
             }
         }
     }
-    shared.online_disk(missed.disk).inspect(|disk| disk.chores.lock().needs_check = true);
+    shared
+        .online_disk(missed.disk)
+        .inspect(|disk| disk.chores.lock().needs_check = true);
     shared.note_damage(hash, Evidence::NoFile(missed));
     Ok(None)
 }
@@ -163,7 +178,8 @@ fn look(view: &View, hash: ContentHash) -> Result<Option<PayloadPlace>, Error> {
         return Ok(Some(PayloadPlace::Inline(bytes)));
     }
     let size = view.get(tables::PAYLOADS, &hash.0)?.map(|row| row.value());
-    size.map(|size| Ok(PayloadPlace::File(size, view.location(hash)?))).transpose()
+    size.map(|size| Ok(PayloadPlace::File(size, view.location(hash)?)))
+        .transpose()
 }
 
 /// A payload that is open for a peer. Garbage collection does not affect it any more.
@@ -177,12 +193,24 @@ impl Store {
     /// Opens a payload and its tree for a peer; `None` if the payload is not here.
     pub fn encoder(&self, hash: ContentHash) -> io::Result<Option<Encoder>> {
         let payload = self.payload(hash).map_err(io::Error::other)?;
-        Ok(payload.map(|payload| Encoder { shared: Arc::clone(&self.shared), hash, payload }))
+        Ok(payload.map(|payload| Encoder {
+            shared: Arc::clone(&self.shared),
+            hash,
+            payload,
+        }))
     }
 
-    /// Opens a payload and encodes a range of it ([`Encoder::encode`]). Returns false if the payload is not here.
-    pub fn encode(&self, hash: ContentHash, range: Range<u64>, sink: impl Write) -> io::Result<bool> {
-        self.encoder(hash)?.map_or(Ok(false), |encoder| encoder.encode(range, sink).map(|()| true))
+    /// Opens a payload and encodes a range of it ([`Encoder::encode`]). Returns false if the
+    /// payload is not here.
+    pub fn encode(
+        &self,
+        hash: ContentHash,
+        range: Range<u64>,
+        sink: impl Write,
+    ) -> io::Result<bool> {
+        self.encoder(hash)?.map_or(Ok(false), |encoder| {
+            encoder.encode(range, sink).map(|()| true)
+        })
     }
 }
 
@@ -192,32 +220,59 @@ impl Encoder {
         self.payload.size()
     }
 
-    /// Writes a range of the payload in bao encoding. The range must begin and end between groups. Blocks.
+    /// Writes a range of the payload in bao encoding. The range must begin and end between groups.
+    /// Blocks.
     ///
     /// Every group is checked before it is written, so a damaged copy ends the stream with
     /// [`io::ErrorKind::InvalidData`].
     pub fn encode(&self, range: Range<u64>, sink: impl Write) -> io::Result<()> {
-        let &Self { ref shared, hash, ref payload } = self;
-        let bounds = |offset: &u64| offset.is_multiple_of(GROUP as u64) || *offset == payload.size();
-        if range.start > range.end || range.end > payload.size() || ![range.start, range.end].iter().all(bounds) {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the byte range is outside the payload or not aligned to 16 KiB"));
+        let &Self {
+            ref shared,
+            hash,
+            ref payload,
+        } = self;
+        let bounds =
+            |offset: &u64| offset.is_multiple_of(GROUP as u64) || *offset == payload.size();
+        if range.start > range.end
+            || range.end > payload.size()
+            || ![range.start, range.end].iter().all(bounds)
+        {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "the byte range is outside the payload or not aligned to 16 KiB",
+            ));
         }
         if range.is_empty() {
             return Ok(());
         }
         let size = payload.size();
-        let Files { medium, tree: outboard } = match payload {
+        let Files {
+            medium,
+            tree: outboard,
+        } = match payload {
             PayloadReader::Inline(bytes) => return tree::encode_whole(hash, bytes, &range, sink),
             PayloadReader::File(file) => file.files().map_err(io::Error::other)?.clone(),
         };
         let encoded = if let Some(outboard) = &outboard {
-            Tree { hash, size, outboard }.encode(&medium, &range, sink).map_err(io::Error::from)
+            Tree {
+                hash,
+                size,
+                outboard,
+            }
+            .encode(&medium, &range, sink)
+            .map_err(io::Error::from)
         } else {
             let mut bytes = vec![0; usize::try_from(size).map_err(io::Error::other)?];
-            medium.read_exact_at(0, &mut bytes).and_then(|()| tree::encode_whole(hash, &bytes, &range, sink))
+            medium
+                .read_exact_at(0, &mut bytes)
+                .and_then(|()| tree::encode_whole(hash, &bytes, &range, sink))
         };
         // If the reader of the sink is gone, the error is of another kind.
-        if let Some(evidence) = encoded.as_ref().err().and_then(|error| medium.evidence_in(error)) {
+        if let Some(evidence) = encoded
+            .as_ref()
+            .err()
+            .and_then(|error| medium.evidence_in(error))
+        {
             shared.note_damage(hash, evidence);
         }
         encoded
@@ -251,12 +306,37 @@ mod tests {
     async fn what_is_not_here_or_not_asked_for_at_a_group_is_not_encoded() {
         let (fixture, hash) = with_payload(&noise(100_000, 1)).await;
         let group = GROUP as u64;
-        assert!(!fixture.store.encode(ContentHash::of(b"other"), 0..group, Vec::new()).unwrap());
-        for (start, end) in [(1, group), (group - 1, group), (7 * group, 100_000), (0, 100_001), (0, 1), (group, 0), (0, u64::MAX)] {
-            let refused = fixture.store.encode(hash, start..end, Vec::new()).unwrap_err();
-            assert_eq!(refused.kind(), io::ErrorKind::InvalidInput, "{start}..{end}");
+        assert!(
+            !fixture
+                .store
+                .encode(ContentHash::of(b"other"), 0..group, Vec::new())
+                .unwrap()
+        );
+        for (start, end) in [
+            (1, group),
+            (group - 1, group),
+            (7 * group, 100_000),
+            (0, 100_001),
+            (0, 1),
+            (group, 0),
+            (0, u64::MAX),
+        ] {
+            let refused = fixture
+                .store
+                .encode(hash, start..end, Vec::new())
+                .unwrap_err();
+            assert_eq!(
+                refused.kind(),
+                io::ErrorKind::InvalidInput,
+                "{start}..{end}"
+            );
         }
-        assert!(fixture.store.encode(hash, 6 * group..100_000, Vec::new()).unwrap());
+        assert!(
+            fixture
+                .store
+                .encode(hash, 6 * group..100_000, Vec::new())
+                .unwrap()
+        );
         let (fixture, hash) = with_payload(b"").await;
         assert!(fixture.store.encode(hash, 0..0, Vec::new()).unwrap());
     }
@@ -265,8 +345,16 @@ mod tests {
     async fn a_payload_that_is_open_for_a_peer_is_sent_although_it_is_collected() {
         let bytes = noise(70 * GROUP, 1);
         let (fixture, hash) = with_payload(&bytes).await;
-        let (encoder, record) = (fixture.store.encoder(hash).unwrap().unwrap(), fixture.store.blob(blob(1)).unwrap().unwrap());
-        fixture.persist(&[(blob(1), &write(&record, 1, 9, gossip_cdn_protocol::Content::Tombstone))]).await;
+        let (encoder, record) = (
+            fixture.store.encoder(hash).unwrap().unwrap(),
+            fixture.store.blob(blob(1)).unwrap().unwrap(),
+        );
+        fixture
+            .persist(&[(
+                blob(1),
+                &write(&record, 1, 9, gossip_cdn_protocol::Content::Tombstone),
+            )])
+            .await;
         fixture.drain().await;
         assert!(fixture.files("payloads").is_empty());
         let (size, mut sent) = (encoder.size(), Vec::new());
@@ -279,13 +367,22 @@ mod tests {
         for groups in [10, 70] {
             let bytes = noise(groups * GROUP, 1);
             let (fixture, hash) = with_payload(&bytes).await;
-            let file = std::fs::OpenOptions::new().write(true).open(fixture.store.shared.folder.disk.payload(hash)).unwrap();
+            let file = std::fs::OpenOptions::new()
+                .write(true)
+                .open(fixture.store.shared.folder.disk.payload(hash))
+                .unwrap();
             file.write_all_at(b"damaged", 5 * GROUP as u64).unwrap();
             let mut sent = Vec::new();
-            let error = fixture.store.encode(hash, 0..bytes.len() as u64, &mut sent).unwrap_err();
+            let error = fixture
+                .store
+                .encode(hash, 0..bytes.len() as u64, &mut sent)
+                .unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::InvalidData);
             assert!(sent.len() < 6 * GROUP && !sent.windows(7).any(|window| window == b"damaged"));
-            assert!(fixture.store.payload(hash).unwrap().is_none(), "it counts as missing at once");
+            assert!(
+                fixture.store.payload(hash).unwrap().is_none(),
+                "it counts as missing at once"
+            );
         }
     }
 
@@ -307,12 +404,38 @@ mod tests {
     }
 
     async fn assert_missing(fixture: &Fixture, hash: ContentHash) {
-        assert!(fixture.store.payload(hash).unwrap().is_none() && !fixture.store.holds(hash).unwrap(), "it counts as missing at once");
+        assert!(
+            fixture.store.payload(hash).unwrap().is_none() && !fixture.store.holds(hash).unwrap(),
+            "it counts as missing at once"
+        );
         fixture.drain().await;
-        assert!(fixture.store.payload(hash).unwrap().is_none() && !fixture.store.holds(hash).unwrap());
-        assert_eq!(fixture.store.missing(None, 9).unwrap().iter().map(|missing| missing.hash).collect::<Vec<_>>(), [hash]);
-        assert_eq!((fixture.store.usage().damaged, fixture.store.usage().payload_bytes), (1, 0));
-        assert_eq!(fixture.store.damage(), DamageCounts { payloads: 1, ..DamageCounts::default() });
+        assert!(
+            fixture.store.payload(hash).unwrap().is_none() && !fixture.store.holds(hash).unwrap()
+        );
+        assert_eq!(
+            fixture
+                .store
+                .missing(None, 9)
+                .unwrap()
+                .iter()
+                .map(|missing| missing.hash)
+                .collect::<Vec<_>>(),
+            [hash]
+        );
+        assert_eq!(
+            (
+                fixture.store.usage().damaged,
+                fixture.store.usage().payload_bytes
+            ),
+            (1, 0)
+        );
+        assert_eq!(
+            fixture.store.damage(),
+            DamageCounts {
+                payloads: 1,
+                ..DamageCounts::default()
+            }
+        );
     }
 
     #[tokio::test]
@@ -320,29 +443,55 @@ mod tests {
         let bytes = noise(70 * GROUP + 5, 1);
         let (fixture, hash) = restarted(&bytes, |_| ()).await;
         let first = file_reader(&fixture, hash);
-        for range in [0..1, GROUP - 1..GROUP + 1, 5 * GROUP + 3..7 * GROUP, 70 * GROUP..70 * GROUP + 5] {
-            assert_eq!(first.read(range.start as u64, range.len()).unwrap(), bytes[range]);
+        for range in [
+            0..1,
+            GROUP - 1..GROUP + 1,
+            5 * GROUP + 3..7 * GROUP,
+            70 * GROUP..70 * GROUP + 5,
+        ] {
+            assert_eq!(
+                first.read(range.start as u64, range.len()).unwrap(),
+                bytes[range]
+            );
         }
         for (start, length) in [(0, 0), (0, bytes.len() + 1), (u64::MAX, 1)] {
-            assert!(matches!(first.read(start, length), Err(ReadError::Local(_))));
+            assert!(matches!(
+                first.read(start, length),
+                Err(ReadError::Local(_))
+            ));
         }
         assert_eq!(first.read(0, bytes.len()).unwrap(), bytes);
     }
 
     #[tokio::test]
-    async fn a_bit_that_flips_in_a_running_store_reaches_no_reader_whether_it_was_read_before_or_not() {
-        for (size, was_read) in [(10 * GROUP, false), (10 * GROUP, true), (70 * GROUP, false), (70 * GROUP, true)] {
+    async fn a_bit_that_flips_in_a_running_store_reaches_no_reader_whether_it_was_read_before_or_not()
+     {
+        for (size, was_read) in [
+            (10 * GROUP, false),
+            (10 * GROUP, true),
+            (70 * GROUP, false),
+            (70 * GROUP, true),
+        ] {
             let bytes = noise(size, 1);
             let (fixture, hash) = with_payload(&bytes).await;
             let file = file_reader(&fixture, hash);
             if was_read {
                 assert_eq!(file.read(0, size).unwrap(), bytes);
                 // Some file systems cannot tell what is in memory.
-                assert!(file.read_if_cached(5, GROUP).is_none_or(|found| found == bytes[5..5 + GROUP]));
+                assert!(
+                    file.read_if_cached(5, GROUP)
+                        .is_none_or(|found| found == bytes[5..5 + GROUP])
+                );
             }
-            flip(&fixture.store.shared.folder.disk.payload(hash), 6 * GROUP as u64);
+            flip(
+                &fixture.store.shared.folder.disk.payload(hash),
+                6 * GROUP as u64,
+            );
             assert_eq!(file.read_if_cached(6 * GROUP as u64 + 9, 1), None);
-            assert!(matches!(file.read(6 * GROUP as u64 + 9, 1), Err(ReadError::Damaged)));
+            assert!(matches!(
+                file.read(6 * GROUP as u64 + 9, 1),
+                Err(ReadError::Damaged)
+            ));
             assert_missing(&fixture, hash).await;
         }
     }
@@ -351,25 +500,57 @@ mod tests {
     async fn of_a_damaged_copy_no_bad_group_is_read_and_it_stays_until_another_is_fetched() {
         let bytes = noise(70 * GROUP, 1);
         let (holder, _) = with_payload(&bytes).await;
-        let spoil = |fixture: &Fixture| flip(&fixture.store.shared.folder.disk.payload(ContentHash::of(&bytes)), 5 * GROUP as u64 + 7);
+        let spoil = |fixture: &Fixture| {
+            flip(
+                &fixture
+                    .store
+                    .shared
+                    .folder
+                    .disk
+                    .payload(ContentHash::of(&bytes)),
+                5 * GROUP as u64 + 7,
+            )
+        };
         let (fixture, hash) = restarted(&bytes, spoil).await;
         let first = file_reader(&fixture, hash);
         assert_eq!(first.read(0, 5 * GROUP).unwrap(), bytes[..5 * GROUP]);
-        assert!(matches!(first.read(4 * GROUP as u64, 2 * GROUP), Err(ReadError::Damaged)));
+        assert!(matches!(
+            first.read(4 * GROUP as u64, 2 * GROUP),
+            Err(ReadError::Damaged)
+        ));
         assert_missing(&fixture, hash).await;
         // The payload is still missing after a restart, and still has its file and its tree.
         let fixture = fixture.reopened();
-        assert_eq!((fixture.store.usage().damaged, fixture.files("payloads").len()), (1, 2));
+        assert_eq!(
+            (
+                fixture.store.usage().damaged,
+                fixture.files("payloads").len()
+            ),
+            (1, 2)
+        );
         let incoming = fixture.store.incoming(hash, bytes.len() as u64).unwrap();
-        let super::super::Next::Part(part) = incoming.next() else { panic!("nothing has arrived") };
+        let super::super::Next::Part(part) = incoming.next() else {
+            panic!("nothing has arrived")
+        };
         let mut encoded = Vec::new();
-        assert!(holder.store.encode(hash, part.range(), &mut encoded).unwrap());
+        assert!(
+            holder
+                .store
+                .encode(hash, part.range(), &mut encoded)
+                .unwrap()
+        );
         part.receive(&encoded[..]).unwrap();
         drop(part);
         incoming.finish().await.unwrap();
         assert_eq!(fixture.store.usage().suspects, 0);
         assert!(fixture.bytes(hash) == Some(bytes));
-        assert_eq!((fixture.store.usage().damaged, fixture.store.damage().replaced), (0, 1));
+        assert_eq!(
+            (
+                fixture.store.usage().damaged,
+                fixture.store.damage().replaced
+            ),
+            (0, 1)
+        );
         assert_eq!(fixture.store.missing(None, 9).unwrap(), []);
     }
 
@@ -377,15 +558,36 @@ mod tests {
     async fn a_copy_whose_files_are_gone_or_cut_is_missing() {
         let spoils: [fn(&Folder, ContentHash, u64); 4] = [
             |folder, hash, _| std::fs::remove_file(folder.disk.payload(hash)).unwrap(),
-            |folder, hash, size| File::options().write(true).open(folder.disk.payload(hash)).unwrap().set_len(size - 1).unwrap(),
-            |folder, hash, size| File::options().write(true).open(folder.disk.payload(hash)).unwrap().set_len(size + 1).unwrap(),
+            |folder, hash, size| {
+                File::options()
+                    .write(true)
+                    .open(folder.disk.payload(hash))
+                    .unwrap()
+                    .set_len(size - 1)
+                    .unwrap()
+            },
+            |folder, hash, size| {
+                File::options()
+                    .write(true)
+                    .open(folder.disk.payload(hash))
+                    .unwrap()
+                    .set_len(size + 1)
+                    .unwrap()
+            },
             |folder, hash, _| std::fs::remove_file(folder.disk.outboard(hash)).unwrap(),
         ];
-        for (size, spoils) in [(100_000, &spoils[..3]), (TREELESS_MAX, &spoils[..3]), (TREELESS_MAX + 1, &spoils)] {
+        for (size, spoils) in [
+            (100_000, &spoils[..3]),
+            (TREELESS_MAX, &spoils[..3]),
+            (TREELESS_MAX + 1, &spoils),
+        ] {
             let bytes = noise(size, 1);
             for spoil in spoils {
                 let hash = ContentHash::of(&bytes);
-                let (fixture, hash) = restarted(&bytes, |fixture| spoil(&fixture.store.shared.folder, hash, size as u64)).await;
+                let (fixture, hash) = restarted(&bytes, |fixture| {
+                    spoil(&fixture.store.shared.folder, hash, size as u64)
+                })
+                .await;
                 assert!(fixture.store.payload(hash).unwrap().is_none());
                 assert_missing(&fixture, hash).await;
             }
@@ -393,9 +595,15 @@ mod tests {
         let bytes = noise(70 * GROUP, 1);
         let hash = ContentHash::of(&bytes);
         for offset in [0, 64, 5 * 64] {
-            let (fixture, hash) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.disk.outboard(hash), offset)).await;
+            let (fixture, hash) = restarted(&bytes, |fixture| {
+                flip(&fixture.store.shared.folder.disk.outboard(hash), offset)
+            })
+            .await;
             assert!(
-                matches!(file_reader(&fixture, hash).read(0, bytes.len()), Err(ReadError::Damaged)),
+                matches!(
+                    file_reader(&fixture, hash).read(0, bytes.len()),
+                    Err(ReadError::Damaged)
+                ),
                 "without its tree nothing is sure"
             );
             assert_missing(&fixture, hash).await;
@@ -406,23 +614,54 @@ mod tests {
     async fn a_file_without_a_tree_is_checked_whole_when_any_of_it_is_read_first() {
         let bytes = noise(10 * GROUP + 5, 1);
         let (fixture, hash) = restarted(&bytes, |_| ()).await;
-        assert_eq!(file_reader(&fixture, hash).read(7 * GROUP as u64 + 3, 10).unwrap(), bytes[7 * GROUP + 3..7 * GROUP + 13]);
-        assert!(fixture.store.shared.checksums.confirm(hash, 0, &bytes), "all of it was read");
+        assert_eq!(
+            file_reader(&fixture, hash)
+                .read(7 * GROUP as u64 + 3, 10)
+                .unwrap(),
+            bytes[7 * GROUP + 3..7 * GROUP + 13]
+        );
+        assert!(
+            fixture.store.shared.checksums.confirm(hash, 0, &bytes),
+            "all of it was read"
+        );
         for offset in [0, 7 * GROUP as u64, 10 * GROUP as u64 + 4] {
-            let (fixture, hash) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.disk.payload(hash), offset)).await;
-            assert!(matches!(file_reader(&fixture, hash).read(5 * GROUP as u64, 1), Err(ReadError::Damaged)));
+            let (fixture, hash) = restarted(&bytes, |fixture| {
+                flip(&fixture.store.shared.folder.disk.payload(hash), offset)
+            })
+            .await;
+            assert!(matches!(
+                file_reader(&fixture, hash).read(5 * GROUP as u64, 1),
+                Err(ReadError::Damaged)
+            ));
             assert_missing(&fixture, hash).await;
         }
     }
 
     #[tokio::test]
-    async fn a_tree_that_an_earlier_release_put_beside_a_short_file_is_not_asked_and_goes_with_it() {
+    async fn a_tree_that_an_earlier_release_put_beside_a_short_file_is_not_asked_and_goes_with_it()
+    {
         let bytes = noise(100_000, 1);
-        let spoil = |fixture: &Fixture| std::fs::write(fixture.store.shared.folder.disk.outboard(ContentHash::of(&bytes)), b"any").unwrap();
+        let spoil = |fixture: &Fixture| {
+            std::fs::write(
+                fixture
+                    .store
+                    .shared
+                    .folder
+                    .disk
+                    .outboard(ContentHash::of(&bytes)),
+                b"any",
+            )
+            .unwrap()
+        };
         let (fixture, hash) = restarted(&bytes, spoil).await;
         assert!(fixture.bytes(hash).as_ref() == Some(&bytes));
         for n in 1..3 {
-            let deleted = write(&fixture.store.blob(blob(n)).unwrap().unwrap(), 1, 9, gossip_cdn_protocol::Content::Tombstone);
+            let deleted = write(
+                &fixture.store.blob(blob(n)).unwrap().unwrap(),
+                1,
+                9,
+                gossip_cdn_protocol::Content::Tombstone,
+            );
             fixture.persist(&[(blob(n), &deleted)]).await;
         }
         fixture.drain().await;
@@ -437,7 +676,11 @@ mod tests {
             let transaction = fixture.store.shared.database.begin_write().unwrap();
             let mut wrong = bytes.clone();
             wrong[77] ^= 1;
-            transaction.open_table(tables::INLINE.definition).unwrap().insert(&hash.0, &wrong[..]).unwrap();
+            transaction
+                .open_table(tables::INLINE.definition)
+                .unwrap()
+                .insert(&hash.0, &wrong[..])
+                .unwrap();
             transaction.commit().unwrap();
         };
         let (fixture, _) = restarted(&bytes, spoil).await;
@@ -445,13 +688,28 @@ mod tests {
         let mut sent = Vec::new();
         assert!(!fixture.store.encode(hash, 0..500, &mut sent).unwrap() && sent.is_empty());
         assert_missing(&fixture, hash).await;
-        fixture.store.put_verified(hash, bytes.clone().into()).await.unwrap();
+        fixture
+            .store
+            .put_verified(hash, bytes.clone().into())
+            .await
+            .unwrap();
         assert_eq!(fixture.bytes(hash), Some(bytes.clone()));
-        assert_eq!((fixture.store.usage().damaged, fixture.store.damage().replaced), (0, 1));
+        assert_eq!(
+            (
+                fixture.store.usage().damaged,
+                fixture.store.damage().replaced
+            ),
+            (0, 1)
+        );
         // A client that uploads the same bytes brings a good copy, too.
         let (fixture, _) = restarted(&bytes, spoil).await;
         let stored = fixture.upload(&bytes).await;
-        fixture.persist(&[(blob(3), &write(&Record::default(), 1, 9, content(&bytes, None)))]).await;
+        fixture
+            .persist(&[(
+                blob(3),
+                &write(&Record::default(), 1, 9, content(&bytes, None)),
+            )])
+            .await;
         drop(stored);
         assert_eq!(fixture.reopened().bytes(hash), Some(bytes));
     }
@@ -460,18 +718,28 @@ mod tests {
     async fn a_good_copy_that_takes_the_place_of_a_damaged_one_stays() {
         let bytes = noise(100_000, 1);
         let hash = ContentHash::of(&bytes);
-        let (fixture, _) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.disk.payload(hash), 7)).await;
+        let (fixture, _) = restarted(&bytes, |fixture| {
+            flip(&fixture.store.shared.folder.disk.payload(hash), 7)
+        })
+        .await;
         let first = file_reader(&fixture, hash);
-        // A client uploads the same bytes before the damage is found. The damage concerns the old file.
+        // A client uploads the same bytes before the damage is found. The damage concerns the old
+        // file.
         let stored = fixture.upload(&bytes).await;
         assert!(matches!(first.read(0, 1), Err(ReadError::Damaged)));
         fixture.drain().await;
         assert!(fixture.bytes(hash).as_ref() == Some(&bytes) && fixture.store.usage().damaged == 0);
         drop(stored);
         // While the payload is pinned, nothing is unlinked.
-        let (fixture, _) = restarted(&bytes, |fixture| flip(&fixture.store.shared.folder.disk.payload(hash), 7)).await;
+        let (fixture, _) = restarted(&bytes, |fixture| {
+            flip(&fixture.store.shared.folder.disk.payload(hash), 7)
+        })
+        .await;
         let pin = super::super::Pin::new(&fixture.store.shared, hash);
-        assert!(matches!(file_reader(&fixture, hash).read(0, 1), Err(ReadError::Damaged)));
+        assert!(matches!(
+            file_reader(&fixture, hash).read(0, 1),
+            Err(ReadError::Damaged)
+        ));
         assert_missing(&fixture, hash).await;
         assert_eq!(fixture.files("payloads").len(), 1);
         drop(fixture.upload(&bytes).await);

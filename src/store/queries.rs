@@ -1,4 +1,5 @@
-//! Implements [`gossip_cdn_protocol::Store`], the trait through which the protocol core reads from the database.
+//! Implements [`gossip_cdn_protocol::Store`], the trait through which the protocol core reads from
+//! the database.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -30,17 +31,40 @@ impl gossip_cdn_protocol::Store for Store {
     fn pins(&self) -> Result<Vec<Pin>, StoreError> {
         reading(|| {
             let view = self.shared.view()?;
-            view.range(tables::PINS, ..)?.map(|row| row.map(|(key, row)| tables::pin_of(key.value(), row.value()))).collect()
+            view.range(tables::PINS, ..)?
+                .map(|row| row.map(|(key, row)| tables::pin_of(key.value(), row.value())))
+                .collect()
         })
     }
 
     fn has_objects(&self, owner: OwnerId, bucket: &str) -> Result<bool, StoreError> {
-        Ok(!self.objects(owner, bucket, KeyQuery { limit: 1, ..KeyQuery::default() })?.objects.is_empty()
+        Ok(!self
+            .objects(
+                owner,
+                bucket,
+                KeyQuery {
+                    limit: 1,
+                    ..KeyQuery::default()
+                },
+            )?
+            .objects
+            .is_empty()
             || !self.archived_objects(owner, bucket, None, 1)?.is_empty())
     }
 
-    fn archived(&self, owner: OwnerId, bucket: &str, key: &str, before: Stamp, limit: usize) -> Result<Vec<ObjectVersionId>, StoreError> {
-        Ok(self.archived_before(owner, bucket, key, before, limit)?.iter().map(|version| version.id).collect())
+    fn archived(
+        &self,
+        owner: OwnerId,
+        bucket: &str,
+        key: &str,
+        before: Stamp,
+        limit: usize,
+    ) -> Result<Vec<ObjectVersionId>, StoreError> {
+        Ok(self
+            .archived_before(owner, bucket, key, before, limit)?
+            .iter()
+            .map(|version| version.id)
+            .collect())
     }
 
     fn time_memory(&self) -> Result<TimeMemory, StoreError> {
@@ -56,7 +80,12 @@ impl gossip_cdn_protocol::Store for Store {
     }
 
     fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreError> {
-        let end = |blob| tables::key_bytes(RecordKey { hash, blob: BlobId(blob) });
+        let end = |blob| {
+            tables::key_bytes(RecordKey {
+                hash,
+                blob: BlobId(blob),
+            })
+        };
         let (first, last) = (end(Uuid::nil()), end(Uuid::max()));
         reading(|| {
             let view = self.shared.view()?;
@@ -70,8 +99,12 @@ impl gossip_cdn_protocol::Store for Store {
         reading(|| {
             let view = self.shared.view()?;
             let found = view.range(tables::RECORDS, &from..)?;
-            let item =
-                |(key, row): (Found<&[u8; 24]>, Found<&[u8]>)| Ok((tables::key_of(key.value()), rows::item(key.value(), row.value())?));
+            let item = |(key, row): (Found<&[u8; 24]>, Found<&[u8]>)| {
+                Ok((
+                    tables::key_of(key.value()),
+                    rows::item(key.value(), row.value())?,
+                ))
+            };
             found.take(limit).map(|row| row.and_then(item)).collect()
         })
     }
@@ -84,21 +117,36 @@ impl gossip_cdn_protocol::Store for Store {
                 return Ok(summary);
             }
 
-            let Checked { damaged, summary, .. } = rows::check(|| self.shared.view(), &self.shared.hasher)?;
-            // The error makes the runtime reopen the store, which removes these rows and notes their loss.
-            if damaged.is_empty() { Ok(summary) } else { Err(Error::Corrupted("a stored record is corrupt".to_owned())) }
+            let Checked {
+                damaged, summary, ..
+            } = rows::check(|| self.shared.view(), &self.shared.hasher)?;
+            // The error makes the runtime reopen the store, which removes these rows and notes
+            // their loss.
+            if damaged.is_empty() {
+                Ok(summary)
+            } else {
+                Err(Error::Corrupted("a stored record is corrupt".to_owned()))
+            }
         };
         counted.map_or_else(|| reading(look), Ok)
     }
 
-    fn records(&self, from: RecordKey, limit: usize, budget: usize) -> Result<Vec<(RecordKey, Record)>, StoreError> {
+    fn records(
+        &self,
+        from: RecordKey,
+        limit: usize,
+        budget: usize,
+    ) -> Result<Vec<(RecordKey, Record)>, StoreError> {
         let from = tables::key_bytes(from);
         reading(|| {
             let view = self.shared.view()?;
             let (mut records, mut bytes) = (Vec::new(), 0);
             for row in view.range(tables::RECORDS, &from..)?.take(limit) {
                 let (key, row) = row?;
-                records.push((tables::key_of(key.value()), encoding::record_of(row.value())?));
+                records.push((
+                    tables::key_of(key.value()),
+                    encoding::record_of(row.value())?,
+                ));
                 bytes += row.value().len();
                 if bytes >= budget {
                     break;
@@ -113,11 +161,20 @@ impl gossip_cdn_protocol::Store for Store {
     }
 
     fn collectable(&self, floor: Floor, limit: usize) -> Result<Vec<(Stamp, BlobId)>, StoreError> {
-        let first = tables::collectable_bytes(Floor { stamp: Stamp(0), ..floor }, BlobId(Uuid::nil()));
+        let first = tables::collectable_bytes(
+            Floor {
+                stamp: Stamp(0),
+                ..floor
+            },
+            BlobId(Uuid::nil()),
+        );
         let last = tables::collectable_bytes(floor, BlobId(Uuid::max()));
         reading(|| {
             let view = self.shared.view()?;
-            view.range(tables::COLLECTABLE, &first..=&last)?.take(limit).map(|row| Ok(tables::collectable_of(row?.0.value()))).collect()
+            view.range(tables::COLLECTABLE, &first..=&last)?
+                .take(limit)
+                .map(|row| Ok(tables::collectable_of(row?.0.value())))
+                .collect()
         })
     }
 
@@ -129,27 +186,56 @@ impl gossip_cdn_protocol::Store for Store {
         self.shared.holds(hash)
     }
 
-    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreError> {
-        let start = after.as_ref().map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0));
+    fn missing(
+        &self,
+        after: Option<ContentHash>,
+        limit: usize,
+    ) -> Result<Vec<Missing>, StoreError> {
+        let start = after
+            .as_ref()
+            .map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0));
         reading(|| {
             let view = self.shared.view()?;
             let mut missing = Vec::new();
-            for row in view.range(tables::MISSING, (start, Bound::Unbounded))?.take(limit) {
+            for row in view
+                .range(tables::MISSING, (start, Bound::Unbounded))?
+                .take(limit)
+            {
                 let (hash, row) = row?;
                 let (size, key) = row.value();
-                missing.push(Missing { hash: ContentHash(*hash.value()), size, key: tables::key_of(key) });
+                missing.push(Missing {
+                    hash: ContentHash(*hash.value()),
+                    size,
+                    key: tables::key_of(key),
+                });
             }
             Ok(missing)
         })
     }
 
-    fn claimants(&self, hash: ContentHash, from: KeyHash, limit: usize) -> Result<Vec<RecordKey>, StoreError> {
+    fn claimants(
+        &self,
+        hash: ContentHash,
+        from: KeyHash,
+        limit: usize,
+    ) -> Result<Vec<RecordKey>, StoreError> {
         let from = tables::key_bytes(first_key(from));
-        reading(|| self.shared.view()?.naming(hash, from)?.take(limit).map(|key| Ok(tables::key_of(&key?))).collect())
+        reading(|| {
+            self.shared
+                .view()?
+                .naming(hash, from)?
+                .take(limit)
+                .map(|key| Ok(tables::key_of(&key?)))
+                .collect()
+        })
     }
 
     fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreError> {
-        if self.shared.damages.is_noted(hash) { Ok(None) } else { reading(|| self.shared.view()?.copy(hash)) }
+        if self.shared.damages.is_noted(hash) {
+            Ok(None)
+        } else {
+            reading(|| self.shared.view()?.copy(hash))
+        }
     }
 
     fn shards(&self, hash: ContentHash) -> Result<Vec<LocalShard>, StoreError> {
@@ -173,19 +259,39 @@ impl gossip_cdn_protocol::Store for Store {
         reading(|| self.shared.view()?.names(hash))
     }
 
-    fn claimed(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreError> {
+    fn claimed(
+        &self,
+        after: Option<ContentHash>,
+        limit: usize,
+    ) -> Result<Vec<ContentHash>, StoreError> {
         reading(|| self.shared.view()?.claimed(after, limit))
     }
 
     fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreError> {
-        reading(|| self.shared.view()?.range(tables::DAMAGED, ..)?.take(limit).map(|row| Ok(ContentHash(*row?.0.value()))).collect())
+        reading(|| {
+            self.shared
+                .view()?
+                .range(tables::DAMAGED, ..)?
+                .take(limit)
+                .map(|row| Ok(ContentHash(*row?.0.value())))
+                .collect()
+        })
     }
 
-    fn deferred(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreError> {
-        let start = after.as_ref().map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0));
+    fn deferred(
+        &self,
+        after: Option<ContentHash>,
+        limit: usize,
+    ) -> Result<Vec<ContentHash>, StoreError> {
+        let start = after
+            .as_ref()
+            .map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0));
         reading(|| {
             let view = self.shared.view()?;
-            view.range(tables::DEFERRED, (start, Bound::Unbounded))?.take(limit).map(|row| Ok(ContentHash(*row?.0.value()))).collect()
+            view.range(tables::DEFERRED, (start, Bound::Unbounded))?
+                .take(limit)
+                .map(|row| Ok(ContentHash(*row?.0.value())))
+                .collect()
         })
     }
 
@@ -194,12 +300,21 @@ impl gossip_cdn_protocol::Store for Store {
     }
 
     fn published(&self, guest: OwnerId) -> u64 {
-        self.shared.usage.lock().published.get(&guest).copied().unwrap_or(0)
+        self.shared
+            .usage
+            .lock()
+            .published
+            .get(&guest)
+            .copied()
+            .unwrap_or(0)
     }
 
     fn space(&self) -> Space {
         let space = self.shared.space();
-        Space { room: space.room.saturating_add(self.offloading().unwrap_or(0)), ..space }
+        Space {
+            room: space.room.saturating_add(self.offloading().unwrap_or(0)),
+            ..space
+        }
     }
 
     fn layout(&self) -> Result<Layout, StoreError> {
@@ -219,8 +334,15 @@ impl gossip_cdn_protocol::Store for Store {
     }
 
     fn is_behind(&self) -> bool {
-        let Shared { queue, is_checkpointing, journal_backlog, .. } = &*self.shared;
-        queue.is_behind() || is_checkpointing.load(Ordering::Relaxed) && journal_backlog.load(Ordering::Relaxed) > journal::BEHIND
+        let Shared {
+            queue,
+            is_checkpointing,
+            journal_backlog,
+            ..
+        } = &*self.shared;
+        queue.is_behind()
+            || is_checkpointing.load(Ordering::Relaxed)
+                && journal_backlog.load(Ordering::Relaxed) > journal::BEHIND
     }
 
     fn log(&self) -> &dyn gossip_cdn_protocol::log::disk::LogStore {

@@ -1,20 +1,23 @@
-//! The remote tier (tiered storage): payload files are offloaded to an object store, and the local disk is their cache.
+//! The remote tier (tiered storage): payload files are offloaded to an object store, and the local
+//! disk is their cache.
 //!
 //! ```text
 //!  unsent ──upload──> offloaded, with a spare local file ──eviction──> only in the remote tier
 //!                                                        <──recall, after a client reads it──
 //! ```
 //!
-//! 1. A local file is evicted only after its upload to the object store has succeeded and a commit has recorded the
-//!    success.
-//! 2. An object's name is the payload's hash plus a serial number. A payload that is deleted and stored again gets a
-//!    new name, so a delayed delete cannot remove the new copy.
-//! 3. Bytes from the remote tier are verified on every read. Merkle trees and small payloads stay on the local disk.
-//! 4. Each node needs its own prefix in the object store. A marker object under the prefix holds the id of the node
-//!    that owns it, and no other node will use the prefix. An outage of the object store does not count as data loss.
+//! 1. A local file is evicted only after its upload to the object store has succeeded and a commit
+//!    has recorded the success.
+//! 2. An object's name is the payload's hash plus a serial number. A payload that is deleted and
+//!    stored again gets a new name, so a delayed delete cannot remove the new copy.
+//! 3. Bytes from the remote tier are verified on every read. Merkle trees and small payloads stay
+//!    on the local disk.
+//! 4. Each node needs its own prefix in the object store. A marker object under the prefix holds
+//!    the id of the node that owns it, and no other node will use the prefix. An outage of the
+//!    object store does not count as data loss.
 //!
-//! The protocol core is unaware of the remote tier: it sees an offloaded payload as an ordinary local copy.
-//! `writer/commit/offloading.rs` updates the tables.
+//! The protocol core is unaware of the remote tier: it sees an offloaded payload as an ordinary
+//! local copy. `writer/commit/offloading.rs` updates the tables.
 
 pub(crate) mod object;
 mod offloader;
@@ -42,7 +45,8 @@ const MARKER: &str = "node";
 const MAX_MARKER: u64 = 64;
 /// Most payloads that wait to come back to the disk.
 const MAX_RECALLS: usize = 64;
-/// The space that a node with a remote tier offers, in bytes. It outweighs disks, so the node keeps nearly everything.
+/// The space that a node with a remote tier offers, in bytes. It outweighs disks, so the node keeps
+/// nearly everything.
 pub(crate) const ENDLESS: u64 = 1 << 50;
 
 /// A prefix in an object store. All calls block, on the blocking pool of a runtime.
@@ -52,7 +56,12 @@ pub trait RemoteTier: Send + Sync {
     /// Reads a range of an object.
     fn read(&self, name: &str, range: Range<u64>) -> io::Result<Bytes>;
     /// Writes an object whole or not at all. `source` gives its bytes.
-    fn write(&self, name: &str, size: u64, source: &dyn Fn(Range<u64>) -> io::Result<Bytes>) -> io::Result<()>;
+    fn write(
+        &self,
+        name: &str,
+        size: u64,
+        source: &dyn Fn(Range<u64>) -> io::Result<Bytes>,
+    ) -> io::Result<()>;
     /// Deletes an object, if it exists.
     fn delete(&self, name: &str) -> io::Result<()>;
 }
@@ -65,14 +74,15 @@ pub enum RemoteTierError {
     Failed(String),
     /// The marker names another node.
     #[error(
-        "the object store prefix belongs to node {0}; give each node its own prefix with --payloads. To take over the \
-         prefix from a node that is permanently gone, replace the content of the object `{MARKER}` under it with {1}"
+        "the object store prefix belongs to node {0}; give each node its own prefix with \
+         --payloads. To take over the prefix from a node that is permanently gone, replace the \
+         content of the object `{MARKER}` under it with {1}"
     )]
     Foreign(String, NodeId),
     /// The folder has used a remote tier, and this one has no marker.
     #[error(
-        "the object store prefix has no ownership marker (an object named `{MARKER}`); set --payloads to the prefix that \
-         this node used before"
+        "the object store prefix has no ownership marker (an object named `{MARKER}`); set \
+         --payloads to the prefix that this node used before"
     )]
     Unmarked,
 }
@@ -138,18 +148,29 @@ pub(crate) struct RemoteLink {
 }
 
 impl RemoteLink {
-    /// Whether the marker was gone or another node's at the last answer. A spare file may be the only copy then.
+    /// Whether the marker was gone or another node's at the last answer. A spare file may be the
+    /// only copy then.
     pub(crate) fn is_lost(&self) -> bool {
-        matches!(*self.marked.lock(), Err(RemoteTierError::Unmarked | RemoteTierError::Foreign(..)))
+        matches!(
+            *self.marked.lock(),
+            Err(RemoteTierError::Unmarked | RemoteTierError::Foreign(..))
+        )
     }
 
     /// Reads the marker, and remembers the result. Blocks.
     fn look(&self, me: NodeId) -> Result<(), RemoteTierError> {
         let read = || {
-            let size = self.objects.size(MARKER)?.ok_or(RemoteTierError::Unmarked)?;
+            let size = self
+                .objects
+                .size(MARKER)?
+                .ok_or(RemoteTierError::Unmarked)?;
             let text = self.objects.read(MARKER, 0..size.min(MAX_MARKER))?;
             let named = text.trim_ascii().escape_ascii().to_string();
-            if named == me.to_string() { Ok(me) } else { Err(RemoteTierError::Foreign(named, me)) }
+            if named == me.to_string() {
+                Ok(me)
+            } else {
+                Err(RemoteTierError::Foreign(named, me))
+            }
         };
         let found = read();
         if !(self.is_lost() && matches!(found, Err(RemoteTierError::Failed(_)))) {
@@ -158,18 +179,25 @@ impl RemoteLink {
         found.map(drop)
     }
 
-    /// The remote tier, if the last look allows its use. So readers fail at once while it is away, and hold no threads.
+    /// The remote tier, if the last look allows its use. So readers fail at once while it is away,
+    /// and hold no threads.
     fn usable(&self, me: NodeId) -> Result<&dyn RemoteTier, RemoteTierError> {
         let named = self.marked.lock().clone()?;
-        if named == me { Ok(&*self.objects) } else { Err(RemoteTierError::Foreign(named.to_string(), me)) }
+        if named == me {
+            Ok(&*self.objects)
+        } else {
+            Err(RemoteTierError::Foreign(named.to_string(), me))
+        }
     }
 
-    /// Checks the marker at a start. Only a folder that is new to remote tiers writes one, or needs an answer. Blocks.
+    /// Checks the marker at a start. Only a folder that is new to remote tiers writes one, or needs
+    /// an answer. Blocks.
     fn claim(&self, me: NodeId, is_new: bool) -> Result<(), RemoteTierError> {
         match self.look(me) {
             Err(RemoteTierError::Unmarked) if is_new => {
                 let id = Bytes::from(me.to_string());
-                self.objects.write(MARKER, id.len() as u64, &|_| Ok(id.clone()))?;
+                self.objects
+                    .write(MARKER, id.len() as u64, &|_| Ok(id.clone()))?;
                 self.look(me)
             }
             Err(RemoteTierError::Failed(_)) if !is_new => Ok(()),
@@ -179,36 +207,68 @@ impl RemoteLink {
 }
 
 impl Store {
-    /// Gives the store its remote tier, before anything reads payloads. The folder needs this remote tier from then on.
+    /// Gives the store its remote tier, before anything reads payloads. The folder needs this
+    /// remote tier from then on.
     pub async fn attach(&self, objects: Arc<dyn RemoteTier>) -> Result<Offloader, RemoteTierError> {
-        let marked = Mutex::new(Err(RemoteTierError::Failed("the connection to the object store has not been checked yet".into())));
-        let link = Arc::new(RemoteLink { objects, marked, stuck: Mutex::default(), recalls: Mutex::default() });
-        let (claiming, me, is_new) = (Arc::clone(&link), self.identity().id, self.usage().remote.is_none());
-        spawn_blocking(move || claiming.claim(me, is_new)).await.map_err(io::Error::other)??;
+        let marked = Mutex::new(Err(RemoteTierError::Failed(
+            "the connection to the object store has not been checked yet".into(),
+        )));
+        let link = Arc::new(RemoteLink {
+            objects,
+            marked,
+            stuck: Mutex::default(),
+            recalls: Mutex::default(),
+        });
+        let (claiming, me, is_new) = (
+            Arc::clone(&link),
+            self.identity().id,
+            self.usage().remote.is_none(),
+        );
+        spawn_blocking(move || claiming.claim(me, is_new))
+            .await
+            .map_err(io::Error::other)??;
         // Random serials keep the new objects of a copied folder apart from those of its original.
-        let random = blake3::derive_key("gossip-cdn 2026 serials of the vault", &self.shared.options.fresh_key);
-        self.change_remote(RemoteChange::Attach(u64::from_be_bytes(crate::tables::halves::<8, 24>(&random).0))).await?;
-        Ok(Offloader { store: self.clone(), link: Arc::clone(self.shared.remote.get_or_init(|| link)) })
+        let random = blake3::derive_key(
+            "gossip-cdn 2026 serials of the vault",
+            &self.shared.options.fresh_key,
+        );
+        self.change_remote(RemoteChange::Attach(u64::from_be_bytes(
+            crate::tables::halves::<8, 24>(&random).0,
+        )))
+        .await?;
+        Ok(Offloader {
+            store: self.clone(),
+            link: Arc::clone(self.shared.remote.get_or_init(|| link)),
+        })
     }
 
     /// What is wrong with the remote tier at the moment.
     pub fn remote_error(&self) -> Option<RemoteTierError> {
         let link = self.shared.remote.get()?;
-        link.usable(self.identity().id).err().or_else(|| link.stuck.lock().clone())
+        link.usable(self.identity().id)
+            .err()
+            .or_else(|| link.stuck.lock().clone())
     }
 
-    /// Whether that many bytes will fit on the disk once a working remote tier has received the payloads that wait.
+    /// Whether that many bytes will fit on the disk once a working remote tier has received the
+    /// payloads that wait.
     pub fn expects_room_for(&self, bytes: u64) -> bool {
-        self.offloading().is_some_and(|unsent| unsent > bytes || self.room_for(bytes - unsent).unwrap_or(false))
+        self.offloading()
+            .is_some_and(|unsent| unsent > bytes || self.room_for(bytes - unsent).unwrap_or(false))
     }
 
-    /// The bytes that the remote tier is about to take; `None` if there is no such tier, or it does not work.
+    /// The bytes that the remote tier is about to take; `None` if there is no such tier, or it does
+    /// not work.
     pub(crate) fn offloading(&self) -> Option<u64> {
         let RemoteUsage { unsent_bytes, .. } = self.shared.usage.lock().remote?;
         self.remote_error().is_none().then_some(unsent_bytes)
     }
 
     async fn change_remote(&self, change: RemoteChange) -> io::Result<()> {
-        self.shared.queue.ask(|reply| Request::RemoteTier(change, reply)).await.map_err(io::Error::other)
+        self.shared
+            .queue
+            .ask(|reply| Request::RemoteTier(change, reply))
+            .await
+            .map_err(io::Error::other)
     }
 }

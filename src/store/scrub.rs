@@ -1,12 +1,15 @@
-//! The scrub detects bit rot: it periodically reads every payload and verifies its hash, under a rate limit.
+//! The scrub detects bit rot: it periodically reads every payload and verifies its hash, under a
+//! rate limit.
 //!
-//! 1. A pass of the scrub checks every payload that exists throughout the pass. After a restart of the node, the pass
-//!    resumes from its last saved position.
-//! 2. The scrub reads at most [`Pace::rate`] bytes per second, in steps of 1 MiB on the blocking pool, to leave most of
-//!    the disk's bandwidth to clients.
+//! 1. A pass of the scrub checks every payload that exists throughout the pass. After a restart of
+//!    the node, the pass resumes from its last saved position.
+//! 2. The scrub reads at most [`Pace::rate`] bytes per second, in steps of 1 MiB on the blocking
+//!    pool, to leave most of the disk's bandwidth to clients.
 //! 3. A pass also resumes when the store is reopened after a disk error.
-//! 4. A corrupt payload becomes a suspect and is repaired, just as when a reader finds it ([`crate::suspects`]).
-//! 5. A pass ends with a check of the records and their indexes. Indexes that are wrong are rebuilt at once.
+//! 4. A corrupt payload becomes a suspect and is repaired, just as when a reader finds it
+//!    ([`crate::suspects`]).
+//! 5. A pass ends with a check of the records and their indexes. Indexes that are wrong are rebuilt
+//!    at once.
 
 pub(crate) mod inspection;
 
@@ -24,7 +27,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Degraded, ReadError, Store};
 
-/// What a payload costs besides its bytes, in bytes, so that many small ones are paced, too. About a page of the disk.
+/// What a payload costs besides its bytes, in bytes, so that many small ones are paced, too. About
+/// a page of the disk.
 const EACH: u64 = 4096;
 /// How many bytes are read before the scrub pauses to keep its pace.
 const BURST: u64 = 2 << 20;
@@ -38,7 +42,8 @@ const LOOK: Duration = Duration::from_secs(600);
 /// How often a scrub runs, and how fast.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pace {
-    /// Time from the beginning of one scrub to that of the next. `None`: a scrub runs only when asked for.
+    /// Time from the beginning of one scrub to that of the next. `None`: a scrub runs only when
+    /// asked for.
     pub interval: Option<Duration>,
     /// Bytes a second at most.
     pub rate: u64,
@@ -57,7 +62,12 @@ impl Scrub {
         let mut state = self.state.lock();
         if !state.running {
             // Set this at once, so that the caller can wait for the end of the scrub.
-            *state = ScrubState { running: true, finished: state.finished, begun: state.begun, ..ScrubState::default() };
+            *state = ScrubState {
+                running: true,
+                finished: state.finished,
+                begun: state.begun,
+                ..ScrubState::default()
+            };
             self.asked.notify_one();
         }
     }
@@ -83,17 +93,38 @@ pub struct Scrubber {
 
 impl Scrubber {
     /// A scrubber of that store, and the handle that starts scrubs.
-    pub fn new(store: Store, wall: fn() -> WallTime, pace: Pace) -> Result<(Self, Scrub), StoreError> {
+    pub fn new(
+        store: Store,
+        wall: fn() -> WallTime,
+        pace: Pace,
+    ) -> Result<(Self, Scrub), StoreError> {
         let now = wall().0;
         let known = store.scrub()?;
         let fresh = known.is_none();
-        let state = known.unwrap_or_else(|| ScrubState { begun: now, ..ScrubState::default() });
-        let scrub = Scrub { asked: Arc::default(), state: Arc::new(Mutex::new(state)) };
-        Ok((Self { scrub: scrub.clone(), store, wall, pace, owed: 0, kept: Instant::now(), fresh }, scrub))
+        let state = known.unwrap_or_else(|| ScrubState {
+            begun: now,
+            ..ScrubState::default()
+        });
+        let scrub = Scrub {
+            asked: Arc::default(),
+            state: Arc::new(Mutex::new(state)),
+        };
+        Ok((
+            Self {
+                scrub: scrub.clone(),
+                store,
+                wall,
+                pace,
+                owed: 0,
+                kept: Instant::now(),
+                fresh,
+            },
+            scrub,
+        ))
     }
 
-    /// Runs until its runtime ends. If the store fails, the scrub continues after the last checked payload once the
-    /// store is open again.
+    /// Runs until its runtime ends. If the store fails, the scrub continues after the last checked
+    /// payload once the store is open again.
     pub async fn run(mut self) {
         loop {
             let Err(error) = self.work().await;
@@ -104,7 +135,9 @@ impl Scrubber {
 
     async fn work(&mut self) -> Result<Infallible, StoreError> {
         let store = self.store.clone();
-        spawn_blocking(move || store.verify_records()).await.map_err(broken)??;
+        spawn_blocking(move || store.verify_records())
+            .await
+            .map_err(broken)??;
         if self.fresh {
             self.keep().await?;
             self.fresh = false;
@@ -125,8 +158,15 @@ impl Scrubber {
         loop {
             let now = (self.wall)().0;
             let since = Duration::from_millis(now.saturating_sub(self.scrub.state().begun));
-            let left = self.pace.interval.map_or(LOOK, |interval| interval.saturating_sub(since));
-            if left.is_zero() || timeout(left.min(LOOK), self.scrub.asked.notified()).await.is_ok() {
+            let left = self
+                .pace
+                .interval
+                .map_or(LOOK, |interval| interval.saturating_sub(since));
+            if left.is_zero()
+                || timeout(left.min(LOOK), self.scrub.asked.notified())
+                    .await
+                    .is_ok()
+            {
                 return;
             }
         }
@@ -134,7 +174,12 @@ impl Scrubber {
 
     fn begin(&self) {
         let mut state = self.scrub.state.lock();
-        *state = ScrubState { running: true, begun: (self.wall)().0, finished: state.finished, ..ScrubState::default() };
+        *state = ScrubState {
+            running: true,
+            begun: (self.wall)().0,
+            finished: state.finished,
+            ..ScrubState::default()
+        };
     }
 
     async fn pass(&mut self) -> Result<(), StoreError> {
@@ -142,14 +187,18 @@ impl Scrubber {
         tracing::info!("scrub started: checking all stored data for corruption");
         while let Some(hash) = self.store.next_payload(self.scrub.state().behind)? {
             let store = self.store.clone();
-            let begun = spawn_blocking(move || store.inspect(hash)).await.map_err(broken)?;
+            let begun = spawn_blocking(move || store.inspect(hash))
+                .await
+                .map_err(broken)?;
             match begun {
                 Ok(Inspection::Right(bytes)) => self.looked_at(bytes).await,
                 Ok(Inspection::Damaged) => self.scrub.state.lock().bad += 1,
                 Ok(Inspection::Gone) => {}
                 Ok(Inspection::Begun(steps)) => self.look(steps).await?,
                 // Perhaps the next scrub can open the file.
-                Err(error) => tracing::warn!(%hash, %error, "the scrub (integrity check) skipped a payload that it could not open"),
+                Err(error) => {
+                    tracing::warn!(%hash, %error, "the scrub (integrity check) skipped a payload that it could not open")
+                }
             }
             {
                 let mut state = self.scrub.state.lock();
@@ -162,12 +211,17 @@ impl Scrubber {
             }
         }
         let store = self.store.clone();
-        let rows = spawn_blocking(move || store.check_rows()).await.map_err(broken)??;
+        let rows = spawn_blocking(move || store.check_rows())
+            .await
+            .map_err(broken)??;
         self.end(rows.damaged);
         self.keep().await?;
         if !rows.are_indexes_right {
             // The runtime reopens a degraded store, and that rebuilds them.
-            self.store.shared.database.health.degrade(Degraded { why: "the indexes do not match the records".to_owned(), no_room: false });
+            self.store.shared.database.health.degrade(Degraded {
+                why: "the indexes do not match the records".to_owned(),
+                no_room: false,
+            });
         }
         Ok(())
     }
@@ -204,7 +258,10 @@ impl Scrubber {
         self.owed += bytes;
         if self.owed >= BURST {
             let owed = std::mem::take(&mut self.owed);
-            sleep(Duration::from_micros(owed.saturating_mul(1_000_000) / self.pace.rate.max(1))).await;
+            sleep(Duration::from_micros(
+                owed.saturating_mul(1_000_000) / self.pace.rate.max(1),
+            ))
+            .await;
         }
     }
 
@@ -213,9 +270,21 @@ impl Scrubber {
         (state.running, state.behind) = (false, None);
         state.finished = Some((self.wall)().0);
         state.records_bad = rows as u64;
-        let ScrubState { payloads, bytes, bad, records_bad, .. } = *state;
+        let ScrubState {
+            payloads,
+            bytes,
+            bad,
+            records_bad,
+            ..
+        } = *state;
         if bad + records_bad > 0 {
-            tracing::error!(payloads, bytes, bad, records_bad, "the scrub found corrupt data; check the disk that holds the data folder");
+            tracing::error!(
+                payloads,
+                bytes,
+                bad,
+                records_bad,
+                "the scrub found corrupt data; check the disk that holds the data folder"
+            );
         } else {
             tracing::info!(payloads, bytes, "the scrub found no corrupt data");
         }

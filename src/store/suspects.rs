@@ -1,9 +1,12 @@
-//! Suspects: copies and shards that have failed a read or a check, or whose disk is offline (proposal 0073).
+//! Suspects: copies and shards that have failed a read or a check, or whose disk is offline
+//! (proposal 0073).
 //!
-//! 1. A suspect stays where it is. It does not count as here, so the network repairs its block as if it were gone.
+//! 1. A suspect stays where it is. It does not count as here, so the network repairs its block as
+//!    if it were gone.
 //! 2. It counts again when all its bytes match its hash.
-//! 3. Its bytes go only when verified ones have taken their place, or when nothing refers to them any more. A surplus
-//!    suspect is therefore repaired first, and then handed off like any other piece.
+//! 3. Its bytes go only when verified ones have taken their place, or when nothing refers to them
+//!    any more. A surplus suspect is therefore repaired first, and then handed off like any other
+//!    piece.
 //! 4. Its good parts stay readable, and can be combined with those of other pieces.
 //!
 //! | module | subject |
@@ -44,17 +47,23 @@ pub(crate) struct SuspectRow {
     pub(crate) object: Option<u64>,
     /// The gravest cause so far.
     pub(crate) cause: SuspectCause,
-    /// Whether it was cache. Such a copy stays too, because it may have the last good bytes of its block.
+    /// Whether it was cache. Such a copy stays too, because it may have the last good bytes of its
+    /// block.
     pub(crate) is_cache: bool,
 }
 
 impl View {
     pub(crate) fn suspect(&self, hash: ContentHash) -> Result<Option<SuspectRow>, Error> {
-        self.get(tables::SUSPECTS, &hash.0)?.map(|row| tables::from_json(row.value())).transpose()
+        self.get(tables::SUSPECTS, &hash.0)?
+            .map(|row| tables::from_json(row.value()))
+            .transpose()
     }
 
     /// The pieces that this node may have of a block, each with the hash of its payload.
-    pub(crate) fn possible_pieces(&self, block: ContentHash) -> Result<BTreeMap<Piece, ContentHash>, Error> {
+    pub(crate) fn possible_pieces(
+        &self,
+        block: ContentHash,
+    ) -> Result<BTreeMap<Piece, ContentHash>, Error> {
         let mut pieces = BTreeMap::from([(Piece::Whole, block)]);
         for (shard, file) in self.listed_shards(block)? {
             pieces.insert(Piece::Shard(shard), file);
@@ -65,9 +74,13 @@ impl View {
 
 impl Shared {
     /// The suspect pieces of a block, including those that the writer has yet to commit.
-    pub(crate) fn suspect_pieces(&self, block: ContentHash) -> Result<BTreeMap<Piece, SuspectCause>, Error> {
+    pub(crate) fn suspect_pieces(
+        &self,
+        block: ContentHash,
+    ) -> Result<BTreeMap<Piece, SuspectCause>, Error> {
         let mut suspects = BTreeMap::new();
-        // A note is cleared only after its commit. So this reads the notes first, and the rows afterwards.
+        // A note is cleared only after its commit. So this reads the notes first, and the rows
+        // afterwards.
         if !self.damages.has_notes() && self.usage.lock().suspects == 0 {
             return Ok(suspects);
         }
@@ -84,15 +97,28 @@ impl Shared {
 
 impl Store {
     /// At most `limit` suspects after `after`, in the order of their hashes.
-    pub fn suspects_after(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Suspect>, StoreError> {
-        let start = after.as_ref().map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0));
+    pub fn suspects_after(
+        &self,
+        after: Option<ContentHash>,
+        limit: usize,
+    ) -> Result<Vec<Suspect>, StoreError> {
+        let start = after
+            .as_ref()
+            .map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0));
         reading(|| {
             let view = self.shared.view()?;
             let mut suspects = Vec::new();
-            for entry in view.range(tables::SUSPECTS, (start, Bound::Unbounded))?.take(limit) {
+            for entry in view
+                .range(tables::SUSPECTS, (start, Bound::Unbounded))?
+                .take(limit)
+            {
                 let (hash, row) = entry?;
                 let row = tables::from_json(row.value())?;
-                suspects.push(Suspect { shared: Arc::clone(&self.shared), hash: ContentHash(*hash.value()), row });
+                suspects.push(Suspect {
+                    shared: Arc::clone(&self.shared),
+                    hash: ContentHash(*hash.value()),
+                    row,
+                });
             }
             Ok(suspects)
         })

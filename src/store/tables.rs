@@ -1,7 +1,8 @@
 //! The database schema: the names of the tables, and the layout of their keys and values.
 //!
 //! 1. Every table is defined here and nowhere else.
-//! 2. A table's name includes the version of its layout. A new layout gets a new table, so old rows are never misread.
+//! 2. A table's name includes the version of its layout. A new layout gets a new table, so old rows
+//!    are never misread.
 //! 3. Keys sort by their bytes. Numbers in keys are big-endian, so they sort numerically.
 
 pub(super) mod digest;
@@ -74,7 +75,8 @@ macro_rules! tables {
             Ok(())
         }
 
-        /// Visits all rows in the order of their tables and keys, except those of the `omitted` tables.
+        /// Visits all rows in the order of their tables and keys, except those of the `omitted`
+        /// tables.
         pub(super) fn visit(view: &View, omitted: &[u8], visitor: Visitor<'_>) -> Result<(), Error> {
             $(if !omitted.contains(&$name.number) {
                 visit_table(view, $name, visitor)?;
@@ -97,8 +99,8 @@ tables! {
     0 RECORDS: &[u8; 24] => &[u8], "records_v4";
     /// Live blobs by the stamp of their winner.
     1 NEWEST: &[u8; 24] => (), "live_by_stamp_v1";
-    /// Live blobs by the file name of their winner, and by the words in it: see [`indexes`]. Blobs without a name have
-    /// the empty one.
+    /// Live blobs by the file name of their winner, and by the words in it: see [`indexes`]. Blobs
+    /// without a name have the empty one.
     2 NAMES: &[u8] => (), "live_by_name_v3";
     /// Live blobs by GUID.
     3 IDS: &[u8; 16] => (), "live_by_id_v1";
@@ -106,19 +108,22 @@ tables! {
     4 TOMBSTONES: &[u8; 24] => (), "tombstones_by_stamp_v1";
     /// Blobs with several live versions, deleted or not, by the stamp of their winner.
     5 CONFLICTS: &[u8; 24] => (), "conflicts_by_stamp_v1";
-    /// The payloads that are here, by hash, with their size. Payloads of up to [`super::INLINE_MAX`] bytes are in
-    /// [`INLINE`], larger ones in files.
+    /// The payloads that are here, by hash, with their size. Payloads of up to
+    /// [`super::INLINE_MAX`] bytes are in [`INLINE`], larger ones in files.
     6 PAYLOADS: &[u8; 32] => u64, "payloads_v1";
     /// The last bytes of each small payload, after its [`SLICES`]: see [`inline`].
     7 INLINE: &[u8; 32] => &[u8], "inline_v1";
-    /// Hash and record key of every claim on a payload. True if a live version names it, false if it is only retained.
+    /// Hash and record key of every claim on a payload. True if a live version names it, false if
+    /// it is only retained.
     8 OWNERS: &[u8; 56] => bool, "owners_v1";
-    /// Payloads of covered versions, retained until other bytes are here. The key is the record key, the hash waited
-    /// for, and the hash retained.
+    /// Payloads of covered versions, retained until other bytes are here. The key is the record
+    /// key, the hash waited for, and the hash retained.
     9 RETAINED: &[u8; 88] => (), "retained_v1";
-    /// Payloads here that no record claims: uploads whose record is still on its way. Swept at start.
+    /// Payloads here that no record claims: uploads whose record is still on its way. Swept at
+    /// start.
     10 UNOWNED: &[u8; 32] => (), "unowned_v1";
-    /// Payloads that live versions name and that are not here, with their size and a record that names them.
+    /// Payloads that live versions name and that are not here, with their size and a record that
+    /// names them.
     11 MISSING: &[u8; 32] => (u64, &[u8; 24]), "missing_v1";
     /// Payloads whose copy or shard here was damaged.
     12 DAMAGED: &[u8; 32] => (), "damaged_v1";
@@ -126,7 +131,8 @@ tables! {
     13 MEMBERS: &[u8; 16] => &[u8], "members_v1";
     /// Single values: see the constants below.
     14 META: &str => &[u8], "meta_v1";
-    /// The logs that the node ever belonged to, by id. For this and all following tables see [`super::log::rows`].
+    /// The logs that the node ever belonged to, by id. For this and all following tables see
+    /// [`super::log::rows`].
     15 LOGS: &[u8; 16] => &[u8], "histories_v1";
     /// Decided slots, and after them the accepted ones.
     16 SLOTS: &[u8; 24] => &[u8], "slots_v2";
@@ -160,11 +166,13 @@ tables! {
     30 UNDELETED: &[u8; 40] => (), "undeleted_v1";
     /// The objects and bytes of each bucket, by owner and name: see [`super::bucket_usage`].
     31 BUCKET_USAGE: &[u8] => (i128, i128), "bucket_usage_v1";
-    /// The covered version of each payload in [`RETAINED`], by record key and hash: see [`retained`].
+    /// The covered version of each payload in [`RETAINED`], by record key and hash: see
+    /// [`retained`].
     32 RETAINED_VERSIONS: &[u8; 56] => &[u8], "retained_versions_v1";
     /// The first bytes of small payloads, by hash and number: see [`inline`].
     33 SLICES: &[u8; 33] => &[u8], "slices_v1";
-    /// The archived versions of objects, by owner, bucket, key and age: see [`super::objects::versions`].
+    /// The archived versions of objects, by owner, bucket, key and age: see
+    /// [`super::objects::versions`].
     34 ARCHIVE: &[u8] => &[u8], "archive_v1";
     /// What may expire, by its due time: see [`super::objects::schedule`].
     35 SCHEDULE: &[u8] => (), "schedule_v1";
@@ -174,9 +182,11 @@ tables! {
     37 DEFERRED: &[u8; 32] => (), "deferred_v1";
     /// The live records of unfinished uploads and of their parts: see [`unfinished`].
     38 UNFINISHED: &[u8; 38] => (), "unfinished_v1";
-    /// This node's shards, by block, code and index, each with its payload. A row outlasts the loss of that payload.
+    /// This node's shards, by block, code and index, each with its payload. A row outlasts the loss
+    /// of that payload.
     39 SHARDS: &[u8; 35] => &[u8; 32], "shards_v1";
-    /// The same by payload, each with its block and the hashes of all shards of its code: see [`super::shards`].
+    /// The same by payload, each with its block and the hashes of all shards of its code: see
+    /// [`super::shards`].
     40 SHARD_FILES: &[u8; 32] => (&[u8; 32], &[u8]), "shard_files_v1";
     /// The batches of bucket events that wait for their delivery: see [`events`].
     41 EVENTS: &[u8] => (), "events_v1";
@@ -188,15 +198,24 @@ tables! {
     44 SUMMARY: u8 => &[u8], "summary_v1";
     /// The GUIDs of the stored links.
     45 LINKS: &[u8; 16] => (), "links_v1";
-    /// Payloads whose bytes stay although they are not in [`PAYLOADS`], as JSON: see [`super::suspects`].
+    /// Payloads whose bytes stay although they are not in [`PAYLOADS`], as JSON: see
+    /// [`super::suspects`].
     46 SUSPECTS: &[u8; 32] => &[u8], "suspects_v1";
 }
 
-fn visit_table<K: Key, V: Value>(view: &View, table: StoreTable<K, V>, visitor: Visitor<'_>) -> Result<(), Error> {
+fn visit_table<K: Key, V: Value>(
+    view: &View,
+    table: StoreTable<K, V>,
+    visitor: Visitor<'_>,
+) -> Result<(), Error> {
     let number = table.number;
     for row in view.range(table, ..)? {
         let (key, value) = row?;
-        visitor(number, K::as_bytes(&key.value()).as_ref(), V::as_bytes(&value.value()).as_ref())?;
+        visitor(
+            number,
+            K::as_bytes(&key.value()).as_ref(),
+            V::as_bytes(&value.value()).as_ref(),
+        )?;
     }
     Ok(())
 }
@@ -255,7 +274,10 @@ pub(super) fn key_bytes(key: RecordKey) -> KeyBytes {
 /// The record key of those bytes.
 pub(super) fn key_of(bytes: &KeyBytes) -> RecordKey {
     let (hash, blob) = halves::<8, 16>(bytes);
-    RecordKey { hash: KeyHash(u64::from_be_bytes(hash)), blob: BlobId(Uuid::from_bytes(blob)) }
+    RecordKey {
+        hash: KeyHash(u64::from_be_bytes(hash)),
+        blob: BlobId(Uuid::from_bytes(blob)),
+    }
 }
 
 /// The key of a blob in an index by stamp.
@@ -276,7 +298,10 @@ pub(super) fn collectable_bytes(floor: Floor, blob: BlobId) -> [u8; 40] {
 /// The stamp and the blob in such a key.
 pub(super) fn collectable_of(bytes: &[u8; 40]) -> (Stamp, BlobId) {
     let (_, rest) = halves::<16, 24>(bytes);
-    (Stamp(u64::from_be_bytes(halves::<8, 16>(&rest).0)), stamp_blob(&rest))
+    (
+        Stamp(u64::from_be_bytes(halves::<8, 16>(&rest).0)),
+        stamp_blob(&rest),
+    )
 }
 
 /// The key of a claim on a payload.
@@ -295,7 +320,11 @@ pub(super) fn owners_of(hash: ContentHash) -> (OwnerBytes, OwnerBytes) {
 }
 
 /// The key of a retained payload.
-pub(super) fn retained_bytes(key: &KeyBytes, wait: ContentHash, hash: ContentHash) -> RetainedBytes {
+pub(super) fn retained_bytes(
+    key: &KeyBytes,
+    wait: ContentHash,
+    hash: ContentHash,
+) -> RetainedBytes {
     join(&waiting(key, wait), &hash.0)
 }
 
@@ -326,15 +355,26 @@ fn waiting(key: &KeyBytes, wait: ContentHash) -> [u8; 56] {
 
 /// The key of a pin.
 pub(super) fn pin_bytes(hash: ContentHash, request: RequestId) -> [u8; 64] {
-    join(&hash.0, &join::<32>(request.blob.0.as_bytes(), request.name.as_bytes()))
+    join(
+        &hash.0,
+        &join::<32>(request.blob.0.as_bytes(), request.name.as_bytes()),
+    )
 }
 
 /// The pin in a row.
 pub(super) fn pin_of(key: &[u8; 64], (log, period): (&[u8; 16], u64)) -> Pin {
     let (hash, request) = halves::<32, 32>(key);
     let (blob, name) = halves::<16, 16>(&request);
-    let request = RequestId { blob: BlobId(Uuid::from_bytes(blob)), name: Uuid::from_bytes(name) };
-    Pin { hash: ContentHash(hash), request, log: Uuid::from_bytes(*log), period }
+    let request = RequestId {
+        blob: BlobId(Uuid::from_bytes(blob)),
+        name: Uuid::from_bytes(name),
+    };
+    Pin {
+        hash: ContentHash(hash),
+        request,
+        log: Uuid::from_bytes(*log),
+        period,
+    }
 }
 
 /// The least and the greatest key of a pin of a payload.
@@ -350,32 +390,42 @@ pub(super) fn undeleted_key(name: ObjectName) -> [u8; 40] {
 /// The object of such a key.
 pub(super) fn undeleted_name(bytes: &[u8; 40]) -> ObjectName {
     let (hash, serial) = halves::<32, 8>(bytes);
-    ObjectName { hash: ContentHash(hash), serial: u64::from_be_bytes(serial) }
+    ObjectName {
+        hash: ContentHash(hash),
+        serial: u64::from_be_bytes(serial),
+    }
 }
 
 /// Decodes a value that is stored as JSON.
 pub(super) fn from_json<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
-    serde_json::from_slice(bytes).map_err(|error| Error::Corrupted(format!("a database row contains invalid JSON: {error}")))
+    serde_json::from_slice(bytes)
+        .map_err(|error| Error::Corrupted(format!("a database row contains invalid JSON: {error}")))
 }
 
 /// Encodes a value as JSON, after `head`.
 pub(super) fn to_json(head: &[u8], value: &impl serde::Serialize) -> Result<Vec<u8>, Error> {
     let mut bytes = head.to_vec();
-    serde_json::to_writer(&mut bytes, value).map_err(|error| Error::Corrupted(format!("cannot encode a value as JSON: {error}")))?;
+    serde_json::to_writer(&mut bytes, value)
+        .map_err(|error| Error::Corrupted(format!("cannot encode a value as JSON: {error}")))?;
     Ok(bytes)
 }
 
 /// The sequence of the first journal record that the tables lack.
 pub(super) fn journaled(transaction: &ReadTransaction) -> Result<u64, Error> {
-    let row = transaction.open_table(META.definition)?.get(JOURNALED)?.map(|row| row.value().try_into().map(u64::from_be_bytes));
-    row.transpose()
-        .map(Option::unwrap_or_default)
-        .map_err(|_| Error::Corrupted("the journal's sequence number is not 8 bytes long".to_owned()))
+    let row = transaction
+        .open_table(META.definition)?
+        .get(JOURNALED)?
+        .map(|row| row.value().try_into().map(u64::from_be_bytes));
+    row.transpose().map(Option::unwrap_or_default).map_err(|_| {
+        Error::Corrupted("the journal's sequence number is not 8 bytes long".to_owned())
+    })
 }
 
 /// Notes that the tables have all journal records before `sequence`.
 pub(super) fn note_journaled(transaction: &WriteTransaction, sequence: u64) -> Result<(), Error> {
-    transaction.open_table(META.definition)?.insert(JOURNALED, &sequence.to_be_bytes()[..])?;
+    transaction
+        .open_table(META.definition)?
+        .insert(JOURNALED, &sequence.to_be_bytes()[..])?;
     Ok(())
 }
 
@@ -383,7 +433,10 @@ pub(super) fn note_journaled(transaction: &WriteTransaction, sequence: u64) -> R
 pub(super) fn join<const N: usize>(head: &[u8], tail: &[u8]) -> [u8; N] {
     debug_assert_eq!(head.len() + tail.len(), N);
     let mut bytes = [0; N];
-    bytes.iter_mut().zip(head.iter().chain(tail)).for_each(|(byte, from)| *byte = *from);
+    bytes
+        .iter_mut()
+        .zip(head.iter().chain(tail))
+        .for_each(|(byte, from)| *byte = *from);
     bytes
 }
 

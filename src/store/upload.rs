@@ -1,12 +1,15 @@
-//! Streams one block of an upload from a client to disk. Its length and hash are not known in advance.
+//! Streams one block of an upload from a client to disk. Its length and hash are not known in
+//! advance.
 //!
-//! 1. Memory use is constant: one buffer fills while the previous one is hashed and written on the blocking
-//!    pool. Buffers above [`SMALL_BUFFER`] are lent from a budget that all uploads share, for at most [`MAX_LOAN`]. So an
-//!    upload that stalls keeps only a small buffer, and one that finds the budget used up writes small buffers.
+//! 1. Memory use is constant: one buffer fills while the previous one is hashed and written on the
+//!    blocking pool. Buffers above [`SMALL_BUFFER`] are lent from a budget that all uploads share,
+//!    for at most [`MAX_LOAN`]. So an upload that stalls keeps only a small buffer, and one that
+//!    finds the budget used up writes small buffers.
 //! 2. An upload that fails or is dropped leaves nothing behind.
-//! 3. After [`Upload::finish`], the caller writes the blob's record (metadata). The record never becomes durable before
-//!    the payload (content). A small payload is stored in the same commit as the record, or in an earlier commit. A
-//!    large payload is a file, which is synced with fsync before `finish` returns.
+//! 3. After [`Upload::finish`], the caller writes the blob's record (metadata). The record never
+//!    becomes durable before the payload (content). A small payload is stored in the same commit as
+//!    the record, or in an earlier commit. A large payload is a file, which is synced with fsync
+//!    before `finish` returns.
 
 pub(crate) mod spill;
 
@@ -28,14 +31,17 @@ use super::payloads::tree::{GROUP, TREELESS_MAX};
 use super::writer::queue::{PayloadRow, Request};
 use super::{Booking, Generation, INLINE_MAX, Shared, Store};
 
-/// Most bytes collected before they are written at once. A payload that needs a tree has several buffers.
+/// Most bytes collected before they are written at once. A payload that needs a tree has several
+/// buffers.
 const BUFFER: usize = TREELESS_MAX;
 /// The bytes that every upload may collect without a loan.
 const SMALL_BUFFER: usize = 64 << 10;
 const _: () = assert!(SMALL_BUFFER > INLINE_MAX && SMALL_BUFFER.is_multiple_of(GROUP));
-/// Most bytes of the larger buffers of all uploads. Sixteen fast uploads can each collect one buffer and write another.
+/// Most bytes of the larger buffers of all uploads. Sixteen fast uploads can each collect one
+/// buffer and write another.
 pub(super) const BUFFER_BUDGET: usize = 32 * BUFFER;
-/// How long a larger buffer waits for its client. A guess: one more write a second costs a slow upload nothing.
+/// How long a larger buffer waits for its client. A guess: one more write a second costs a slow
+/// upload nothing.
 const MAX_LOAN: Duration = Duration::from_secs(1);
 
 /// A stored payload. It is kept at least until its pin is dropped.
@@ -45,8 +51,8 @@ pub struct Stored {
     pub hash: ContentHash,
     /// Its length in bytes.
     pub size: u64,
-    /// The generation in which it was stored. A record may name it only in this generation: if the store fails, it may
-    /// be lost.
+    /// The generation in which it was stored. A record may name it only in this generation: if the
+    /// store fails, it may be lost.
     pub generation: Generation,
     /// Hold this until the record that names the payload is committed, or is given up.
     pub pin: Pin,
@@ -55,11 +61,15 @@ pub struct Stored {
 impl Stored {
     /// Its hash and its size.
     pub fn block(&self) -> Block {
-        Block { hash: self.hash, size: self.size }
+        Block {
+            hash: self.hash,
+            size: self.size,
+        }
     }
 }
 
-/// Sees all bytes of an upload in their order. It is called on the blocking pool, unless they are few.
+/// Sees all bytes of an upload in their order. It is called on the blocking pool, unless they are
+/// few.
 pub type Observer = Arc<dyn Fn(&[u8]) + Send + Sync>;
 
 /// An upload from a client.
@@ -91,13 +101,32 @@ impl Store {
     /// Begins an upload from a client.
     pub fn upload(&self) -> Upload {
         let (shared, booking) = (Arc::clone(&self.shared), Booking::new(&self.shared));
-        Upload { shared, observer: None, size: 0, collected: Vec::new(), loan: None, is_fast: false, booking, booked: 0, spilling: None }
+        Upload {
+            shared,
+            observer: None,
+            size: 0,
+            collected: Vec::new(),
+            loan: None,
+            is_fast: false,
+            booking,
+            booked: 0,
+            spilling: None,
+        }
     }
 
-    /// Takes a payload that is here in place of an upload of the same bytes; `None` if it is not here. Blocks.
+    /// Takes a payload that is here in place of an upload of the same bytes; `None` if it is not
+    /// here. Blocks.
     pub fn reuse(&self, Block { hash, size }: Block) -> Result<Option<Stored>, StoreError> {
-        let stored = Stored { hash, size, generation: self.generation(), pin: self.pin(hash) };
-        Ok(self.payload(hash)?.filter(|here| here.size() == size).map(|_| stored))
+        let stored = Stored {
+            hash,
+            size,
+            generation: self.generation(),
+            pin: self.pin(hash),
+        };
+        Ok(self
+            .payload(hash)?
+            .filter(|here| here.size() == size)
+            .map(|_| stored))
     }
 
     /// Queues the bytes of a small upload now, for a write that may succeed without a new record.
@@ -122,7 +151,8 @@ impl Upload {
         self.size
     }
 
-    /// Books the space for so many further bytes. If that fails with [`io::ErrorKind::StorageFull`], it may be tried again.
+    /// Books the space for so many further bytes. If that fails with
+    /// [`io::ErrorKind::StorageFull`], it may be tried again.
     pub async fn book(&mut self, bytes: u64) -> io::Result<()> {
         if let more @ 1.. = (self.size + bytes).saturating_sub(self.booked) {
             self.booking.extend(more).await?;
@@ -131,8 +161,8 @@ impl Upload {
         Ok(())
     }
 
-    /// Takes the next bytes. Fails with [`io::ErrorKind::StorageFull`] if there is no room for them. After an error
-    /// the upload can only be dropped.
+    /// Takes the next bytes. Fails with [`io::ErrorKind::StorageFull`] if there is no room for
+    /// them. After an error the upload can only be dropped.
     pub async fn write(&mut self, bytes: Bytes) -> io::Result<()> {
         self.book(bytes.len() as u64).await?;
         self.size += bytes.len() as u64;
@@ -141,15 +171,16 @@ impl Upload {
             if self.collected.len() == self.buffer_size() && !self.enlarge_buffer() {
                 self.spill(self.collected.len()).await?;
             }
-            let (head, tail) = rest.split_at(rest.len().min(self.buffer_size() - self.collected.len()));
+            let (head, tail) =
+                rest.split_at(rest.len().min(self.buffer_size() - self.collected.len()));
             self.collected.extend_from_slice(head);
             rest = tail;
         }
         Ok(())
     }
 
-    /// Waits for the client's next bytes. If they come late, writes what was collected, to free its memory. Fails like
-    /// [`Self::write`].
+    /// Waits for the client's next bytes. If they come late, writes what was collected, to free its
+    /// memory. Fails like [`Self::write`].
     pub async fn wait_for<T>(&mut self, next: impl Future<Output = T>) -> io::Result<T> {
         let mut next = pin!(next);
         if let Some(loan) = &self.loan {
@@ -162,51 +193,84 @@ impl Upload {
     }
 
     fn buffer_size(&self) -> usize {
-        self.loan.as_ref().map_or(SMALL_BUFFER, |loan| loan.bytes.num_permits())
+        self.loan
+            .as_ref()
+            .map_or(SMALL_BUFFER, |loan| loan.bytes.num_permits())
     }
 
-    /// Borrows a larger buffer. Returns false if there is no larger one, or if the budget is used up.
+    /// Borrows a larger buffer. Returns false if there is no larger one, or if the budget is used
+    /// up.
     fn enlarge_buffer(&mut self) -> bool {
-        let size = if self.is_fast { BUFFER } else { BUFFER.min(2 * self.buffer_size()) };
-        let more = u32::try_from(size).ok().filter(|_| size > self.buffer_size());
-        let Some(bytes) = more.and_then(|size| Arc::clone(&self.shared.buffer_budget).try_acquire_many_owned(size).ok()) else {
+        let size = if self.is_fast {
+            BUFFER
+        } else {
+            BUFFER.min(2 * self.buffer_size())
+        };
+        let more = u32::try_from(size)
+            .ok()
+            .filter(|_| size > self.buffer_size());
+        let Some(bytes) = more.and_then(|size| {
+            Arc::clone(&self.shared.buffer_budget)
+                .try_acquire_many_owned(size)
+                .ok()
+        }) else {
             return false;
         };
-        let until = self.loan.as_ref().map_or_else(|| Instant::now() + MAX_LOAN, |loan| loan.until);
+        let until = self
+            .loan
+            .as_ref()
+            .map_or_else(|| Instant::now() + MAX_LOAN, |loan| loan.until);
         self.loan = Some(Loan { bytes, until });
         self.collected.reserve_exact(size - self.collected.len());
         true
     }
 
-    /// Has the first `length` collected bytes hashed and written, after the buffer before them. Only the last buffer may
-    /// end inside a group.
+    /// Has the first `length` collected bytes hashed and written, after the buffer before them.
+    /// Only the last buffer may end inside a group.
     async fn spill(&mut self, length: usize) -> io::Result<()> {
         let before = match self.spilling.take() {
             Some(spilling) => Some(spilling.await.map_err(io::Error::other)??),
             None => None,
         };
         let rest = self.collected.split_off(length);
-        let (shared, buffer, loan) = (Arc::clone(&self.shared), std::mem::replace(&mut self.collected, rest), self.loan.take());
+        let (shared, buffer, loan) = (
+            Arc::clone(&self.shared),
+            std::mem::replace(&mut self.collected, rest),
+            self.loan.take(),
+        );
         self.is_fast = length == BUFFER;
         let observer = self.observer.clone();
         self.spilling = Some(spawn_blocking(move || {
             let _loan = loan;
             observe(observer.as_ref(), &buffer);
-            before.map_or_else(|| Spill::new(&shared, buffer.len() as u64), Ok)?.absorb(&shared, &buffer)
+            before
+                .map_or_else(|| Spill::new(&shared, buffer.len() as u64), Ok)?
+                .absorb(&shared, &buffer)
         }));
         Ok(())
     }
 
-    /// Ends the upload. A large payload's file becomes durable and its row is queued. A small payload waits for its
-    /// record.
+    /// Ends the upload. A large payload's file becomes durable and its row is queued. A small
+    /// payload waits for its record.
     pub async fn finish(mut self) -> io::Result<Stored> {
         if self.size > self.collected.len() as u64 {
             self.spill(self.collected.len()).await?;
         }
-        let Self { shared, observer, collected: mut bytes, size, spilling, booking, loan: _loan, .. } = self;
+        let Self {
+            shared,
+            observer,
+            collected: mut bytes,
+            size,
+            spilling,
+            booking,
+            loan: _loan,
+            ..
+        } = self;
         if let Some(spilling) = spilling {
             let spill = spilling.await.map_err(io::Error::other)??;
-            return spawn_blocking(move || finish_spill(&shared, spill, size, booking)).await.map_err(io::Error::other)?;
+            return spawn_blocking(move || finish_spill(&shared, spill, size, booking))
+                .await
+                .map_err(io::Error::other)?;
         }
         if size > INLINE_MAX as u64 {
             let finish = move || {
@@ -223,9 +287,18 @@ impl Upload {
         bytes.shrink_to_fit();
         if let Err(bytes) = shared.pins.await_record(hash, bytes.into()) {
             let row = PayloadRow::small(&shared, hash, bytes);
-            shared.queue.send(Request::Payload(row, None)).await.map_err(io::Error::other)?;
+            shared
+                .queue
+                .send(Request::Payload(row, None))
+                .await
+                .map_err(io::Error::other)?;
         }
-        Ok(Stored { hash, size, generation, pin })
+        Ok(Stored {
+            hash,
+            size,
+            generation,
+            pin,
+        })
     }
 }
 
@@ -235,7 +308,11 @@ fn observe(observer: Option<&Observer>, bytes: &[u8]) {
 
 /// Stores a payload of one buffer. Its file has no tree.
 fn finish_buffer(shared: &Arc<Shared>, buffer: &[u8], booking: Booking) -> io::Result<Stored> {
-    let (hash, size, generation) = (ContentHash::of(buffer), buffer.len() as u64, shared.generation());
+    let (hash, size, generation) = (
+        ContentHash::of(buffer),
+        buffer.len() as u64,
+        shared.generation(),
+    );
     let row = shared.on_any_disk(size, &mut Vec::new(), |disk| {
         let data = disk.temporary()?;
         let room = shared.claim_room_in(&data, size, size)?;
@@ -247,7 +324,12 @@ fn finish_buffer(shared: &Arc<Shared>, buffer: &[u8], booking: Booking) -> io::R
 }
 
 /// Stores a payload of several buffers after the last one.
-fn finish_spill(shared: &Arc<Shared>, spill: Spill, size: u64, booking: Booking) -> io::Result<Stored> {
+fn finish_spill(
+    shared: &Arc<Shared>,
+    spill: Spill,
+    size: u64,
+    booking: Booking,
+) -> io::Result<Stored> {
     if spill.length() != size {
         return Err(io::Error::other("an earlier write of this upload failed"));
     }
@@ -257,8 +339,15 @@ fn finish_spill(shared: &Arc<Shared>, spill: Spill, size: u64, booking: Booking)
 
 /// Queues the row of a file that was placed in that generation.
 fn queue(shared: &Arc<Shared>, row: PayloadRow, generation: Generation) -> io::Result<Stored> {
-    let stored = Stored { hash: row.hash, size: row.size, generation, pin: Pin::new(shared, row.hash) };
-    Handle::current().block_on(shared.queue.send(Request::Payload(row, None))).map_err(io::Error::other)?;
+    let stored = Stored {
+        hash: row.hash,
+        size: row.size,
+        generation,
+        pin: Pin::new(shared, row.hash),
+    };
+    Handle::current()
+        .block_on(shared.queue.send(Request::Payload(row, None)))
+        .map_err(io::Error::other)?;
     Ok(stored)
 }
 
@@ -273,12 +362,24 @@ mod tests {
     #[tokio::test]
     async fn payloads_of_every_size_read_back_also_after_a_crash() {
         let fixture = Fixture::new();
-        let sizes = [0, 1, INLINE_MAX, INLINE_MAX + 1, BUFFER - 1, BUFFER, BUFFER + 1, 3 * BUFFER + 77];
+        let sizes = [
+            0,
+            1,
+            INLINE_MAX,
+            INLINE_MAX + 1,
+            BUFFER - 1,
+            BUFFER,
+            BUFFER + 1,
+            3 * BUFFER + 77,
+        ];
         let mut payloads = Vec::new();
         for (n, size) in (1..).zip(sizes) {
             let bytes = noise(size, n);
             let stored = fixture.upload(&bytes).await;
-            assert_eq!((stored.hash, stored.size), (ContentHash::of(&bytes), size as u64));
+            assert_eq!(
+                (stored.hash, stored.size),
+                (ContentHash::of(&bytes), size as u64)
+            );
             let record = write(&Record::default(), 1, 5, content(&bytes, None));
             fixture.persist(&[(blob(u128::from(n)), &record)]).await;
             payloads.push(bytes);
@@ -289,41 +390,69 @@ mod tests {
                 let hash = ContentHash::of(bytes);
                 assert!(store.store.holds(hash).unwrap());
                 assert!(store.bytes(hash).as_ref() == Some(bytes), "{}", bytes.len());
-                let inline = matches!(store.store.payload(hash).unwrap(), Some(PayloadReader::Inline(_)));
+                let inline = matches!(
+                    store.store.payload(hash).unwrap(),
+                    Some(PayloadReader::Inline(_))
+                );
                 assert_eq!(inline, bytes.len() <= INLINE_MAX);
             }
         }
         assert!(fixture.files("tmp").is_empty());
-        assert_eq!(fixture.files("payloads").len(), 3 + 2 * 2, "three that stand alone, and two with a tree");
+        assert_eq!(
+            fixture.files("payloads").len(),
+            3 + 2 * 2,
+            "three that stand alone, and two with a tree"
+        );
     }
 
     #[tokio::test]
     async fn an_observer_sees_every_byte_once_and_in_order() {
         let fixture = Fixture::new();
         for size in [0, 5, INLINE_MAX + 1, 3 * BUFFER + 77] {
-            let (bytes, seen) = (noise(size, 1), Arc::new(parking_lot::Mutex::new(Vec::new())));
+            let (bytes, seen) = (
+                noise(size, 1),
+                Arc::new(parking_lot::Mutex::new(Vec::new())),
+            );
             let sink = Arc::clone(&seen);
-            let mut upload = fixture.store.upload().observed_by(Some(Arc::new(move |bytes| sink.lock().extend_from_slice(bytes))));
+            let mut upload = fixture
+                .store
+                .upload()
+                .observed_by(Some(Arc::new(move |bytes| {
+                    sink.lock().extend_from_slice(bytes)
+                })));
             upload.write(bytes.clone().into()).await.unwrap();
             upload.finish().await.unwrap();
             assert!(*seen.lock() == bytes, "{size}");
         }
     }
 
-    /// Finishes an upload, and checks that the store has these bytes, with a tree only if they need one.
+    /// Finishes an upload, and checks that the store has these bytes, with a tree only if they need
+    /// one.
     async fn assert_stored(fixture: &Fixture, upload: Upload, bytes: &[u8]) {
         let stored = upload.finish().await.unwrap();
         assert_eq!(stored.hash, ContentHash::of(bytes));
-        fixture.persist(&[(blob(1), &write(&Record::default(), 1, 5, content(bytes, None)))]).await;
+        fixture
+            .persist(&[(
+                blob(1),
+                &write(&Record::default(), 1, 5, content(bytes, None)),
+            )])
+            .await;
         assert!(fixture.after_a_crash().bytes(stored.hash).as_deref() == Some(bytes));
-        assert_eq!(fixture.files("payloads").len(), 1 + usize::from(bytes.len() > TREELESS_MAX));
+        assert_eq!(
+            fixture.files("payloads").len(),
+            1 + usize::from(bytes.len() > TREELESS_MAX)
+        );
     }
 
     #[tokio::test]
     async fn an_upload_writes_small_buffers_while_the_budget_is_used_up() {
         for size in [SMALL_BUFFER + 1, BUFFER, BUFFER + 1] {
             let (fixture, bytes) = (Fixture::new(), noise(size, 1));
-            fixture.store.shared.buffer_budget.forget_permits(BUFFER_BUDGET);
+            fixture
+                .store
+                .shared
+                .buffer_budget
+                .forget_permits(BUFFER_BUDGET);
             let mut upload = fixture.store.upload();
             upload.write(bytes.clone().into()).await.unwrap();
             assert!(upload.collected.capacity() <= SMALL_BUFFER);
@@ -333,14 +462,24 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_upload_that_waits_for_its_client_gives_its_buffer_back() {
-        for (burst, size) in [(900_000, 900_001), (8 * GROUP, 8 * GROUP), (900_000, 3 * BUFFER)] {
+        for (burst, size) in [
+            (900_000, 900_001),
+            (8 * GROUP, 8 * GROUP),
+            (900_000, 3 * BUFFER),
+        ] {
             let (fixture, bytes) = (Fixture::new(), noise(size, 1));
             let mut upload = fixture.store.upload();
             upload.write(bytes[..burst].to_vec().into()).await.unwrap();
             assert_eq!(upload.collected.len(), burst);
-            upload.wait_for(tokio::time::sleep(2 * MAX_LOAN)).await.unwrap();
+            upload
+                .wait_for(tokio::time::sleep(2 * MAX_LOAN))
+                .await
+                .unwrap();
             assert!(upload.collected.capacity() < GROUP);
-            assert_eq!(fixture.store.shared.buffer_budget.available_permits(), BUFFER_BUDGET);
+            assert_eq!(
+                fixture.store.shared.buffer_budget.available_permits(),
+                BUFFER_BUDGET
+            );
             upload.write(bytes[burst..].to_vec().into()).await.unwrap();
             assert_stored(&fixture, upload, &bytes).await;
         }
@@ -349,10 +488,20 @@ mod tests {
     #[tokio::test]
     async fn an_upload_that_is_saved_ahead_fills_a_record_that_was_here_before() {
         let fixture = Fixture::new();
-        fixture.persist(&[(blob(1), &write(&Record::default(), 1, 5, content(b"lock", None)))]).await;
+        fixture
+            .persist(&[(
+                blob(1),
+                &write(&Record::default(), 1, 5, content(b"lock", None)),
+            )])
+            .await;
         let stored = fixture.upload(b"lock").await;
         fixture.store.save_ahead(stored.hash).await.unwrap();
-        fixture.persist(&[(blob(2), &write(&Record::default(), 1, 6, content(b"other", None)))]).await;
+        fixture
+            .persist(&[(
+                blob(2),
+                &write(&Record::default(), 1, 6, content(b"other", None)),
+            )])
+            .await;
         assert!(fixture.after_a_crash().store.holds(stored.hash).unwrap());
     }
 
@@ -377,7 +526,11 @@ mod tests {
             let stored = fixture.upload(&noise(size, 1)).await;
             fixture.drain().await;
             let is_large = size > INLINE_MAX;
-            assert_eq!(fixture.store.usage().payload_bytes, if is_large { size as u64 } else { 0 }, "a small one only waits");
+            assert_eq!(
+                fixture.store.usage().payload_bytes,
+                if is_large { size as u64 } else { 0 },
+                "a small one only waits"
+            );
             let hash = stored.hash;
             drop(stored);
             fixture.drain().await;
@@ -390,18 +543,27 @@ mod tests {
     #[tokio::test]
     async fn the_reserve_of_the_disk_is_not_touched() {
         let dir = tempfile::tempdir().unwrap();
-        let options = super::super::Options { reserve: Reserve::Bytes(u64::MAX), ..options() };
+        let options = super::super::Options {
+            reserve: Reserve::Bytes(u64::MAX),
+            ..options()
+        };
         let (store, _writer) = Store::open(dir.path(), options).unwrap();
         assert!(!store.room_for(1).unwrap());
         let mut upload = store.upload();
         upload.write(noise(2 * BUFFER, 1).into()).await.unwrap();
         let full = upload.write(noise(BUFFER, 2).into()).await.unwrap_err();
         assert_eq!(full.kind(), io::ErrorKind::StorageFull);
-        assert!(upload.finish().await.is_err(), "a failed upload is not finished");
+        assert!(
+            upload.finish().await.is_err(),
+            "a failed upload is not finished"
+        );
         for size in [1, INLINE_MAX + 1, BUFFER + 1] {
             let mut upload = store.upload();
             upload.write(noise(size, 1).into()).await.unwrap();
-            assert_eq!(upload.finish().await.unwrap_err().kind(), io::ErrorKind::StorageFull);
+            assert_eq!(
+                upload.finish().await.unwrap_err().kind(),
+                io::ErrorKind::StorageFull
+            );
         }
         assert!(super::super::fixture::files(&dir.path().join("tmp")).is_empty());
     }
@@ -415,7 +577,13 @@ mod tests {
         fixture.persist(&[(blob(1), &record)]).await;
         drop((one, two));
         fixture.drain().await;
-        assert_eq!((fixture.store.usage().payloads, fixture.files("payloads").len()), (1, 1));
+        assert_eq!(
+            (
+                fixture.store.usage().payloads,
+                fixture.files("payloads").len()
+            ),
+            (1, 1)
+        );
         assert!(fixture.bytes(ContentHash::of(&bytes)) == Some(bytes));
     }
 }

@@ -1,13 +1,14 @@
-//! Gives readers a consistent snapshot of the store (multi-version concurrency control, MVCC). A [`View`] merges the
-//! database tables with the memtables, which hold recent commits in memory.
+//! Gives readers a consistent snapshot of the store (multi-version concurrency control, MVCC). A
+//! [`View`] merges the database tables with the memtables, which hold recent commits in memory.
 //!
 //! 1. A view never changes, whatever is committed later.
-//! 2. A committed row is first in the active memtable. During a checkpoint, that memtable is frozen and copied into the
-//!    tables. Afterwards the row is only in the tables. A view finds the row at each of these stages.
+//! 2. A committed row is first in the active memtable. During a checkpoint, that memtable is frozen
+//!    and copied into the tables. Afterwards the row is only in the tables. A view finds the row at
+//!    each of these stages.
 //! 3. Readers and commits never wait for each other.
 //!
-//! The size of the journal (the write-ahead log) bounds the size of the memtables. Drop a view promptly: the database
-//! cannot reuse pages that a view can still see.
+//! The size of the journal (the write-ahead log) bounds the size of the memtables. Drop a view
+//! promptly: the database cannot reuse pages that a view can still see.
 
 pub(super) mod memtable;
 
@@ -56,35 +57,67 @@ struct Frozen {
 impl Memtables {
     /// Begins with rows that the tables lack. They are from the commits before `next`.
     pub(super) fn of(rows: impl Into<Arc<Memtable>>, next: u64) -> Self {
-        Self { layers: RwLock::new(Layers { active: rows.into(), frozen: None, next, readers: Arc::default() }) }
+        Self {
+            layers: RwLock::new(Layers {
+                active: rows.into(),
+                frozen: None,
+                next,
+                readers: Arc::default(),
+            }),
+        }
     }
 
     /// Begins to read.
-    pub(super) fn view(&self, begin: impl FnOnce() -> Result<ReadTransaction, Error>) -> Result<View, Error> {
+    pub(super) fn view(
+        &self,
+        begin: impl FnOnce() -> Result<ReadTransaction, Error>,
+    ) -> Result<View, Error> {
         // Begin under the lock, so that rows that have left memory are in the transaction.
         let layers = self.layers.read();
         let transaction = begin()?;
-        let (active, frozen, before) = (Arc::clone(&layers.active), layers.frozen.clone(), layers.next);
+        let (active, frozen, before) = (
+            Arc::clone(&layers.active),
+            layers.frozen.clone(),
+            layers.next,
+        );
         let _reader = Arc::clone(&layers.readers);
         drop(layers);
         let frozen = match frozen {
-            Some(Frozen { rows, until }) => (tables::journaled(&transaction)? < until).then_some(rows),
+            Some(Frozen { rows, until }) => {
+                (tables::journaled(&transaction)? < until).then_some(rows)
+            }
             None => None,
         };
-        Ok(View { layers: [Some(active), frozen], before, transaction, open: array::from_fn(|_| OnceCell::new()), _reader })
+        Ok(View {
+            layers: [Some(active), frozen],
+            before,
+            transaction,
+            open: array::from_fn(|_| OnceCell::new()),
+            _reader,
+        })
     }
 
-    /// Stands for the views that were begun since the last call. It has a strong count until the last one is dropped.
+    /// Stands for the views that were begun since the last call. It has a strong count until the
+    /// last one is dropped.
     pub(super) fn present_readers(&self) -> Weak<()> {
         Arc::downgrade(&self.write(|layers| std::mem::take(&mut layers.readers)))
     }
 
     /// Begins a commit with that number. Readers do not see it before it is [shown](Self::show).
-    pub(super) fn change(&self, commit: u64, begin: impl FnOnce() -> Result<ReadTransaction, Error>) -> Result<Changes, Error> {
+    pub(super) fn change(
+        &self,
+        commit: u64,
+        begin: impl FnOnce() -> Result<ReadTransaction, Error>,
+    ) -> Result<Changes, Error> {
         let mut view = self.view(begin)?;
         view.before = commit + 1;
         let rows = view.layers.first().cloned().flatten().unwrap_or_default();
-        Ok(Changes { view, rows, commit, body: Vec::new() })
+        Ok(Changes {
+            view,
+            rows,
+            commit,
+            body: Vec::new(),
+        })
     }
 
     /// Shows the commits before `next` to new readers.
@@ -92,12 +125,15 @@ impl Memtables {
         self.write(|layers| layers.next = next);
     }
 
-    /// Freezes the active memtable for a checkpoint, and returns it. After the checkpoint the tables have everything
-    /// before `until`.
+    /// Freezes the active memtable for a checkpoint, and returns it. After the checkpoint the
+    /// tables have everything before `until`.
     pub(super) fn freeze(&self, until: u64) -> Arc<Memtable> {
         self.write(|layers| {
             let rows = std::mem::take(&mut layers.active);
-            layers.frozen = Some(Frozen { rows: Arc::clone(&rows), until });
+            layers.frozen = Some(Frozen {
+                rows: Arc::clone(&rows),
+                until,
+            });
             rows
         })
     }
@@ -160,30 +196,49 @@ impl View {
     }
 
     /// A table without the rows in memory.
-    pub(super) fn stored<K: Key, V: Value>(&self, table: StoreTable<K, V>) -> Result<&ReadOnlyTable<K, V>, Error> {
+    pub(super) fn stored<K: Key, V: Value>(
+        &self,
+        table: StoreTable<K, V>,
+    ) -> Result<&ReadOnlyTable<K, V>, Error> {
         let unknown = || Error::Corrupted("a read refers to an unknown database table".to_owned());
-        let place = self.open.get(usize::from(table.number)).ok_or_else(unknown)?;
+        let place = self
+            .open
+            .get(usize::from(table.number))
+            .ok_or_else(unknown)?;
         if place.get().is_none() {
             // The cell was empty, so this succeeds.
             drop(place.set(Box::new(self.transaction.open_table(table.definition)?)));
         }
-        place.get().and_then(|open| open.downcast_ref()).ok_or_else(unknown)
+        place
+            .get()
+            .and_then(|open| open.downcast_ref())
+            .ok_or_else(unknown)
     }
 
     /// The rows of a table that are only in memory.
     pub(super) fn recent_rows(&self, table: u8) -> BTreeMap<Bytes, Option<Bytes>> {
         let mut rows = BTreeMap::new();
         for layer in self.layers.iter().rev().flatten() {
-            rows.extend(layer.range(table, (Bound::Unbounded, Bound::Unbounded), self.before, false));
+            rows.extend(layer.range(
+                table,
+                (Bound::Unbounded, Bound::Unbounded),
+                self.before,
+                false,
+            ));
         }
         rows
     }
 
     /// The value of a key.
-    pub(super) fn get<K: Key, V: Value>(&self, table: StoreTable<K, V>, key: K::SelfType<'_>) -> Result<Option<Found<V>>, Error> {
+    pub(super) fn get<K: Key, V: Value>(
+        &self,
+        table: StoreTable<K, V>,
+        key: K::SelfType<'_>,
+    ) -> Result<Option<Found<V>>, Error> {
         let recent = {
             let bytes = K::as_bytes(&key);
-            self.layers().find_map(|layer| layer.get(table.number, bytes.as_ref(), self.before))
+            self.layers()
+                .find_map(|layer| layer.get(table.number, bytes.as_ref(), self.before))
         };
         match recent {
             Some(value) => Ok(value.map(Found::Recent)),
@@ -192,7 +247,11 @@ impl View {
     }
 
     /// Whether a key has a row.
-    pub(super) fn has<K: Key, V: Value>(&self, table: StoreTable<K, V>, key: K::SelfType<'_>) -> Result<bool, Error> {
+    pub(super) fn has<K: Key, V: Value>(
+        &self,
+        table: StoreTable<K, V>,
+        key: K::SelfType<'_>,
+    ) -> Result<bool, Error> {
         Ok(self.get(table, key)?.is_some())
     }
 
@@ -220,13 +279,21 @@ impl View {
         keys: impl RangeBounds<K::SelfType<'key>>,
         is_backwards: bool,
     ) -> Result<Rows<'_, K, V>, Error> {
-        let bytes = |bound: Bound<&K::SelfType<'key>>| bound.map(|key| K::as_bytes(key).as_ref().to_vec());
+        let bytes =
+            |bound: Bound<&K::SelfType<'key>>| bound.map(|key| K::as_bytes(key).as_ref().to_vec());
         let bounds = (bytes(keys.start_bound()), bytes(keys.end_bound()));
         let [active, frozen] = &self.layers;
-        let mut recent = [active, frozen].map(|layer| self.recent(layer.as_deref(), table.number, &bounds, is_backwards));
+        let mut recent = [active, frozen]
+            .map(|layer| self.recent(layer.as_deref(), table.number, &bounds, is_backwards));
         let is_merged = recent.iter_mut().any(|rows| rows.peek().is_some());
         let stored = self.stored(table)?.range::<K::SelfType<'key>>(keys)?;
-        Ok(Rows { recent, is_merged, stored, peeked: None, is_backwards })
+        Ok(Rows {
+            recent,
+            is_merged,
+            stored,
+            peeked: None,
+            is_backwards,
+        })
     }
 
     fn recent<'view>(
@@ -236,26 +303,38 @@ impl View {
         (from, to): &(Bound<Vec<u8>>, Bound<Vec<u8>>),
         is_backwards: bool,
     ) -> Recents<'view> {
-        let bounds = (from.as_ref().map(Vec::as_slice), to.as_ref().map(Vec::as_slice));
+        let bounds = (
+            from.as_ref().map(Vec::as_slice),
+            to.as_ref().map(Vec::as_slice),
+        );
         let rows = layer.map(|layer| layer.range(table, bounds, self.before, is_backwards));
-        rows.unwrap_or_else(|| Box::new(std::iter::empty())).peekable()
+        rows.unwrap_or_else(|| Box::new(std::iter::empty()))
+            .peekable()
     }
 
     /// The record of that key.
     pub(super) fn record(&self, key: RecordKey) -> Result<Option<Record>, Error> {
-        self.get(tables::RECORDS, &tables::key_bytes(key))?.map(|row| encoding::record_of(row.value())).transpose()
+        self.get(tables::RECORDS, &tables::key_bytes(key))?
+            .map(|row| encoding::record_of(row.value()))
+            .transpose()
     }
 
     /// A single value of [`tables::META`] kept as JSON.
-    pub(super) fn meta<T: serde::de::DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Error> {
-        self.get(tables::META, name)?.map(|row| tables::from_json(row.value())).transpose()
+    pub(super) fn meta<T: serde::de::DeserializeOwned>(
+        &self,
+        name: &str,
+    ) -> Result<Option<T>, Error> {
+        self.get(tables::META, name)?
+            .map(|row| tables::from_json(row.value()))
+            .transpose()
     }
 }
 
 type StoredRows<K, V> = Result<(AccessGuard<'static, K>, AccessGuard<'static, V>), StorageError>;
 type Recents<'view> = Peekable<Box<dyn Iterator<Item = Row> + 'view>>;
 
-/// The rows of a table in the order of their keys, each once, merged from the tables and from memory.
+/// The rows of a table in the order of their keys, each once, merged from the tables and from
+/// memory.
 pub(super) struct Rows<'view, K: Key + 'static, V: Value + 'static> {
     /// The rows of the active memtable first.
     recent: [Recents<'view>; 2],
@@ -270,19 +349,31 @@ pub(super) struct Rows<'view, K: Key + 'static, V: Value + 'static> {
 impl<K: Key + 'static, V: Value + 'static> Rows<'_, K, V> {
     fn comes_before(&self, one: &[u8], other: &[u8]) -> bool {
         let order = K::compare(one, other);
-        if self.is_backwards { order.is_gt() } else { order.is_lt() }
+        if self.is_backwards {
+            order.is_gt()
+        } else {
+            order.is_lt()
+        }
     }
 
     /// The next key in memory.
     fn first_recent(&mut self) -> Option<Bytes> {
-        let [active, frozen] = self.recent.each_mut().map(|rows| rows.peek().map(|(key, _)| key.clone()));
+        let [active, frozen] = self
+            .recent
+            .each_mut()
+            .map(|rows| rows.peek().map(|(key, _)| key.clone()));
         match (active, frozen) {
-            (Some(one), Some(other)) => Some(if self.comes_before(&other, &one) { other } else { one }),
+            (Some(one), Some(other)) => Some(if self.comes_before(&other, &one) {
+                other
+            } else {
+                one
+            }),
             (one, other) => one.or(other),
         }
     }
 
-    /// Whether the next row of the tables comes before that key, or cannot be read. Skips a row with the same key.
+    /// Whether the next row of the tables comes before that key, or cannot be read. Skips a row
+    /// with the same key.
     fn is_stored_first(&mut self, recent: &Bytes) -> bool {
         self.peeked = self.next_stored();
         let key = match &self.peeked {
@@ -299,12 +390,21 @@ impl<K: Key + 'static, V: Value + 'static> Rows<'_, K, V> {
     }
 
     fn next_stored(&mut self) -> Option<StoredRows<K, V>> {
-        self.peeked.take().or_else(|| if self.is_backwards { self.stored.next_back() } else { self.stored.next() })
+        self.peeked.take().or_else(|| {
+            if self.is_backwards {
+                self.stored.next_back()
+            } else {
+                self.stored.next()
+            }
+        })
     }
 
     /// Takes the newest row of that key from memory; `None` if it is deleted.
     fn take(&mut self, key: &Bytes) -> Option<Bytes> {
-        let [active, frozen] = self.recent.each_mut().map(|rows| rows.next_if(|(next, _)| next == key));
+        let [active, frozen] = self
+            .recent
+            .each_mut()
+            .map(|rows| rows.next_if(|(next, _)| next == key));
         active.or(frozen).and_then(|(_, value)| value)
     }
 }
@@ -314,10 +414,18 @@ impl<K: Key + 'static, V: Value + 'static> Iterator for Rows<'_, K, V> {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            let recent = if self.is_merged { self.first_recent() } else { None };
+            let recent = if self.is_merged {
+                self.first_recent()
+            } else {
+                None
+            };
             let Some(key) = recent.filter(|key| !self.is_stored_first(key)) else {
                 let stored = self.next_stored()?;
-                return Some(stored.map(|(key, value)| (Found::Stored(key), Found::Stored(value))).map_err(Error::from));
+                return Some(
+                    stored
+                        .map(|(key, value)| (Found::Stored(key), Found::Stored(value)))
+                        .map_err(Error::from),
+                );
             };
             if let Some(value) = self.take(&key) {
                 return Some(Ok((Found::Recent(key), Found::Recent(value))));
@@ -326,7 +434,8 @@ impl<K: Key + 'static, V: Value + 'static> Iterator for Rows<'_, K, V> {
     }
 }
 
-/// A commit in the making. It reads its own changes at once, and collects them as bytes for the journal.
+/// A commit in the making. It reads its own changes at once, and collects them as bytes for the
+/// journal.
 pub(super) struct Changes {
     view: View,
     rows: Arc<Memtable>,
@@ -344,24 +453,39 @@ impl Deref for Changes {
 
 impl Changes {
     /// Inserts a row, or replaces the one that is there.
-    pub(super) fn insert<K: Key, V: Value>(&mut self, table: StoreTable<K, V>, key: K::SelfType<'_>, value: V::SelfType<'_>) {
+    pub(super) fn insert<K: Key, V: Value>(
+        &mut self,
+        table: StoreTable<K, V>,
+        key: K::SelfType<'_>,
+        value: V::SelfType<'_>,
+    ) {
         let value = Bytes::copy_from_slice(V::as_bytes(&value).as_ref());
         self.set(table.number, K::as_bytes(&key).as_ref(), Some(value));
     }
 
     /// The same with bytes that are in memory already.
-    pub(super) fn insert_bytes<K: Key>(&mut self, table: StoreTable<K, &'static [u8]>, key: K::SelfType<'_>, value: Bytes) {
+    pub(super) fn insert_bytes<K: Key>(
+        &mut self,
+        table: StoreTable<K, &'static [u8]>,
+        key: K::SelfType<'_>,
+        value: Bytes,
+    ) {
         self.set(table.number, K::as_bytes(&key).as_ref(), Some(value));
     }
 
     /// Removes a row, if it is there.
-    pub(super) fn remove<K: Key, V: Value>(&mut self, table: StoreTable<K, V>, key: K::SelfType<'_>) {
+    pub(super) fn remove<K: Key, V: Value>(
+        &mut self,
+        table: StoreTable<K, V>,
+        key: K::SelfType<'_>,
+    ) {
         self.set(table.number, K::as_bytes(&key).as_ref(), None);
     }
 
     fn set(&mut self, table: u8, key: &[u8], value: Option<Bytes>) {
         write_row(&mut self.body, table, key, value.as_deref());
-        self.rows.set(table, Bytes::copy_from_slice(key), self.commit, value);
+        self.rows
+            .set(table, Bytes::copy_from_slice(key), self.commit, value);
     }
 
     /// All changes as bytes, for [`read_rows`].
@@ -370,7 +494,8 @@ impl Changes {
     }
 }
 
-/// Writes a row: table (1), length of the key, key, length of the value plus 1 or 0 if the row is deleted, value.
+/// Writes a row: table (1), length of the key, key, length of the value plus 1 or 0 if the row is
+/// deleted, value.
 fn write_row(body: &mut Vec<u8>, table: u8, key: &[u8], value: Option<&[u8]>) {
     body.push(table);
     write_number(body, key.len() as u64);
@@ -437,20 +562,46 @@ mod tests {
     /// Names of several lengths, in order.
     const KEYS: [&str; 9] = ["", "a", "aa", "ab", "b", "ba", "c", "cc", "d"];
 
-    fn rows(view: &View, bounds: (Bound<&str>, Bound<&str>), is_backwards: bool) -> Vec<(String, Vec<u8>)> {
-        let rows = if is_backwards { view.range_back(tables::META, bounds) } else { view.range(tables::META, bounds) };
-        let own = |(key, value): (Found<&str>, Found<&[u8]>)| (key.value().to_owned(), value.value().to_vec());
+    fn rows(
+        view: &View,
+        bounds: (Bound<&str>, Bound<&str>),
+        is_backwards: bool,
+    ) -> Vec<(String, Vec<u8>)> {
+        let rows = if is_backwards {
+            view.range_back(tables::META, bounds)
+        } else {
+            view.range(tables::META, bounds)
+        };
+        let own = |(key, value): (Found<&str>, Found<&[u8]>)| {
+            (key.value().to_owned(), value.value().to_vec())
+        };
         // The sequence of the journal is the only row that is in the tables alone.
-        rows.unwrap().map(|row| own(row.unwrap())).filter(|(key, _)| key != tables::JOURNALED).collect()
+        rows.unwrap()
+            .map(|row| own(row.unwrap()))
+            .filter(|(key, _)| key != tables::JOURNALED)
+            .collect()
     }
 
     fn assert_is(view: &View, model: &BTreeMap<String, Vec<u8>>) {
         for key in KEYS {
-            assert_eq!(view.get(tables::META, key).unwrap().map(|row| row.value().to_vec()).as_ref(), model.get(key));
+            assert_eq!(
+                view.get(tables::META, key)
+                    .unwrap()
+                    .map(|row| row.value().to_vec())
+                    .as_ref(),
+                model.get(key)
+            );
         }
-        for from in [Bound::Unbounded, Bound::Included("ab"), Bound::Excluded("ab")] {
+        for from in [
+            Bound::Unbounded,
+            Bound::Included("ab"),
+            Bound::Excluded("ab"),
+        ] {
             for to in [Bound::Unbounded, Bound::Included("c"), Bound::Excluded("c")] {
-                let mut expected: Vec<_> = model.range::<str, _>((from, to)).map(|(key, value)| (key.clone(), value.clone())).collect();
+                let mut expected: Vec<_> = model
+                    .range::<str, _>((from, to))
+                    .map(|(key, value)| (key.clone(), value.clone()))
+                    .collect();
                 assert_eq!(rows(view, (from, to), false), expected);
                 expected.reverse();
                 assert_eq!(rows(view, (from, to), true), expected);
@@ -528,7 +679,10 @@ mod tests {
         let found = [b"a", b"b", b"c"].map(|key| rows.get(tables::META.number, key, 8));
         assert_eq!(found, [Some(None), Some(Some(Bytes::new())), None]);
         assert!(
-            (1..body.len()).filter(|end| read_rows(&body[..*end], &Memtable::default(), 7).is_ok()).count() == 2,
+            (1..body.len())
+                .filter(|end| read_rows(&body[..*end], &Memtable::default(), 7).is_ok())
+                .count()
+                == 2,
             "only between two rows"
         );
     }
@@ -563,11 +717,24 @@ mod tests {
                 let bytes = noise(size, seed);
                 let stored = fixture.upload(&bytes).await;
                 let name = (seed % 2 == 0).then_some("name");
-                fixture.persist(&[(blob(n), &write(&known, 1, 5, content(&bytes, name)))]).await;
+                fixture
+                    .persist(&[(blob(n), &write(&known, 1, 5, content(&bytes, name)))])
+                    .await;
                 drop(stored);
             }
-            Step::Heard(seed) => fixture.persist(&[(blob(n), &write(&known, 2, 5, content(&noise(100, seed), None)))]).await,
-            Step::Delete => fixture.persist(&[(blob(n), &write(&known, 3, 5, Content::Tombstone))]).await,
+            Step::Heard(seed) => {
+                fixture
+                    .persist(&[(
+                        blob(n),
+                        &write(&known, 2, 5, content(&noise(100, seed), None)),
+                    )])
+                    .await
+            }
+            Step::Delete => {
+                fixture
+                    .persist(&[(blob(n), &write(&known, 3, 5, Content::Tombstone))])
+                    .await
+            }
             Step::Settle => fixture.fill_tables().await,
         }
         fixture.drain().await;
@@ -577,25 +744,50 @@ mod tests {
     fn seen(store: &Store) -> String {
         let records: Vec<_> = (0..4).map(|n| store.blob(blob(n)).unwrap()).collect();
         let payloads: Vec<_> = (0..4)
-            .flat_map(|seed| [0, 100, INLINE_MAX, INLINE_MAX + 1].map(|size| ContentHash::of(&noise(size, seed))))
-            .map(|hash| (store.holds(hash).unwrap(), crate::fixture::bytes(store, hash).map(|bytes| ContentHash::of(&bytes))))
+            .flat_map(|seed| {
+                [0, 100, INLINE_MAX, INLINE_MAX + 1].map(|size| ContentHash::of(&noise(size, seed)))
+            })
+            .map(|hash| {
+                (
+                    store.holds(hash).unwrap(),
+                    crate::fixture::bytes(store, hash).map(|bytes| ContentHash::of(&bytes)),
+                )
+            })
             .collect();
         let orders = [Order::Newest, Order::Name, Order::Id].map(|order| (Which::Live, order));
         let others = [Which::Deleted, Which::Conflicts].map(|which| (which, Order::Newest));
-        let lists: Vec<_> = orders.into_iter().chain(others).map(|(which, order)| listed(store, which, order)).collect();
-        let first = gossip_cdn_protocol::model::item::first_key(gossip_cdn_protocol::model::item::KeyHash(0));
+        let lists: Vec<_> = orders
+            .into_iter()
+            .chain(others)
+            .map(|(which, order)| listed(store, which, order))
+            .collect();
+        let first = gossip_cdn_protocol::model::item::first_key(
+            gossip_cdn_protocol::model::item::KeyHash(0),
+        );
         let items = [1, 10].map(|limit| store.items(first, limit).unwrap());
-        let pages = [(1, 1 << 20), (10, 1), (10, 1 << 20)].map(|(limit, budget)| store.records(first, limit, budget).unwrap());
-        let keys: Vec<_> = items[1].iter().map(|(key, _)| store.keys(key.hash).unwrap()).collect();
+        let pages = [(1, 1 << 20), (10, 1), (10, 1 << 20)]
+            .map(|(limit, budget)| store.records(first, limit, budget).unwrap());
+        let keys: Vec<_> = items[1]
+            .iter()
+            .map(|(key, _)| store.keys(key.hash).unwrap())
+            .collect();
         let scanned = store.items(first, usize::MAX).unwrap();
-        let hashes: Vec<_> =
-            std::iter::successors(store.next_payload(None).unwrap(), |last| store.next_payload(Some(*last)).unwrap()).collect();
+        let hashes: Vec<_> = std::iter::successors(store.next_payload(None).unwrap(), |last| {
+            store.next_payload(Some(*last)).unwrap()
+        })
+        .collect();
         let moments: Vec<_> = (0..4).map(|n| read_at_once(store, n)).collect();
         format!(
-            "{records:?} {payloads:?} {lists:?} {items:?} {pages:?} {keys:?} {scanned:?} {hashes:?} {moments:?} {:?} {:?}",
+            "{records:?} {payloads:?} {lists:?} {items:?} {pages:?} {keys:?} {scanned:?} \
+             {hashes:?} {moments:?} {:?} {:?}",
             store.usage(),
             // Leave out the record: the store returns any of those that name the payload.
-            store.missing(None, 10).unwrap().into_iter().map(|missing| (missing.hash, missing.size)).collect::<Vec<_>>()
+            store
+                .missing(None, 10)
+                .unwrap()
+                .into_iter()
+                .map(|missing| (missing.hash, missing.size))
+                .collect::<Vec<_>>()
         )
     }
 
@@ -603,7 +795,15 @@ mod tests {
     fn listed(store: &Store, which: Which, order: Order) -> Vec<(BlobId, Record)> {
         let (mut all, mut after) = (Vec::new(), None);
         loop {
-            let page = store.list(&ListQuery { which, order, name: None, after, limit: 2 }).unwrap();
+            let page = store
+                .list(&ListQuery {
+                    which,
+                    order,
+                    name: None,
+                    after,
+                    limit: 2,
+                })
+                .unwrap();
             all.extend(page.entries);
             after = page.next;
             if after.is_none() {
@@ -615,17 +815,32 @@ mod tests {
     /// A record, and the bytes of its winner as of the same moment.
     fn read_at_once(store: &Store, n: u128) -> Option<(Record, Option<u64>)> {
         let (record, read_view) = store.read_view(blob(n)).unwrap()?;
-        let hash = record.winner().and_then(|winner| winner.content.payload()).map(|payload| payload.hash);
-        let size = hash.and_then(|hash| read_view.payload(hash).unwrap()).map(|payload| payload.size());
+        let hash = record
+            .winner()
+            .and_then(|winner| winner.content.payload())
+            .map(|payload| payload.hash);
+        let size = hash
+            .and_then(|hash| read_view.payload(hash).unwrap())
+            .map(|payload| payload.size());
         Some((record, size))
     }
 
-    /// The rows that no reader asks for: the claims, and how many payloads are inline and unclaimed.
+    /// The rows that no reader asks for: the claims, and how many payloads are inline and
+    /// unclaimed.
     fn claims(store: &Store) -> String {
         let view = store.shared.view().unwrap();
-        let owners: Vec<_> =
-            view.range(tables::OWNERS, ..).unwrap().map(|row| row.map(|(pair, live)| (*pair.value(), live.value())).unwrap()).collect();
-        let [inline, unowned] = [view.range(tables::INLINE, ..).unwrap().count(), view.range(tables::UNOWNED, ..).unwrap().count()];
+        let owners: Vec<_> = view
+            .range(tables::OWNERS, ..)
+            .unwrap()
+            .map(|row| {
+                row.map(|(pair, live)| (*pair.value(), live.value()))
+                    .unwrap()
+            })
+            .collect();
+        let [inline, unowned] = [
+            view.range(tables::INLINE, ..).unwrap().count(),
+            view.range(tables::UNOWNED, ..).unwrap().count(),
+        ];
         format!("{owners:?} {inline} {unowned}")
     }
 

@@ -1,9 +1,11 @@
-//! All database writes go through one writer thread, which performs group commit: it takes a batch of requests from a
-//! bounded queue, makes them durable with one fsync ([`committer`]), and acknowledges them together.
+//! All database writes go through one writer thread, which performs group commit: it takes a batch
+//! of requests from a bounded queue, makes them durable with one fsync ([`committer`]), and
+//! acknowledges them together.
 //!
 //! 1. Requests become durable in the order in which they were queued.
-//! 2. After a disk error, the current batch and all later requests fail with that error until the store is reopened. A
-//!    request that was queued before the reopening is never written afterwards.
+//! 2. After a disk error, the current batch and all later requests fail with that error until the
+//!    store is reopened. A request that was queued before the reopening is never written
+//!    afterwards.
 
 pub(super) mod checkpoint;
 pub(super) mod commit;
@@ -21,7 +23,8 @@ use super::{Shared, store_error, unless_damaged};
 
 /// Most requests in a batch. A guess: about what arrives during an fsync of a slow disk.
 const MAX_REQUESTS: usize = 1024;
-/// A batch takes no more requests once it holds about this many bytes, so that it fits into half of the journal.
+/// A batch takes no more requests once it holds about this many bytes, so that it fits into half of
+/// the journal.
 const MAX_BYTES: usize = 4 << 20;
 
 /// The one writer of a store.
@@ -34,11 +37,21 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(shared: Arc<Shared>, committer: Committer, requests: mpsc::Receiver<Request>) -> Self {
-        Self { shared, committer, requests, held: None }
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        committer: Committer,
+        requests: mpsc::Receiver<Request>,
+    ) -> Self {
+        Self {
+            shared,
+            committer,
+            requests,
+            held: None,
+        }
     }
 
-    /// Writes until [`super::Store::close`] is called and the queue is empty. Blocks: give it a thread of its own.
+    /// Writes until [`super::Store::close`] is called and the queue is empty. Blocks: give it a
+    /// thread of its own.
     pub fn run(mut self) -> Result<(), StoreError> {
         while let Some(first) = self.held.take().or_else(|| self.requests.blocking_recv()) {
             let failed = self.committer.error.clone();
@@ -50,7 +63,8 @@ impl Writer {
                 answer(first, Err(error));
                 self.shared.queue.on_answered(weight);
             } else if let Request::Checkpoint(_) = first {
-                let done = unless_damaged(|| self.committer.checkpoint_all()).inspect_err(|error| self.committer.fail(error));
+                let done = unless_damaged(|| self.committer.checkpoint_all())
+                    .inspect_err(|error| self.committer.fail(error));
                 answer(first, done.map_err(store_error));
             } else {
                 let batch = self.gather(first);
@@ -58,7 +72,11 @@ impl Writer {
             }
         }
         // After an error the rows stay in the journal, where the next opening finds them.
-        if self.committer.error.is_some() { Ok(()) } else { unless_damaged(|| self.committer.checkpoint()).map_err(store_error) }
+        if self.committer.error.is_some() {
+            Ok(())
+        } else {
+            unless_damaged(|| self.committer.checkpoint()).map_err(store_error)
+        }
     }
 
     /// Collects queued requests, as many as fit into one batch.
@@ -72,23 +90,36 @@ impl Writer {
             }
             weight += request.weight();
             batch.push(request);
-            next = if batch.len() >= MAX_REQUESTS || weight >= MAX_BYTES { None } else { self.requests.try_recv().ok() };
+            next = if batch.len() >= MAX_REQUESTS || weight >= MAX_BYTES {
+                None
+            } else {
+                self.requests.try_recv().ok()
+            };
         }
         batch
     }
 
     fn write(&mut self, batch: Vec<Request>) {
-        let (released, noted) = (self.shared.pins.take_released(), self.shared.damages.noted());
+        let (released, noted) = (
+            self.shared.pins.take_released(),
+            self.shared.damages.noted(),
+        );
         let weight = batch.iter().map(Request::weight).sum();
-        let cache = |usage: &super::Usage| (usage.cached, usage.remote.map(|remote| remote.spare_bytes));
+        let cache =
+            |usage: &super::Usage| (usage.cached, usage.remote.map(|remote| remote.spare_bytes));
         let cached = cache(&self.shared.usage.lock());
         let outcome = self.committer.write(batch, released, &noted);
-        // Unlinking gigabytes takes a while, so the answers go first. Nothing may fail in between: an error would spare
-        // the condemned payloads, and they could be stored again before they are unlinked.
+        // Unlinking gigabytes takes a while, so the answers go first. Nothing may fail in between:
+        // an error would spare the condemned payloads, and they could be stored again before they
+        // are unlinked.
         self.shared.queue.on_answered(weight);
-        outcome.iter().for_each(|outcome| unlink(&self.shared, outcome));
+        outcome
+            .iter()
+            .for_each(|outcome| unlink(&self.shared, outcome));
         // Copies that were let go or offloaded may lie beyond the space.
-        if outcome.is_some_and(|outcome| cache(&outcome.usage) != cached) && self.shared.excess() > 0 {
+        if outcome.is_some_and(|outcome| cache(&outcome.usage) != cached)
+            && self.shared.excess() > 0
+        {
             self.shared.queue.wake();
         }
     }
@@ -96,7 +127,8 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // Nothing is collected any more. Spare what was condemned, so that nothing waits for its collection.
+        // Nothing is collected any more. Spare what was condemned, so that nothing waits for its
+        // collection.
         self.shared.pins.spare_all();
     }
 }
@@ -109,7 +141,9 @@ mod tests {
     use gossip_cdn_protocol::log::outcome::{Pin, PinChange, RequestId};
     use gossip_cdn_protocol::{Content, ContentHash, Persist, Record, Store as _, WallTime};
 
-    use super::super::fixture::{Fixture, blob, content, copy_dir, files, node, noise, options, persist, start, write};
+    use super::super::fixture::{
+        Fixture, blob, content, copy_dir, files, node, noise, options, persist, start, write,
+    };
     use super::super::{Store, tables};
     use super::*;
 
@@ -127,9 +161,16 @@ mod tests {
         let head = writer.requests.try_recv().unwrap();
         let batch = writer.gather(head);
         assert_eq!(batch.len(), 3, "one commit takes everything that waits");
-        assert!(answers.iter_mut().all(|answer| answer.try_recv().is_err()), "nothing is answered before the commit");
+        assert!(
+            answers.iter_mut().all(|answer| answer.try_recv().is_err()),
+            "nothing is answered before the commit"
+        );
         writer.write(batch);
-        assert!(answers.iter_mut().all(|answer| answer.try_recv() == Ok(Ok(()))));
+        assert!(
+            answers
+                .iter_mut()
+                .all(|answer| answer.try_recv() == Ok(Ok(())))
+        );
         assert_eq!(store.blob(blob(1)).unwrap(), Some(third));
     }
 
@@ -152,12 +193,19 @@ mod tests {
                 upload.write(bytes.clone().into()).await.unwrap();
                 pinned.push(upload.finish().await.unwrap());
                 let record = write(&Record::default(), 1, 5, content(&bytes, None));
-                drop(store.persist(persist(&[(blob(u128::from(n)), &record)])).await);
+                drop(
+                    store
+                        .persist(persist(&[(blob(u128::from(n)), &record)]))
+                        .await,
+                );
             }
         }
         let head = writer.requests.try_recv().unwrap();
         let batch = writer.gather(head);
-        assert!(batch.iter().map(Request::weight).sum::<usize>() < MAX_BYTES + super::super::INLINE_MAX + 1024);
+        assert!(
+            batch.iter().map(Request::weight).sum::<usize>()
+                < MAX_BYTES + super::super::INLINE_MAX + 1024
+        );
         assert!(batch.len() > 50, "{}", batch.len());
     }
 
@@ -165,7 +213,12 @@ mod tests {
     async fn it_is_behind_until_what_was_much_is_written() {
         let dir = tempfile::tempdir().unwrap();
         let (store, mut writer) = Store::open(dir.path(), options()).unwrap();
-        let record = write(&Record::default(), 1, 5, content(b"a", Some(&"a".repeat(1000))));
+        let record = write(
+            &Record::default(),
+            1,
+            5,
+            content(b"a", Some(&"a".repeat(1000))),
+        );
         let message: Vec<_> = (0..500).map(|n| (blob(n), &record)).collect();
         for is_behind in [false, true] {
             drop(store.persist(persist(&message)).await);
@@ -186,18 +239,39 @@ mod tests {
         }
         let hash = ContentHash([1; 32]);
         let row = queue::PayloadRow::small(&store.shared, hash, vec![0; 2 << 20].into());
-        assert!(store.shared.queue.send(Request::Payload(row, None)).now_or_never().is_none(), "the queue is full");
+        assert!(
+            store
+                .shared
+                .queue
+                .send(Request::Payload(row, None))
+                .now_or_never()
+                .is_none(),
+            "the queue is full"
+        );
         assert!(!gossip_cdn_protocol::Store::is_behind(&store));
     }
 
     fn message(sender: u8, sequence: u64) -> Message {
-        let id = MessageId { sender: node(sender), channel: Channel::Causal, sequence };
-        Message { id, frontier: Frontier::default(), media_type: "text/plain".into(), body: Body::Text("a".into()), sent: WallTime(1) }
+        let id = MessageId {
+            sender: node(sender),
+            channel: Channel::Causal,
+            sequence,
+        };
+        Message {
+            id,
+            frontier: Frontier::default(),
+            media_type: "text/plain".into(),
+            body: Body::Text("a".into()),
+            sent: WallTime(1),
+        }
     }
 
     /// Keeps a message: a change of the log alone.
     fn kept(sequence: u64) -> Persist {
-        Persist { log: vec![LogChange::Keep(message(1, sequence))], ..Persist::default() }
+        Persist {
+            log: vec![LogChange::Keep(message(1, sequence))],
+            ..Persist::default()
+        }
     }
 
     async fn keep(store: &Store, sequence: u64) {
@@ -205,8 +279,21 @@ mod tests {
     }
 
     async fn join(store: &Store, writer: &mut Writer) {
-        let founding = Founding { id: uuid::Uuid::from_u128(1), founder: node(1), others: [None; 2], descent: None, began_empty: false };
-        drop(store.persist(Persist { log: vec![LogChange::Join(founding)], ..Persist::default() }).await);
+        let founding = Founding {
+            id: uuid::Uuid::from_u128(1),
+            founder: node(1),
+            others: [None; 2],
+            descent: None,
+            began_empty: false,
+        };
+        drop(
+            store
+                .persist(Persist {
+                    log: vec![LogChange::Join(founding)],
+                    ..Persist::default()
+                })
+                .await,
+        );
         let head = writer.requests.try_recv().unwrap();
         writer.write(vec![head]);
     }
@@ -223,11 +310,14 @@ mod tests {
         writer.committer.error = Some(error.clone());
         let before = writer.committer.journal.sequence();
         writer.write(batch);
-        assert_eq!((durable.try_recv(), writer.committer.journal.sequence()), (Ok(Err(error)), before));
+        assert_eq!(
+            (durable.try_recv(), writer.committer.journal.sequence()),
+            (Ok(Err(error)), before)
+        );
     }
 
-    /// One request has records, a message and a pin. After a crash all of it is there or nothing, wherever
-    /// the journal is cut.
+    /// One request has records, a message and a pin. After a crash all of it is there or nothing,
+    /// wherever the journal is cut.
     #[tokio::test]
     async fn records_and_messages_of_one_batch_are_durable_together_or_not_at_all() {
         let dir = tempfile::tempdir().unwrap();
@@ -235,9 +325,21 @@ mod tests {
         join(&store, &mut writer).await;
         writer.committer.checkpoint().unwrap();
         let record = write(&Record::default(), 1, 5, content(b"a", None));
-        let request = RequestId { blob: blob(3), name: uuid::Uuid::nil() };
-        let pin = Pin { hash: ContentHash::of(b"b"), request, log: uuid::Uuid::nil(), period: 0 };
-        let all = Persist { log: kept(1).log, pins: vec![PinChange::Add(pin)], ..persist(&[(blob(1), &record), (blob(2), &record)]) };
+        let request = RequestId {
+            blob: blob(3),
+            name: uuid::Uuid::nil(),
+        };
+        let pin = Pin {
+            hash: ContentHash::of(b"b"),
+            request,
+            log: uuid::Uuid::nil(),
+            period: 0,
+        };
+        let all = Persist {
+            log: kept(1).log,
+            pins: vec![PinChange::Add(pin)],
+            ..persist(&[(blob(1), &record), (blob(2), &record)])
+        };
         drop(store.persist(all).await);
         let head = writer.requests.try_recv().unwrap();
         writer.write(vec![head]);
@@ -245,7 +347,12 @@ mod tests {
         assert_eq!(found.len(), 1);
         let seen = |store: &Store| {
             let records = [1, 2].map(|n| store.blob(blob(n)).unwrap().is_some());
-            (records, store.remembered().unwrap().kept.len(), store.usage().live_blobs, store.pins().unwrap() == [pin])
+            (
+                records,
+                store.remembered().unwrap().kept.len(),
+                store.usage().live_blobs,
+                store.pins().unwrap() == [pin],
+            )
         };
         assert_eq!(seen(&store), ([true; 2], 1, 2, true));
         let journal = std::fs::read(dir.path().join("journal")).unwrap();
@@ -261,7 +368,11 @@ mod tests {
             let is_whole = journal[cut..length].iter().all(|byte| *byte == 0);
             assert_eq!(
                 seen(&crashed.store),
-                if is_whole { ([true; 2], 1, 2, true) } else { ([false; 2], 0, 0, false) },
+                if is_whole {
+                    ([true; 2], 1, 2, true)
+                } else {
+                    ([false; 2], 0, 0, false)
+                },
                 "cut at {cut} of {length}"
             );
         }
@@ -272,7 +383,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (store, mut writer) = Store::open(dir.path(), options()).unwrap();
         join(&store, &mut writer).await;
-        assert_eq!(store.commits(), 2, "the start of a generation, and what the journal does not take");
+        assert_eq!(
+            store.commits(),
+            2,
+            "the start of a generation, and what the journal does not take"
+        );
         drop(store.persist(Persist::default()).await);
         let head = writer.requests.try_recv().unwrap();
         writer.write(vec![head]);
@@ -307,14 +422,21 @@ mod tests {
         let (store, writer) = Store::open(dir.path(), options()).unwrap();
         let transaction = store.shared.database.begin_write().unwrap();
         let damaged = tables::key_bytes(store.shared.hasher.key(blob(1)));
-        transaction.open_table(tables::RECORDS.definition).unwrap().insert(&damaged, &b"damaged"[..]).unwrap();
+        transaction
+            .open_table(tables::RECORDS.definition)
+            .unwrap()
+            .insert(&damaged, &b"damaged"[..])
+            .unwrap();
         transaction.commit().unwrap();
         let record = write(&Record::default(), 1, 5, content(b"a", None));
         let before = store.persist(persist(&[(blob(2), &record)])).await;
         let faulty = store.persist(persist(&[(blob(1), &record)])).await;
         let writer = start(writer);
         assert!(faulty.await.unwrap().is_err());
-        assert!(before.await.unwrap().is_err(), "of a batch all or nothing is written");
+        assert!(
+            before.await.unwrap().is_err(),
+            "of a batch all or nothing is written"
+        );
         let behind = store.persist(persist(&[(blob(2), &record)])).await;
         assert!(behind.await.unwrap().is_err());
         assert_eq!(store.blob(blob(2)).unwrap(), None, "it can be read");
@@ -343,16 +465,36 @@ mod tests {
         let stored = upload.finish().await.unwrap();
         let record = write(&Record::default(), 1, 5, content(&bytes, None));
         let durable = store.persist(persist(&[(blob(1), &record)])).await;
-        Uploaded { dir, store, writer, bytes, stored, record, durable }
+        Uploaded {
+            dir,
+            store,
+            writer,
+            bytes,
+            stored,
+            record,
+            durable,
+        }
     }
 
     #[tokio::test]
     async fn a_record_is_never_durable_before_its_payload() {
         for (size, is_large) in [(10, false), (300_000, true)] {
-            let Uploaded { dir, store, mut writer, bytes, stored, record, durable } = uploaded(size).await;
+            let Uploaded {
+                dir,
+                store,
+                mut writer,
+                bytes,
+                stored,
+                record,
+                durable,
+            } = uploaded(size).await;
             // The power fails after a commit of the first request alone, the shortest prefix.
             let first = writer.requests.try_recv().unwrap();
-            let batch = if is_large { vec![first] } else { writer.gather(first) };
+            let batch = if is_large {
+                vec![first]
+            } else {
+                writer.gather(first)
+            };
             writer.write(batch);
             assert!(gossip_cdn_protocol::Store::holds(&store, stored.hash).unwrap());
             assert_eq!(store.blob(blob(1)).unwrap().is_none(), is_large);
@@ -369,7 +511,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_payload_and_its_record_come_back_from_two_records_of_the_journal() {
-        let Uploaded { dir, store: _store, mut writer, bytes, stored, record, durable } = uploaded(300_000).await;
+        let Uploaded {
+            dir,
+            store: _store,
+            mut writer,
+            bytes,
+            stored,
+            record,
+            durable,
+        } = uploaded(300_000).await;
         let mut crashes = Vec::new();
         for _ in 0..2 {
             let request = writer.requests.try_recv().unwrap();
@@ -378,16 +528,36 @@ mod tests {
             copy_dir(dir.path(), copy.path());
             crashes.push(Fixture::at(copy).unwrap());
         }
-        assert_eq!((durable.await.unwrap(), writer.committer.journal.bodies().unwrap().len()), (Ok(()), 3));
+        assert_eq!(
+            (
+                durable.await.unwrap(),
+                writer.committer.journal.bodies().unwrap().len()
+            ),
+            (Ok(()), 3)
+        );
         assert_eq!(crashes[0].bytes(stored.hash), None, "nobody claimed it");
         assert!(crashes[0].files("payloads").is_empty());
-        assert_eq!((crashes[1].bytes(stored.hash), crashes[1].store.blob(blob(1)).unwrap()), (Some(bytes), Some(record)));
+        assert_eq!(
+            (
+                crashes[1].bytes(stored.hash),
+                crashes[1].store.blob(blob(1)).unwrap()
+            ),
+            (Some(bytes), Some(record))
+        );
     }
 
     #[tokio::test]
     async fn a_payload_goes_with_its_record_whoever_lets_go_of_it() {
         for size in [10, 300_000] {
-            let Uploaded { dir: _dir, store, mut writer, bytes, stored, record, durable } = uploaded(size).await;
+            let Uploaded {
+                dir: _dir,
+                store,
+                mut writer,
+                bytes,
+                stored,
+                record,
+                durable,
+            } = uploaded(size).await;
             // As after an error that ended the core: nothing waits for the write any more.
             drop(stored);
             drop(durable);
@@ -395,35 +565,64 @@ mod tests {
             let batch = writer.gather(head);
             writer.write(batch);
             assert_eq!(store.blob(blob(1)).unwrap(), Some(record));
-            assert!(super::super::fixture::bytes(&store, ContentHash::of(&bytes)) == Some(bytes), "{size}");
+            assert!(
+                super::super::fixture::bytes(&store, ContentHash::of(&bytes)) == Some(bytes),
+                "{size}"
+            );
         }
     }
 
     #[tokio::test]
     async fn a_small_upload_is_one_record_of_the_journal_and_no_commit_of_the_database() {
-        let Uploaded { dir, store, mut writer, bytes, stored, record, durable } = uploaded(10).await;
-        assert!(!gossip_cdn_protocol::Store::holds(&store, stored.hash).unwrap(), "it waits for its record");
+        let Uploaded {
+            dir,
+            store,
+            mut writer,
+            bytes,
+            stored,
+            record,
+            durable,
+        } = uploaded(10).await;
+        assert!(
+            !gossip_cdn_protocol::Store::holds(&store, stored.hash).unwrap(),
+            "it waits for its record"
+        );
         let database = std::fs::read(dir.path().join("store.redb")).unwrap();
         let head = writer.requests.try_recv().unwrap();
         let batch = writer.gather(head);
         assert!(matches!(&batch[..], [Request::Persist(_, payloads, _)] if payloads.len() == 1));
         writer.write(batch);
-        assert_eq!((durable.await.unwrap(), writer.committer.journal.bodies().unwrap().len()), (Ok(()), 2));
+        assert_eq!(
+            (
+                durable.await.unwrap(),
+                writer.committer.journal.bodies().unwrap().len()
+            ),
+            (Ok(()), 2)
+        );
         assert!(std::fs::read(dir.path().join("store.redb")).unwrap() == database);
         let copy = tempfile::tempdir().unwrap();
         copy_dir(dir.path(), copy.path());
         let crashed = Fixture::at(copy).unwrap();
         for store in [&store, &crashed.store] {
             assert_eq!(store.blob(blob(1)).unwrap(), Some(record.clone()));
-            assert_eq!(super::super::fixture::bytes(store, stored.hash), Some(bytes.clone()));
+            assert_eq!(
+                super::super::fixture::bytes(store, stored.hash),
+                Some(bytes.clone())
+            );
         }
         writer.committer.checkpoint().unwrap();
         assert!(writer.committer.journal.bodies().unwrap().is_empty() && store.commits() == 3);
-        assert_eq!((store.blob(blob(1)).unwrap(), store.usage()), (Some(record), crashed.store.usage()));
+        assert_eq!(
+            (store.blob(blob(1)).unwrap(), store.usage()),
+            (Some(record), crashed.store.usage())
+        );
     }
 
     /// Queues uploads of 60,000 bytes each, with their records.
-    async fn queue_uploads(store: &Store, numbers: std::ops::Range<u8>) -> Vec<(Vec<u8>, super::super::Stored)> {
+    async fn queue_uploads(
+        store: &Store,
+        numbers: std::ops::Range<u8>,
+    ) -> Vec<(Vec<u8>, super::super::Stored)> {
         let mut uploads = Vec::new();
         for n in numbers {
             let bytes = noise(60_000, n);
@@ -456,7 +655,10 @@ mod tests {
             uploads.extend(queue_uploads(&store, n * 10..(n + 1) * 10).await);
             write_queued(&mut writer);
         }
-        assert!(writer.committer.journal.has_full_half() && store.commits() == 17, "they did not wait");
+        assert!(
+            writer.committer.journal.has_full_half() && store.commits() == 17,
+            "they did not wait"
+        );
         let crashes = [(); 2].map(|()| tempfile::tempdir().unwrap());
         copy_dir(dir.path(), crashes[0].path());
         drop(held);
@@ -465,9 +667,14 @@ mod tests {
         assert!(!writer.committer.journal.has_full_half() && !writer.committer.journal.is_empty());
         for crashed in crashes.map(|crash| Fixture::at(crash).unwrap()) {
             for store in [&store, &crashed.store] {
-                assert_eq!((store.usage().live_blobs, store.usage().payloads), (160, 160));
+                assert_eq!(
+                    (store.usage().live_blobs, store.usage().payloads),
+                    (160, 160)
+                );
                 for (n, (bytes, stored)) in (0..).zip(&uploads) {
-                    assert!(super::super::fixture::bytes(store, stored.hash).as_ref() == Some(bytes));
+                    assert!(
+                        super::super::fixture::bytes(store, stored.hash).as_ref() == Some(bytes)
+                    );
                     assert!(store.blob(blob(n)).unwrap().is_some());
                 }
             }
@@ -478,17 +685,35 @@ mod tests {
     async fn what_is_longer_than_half_of_the_journal_goes_into_the_tables_at_once() {
         let dir = tempfile::tempdir().unwrap();
         let (store, mut writer) = Store::open(dir.path(), options()).unwrap();
-        drop(store.persist(persist(&[(blob(1), &write(&Record::default(), 1, 5, content(b"a", None)))])).await);
+        drop(
+            store
+                .persist(persist(&[(
+                    blob(1),
+                    &write(&Record::default(), 1, 5, content(b"a", None)),
+                )]))
+                .await,
+        );
         write_queued(&mut writer);
         let name = "n".repeat(3 << 20);
         let record = write(&Record::default(), 1, 5, content(b"a", Some(&name)));
-        let durable = store.persist(persist(&[(blob(2), &record), (blob(3), &record)])).await;
+        let durable = store
+            .persist(persist(&[(blob(2), &record), (blob(3), &record)]))
+            .await;
         write_queued(&mut writer);
-        assert_eq!((durable.await.unwrap(), writer.committer.journal.is_empty()), (Ok(()), true));
+        assert_eq!(
+            (durable.await.unwrap(), writer.committer.journal.is_empty()),
+            (Ok(()), true)
+        );
         let copy = tempfile::tempdir().unwrap();
         copy_dir(dir.path(), copy.path());
         for store in [&store, &Fixture::at(copy).unwrap().store] {
-            assert_eq!((store.blob(blob(2)).unwrap().as_ref(), store.usage().live_blobs), (Some(&record), 3));
+            assert_eq!(
+                (
+                    store.blob(blob(2)).unwrap().as_ref(),
+                    store.usage().live_blobs
+                ),
+                (Some(&record), 3)
+            );
         }
     }
 
@@ -496,12 +721,16 @@ mod tests {
     async fn near_the_reserve_of_the_disk_the_journal_keeps_nothing_for_later() {
         for (reserve, is_kept) in [(0, true), (u64::MAX, false)] {
             let dir = tempfile::tempdir().unwrap();
-            let options = super::super::Options { reserve: super::super::Reserve::Bytes(reserve), ..options() };
+            let options = super::super::Options {
+                reserve: super::super::Reserve::Bytes(reserve),
+                ..options()
+            };
             let (store, mut writer) = Store::open(dir.path(), options).unwrap();
             join(&store, &mut writer).await;
             keep(&store, 1).await;
             write_queued(&mut writer);
-            // Rows that arrived while the tables took earlier ones are due when the tables have those.
+            // Rows that arrived while the tables took earlier ones are due when the tables have
+            // those.
             writer.committer.await_checkpoint().unwrap();
             writer.write(vec![Request::Wake]);
             writer.committer.await_checkpoint().unwrap();
@@ -511,7 +740,14 @@ mod tests {
 
     #[tokio::test]
     async fn the_rows_of_what_is_unlinked_are_gone_on_disk_first() {
-        let Uploaded { dir, store, mut writer, stored, record, .. } = uploaded(300_000).await;
+        let Uploaded {
+            dir,
+            store,
+            mut writer,
+            stored,
+            record,
+            ..
+        } = uploaded(300_000).await;
         let head = writer.requests.try_recv().unwrap();
         let batch = writer.gather(head);
         writer.write(batch);

@@ -1,5 +1,5 @@
-//! The file with the statistics of this node. It is apart from the store, so nothing in it is replicated, and its loss
-//! harms nothing else. All functions block.
+//! The file with the statistics of this node. It is apart from the store, so nothing in it is
+//! replicated, and its loss harms nothing else. All functions block.
 //!
 //! A row is JSON in a zstd frame with a checksum. A damaged file is replaced by an empty one.
 
@@ -9,7 +9,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 
 use gossip_cdn_schema::site::traffic::{Counts, Subject};
-use redb::{Database, Error, ReadTransaction, ReadableDatabase as _, ReadableTable as _, Table, TableDefinition, TableError};
+use redb::{
+    Database, Error, ReadTransaction, ReadableDatabase as _, ReadableTable as _, Table,
+    TableDefinition, TableError,
+};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -44,7 +47,10 @@ pub(crate) struct TrafficFile {
 
 impl TrafficFile {
     pub(crate) fn new(path: PathBuf) -> Self {
-        Self { path, database: None }
+        Self {
+            path,
+            database: None,
+        }
     }
 
     /// Adds all of these to their periods durably, or none.
@@ -55,8 +61,20 @@ impl TrafficFile {
                 let mut series = transaction.open_table(SERIES)?;
                 let mut summaries = transaction.open_table(SUMMARIES)?;
                 for (subject, summary) in subjects {
-                    merge_into(&mut series, &periods::SERIES, &subject.to_string(), *minute, &summary.counts)?;
-                    merge_into(&mut summaries, &periods::SUMMARIES, &subject.to_string(), *minute, summary)?;
+                    merge_into(
+                        &mut series,
+                        &periods::SERIES,
+                        &subject.to_string(),
+                        *minute,
+                        &summary.counts,
+                    )?;
+                    merge_into(
+                        &mut summaries,
+                        &periods::SUMMARIES,
+                        &subject.to_string(),
+                        *minute,
+                        summary,
+                    )?;
                 }
             }
             Ok(transaction.commit()?)
@@ -70,8 +88,18 @@ impl TrafficFile {
             let ends = |step| [window.from, window.last].map(|start| (name.as_str(), step, start));
             self.with_database(|database| {
                 let transaction = database.begin_read()?;
-                visit(&transaction, SUMMARIES, ends(window.summary_step), |_, summary| excerpt.summary.merge(&summary))?;
-                visit(&transaction, SERIES, ends(window.series_step), |start, counts| _ = excerpt.series.insert(start, counts))
+                visit(
+                    &transaction,
+                    SUMMARIES,
+                    ends(window.summary_step),
+                    |_, summary| excerpt.summary.merge(&summary),
+                )?;
+                visit(
+                    &transaction,
+                    SERIES,
+                    ends(window.series_step),
+                    |start, counts| _ = excerpt.series.insert(start, counts),
+                )
             })?;
         }
         Ok(excerpt)
@@ -84,9 +112,18 @@ impl TrafficFile {
         }
         self.with_database(|database| {
             let transaction = database.begin_write()?;
-            for (table, resolutions) in [(SERIES, &periods::SERIES[..]), (SUMMARIES, &periods::SUMMARIES)] {
-                let is_kept = |step, age| resolutions.iter().any(|resolution| resolution.step == step && age < resolution.kept);
-                transaction.open_table(table)?.retain(|(_, step, start), _| is_kept(step, now.saturating_sub(start)))?;
+            for (table, resolutions) in [
+                (SERIES, &periods::SERIES[..]),
+                (SUMMARIES, &periods::SUMMARIES),
+            ] {
+                let is_kept = |step, age| {
+                    resolutions
+                        .iter()
+                        .any(|resolution| resolution.step == step && age < resolution.kept)
+                };
+                transaction
+                    .open_table(table)?
+                    .retain(|(_, step, start), _| is_kept(step, now.saturating_sub(start)))?;
             }
             Ok(transaction.commit()?)
         })
@@ -96,15 +133,24 @@ impl TrafficFile {
         self.database = None;
     }
 
-    fn with_database(&mut self, work: impl FnOnce(&Database) -> Result<(), Error>) -> Result<(), Error> {
+    fn with_database(
+        &mut self,
+        work: impl FnOnce(&Database) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         let attempt = || {
-            let database = self.database.take().map_or_else(|| Database::builder().set_cache_size(CACHE).create(&self.path), Ok)?;
+            let database = self.database.take().map_or_else(
+                || Database::builder().set_cache_size(CACHE).create(&self.path),
+                Ok,
+            )?;
             work(&database).map(|()| self.database = Some(database))
         };
         // The library may panic at a damaged page.
-        let result = catch_unwind(AssertUnwindSafe(attempt)).unwrap_or_else(|_| Err(Error::Corrupted("a page is not valid".to_owned())));
-        let is_of_system =
-            |error: &Error| matches!(error, Error::PreviousIo) || matches!(error, Error::Io(cause) if cause.raw_os_error().is_some());
+        let result = catch_unwind(AssertUnwindSafe(attempt))
+            .unwrap_or_else(|_| Err(Error::Corrupted("a page is not valid".to_owned())));
+        let is_of_system = |error: &Error| {
+            matches!(error, Error::PreviousIo)
+                || matches!(error, Error::Io(cause) if cause.raw_os_error().is_some())
+        };
         if let Some(error) = result.as_ref().err().filter(|error| !is_of_system(error)) {
             tracing::error!(file = %self.path.display(), "the statistics of this node are damaged, and begin again: {error}");
             std::fs::remove_file(&self.path)?;
@@ -122,7 +168,11 @@ fn merge_into<T: Merge + Serialize + DeserializeOwned>(
 ) -> Result<(), Error> {
     for Resolution { step, .. } in resolutions {
         let key = (subject, *step, start_of(minute, *step));
-        let mut sum: T = table.get(key)?.map(|row| decode(row.value())).transpose()?.unwrap_or_default();
+        let mut sum: T = table
+            .get(key)?
+            .map(|row| decode(row.value()))
+            .transpose()?
+            .unwrap_or_default();
         sum.merge(more);
         table.insert(key, encode(&sum)?.as_slice())?;
     }
@@ -174,12 +224,32 @@ mod tests {
     fn one_request_each(hours_ago: &[u64]) -> Minutes {
         let mut summary = Summary::default();
         summary.counts.requests = 1;
-        hours_ago.iter().map(|hours| (NOW - hours * HOUR, [(Subject::Blobs, summary.clone())].into())).collect()
+        hours_ago
+            .iter()
+            .map(|hours| {
+                (
+                    NOW - hours * HOUR,
+                    [(Subject::Blobs, summary.clone())].into(),
+                )
+            })
+            .collect()
     }
 
     fn requests(file: &mut TrafficFile, hours: u64) -> u64 {
-        let excerpt = file.read(&Subject::Blobs, Window::ending(WallTime(NOW * 1000), Duration::from_hours(hours)).unwrap()).unwrap();
-        assert_eq!(excerpt.series.values().map(|counts| counts.requests).sum::<u64>(), excerpt.summary.counts.requests);
+        let excerpt = file
+            .read(
+                &Subject::Blobs,
+                Window::ending(WallTime(NOW * 1000), Duration::from_hours(hours)).unwrap(),
+            )
+            .unwrap();
+        assert_eq!(
+            excerpt
+                .series
+                .values()
+                .map(|counts| counts.requests)
+                .sum::<u64>(),
+            excerpt.summary.counts.requests
+        );
         excerpt.summary.counts.requests
     }
 
@@ -187,12 +257,19 @@ mod tests {
     fn each_range_has_its_requests_until_they_expire() {
         let folder = tempfile::tempdir().unwrap();
         let mut file = TrafficFile::new(folder.path().join("file"));
-        file.add(&one_request_each(&[0, 2, 24, 48, 90 * 24 + 23, 91 * 24])).unwrap();
+        file.add(&one_request_each(&[0, 2, 24, 48, 90 * 24 + 23, 91 * 24]))
+            .unwrap();
         file.add(&one_request_each(&[0])).unwrap();
         file.expire(NOW).unwrap();
-        assert_eq!([1, 2, 24, 48, 90 * 24].map(|hours| requests(&mut file, hours)), [2, 3, 4, 5, 6]);
+        assert_eq!(
+            [1, 2, 24, 48, 90 * 24].map(|hours| requests(&mut file, hours)),
+            [2, 3, 4, 5, 6]
+        );
         file.expire(NOW + 92 * 24 * HOUR).unwrap();
-        assert_eq!([1, 24, 90 * 24].map(|hours| requests(&mut file, hours)), [0; 3]);
+        assert_eq!(
+            [1, 24, 90 * 24].map(|hours| requests(&mut file, hours)),
+            [0; 3]
+        );
     }
 
     #[test]

@@ -32,16 +32,42 @@ pub(crate) async fn ask_all<T: DeserializeOwned>(
     own: impl Future<Output = Option<T>>,
 ) -> Result<Answers<T>, Error> {
     let ask = async |target: &Target| {
-        let response = service.peers.request(Method::POST, service.id(), target, call).timeout(TIMEOUT).send_json(question).await;
-        response.ok().filter(|response| response.status().is_success())?.json().limit(MAX_ANSWER).await.ok()
+        let response = service
+            .peers
+            .request(Method::POST, service.id(), target, call)
+            .timeout(TIMEOUT)
+            .send_json(question)
+            .await;
+        response
+            .ok()
+            .filter(|response| response.status().is_success())?
+            .json()
+            .limit(MAX_ANSWER)
+            .await
+            .ok()
     };
-    let others = service.own_members().await?.into_iter().map(async |(id, state, target)| {
-        let answer = if state.is_live() { timeout(TIMEOUT, ask(&target)).await.ok().flatten() } else { None };
-        (id, target.address, answer)
-    });
+    let others = service
+        .own_members()
+        .await?
+        .into_iter()
+        .map(async |(id, state, target)| {
+            let answer = if state.is_live() {
+                timeout(TIMEOUT, ask(&target)).await.ok().flatten()
+            } else {
+                None
+            };
+            (id, target.address, answer)
+        });
     let (own, others) = join(timeout(TIMEOUT, own), join_all(others)).await;
-    let mut answers = Answers { received: Vec::new(), missing: Vec::new() };
-    for (id, address, answer) in others.into_iter().chain([(service.id(), service.settings.address.clone(), own.ok().flatten())]) {
+    let mut answers = Answers {
+        received: Vec::new(),
+        missing: Vec::new(),
+    };
+    for (id, address, answer) in others.into_iter().chain([(
+        service.id(),
+        service.settings.address.clone(),
+        own.ok().flatten(),
+    )]) {
         match answer {
             Some(answer) => answers.received.push((id, answer)),
             None => answers.missing.push(address),

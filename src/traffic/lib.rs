@@ -71,13 +71,19 @@ impl Traffic {
     /// Counts a response of a site's origin, whose headers took so long.
     pub fn count_origin(&self, site: &str, now: WallTime, latency: Duration) {
         if let Some(statistics) = &self.statistics {
-            statistics.update(&Subject::Site(site.to_owned()), now, |summary| summary.count_origin(latency));
+            statistics.update(&Subject::Site(site.to_owned()), now, |summary| {
+                summary.count_origin(latency)
+            });
         }
     }
 
     /// Adds the counter of lost log lines to a registry.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("access_log_dropped_lines", "Lines of access logs that could not be stored in time", self.dropped_lines.clone());
+        registry.register(
+            "access_log_dropped_lines",
+            "Lines of access logs that could not be stored in time",
+            self.dropped_lines.clone(),
+        );
     }
 
     /// Saves the statistics at intervals. Never returns, unless they are off.

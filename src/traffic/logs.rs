@@ -1,7 +1,9 @@
 //! Gathers the lines of access logs into batches, and stores each batch as a file.
 //!
-//! 1. A batch keeps its lines and its key once it has been tried, so a repeated attempt stores no line twice.
-//! 2. If too much waits, new lines are dropped and counted. One log that fails leaves room for the others.
+//! 1. A batch keeps its lines and its key once it has been tried, so a repeated attempt stores no
+//!    line twice.
+//! 2. If too much waits, new lines are dropped and counted. One log that fails leaves room for the
+//!    others.
 //! 3. What still waits when the node stops is saved, and stored after its next start.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -74,13 +76,26 @@ impl Logs {
     /// Takes over the batches that the last stop has saved in that folder. Blocks.
     pub(crate) fn open(folder: &Path) -> Self {
         let file = folder.join("unstored-access-logs");
-        let saved = fs::read(&file).and_then(|bytes| fs::remove_file(&file).and_then(|()| decode::<Vec<_>>(&bytes)));
-        if let Some(error) = saved.as_ref().err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+        let saved = fs::read(&file)
+            .and_then(|bytes| fs::remove_file(&file).and_then(|()| decode::<Vec<_>>(&bytes)));
+        if let Some(error) = saved
+            .as_ref()
+            .err()
+            .filter(|error| error.kind() != io::ErrorKind::NotFound)
+        {
             tracing::warn!("the last lines of the access logs before this start are lost: {error}");
         }
         let queues: BTreeMap<Subject, VecDeque<Batch>> = saved.into_iter().flatten().collect();
-        let bytes = queues.values().flatten().map(|batch| batch.text.len()).sum();
-        Self { file, waiting: Mutex::new(Waiting { queues, bytes }), ..Self::default() }
+        let bytes = queues
+            .values()
+            .flatten()
+            .map(|batch| batch.text.len())
+            .sum();
+        Self {
+            file,
+            waiting: Mutex::new(Waiting { queues, bytes }),
+            ..Self::default()
+        }
     }
 
     pub(crate) fn settings_of(&self, subject: &Subject) -> Option<AccessLog> {
@@ -88,7 +103,13 @@ impl Logs {
     }
 
     /// Adds a line. Returns false if there is no room for it.
-    pub(crate) fn push(&self, subject: &Subject, log: &AccessLog, line: &RequestLine, now: WallTime) -> bool {
+    pub(crate) fn push(
+        &self,
+        subject: &Subject,
+        log: &AccessLog,
+        line: &RequestLine,
+        now: WallTime,
+    ) -> bool {
         let text = format(log.format, line, now);
         let Waiting { queues, bytes } = &mut *self.waiting.lock();
         if *bytes + text.len() > MAX_BYTES {
@@ -98,7 +119,11 @@ impl Logs {
         let has_room = queue.len() < MAX_BATCHES;
         let length = text.len();
         match queue.back_mut() {
-            Some(last) if !last.is_tried && last.log == *log && last.text.len() + length <= BATCH_BYTES => {
+            Some(last)
+                if !last.is_tried
+                    && last.log == *log
+                    && last.text.len() + length <= BATCH_BYTES =>
+            {
                 last.text += &text;
                 last.lines += 1;
             }
@@ -126,16 +151,28 @@ impl Logs {
     /// Why the logs of some subjects cannot be stored, each as a sentence that lacks its node.
     pub(crate) fn errors(&self, is_meant: impl Fn(&Subject) -> bool) -> Vec<String> {
         let waiting = self.waiting.lock();
-        waiting.queues.iter().filter(|(subject, _)| is_meant(subject)).filter_map(|(_, queue)| queue.front()?.error.clone()).collect()
+        waiting
+            .queues
+            .iter()
+            .filter(|(subject, _)| is_meant(subject))
+            .filter_map(|(_, queue)| queue.front()?.error.clone())
+            .collect()
     }
 
-    fn with_first<T>(&self, subject: &Subject, change: impl FnOnce(&mut Batch) -> Option<T>) -> Option<T> {
+    fn with_first<T>(
+        &self,
+        subject: &Subject,
+        change: impl FnOnce(&mut Batch) -> Option<T>,
+    ) -> Option<T> {
         change(self.waiting.lock().queues.get_mut(subject)?.front_mut()?)
     }
 
     fn remove_first(&self, subject: &Subject) {
         let Waiting { queues, bytes } = &mut *self.waiting.lock();
-        *bytes -= queues.get_mut(subject).and_then(VecDeque::pop_front).map_or(0, |batch| batch.text.len());
+        *bytes -= queues
+            .get_mut(subject)
+            .and_then(VecDeque::pop_front)
+            .map_or(0, |batch| batch.text.len());
         queues.retain(|_, queue| !queue.is_empty());
     }
 }
@@ -159,14 +196,16 @@ impl Traffic {
 
     /// Tries once to store all lines that wait now.
     pub async fn flush_logs(&self, service: &Service) {
-        self.store_batches(service, Instant::now() + BATCH_AGE).await;
+        self.store_batches(service, Instant::now() + BATCH_AGE)
+            .await;
     }
 
     pub(crate) async fn save_logs(&self) -> io::Result<()> {
         let queues = Vec::from_iter(std::mem::take(&mut *self.logs.waiting.lock()).queues);
         let file = self.logs.file.clone();
         if !queues.is_empty() {
-            spawn_blocking(move || replace(&file, &file.with_extension("new"), &encode(&queues)?)).await??;
+            spawn_blocking(move || replace(&file, &file.with_extension("new"), &encode(&queues)?))
+                .await??;
         }
         Ok(())
     }
@@ -175,7 +214,9 @@ impl Traffic {
         let _storing = self.logs.storing.lock().await;
         let subjects = Vec::from_iter(self.logs.waiting.lock().queues.keys().cloned());
         stream::iter(subjects)
-            .for_each_concurrent(AT_ONCE, async |subject| Box::pin(self.store_queue(service, &subject, due_by)).await)
+            .for_each_concurrent(AT_ONCE, async |subject| {
+                Box::pin(self.store_queue(service, &subject, due_by)).await
+            })
             .await;
     }
 
@@ -186,13 +227,29 @@ impl Traffic {
                 batch.clone()
             })
         };
-        while let Some(Batch { log, key, text, lines, error: before, .. }) = self.logs.with_first(subject, begin) {
+        while let Some(Batch {
+            log,
+            key,
+            text,
+            lines,
+            error: before,
+            ..
+        }) = self.logs.with_first(subject, begin)
+        {
             if let Err(error) = service.store_log_file(&log.to, &key, text.into()).await {
-                let why = format!("cannot store the access log of the {subject} in {}: {}", log.to, error.describe().2);
+                let why = format!(
+                    "cannot store the access log of the {subject} in {}: {}",
+                    log.to,
+                    error.describe().2
+                );
                 if before.is_none() {
                     tracing::warn!("{why}");
                 }
-                if self.logs.settings_of(subject).is_some_and(|present| present.to == log.to) {
+                if self
+                    .logs
+                    .settings_of(subject)
+                    .is_some_and(|present| present.to == log.to)
+                {
                     self.logs.with_first(subject, |batch| {
                         batch.due = Instant::now() + RETRY;
                         batch.error.replace(why)
@@ -209,22 +266,46 @@ impl Traffic {
 /// Such as `access-logs/www/site/2026-05-17/093000-5f0a9fa1c2d4e6b8.jsonl`.
 fn key_of(subject: &Subject, format: LineFormat, begun: WallTime) -> String {
     let time = rfc3339(begun).replace('T', "/").replace(':', "");
-    let extension = if format == LineFormat::Json { "jsonl" } else { "log" };
+    let extension = if format == LineFormat::Json {
+        "jsonl"
+    } else {
+        "log"
+    };
     let folder = AccessLog::folder(subject.name().unwrap_or_default());
-    format!("{folder}{}/{time:.17}-{:016x}.{extension}", subject.kind(), rand::random::<u64>())
+    format!(
+        "{folder}{}/{time:.17}-{:016x}.{extension}",
+        subject.kind(),
+        rand::random::<u64>()
+    )
 }
 
 fn format(format: LineFormat, line: &RequestLine, now: WallTime) -> String {
     match format {
         LineFormat::Json => serde_json::to_string(line).expect("a line is JSON") + "\n",
         LineFormat::Combined => {
-            let RequestLine { client, method, path, protocol, status, bytes, referrer, user_agent, .. } = line;
+            let RequestLine {
+                client,
+                method,
+                path,
+                protocol,
+                status,
+                bytes,
+                referrer,
+                user_agent,
+                ..
+            } = line;
             let date = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(now.0));
             let date = Vec::from_iter(date.split(' '));
             let request = quoted(&format!("{method} {path} {protocol}"));
-            let referrer = referrer.as_ref().map_or_else(|| "-".to_owned(), |host| format!("//{host}/"));
+            let referrer = referrer
+                .as_ref()
+                .map_or_else(|| "-".to_owned(), |host| format!("//{host}/"));
             let agent = quoted(user_agent.as_deref().unwrap_or("-"));
-            format!("{client} - - [{}:{} +0000] {request} {status} {bytes} \"{referrer}\" {agent}\n", date[1..4].join("/"), date[4])
+            format!(
+                "{client} - - [{}:{} +0000] {request} {status} {bytes} \"{referrer}\" {agent}\n",
+                date[1..4].join("/"),
+                date[4]
+            )
         }
     }
 }
@@ -262,9 +343,19 @@ mod tests {
     #[test]
     fn a_log_that_is_not_stored_drops_lines_and_leaves_room_for_another() {
         let logs = Logs::default();
-        let log = AccessLog { to: "logs".to_owned(), format: LineFormat::Json, days: 1 };
+        let log = AccessLog {
+            to: "logs".to_owned(),
+            format: LineFormat::Json,
+            days: 1,
+        };
         let line = line(&"a".repeat((1 << 20) - 1000));
-        let fill = |site: &str| (0..).take_while(|_| logs.push(&Subject::Site(site.to_owned()), &log, &line, WallTime(0))).count();
+        let fill = |site: &str| {
+            (0..)
+                .take_while(|_| {
+                    logs.push(&Subject::Site(site.to_owned()), &log, &line, WallTime(0))
+                })
+                .count()
+        };
         assert_eq!(["one", "two", "three"].map(fill), [32, 32, 0]);
         logs.remove_first(&Subject::Site("one".to_owned()));
         assert_eq!(fill("three"), 4);

@@ -1,4 +1,5 @@
-//! The periods in which traffic is kept, and which of them answer a question. Times are in seconds since 1970.
+//! The periods in which traffic is kept, and which of them answer a question. Times are in seconds
+//! since 1970.
 
 use std::time::Duration;
 
@@ -20,14 +21,36 @@ pub(crate) struct Resolution {
 }
 
 /// The periods of the counts for graphs.
-pub(crate) const SERIES: [Resolution; 2] =
-    [Resolution { step: MINUTE, longest: DAY, kept: DAY + 2 * HOUR }, Resolution { step: HOUR, longest: 90 * DAY, kept: 92 * DAY }];
+pub(crate) const SERIES: [Resolution; 2] = [
+    Resolution {
+        step: MINUTE,
+        longest: DAY,
+        kept: DAY + 2 * HOUR,
+    },
+    Resolution {
+        step: HOUR,
+        longest: 90 * DAY,
+        kept: 92 * DAY,
+    },
+];
 
 /// The periods of whole summaries. These are large, so there are fewer.
 pub(crate) const SUMMARIES: [Resolution; 3] = [
-    Resolution { step: MINUTE, longest: 2 * HOUR, kept: 2 * HOUR + 10 * MINUTE },
-    Resolution { step: HOUR, longest: 2 * DAY, kept: 2 * DAY + 2 * HOUR },
-    Resolution { step: DAY, longest: 90 * DAY, kept: 92 * DAY },
+    Resolution {
+        step: MINUTE,
+        longest: 2 * HOUR,
+        kept: 2 * HOUR + 10 * MINUTE,
+    },
+    Resolution {
+        step: HOUR,
+        longest: 2 * DAY,
+        kept: 2 * DAY + 2 * HOUR,
+    },
+    Resolution {
+        step: DAY,
+        longest: 90 * DAY,
+        kept: 92 * DAY,
+    },
 ];
 
 /// The range of a question.
@@ -44,10 +67,24 @@ pub(crate) struct Window {
 impl Window {
     /// A range that ends now, and is at least so long; `None` if nothing is kept for that long.
     pub(crate) fn ending(now: WallTime, length: Duration) -> Option<Self> {
-        let step_among = |all: &[Resolution]| Some(all.iter().find(|resolution| length.as_secs() <= resolution.longest)?.step);
+        let step_among = |all: &[Resolution]| {
+            Some(
+                all.iter()
+                    .find(|resolution| length.as_secs() <= resolution.longest)?
+                    .step,
+            )
+        };
         let summary_step = step_among(&SUMMARIES)?;
-        let from = start_of((now.0 / 1000).saturating_sub(length.as_secs()), summary_step);
-        Some(Self { from, last: minute_of(now), series_step: step_among(&SERIES)?, summary_step })
+        let from = start_of(
+            (now.0 / 1000).saturating_sub(length.as_secs()),
+            summary_step,
+        );
+        Some(Self {
+            from,
+            last: minute_of(now),
+            series_step: step_among(&SERIES)?,
+            summary_step,
+        })
     }
 }
 

@@ -33,23 +33,38 @@ struct Recorder {
 impl Traffic {
     /// The tap for the worker that has this service.
     pub fn tap(self: &Arc<Self>, service: Data<Service>) -> Tap {
-        let recorder = Recorder { traffic: Arc::clone(self), service, pending: self.statistics.as_ref().map(Statistics::add_worker) };
+        let recorder = Recorder {
+            traffic: Arc::clone(self),
+            service,
+            pending: self.statistics.as_ref().map(Statistics::add_worker),
+        };
         Tap(Rc::new(move |finished| recorder.record(finished)))
     }
 }
 
 impl Recorder {
     fn record(&self, finished: &Finished) {
-        let Self { traffic, service, pending } = self;
+        let Self {
+            traffic,
+            service,
+            pending,
+        } = self;
         let subject = &finished.subject;
         let now = service.now();
         let reason = self.reason(finished);
-        if let Some(pending) = pending.as_ref().filter(|pending| self.exists(subject, pending)) {
+        if let Some(pending) = pending
+            .as_ref()
+            .filter(|pending| self.exists(subject, pending))
+        {
             let mut pending = pending.lock();
             let capacity = pending.capacity();
-            pending.update(subject, minute_of(now), |summary| count(summary, finished, reason.as_deref(), capacity));
+            pending.update(subject, minute_of(now), |summary| {
+                count(summary, finished, reason.as_deref(), capacity)
+            });
         }
-        let line = LazyCell::new(|| redaction::line(finished, reason.as_deref(), &service.settings.name, now));
+        let line = LazyCell::new(|| {
+            redaction::line(finished, reason.as_deref(), &service.settings.name, now)
+        });
         if traffic.tails.is_followed(subject) {
             traffic.tails.push(subject, &line);
         }
@@ -62,16 +77,39 @@ impl Recorder {
 
     /// A client must not be able to make up subjects.
     fn exists(&self, subject: &Subject, pending: &Mutex<Pending>) -> bool {
-        let Subject::Bucket(name) = subject else { return true };
+        let Subject::Bucket(name) = subject else {
+            return true;
+        };
         let is_known = pending.lock().has(subject);
-        is_known || is_bucket_name(name) && self.service.buckets.bucket(name).is_ok_and(|bucket| bucket.is_some())
+        is_known
+            || is_bucket_name(name)
+                && self
+                    .service
+                    .buckets
+                    .bucket(name)
+                    .is_ok_and(|bucket| bucket.is_some())
     }
 
-    fn reason(&self, Finished { request, subject, status, bytes, cache, .. }: &Finished) -> Option<Cow<'static, str>> {
+    fn reason(
+        &self,
+        Finished {
+            request,
+            subject,
+            status,
+            bytes,
+            cache,
+            ..
+        }: &Finished,
+    ) -> Option<Cow<'static, str>> {
         let reason = cache.as_ref()?.reason?;
         if reason == MissReason::Absent
             && *status == 200
-            && let Some(parameter) = self.traffic.variants.blame(subject.name()?, request.path(), request.query_string(), *bytes)
+            && let Some(parameter) = self.traffic.variants.blame(
+                subject.name()?,
+                request.path(),
+                request.query_string(),
+                *bytes,
+            )
         {
             return Some(format!("{QUERY_REASON}{parameter}").into());
         }
@@ -80,7 +118,15 @@ impl Recorder {
 }
 
 fn count(summary: &mut Summary, finished: &Finished, reason: Option<&str>, capacity: usize) {
-    let Finished { request, subject, client, status, bytes, cache, .. } = finished;
+    let Finished {
+        request,
+        subject,
+        client,
+        status,
+        bytes,
+        cache,
+        ..
+    } = finished;
     let counts = &mut summary.counts;
     counts.requests += 1;
     counts.bytes += bytes;
@@ -91,7 +137,11 @@ fn count(summary: &mut Summary, finished: &Finished, reason: Option<&str>, capac
 
     let mut add = |list, value: Option<&str>| {
         if let Some(value) = value {
-            summary.lists.entry(list).or_default().add(shortened(value, MAX_VALUE), 1, capacity);
+            summary
+                .lists
+                .entry(list)
+                .or_default()
+                .add(shortened(value, MAX_VALUE), 1, capacity);
         }
     };
     add(List::Results, cache.map(|cache| cache.name));

@@ -26,19 +26,30 @@ pub(crate) fn path<'a>(path: &'a str, query: &str) -> Cow<'a, str> {
         None => Cow::Borrowed(path),
     };
     for (at, pair) in query.split('&').filter(|pair| !pair.is_empty()).enumerate() {
-        kept.to_mut().extend([if at == 0 { "?" } else { "&" }, name_of(pair).unwrap_or("*")]);
+        kept.to_mut().extend([
+            if at == 0 { "?" } else { "&" },
+            name_of(pair).unwrap_or("*"),
+        ]);
     }
     kept
 }
 
-/// Where a path has parameters, as when a program has escaped a whole link, or added the id of a session.
+/// Where a path has parameters, as when a program has escaped a whole link, or added the id of a
+/// session.
 fn misplaced_query(path: &str) -> Option<usize> {
     // The replacements keep all positions.
-    let plain = path.contains(['%', '=']).then(|| path.to_ascii_lowercase())?.replace("%253d", "=====").replace("%3d", "===");
+    let plain = path
+        .contains(['%', '='])
+        .then(|| path.to_ascii_lowercase())?
+        .replace("%253d", "=====")
+        .replace("%3d", "===");
     let marks = [";", "&", "%3f", "%253f", "share=", "signature="];
     let mut offset = 0;
     for segment in plain.split_inclusive('/') {
-        let start = marks.into_iter().filter_map(|mark| segment.find(mark)).min();
+        let start = marks
+            .into_iter()
+            .filter_map(|mark| segment.find(mark))
+            .min();
         if let Some(start) = start.filter(|start| segment.rfind('=') > Some(*start)) {
             return Some(offset + start);
         }
@@ -51,10 +62,17 @@ fn misplaced_query(path: &str) -> Option<usize> {
 pub(crate) fn name_of(pair: &str) -> Option<&str> {
     // Base64 ends in equals signs.
     let pair = pair.trim_end_matches('=');
-    let is_made_of = |name: &str, is_allowed: fn(&u8) -> bool| name.bytes().all(|byte| is_allowed(&byte) || b"-_.[]".contains(&byte));
+    let is_made_of = |name: &str, is_allowed: fn(&u8) -> bool| {
+        name.bytes()
+            .all(|byte| is_allowed(&byte) || b"-_.[]".contains(&byte))
+    };
     match pair.split_once('=') {
-        Some((name, _)) => (name.len() <= MAX_NAME && is_made_of(name, u8::is_ascii_alphanumeric)).then_some(name),
-        None => (pair.len() <= MAX_FLAG && is_made_of(pair, u8::is_ascii_lowercase)).then_some(pair),
+        Some((name, _)) => {
+            (name.len() <= MAX_NAME && is_made_of(name, u8::is_ascii_alphanumeric)).then_some(name)
+        }
+        None => {
+            (pair.len() <= MAX_FLAG && is_made_of(pair, u8::is_ascii_lowercase)).then_some(pair)
+        }
     }
 }
 
@@ -64,9 +82,18 @@ pub(crate) fn referrer(request: &HttpRequest) -> Option<&str> {
 }
 
 fn host_in(url: &str) -> Option<&str> {
-    let authority = url.split_once(':')?.1.strip_prefix("//")?.split(['/', '?', '#']).next()?;
+    let authority = url
+        .split_once(':')?
+        .1
+        .strip_prefix("//")?
+        .split(['/', '?', '#'])
+        .next()?;
     let host = authority.rsplit('@').next()?.split(':').next()?;
-    ((1..MAX_VALUE).contains(&host.len()) && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))).then_some(host)
+    ((1..MAX_VALUE).contains(&host.len())
+        && host
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte)))
+    .then_some(host)
 }
 
 /// The beginning of a text, with at most so many bytes.
@@ -75,8 +102,22 @@ pub(crate) fn shortened(text: &str, most: usize) -> &str {
 }
 
 /// The line of a request that has ended now at that node.
-pub(crate) fn line(finished: &Finished, reason: Option<&str>, node: &str, now: WallTime) -> RequestLine {
-    let Finished { request, client, method, status, bytes, micros, cache, .. } = finished;
+pub(crate) fn line(
+    finished: &Finished,
+    reason: Option<&str>,
+    node: &str,
+    now: WallTime,
+) -> RequestLine {
+    let Finished {
+        request,
+        client,
+        method,
+        status,
+        bytes,
+        micros,
+        cache,
+        ..
+    } = finished;
     let short = |text: &str| shortened(text, MAX_VALUE).to_owned();
     RequestLine {
         time: rfc3339(now),
@@ -92,7 +133,10 @@ pub(crate) fn line(finished: &Finished, reason: Option<&str>, node: &str, now: W
         cache: cache.map(|cache| cache.name.to_owned()),
         reason: reason.map(str::to_owned),
         referrer: referrer(request).map(str::to_owned),
-        user_agent: request.headers().get(header::USER_AGENT).map(|agent| short(&String::from_utf8_lossy(agent.as_bytes()))),
+        user_agent: request
+            .headers()
+            .get(header::USER_AGENT)
+            .map(|agent| short(&String::from_utf8_lossy(agent.as_bytes()))),
     }
 }
 
@@ -104,7 +148,10 @@ mod tests {
     fn a_url_keeps_its_names_and_loses_its_values() {
         for (url, expected) in [
             ("/a?share=S3cret&zip", "/a?share&zip"),
-            ("/a?X-Amz-Signature=S3cret&&prefix=", "/a?X-Amz-Signature&prefix"),
+            (
+                "/a?X-Amz-Signature=S3cret&&prefix=",
+                "/a?X-Amz-Signature&prefix",
+            ),
             ("/a?S3cret&S3cret==&share%3DS3cret=1", "/a?*&*&*"),
             ("/a%3Fshare%3DS3cret", "/a?*"),
             ("/a;jsessionid=S3cret", "/a?*"),
@@ -118,7 +165,17 @@ mod tests {
 
     #[test]
     fn a_referrer_keeps_only_its_host() {
-        assert_eq!(["https://ann:S3cret@a.example:8/b?c=@d", "http://a.example?S3cret"].map(host_in), [Some("a.example"); 2]);
-        assert_eq!(["S3cret", "https://", "https://a\"b/"].map(host_in), [None; 3]);
+        assert_eq!(
+            [
+                "https://ann:S3cret@a.example:8/b?c=@d",
+                "http://a.example?S3cret"
+            ]
+            .map(host_in),
+            [Some("a.example"); 2]
+        );
+        assert_eq!(
+            ["S3cret", "https://", "https://a\"b/"].map(host_in),
+            [None; 3]
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Collects the summaries of the workers, and saves them.
 //!
-//! 1. A request is in exactly one place: with its worker, among the unsaved summaries, or in the file. It moves only
-//!    under the lock that a reader holds too.
+//! 1. A request is in exactly one place: with its worker, among the unsaved summaries, or in the
+//!    file. It moves only under the lock that a reader holds too.
 //! 2. While the file cannot be written, the last [`MAX_MINUTES`] minutes stay in memory.
 
 use std::path::PathBuf;
@@ -22,7 +22,8 @@ use crate::summary::{CAPACITY, Merge as _, Summary};
 /// The time between two saves, and so about the most that a crash loses.
 const INTERVAL: Duration = Duration::from_secs(30);
 const MAX_MINUTES: usize = 10;
-/// With more values than this in a worker's lists, which is a few megabytes, they shrink to [`SMALL_CAPACITY`].
+/// With more values than this in a worker's lists, which is a few megabytes, they shrink to
+/// [`SMALL_CAPACITY`].
 const MAX_VALUES: usize = 32_768;
 const SMALL_CAPACITY: usize = 16;
 
@@ -49,15 +50,26 @@ struct Collected {
 
 impl Pending {
     pub(crate) fn has(&self, subject: &Subject) -> bool {
-        self.minutes.values().any(|subjects| subjects.contains_key(subject))
+        self.minutes
+            .values()
+            .any(|subjects| subjects.contains_key(subject))
     }
 
     /// The capacity that its lists can have now.
     pub(crate) fn capacity(&self) -> usize {
-        if self.values < MAX_VALUES { CAPACITY } else { SMALL_CAPACITY }
+        if self.values < MAX_VALUES {
+            CAPACITY
+        } else {
+            SMALL_CAPACITY
+        }
     }
 
-    pub(crate) fn update(&mut self, subject: &Subject, minute: u64, change: impl FnOnce(&mut Summary)) {
+    pub(crate) fn update(
+        &mut self,
+        subject: &Subject,
+        minute: u64,
+        change: impl FnOnce(&mut Summary),
+    ) {
         if self.minutes.len() >= MAX_MINUTES
             && !self.minutes.contains_key(&minute)
             && let Some((_, lost)) = self.minutes.pop_first()
@@ -78,8 +90,15 @@ impl Pending {
 impl Statistics {
     pub(crate) fn new(file: PathBuf) -> Self {
         let shared = Arc::default();
-        let collected = Collected { unsaved: Pending::default(), file: TrafficFile::new(file) };
-        Self { all: Mutex::new(vec![Arc::clone(&shared)]), shared, collected: Arc::new(collected.into()) }
+        let collected = Collected {
+            unsaved: Pending::default(),
+            file: TrafficFile::new(file),
+        };
+        Self {
+            all: Mutex::new(vec![Arc::clone(&shared)]),
+            shared,
+            collected: Arc::new(collected.into()),
+        }
     }
 
     /// Where a new worker counts, without waiting for the others.
@@ -89,7 +108,12 @@ impl Statistics {
         pending
     }
 
-    pub(crate) fn update(&self, subject: &Subject, now: WallTime, change: impl FnOnce(&mut Summary)) {
+    pub(crate) fn update(
+        &self,
+        subject: &Subject,
+        now: WallTime,
+        change: impl FnOnce(&mut Summary),
+    ) {
         self.shared.lock().update(subject, minute_of(now), change);
     }
 
@@ -97,10 +121,18 @@ impl Statistics {
     pub(crate) async fn read(&self, subject: Subject, window: Window) -> Result<Excerpt, Error> {
         let read = move |Collected { unsaved, file }: &mut Collected| {
             let mut excerpt = file.read(&subject, window)?;
-            for (minute, subjects) in unsaved.minutes.range(window.from..).take_while(|(minute, _)| **minute <= window.last) {
+            for (minute, subjects) in unsaved
+                .minutes
+                .range(window.from..)
+                .take_while(|(minute, _)| **minute <= window.last)
+            {
                 if let Some(summary) = subjects.get(&subject) {
                     excerpt.summary.merge(summary);
-                    excerpt.series.entry(start_of(*minute, window.series_step)).or_default().merge(&summary.counts);
+                    excerpt
+                        .series
+                        .entry(start_of(*minute, window.series_step))
+                        .or_default()
+                        .merge(&summary.counts);
                 }
             }
             Ok(excerpt)
@@ -112,7 +144,10 @@ impl Statistics {
         let mut expired_at = 0;
         loop {
             sleep(INTERVAL).await;
-            let expiry = service.reached_time().map(|now| now.0 / 1000).filter(|now| now.abs_diff(expired_at) >= HOUR);
+            let expiry = service
+                .reached_time()
+                .map(|now| now.0 / 1000)
+                .filter(|now| now.abs_diff(expired_at) >= HOUR);
             if service.has_room() {
                 expired_at = expiry.unwrap_or(expired_at);
                 let save = move |collected: &mut Collected| {
@@ -125,7 +160,10 @@ impl Statistics {
     }
 
     pub(crate) async fn close(&self) {
-        warn(self.collect_and(|collected| collected.save().map(|()| collected.file.close())).await);
+        warn(
+            self.collect_and(|collected| collected.save().map(|()| collected.file.close()))
+                .await,
+        );
     }
 
     /// Takes what the workers have counted, and then does some work on a thread that may block.
@@ -134,12 +172,21 @@ impl Statistics {
         work: impl FnOnce(&mut Collected) -> Result<T, redb::Error> + Send + 'static,
     ) -> Result<T, redb::Error> {
         let mut collected = Arc::clone(&self.collected).lock_owned().await;
-        let taken = Vec::from_iter(self.all.lock().iter().map(|pending| std::mem::take(&mut *pending.lock())));
+        let taken = Vec::from_iter(
+            self.all
+                .lock()
+                .iter()
+                .map(|pending| std::mem::take(&mut *pending.lock())),
+        );
         let working = spawn_blocking(move || {
             for (minute, subjects) in taken.into_iter().flat_map(|pending| pending.minutes) {
                 for (subject, summary) in subjects {
-                    collected.unsaved.update(&subject, minute, |sum| sum.merge(&summary));
-                    collected.unsaved.update(&Subject::All, minute, |sum| sum.merge(&summary.for_all(&subject)));
+                    collected
+                        .unsaved
+                        .update(&subject, minute, |sum| sum.merge(&summary));
+                    collected.unsaved.update(&Subject::All, minute, |sum| {
+                        sum.merge(&summary.for_all(&subject))
+                    });
                 }
             }
             work(&mut collected)

@@ -1,5 +1,5 @@
-//! What is known about the requests for one subject in one period. Summaries of workers, periods and nodes are merged
-//! in the same way. The counts are exact, and the lists have a bounded error.
+//! What is known about the requests for one subject in one period. Summaries of workers, periods
+//! and nodes are merged in the same way. The counts are exact, and the lists have a bounded error.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,8 @@ pub(crate) const CAPACITY: usize = 512;
 pub(crate) struct Summary {
     pub(crate) counts: Counts,
     pub(crate) statuses: BTreeMap<u16, u64>,
-    /// The responses of origins, by their latency in milliseconds, rounded up to three significant bits.
+    /// The responses of origins, by their latency in milliseconds, rounded up to three significant
+    /// bits.
     latencies: BTreeMap<u64, u64>,
     pub(crate) lists: BTreeMap<List, Top>,
     pub(crate) dropped_log_lines: u64,
@@ -42,7 +43,10 @@ impl Summary {
         self.counts.origin_responses += 1;
         self.counts.origin_micros += micros;
         let millis = micros.div_ceil(1000).max(1);
-        *self.latencies.entry(millis.next_multiple_of(1 << millis.ilog2().saturating_sub(2))).or_default() += 1;
+        *self
+            .latencies
+            .entry(millis.next_multiple_of(1 << millis.ilog2().saturating_sub(2)))
+            .or_default() += 1;
     }
 
     /// The latency in milliseconds within which so many percent of the origins' responses came.
@@ -57,9 +61,15 @@ impl Summary {
     /// What this summary of a subject adds to [`Subject::All`].
     pub(crate) fn for_all(&self, subject: &Subject) -> Self {
         let mut share = self.clone();
-        share.lists.retain(|list, _| matches!(list, List::Results | List::Reasons));
+        share
+            .lists
+            .retain(|list, _| matches!(list, List::Results | List::Reasons));
         if self.counts.requests > 0 {
-            share.lists.entry(List::Subjects).or_default().add(&subject.to_string(), self.counts.requests, CAPACITY);
+            share.lists.entry(List::Subjects).or_default().add(
+                &subject.to_string(),
+                self.counts.requests,
+                CAPACITY,
+            );
         }
         share
     }
@@ -91,7 +101,18 @@ impl<K: Ord + Copy, V: Merge> Merge for BTreeMap<K, V> {
 }
 
 impl Merge for Counts {
-    fn merge(&mut self, Self { requests, bytes, hits, misses, errors, origin_responses, origin_micros }: &Self) {
+    fn merge(
+        &mut self,
+        Self {
+            requests,
+            bytes,
+            hits,
+            misses,
+            errors,
+            origin_responses,
+            origin_micros,
+        }: &Self,
+    ) {
         self.requests.merge(requests);
         self.bytes.merge(bytes);
         self.hits.merge(hits);
@@ -103,7 +124,16 @@ impl Merge for Counts {
 }
 
 impl Merge for Summary {
-    fn merge(&mut self, Self { counts, statuses, latencies, lists, dropped_log_lines }: &Self) {
+    fn merge(
+        &mut self,
+        Self {
+            counts,
+            statuses,
+            latencies,
+            lists,
+            dropped_log_lines,
+        }: &Self,
+    ) {
         self.counts.merge(counts);
         Merge::merge(&mut self.statuses, statuses);
         Merge::merge(&mut self.latencies, latencies);

@@ -1,9 +1,11 @@
 //! The most frequent values of a stream, in bounded memory.
 //!
-//! This is Space-Saving (Metwally, Agrawal and El Abbadi, 2005) with evictions in batches, merged as in Cafaro, Pulimeno
-//! and Tempesta, *A Parallel Space Saving Algorithm for Frequent Items*, 2016.
+//! This is Space-Saving (Metwally, Agrawal and El Abbadi, 2005) with evictions in batches, merged
+//! as in Cafaro, Pulimeno and Tempesta, *A Parallel Space Saving Algorithm for Frequent
+//! Items*, 2016.
 //!
-//! 1. A value in the list has occurred at least `count` times, and at most `count + uncertainty` times.
+//! 1. A value in the list has occurred at least `count` times, and at most `count + uncertainty`
+//!    times.
 //! 2. Any other value has occurred at most `floor` times.
 
 use std::cmp::Reverse;
@@ -50,9 +52,19 @@ impl Top {
 
     /// All values, the most frequent first.
     pub(crate) fn ranked(self) -> Vec<Ranked> {
-        let mut ranked =
-            Vec::from_iter(self.entries.into_iter().map(|(name, (requests, uncertainty))| Ranked { name, requests, uncertainty }));
-        ranked.sort_by(|one, other| other.requests.cmp(&one.requests).then_with(|| one.name.cmp(&other.name)));
+        let mut ranked = Vec::from_iter(self.entries.into_iter().map(
+            |(name, (requests, uncertainty))| Ranked {
+                name,
+                requests,
+                uncertainty,
+            },
+        ));
+        ranked.sort_by(|one, other| {
+            other
+                .requests
+                .cmp(&one.requests)
+                .then_with(|| one.name.cmp(&other.name))
+        });
         ranked
     }
 
@@ -60,14 +72,17 @@ impl Top {
         self.entries.len()
     }
 
-    /// Evicts by the upper bound. By the count, a value that becomes popular late could never enter the list.
+    /// Evicts by the upper bound. By the count, a value that becomes popular late could never enter
+    /// the list.
     fn trim(&mut self, capacity: usize) {
         if self.entries.len() <= capacity {
             return;
         }
         let mut entries = Vec::from_iter(self.entries.drain());
-        let (_, (_, (count, uncertainty)), _) =
-            entries.select_nth_unstable_by_key(capacity, |(_, (count, uncertainty))| Reverse((count + uncertainty, *count)));
+        let (_, (_, (count, uncertainty)), _) = entries
+            .select_nth_unstable_by_key(capacity, |(_, (count, uncertainty))| {
+                Reverse((count + uncertainty, *count))
+            });
         self.floor = self.floor.max(*count + *uncertainty);
         self.entries = entries.into_iter().take(capacity).collect();
     }
@@ -96,11 +111,18 @@ mod tests {
             merged.merge(&top, 32);
         }
         for (value, times) in exact {
-            let (count, uncertainty) = merged.entries.get(&value).copied().unwrap_or((0, merged.floor));
+            let (count, uncertainty) = merged
+                .entries
+                .get(&value)
+                .copied()
+                .unwrap_or((0, merged.floor));
             assert!((count..=count + uncertainty).contains(&times), "{value}");
         }
         assert!(merged.len() == 32 && merged.floor <= 30_000 / 32);
         let ranked = merged.ranked();
-        assert_eq!([0, 1].map(|at| (ranked[at].name.as_str(), ranked[at].requests)), [("steady", 3000), ("late", 1500)]);
+        assert_eq!(
+            [0, 1].map(|at| (ranked[at].name.as_str(), ranked[at].requests)),
+            [("steady", 3000), ("late", 1500)]
+        );
     }
 }

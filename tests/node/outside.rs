@@ -1,4 +1,5 @@
-//! The tests of the second tier: they need root, another program than curl, or a feature that the demo's build lacks.
+//! The tests of the second tier: they need root, another program than curl, or a feature that the
+//! demo's build lacks.
 //!
 //! `tests/run outside node` installs those programs, and runs these tests.
 

@@ -1,10 +1,12 @@
-//! Measures networks of real nodes. Each subcommand starts the processes that it needs and prints a table that compares
-//! the results with their goals.
+//! Measures networks of real nodes. Each subcommand starts the processes that it needs and prints a
+//! table that compares the results with their goals.
 //!
 //! 1. The program runs the binaries from its own folder. Build them first, in release mode.
-//! 2. All child processes are stopped and all temporary folders are removed, even after a failure, Ctrl-C or SIGTERM.
+//! 2. All child processes are stopped and all temporary folders are removed, even after a failure,
+//!    Ctrl-C or SIGTERM.
 //! 3. Network namespaces are unnamed, so they disappear when their last process exits.
-//! 4. A missed performance goal is only reported. Lost or corrupt data is an error, with exit code 1.
+//! 4. A missed performance goal is only reported. Lost or corrupt data is an error, with exit
+//!    code 1.
 
 #![expect(clippy::disallowed_methods, reason = "a measurement reads the clock")]
 
@@ -20,7 +22,8 @@ use clap::{Parser, Subcommand};
 
 use crate::harness::report::{Broken, Report};
 
-/// Measures the release binaries of Gossip CDN: build them first, with `cargo build --release --workspace`.
+/// Measures the release binaries of Gossip CDN: build them first, with
+/// `cargo build --release --workspace`.
 #[derive(Debug, Parser)]
 #[command(name = "gossip-cdn-figures")]
 struct Arguments {
@@ -66,8 +69,8 @@ enum What {
         #[arg(long, default_value_t = 100_000)]
         count: u64,
     },
-    /// An empty node joins a full one; another does so and is killed halfway. The full one is killed too and starts
-    /// again.
+    /// An empty node joins a full one; another does so and is killed halfway. The full one is
+    /// killed too and starts again.
     Newcomer {
         /// How many records.
         #[arg(long, default_value_t = 1_000_000)]
@@ -91,19 +94,20 @@ enum What {
         #[arg(long, default_value_t = 30)]
         seconds: u64,
     },
-    /// A large payload reaches two newcomers although one of its three holders dies, and one newcomer, which starts
-    /// again. Needs root, and disk space for six times the size.
+    /// A large payload reaches two newcomers although one of its three holders dies, and one
+    /// newcomer, which starts again. Needs root, and disk space for six times the size.
     Payload {
         /// The size of the payload.
         #[arg(long, default_value_t = 1024)]
         mebibytes: u64,
     },
-    /// One of five nodes dies for good under reads and writes, and its copies come back. The nodes take their rate from
-    /// `GOSSIP_CDN_RATE`.
+    /// One of five nodes dies for good under reads and writes, and its copies come back. The nodes
+    /// take their rate from `GOSSIP_CDN_RATE`.
     Repair(blobs::placement::Size),
     /// A node with a tenth of the blobs' size serves all of them.
     Small(blobs::placement::Size),
-    /// Six nodes of unequal spaces are filled until they refuse uploads. A seventh joins six that are half full.
+    /// Six nodes of unequal spaces are filled until they refuse uploads. A seventh joins six that
+    /// are half full.
     Fill(blobs::placement::Size),
     /// A node is drained while another restarts and a third stands still.
     Drain(blobs::placement::Size),
@@ -124,8 +128,8 @@ enum What {
     },
     /// A node put back from an old copy of its folder, with and without `restore --in-place`.
     Restored,
-    /// Messages at five nodes, of which two die and come back and one is cut off; then a check of the five histories.
-    /// Needs root.
+    /// Messages at five nodes, of which two die and come back and one is cut off; then a check of
+    /// the five histories. Needs root.
     Chronicle {
         /// How many clients, spread over all nodes.
         #[arg(long, default_value_t = 20)]
@@ -140,8 +144,8 @@ enum What {
         #[arg(long, default_value_t = 100_000)]
         messages: u64,
     },
-    /// How long one client waits until its ordered message is delivered, beside one client of etcd. Needs etcd (package
-    /// etcd-server).
+    /// How long one client waits until its ordered message is delivered, beside one client of etcd.
+    /// Needs etcd (package etcd-server).
     Alone {
         /// How many networks, one after the other.
         #[arg(long, default_value_t = 5)]
@@ -159,8 +163,8 @@ enum What {
         #[arg(long, default_value_t = 3)]
         turns: usize,
     },
-    /// Two of three nodes are down for a while. The third accepts messages, shows them as pending, and delivers them
-    /// once another is back.
+    /// Two of three nodes are down for a while. The third accepts messages, shows them as pending,
+    /// and delivers them once another is back.
     Minority {
         /// How long they are down, in minutes.
         #[arg(long, default_value_t = 3)]
@@ -178,7 +182,10 @@ fn measure(what: What) -> Result<Report, Broken> {
     match what {
         What::Spread { writes } => blobs::spread::measure(writes),
         What::Idle { records, seconds } => blobs::idle::measure(&records, seconds),
-        What::Differences { records, differences } => blobs::differences::measure(records, &differences),
+        What::Differences {
+            records,
+            differences,
+        } => blobs::differences::measure(records, &differences),
         What::Start { records } => blobs::start::measure(records),
         What::Tombstones { count } => blobs::tombstones::measure(count),
         What::Newcomer { records } => blobs::newcomer::measure(records),
@@ -192,11 +199,19 @@ fn measure(what: What) -> Result<Report, Broken> {
         What::Lan { times } => blobs::lan::measure(times),
         What::Quota { objects, clients } => blobs::quota::measure(objects, clients),
         What::Restored => blobs::restored::measure(),
-        What::Chronicle { clients, seconds } => messages::chronicle::measure(clients, Duration::from_secs(seconds)),
+        What::Chronicle { clients, seconds } => {
+            messages::chronicle::measure(clients, Duration::from_secs(seconds))
+        }
         What::Latecomer { messages } => messages::latecomer::measure(messages),
         What::Alone { networks } => messages::alone::measure(networks),
-        What::Decisions { clients, seconds, turns } => messages::decisions::measure(clients, Duration::from_secs(seconds), turns),
-        What::Minority { minutes } => messages::minority::measure(Duration::from_secs(60 * minutes)),
+        What::Decisions {
+            clients,
+            seconds,
+            turns,
+        } => messages::decisions::measure(clients, Duration::from_secs(seconds), turns),
+        What::Minority { minutes } => {
+            messages::minority::measure(Duration::from_secs(60 * minutes))
+        }
         What::Succession { times } => messages::succession::measure(times),
     }
 }
@@ -205,7 +220,8 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     gossip_cdn_cluster::interruption::heed();
     gossip_cdn_cluster::overtime::allow();
-    // The harness panics when it cannot go on. By now the message is on stderr, and unwinding has ended all processes.
+    // The harness panics when it cannot go on. By now the message is on stderr, and unwinding has
+    // ended all processes.
     let broken = match catch_unwind(|| measure(arguments.what)) {
         Ok(Ok(report)) => report.print(),
         Ok(Err(broken)) => Err(broken),

@@ -1,4 +1,5 @@
-//! Tests that the bootstrap node tracks members as they join, renew their registration, fail and leave.
+//! Tests that the bootstrap node tracks members as they join, renew their registration, fail and
+//! leave.
 
 use std::time::{Duration, Instant};
 
@@ -9,11 +10,19 @@ use serde_json::{Value, json};
 use crate::process::{Bootstrap, Node};
 
 fn introduced(answer: &Value) -> Vec<&str> {
-    answer["b"]["members"].as_array().unwrap().iter().map(|member| member["id"].as_str().unwrap()).collect()
+    answer["b"]["members"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|member| member["id"].as_str().unwrap())
+        .collect()
 }
 
 fn state(bootstrap: &Bootstrap, node: &Node) -> Option<String> {
-    let member = bootstrap.members().into_iter().find(|member| member["id"] == node.id())?;
+    let member = bootstrap
+        .members()
+        .into_iter()
+        .find(|member| member["id"] == node.id())?;
     Some(member["state"].as_str().unwrap().to_owned())
 }
 
@@ -23,17 +32,36 @@ fn nodes_that_join_are_told_of_each_other() {
     let bootstrap = Bootstrap::start(dir.path());
     let (one, two) = (Node::new(1), Node::new(2));
     let first = bootstrap.join(&one.claim());
-    assert_eq!((first.status, first.header("content-type")), (200, "application/json"));
+    assert_eq!(
+        (first.status, first.header("content-type")),
+        (200, "application/json")
+    );
     assert_eq!(introduced(&first.json()), [""; 0], "nobody is there yet");
     let second = bootstrap.join(&two.claim()).json();
     assert_eq!(introduced(&second), [one.id()]);
     assert_eq!(second["b"]["members"][0], one.claim()["b"]["member"]);
-    assert_eq!((&second["v"], &second["c"], &second["i"]), (&json!(VERSION), &json!("gossip-cdn"), &json!(1)));
-    assert!(second["n"].as_str().unwrap().parse::<gossip_cdn_protocol::NodeId>().is_ok());
-    assert_eq!(introduced(&bootstrap.join(&one.claim()).json()), [two.id()], "a renewal tells too");
+    assert_eq!(
+        (&second["v"], &second["c"], &second["i"]),
+        (&json!(VERSION), &json!("gossip-cdn"), &json!(1))
+    );
+    assert!(
+        second["n"]
+            .as_str()
+            .unwrap()
+            .parse::<gossip_cdn_protocol::NodeId>()
+            .is_ok()
+    );
+    assert_eq!(
+        introduced(&bootstrap.join(&one.claim()).json()),
+        [two.id()],
+        "a renewal tells too"
+    );
     let members = bootstrap.members();
     assert_eq!(members.len(), 2);
-    assert!(members.iter().all(|member| member["state"] == "alive" && member["last_seen"].as_str().unwrap().ends_with('Z')));
+    assert!(
+        members.iter().all(|member| member["state"] == "alive"
+            && member["last_seen"].as_str().unwrap().ends_with('Z'))
+    );
 }
 
 #[test]
@@ -45,13 +73,21 @@ fn one_node_is_named_founder_and_nobody_else_after_a_kill_either() {
         bootstrap.join(&claim).json()["b"]["founder"] == json!(true)
     };
     let bootstrap = Bootstrap::start(dir.path());
-    assert!(!asks(&bootstrap, 2, true), "the members of an old network may still call");
-    eventually("it is named", || !asks(&bootstrap, 1, false) && asks(&bootstrap, 2, true));
+    assert!(
+        !asks(&bootstrap, 2, true),
+        "the members of an old network may still call"
+    );
+    eventually("it is named", || {
+        !asks(&bootstrap, 1, false) && asks(&bootstrap, 2, true)
+    });
     assert!(!asks(&bootstrap, 3, true));
     // Dropping it kills the process.
     drop(bootstrap);
     let bootstrap = Bootstrap::start(dir.path());
-    assert!(!asks(&bootstrap, 4, true) && asks(&bootstrap, 2, true), "the first may not have heard it");
+    assert!(
+        !asks(&bootstrap, 4, true) && asks(&bootstrap, 2, true),
+        "the first may not have heard it"
+    );
 }
 
 #[test]
@@ -63,14 +99,44 @@ fn the_network_shows_what_nodes_have_and_who_exchanged_with_whom() {
     bootstrap.join(&one.claim());
     bootstrap.join(&two.claim());
     let map = bootstrap.get("/-/network").json();
-    let node = map["nodes"].as_array().unwrap().iter().find(|node| node["id"] == one.id()).unwrap();
-    assert_eq!((&node["records"], &node["payload_bytes"], &node["incarnation"]), (&json!(3), &json!(4096), &json!(1)));
-    assert_eq!((&node["version"], &node["blobs"], &node["wanted"], &node["messages"]), (&json!("1.2.3"), &json!(1), &json!(2), &json!(5)));
-    assert_eq!((&node["state"], &node["address"]), (&json!("alive"), &json!(one.address())));
+    let node = map["nodes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|node| node["id"] == one.id())
+        .unwrap();
+    assert_eq!(
+        (
+            &node["records"],
+            &node["payload_bytes"],
+            &node["incarnation"]
+        ),
+        (&json!(3), &json!(4096), &json!(1))
+    );
+    assert_eq!(
+        (
+            &node["version"],
+            &node["blobs"],
+            &node["wanted"],
+            &node["messages"]
+        ),
+        (&json!("1.2.3"), &json!(1), &json!(2), &json!(5))
+    );
+    assert_eq!(
+        (&node["state"], &node["address"]),
+        (&json!("alive"), &json!(one.address()))
+    );
     assert_eq!(node["root"], format!("{:032x}.3", 7));
     let exchanges = map["exchanges"].as_array().unwrap();
-    assert_eq!(exchanges.len(), 1, "an exchange with a node that nobody knows is not shown: {map}");
-    assert_eq!((&exchanges[0]["from"], &exchanges[0]["to"]), (&json!(one.id()), &json!(two.id())));
+    assert_eq!(
+        exchanges.len(),
+        1,
+        "an exchange with a node that nobody knows is not shown: {map}"
+    );
+    assert_eq!(
+        (&exchanges[0]["from"], &exchanges[0]["to"]),
+        (&json!(one.id()), &json!(two.id()))
+    );
 }
 
 #[test]
@@ -84,7 +150,10 @@ fn who_left_is_kept_as_left() {
     assert_eq!(bootstrap.join(&node.claim()).status, 200);
     assert_eq!(state(&bootstrap, &node).as_deref(), Some("left"));
     let late = bootstrap.join(&renewal).json();
-    assert_eq!(late["b"]["members"][0]["state"], "left", "it learns what is said of it");
+    assert_eq!(
+        late["b"]["members"][0]["state"], "left",
+        "it learns what is said of it"
+    );
     assert_eq!(state(&bootstrap, &node).as_deref(), Some("left"));
     (node.state, node.incarnation) = ("alive", 2);
     bootstrap.join(&node.claim());
@@ -104,16 +173,30 @@ fn who_is_silent_for_fifteen_seconds_is_dead_and_who_renews_is_not() {
         // This sleep only sets the polling interval. No result depends on it.
         std::thread::sleep(Duration::from_millis(250));
     }
-    assert!(start.elapsed() >= Duration::from_secs(15), "{:?}", start.elapsed());
+    assert!(
+        start.elapsed() >= Duration::from_secs(15),
+        "{:?}",
+        start.elapsed()
+    );
     assert_eq!(state(&bootstrap, &silent).as_deref(), Some("dead"));
     assert_eq!(state(&bootstrap, &renewing).as_deref(), Some("alive"));
     let told = bootstrap.join(&renewing.claim()).json();
-    assert_eq!(told["b"]["members"][0]["state"], "alive", "the word of the member, not our judgement");
+    assert_eq!(
+        told["b"]["members"][0]["state"], "alive",
+        "the word of the member, not our judgement"
+    );
     bootstrap.join(&silent.claim());
-    assert_eq!(state(&bootstrap, &silent).as_deref(), Some("alive"), "it came back");
+    assert_eq!(
+        state(&bootstrap, &silent).as_deref(),
+        Some("alive"),
+        "it came back"
+    );
 }
 
-#[expect(clippy::disallowed_methods, reason = "a test measures how long the process took, by its own clock")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test measures how long the process took, by its own clock"
+)]
 fn clock() -> Instant {
     Instant::now()
 }
@@ -130,10 +213,18 @@ fn what_was_answered_survives_kill_9_with_the_identity() {
     let bootstrap = Bootstrap::start(dir.path());
     assert_eq!(state(&bootstrap, &one).as_deref(), Some("alive"));
     assert_eq!(state(&bootstrap, &two).as_deref(), Some("left"));
-    assert_eq!(bootstrap.get("/-/network").json()["nodes"][0]["records"], Value::Null, "not said since the start");
+    assert_eq!(
+        bootstrap.get("/-/network").json()["nodes"][0]["records"],
+        Value::Null,
+        "not said since the start"
+    );
     let answer = bootstrap.join(&Node::new(3).claim()).json();
     assert_eq!(answer["n"], sender);
-    assert_eq!(introduced(&answer), [one.id(), two.id()], "the living first");
+    assert_eq!(
+        introduced(&answer),
+        [one.id(), two.id()],
+        "the living first"
+    );
 }
 
 #[test]
@@ -143,7 +234,16 @@ fn many_at_once_are_all_remembered() {
     std::thread::scope(|scope| {
         for part in 0..4 {
             let bootstrap = &bootstrap;
-            scope.spawn(move || (1..=50).for_each(|number| assert_eq!(bootstrap.join(&Node::new(part * 50 + number).claim()).status, 200)));
+            scope.spawn(move || {
+                (1..=50).for_each(|number| {
+                    assert_eq!(
+                        bootstrap
+                            .join(&Node::new(part * 50 + number).claim())
+                            .status,
+                        200
+                    )
+                })
+            });
         }
     });
     bootstrap.kill();

@@ -29,23 +29,47 @@ impl Answer {
     }
 
     pub(crate) fn header(&self, name: &str) -> &str {
-        self.headers.get(name).map(|value| value.to_str().unwrap()).unwrap_or_default()
+        self.headers
+            .get(name)
+            .map(|value| value.to_str().unwrap())
+            .unwrap_or_default()
     }
 
     /// Checks the fields that every problem has, and returns the last part of its type.
     pub(crate) fn problem(&self) -> String {
-        assert_eq!(self.header("content-type"), "application/problem+json", "{self:?}");
+        assert_eq!(
+            self.header("content-type"),
+            "application/problem+json",
+            "{self:?}"
+        );
         let problem = self.json();
         assert_eq!(problem["status"], self.status, "{problem}");
-        assert_eq!(problem["request_id"], self.header("x-request-id"), "{problem}");
-        assert!(problem["title"].is_string() && problem["detail"].is_string(), "{problem}");
-        problem["type"].as_str().unwrap().rsplit(':').next().unwrap().to_owned()
+        assert_eq!(
+            problem["request_id"],
+            self.header("x-request-id"),
+            "{problem}"
+        );
+        assert!(
+            problem["title"].is_string() && problem["detail"].is_string(),
+            "{problem}"
+        );
+        problem["type"]
+            .as_str()
+            .unwrap()
+            .rsplit(':')
+            .next()
+            .unwrap()
+            .to_owned()
     }
 }
 
 pub(crate) fn command(arguments: &[&str], data: &Path) -> Command {
     let mut command = gossip_cdn_cluster::bootstrap_command();
-    command.args(arguments).arg("--data").arg(data).stdin(Stdio::null());
+    command
+        .args(arguments)
+        .arg("--data")
+        .arg(data)
+        .stdin(Stdio::null());
     command
 }
 
@@ -60,16 +84,36 @@ impl Bootstrap {
     }
 
     pub(crate) fn start_with(arguments: &[&str], data: &Path) -> Self {
-        let mut child =
-            command(arguments, data).args(["--listen", "127.0.0.1:0"]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        let mut child = command(arguments, data)
+            .args(["--listen", "127.0.0.1:0"])
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
         let mut line = String::new();
-        BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        let address = line.strip_prefix("listening on http://").and_then(|line| line.strip_suffix(" bootstrap\n"));
-        Self { address: address.unwrap_or_else(|| panic!("{line:?}")).parse().unwrap(), child }
+        BufReader::new(child.stdout.take().unwrap())
+            .read_line(&mut line)
+            .unwrap();
+        let address = line
+            .strip_prefix("listening on http://")
+            .and_then(|line| line.strip_suffix(" bootstrap\n"));
+        Self {
+            address: address
+                .unwrap_or_else(|| panic!("{line:?}"))
+                .parse()
+                .unwrap(),
+            child,
+        }
     }
 
     pub(crate) fn signal(mut self, signal: &str) -> ExitStatus {
-        assert!(Command::new("kill").args([signal, &self.child.id().to_string()]).status().unwrap().success());
+        assert!(
+            Command::new("kill")
+                .args([signal, &self.child.id().to_string()])
+                .status()
+                .unwrap()
+                .success()
+        );
         self.child.wait().unwrap()
     }
 
@@ -87,7 +131,12 @@ impl Bootstrap {
     }
 
     pub(crate) fn post(&self, path: &str, media_type: &str, body: &str) -> Answer {
-        read(agent().post(self.url(path)).header("content-type", media_type).send(body))
+        read(
+            agent()
+                .post(self.url(path))
+                .header("content-type", media_type)
+                .send(body),
+        )
     }
 
     pub(crate) fn join(&self, claim: &Value) -> Answer {
@@ -95,13 +144,18 @@ impl Bootstrap {
     }
 
     pub(crate) fn members(&self) -> Vec<Value> {
-        self.get("/-/members").json()["members"].as_array().unwrap().clone()
+        self.get("/-/members").json()["members"]
+            .as_array()
+            .unwrap()
+            .clone()
     }
 
     /// Sends this text as a request, and returns the whole response.
     pub(crate) fn raw(&self, request: &str) -> String {
         let mut stream = TcpStream::connect(self.address).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        stream
+            .set_read_timeout(Some(Duration::from_secs(10)))
+            .unwrap();
         stream.write_all(request.as_bytes()).unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).unwrap();
@@ -122,13 +176,21 @@ impl Drop for Bootstrap {
 }
 
 fn agent() -> ureq::Agent {
-    ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(Duration::from_secs(20))).build().into()
+    ureq::Agent::config_builder()
+        .http_status_as_error(false)
+        .timeout_global(Some(Duration::from_secs(20)))
+        .build()
+        .into()
 }
 
 fn read(answer: Result<ureq::http::Response<ureq::Body>, ureq::Error>) -> Answer {
     let mut answer = answer.unwrap();
     let text = answer.body_mut().read_to_string().unwrap();
-    Answer { status: answer.status().as_u16(), headers: answer.headers().clone(), text }
+    Answer {
+        status: answer.status().as_u16(),
+        headers: answer.headers().clone(),
+        text,
+    }
 }
 
 /// A node's claim about itself.
@@ -141,7 +203,12 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn new(number: u8) -> Self {
-        Self { key: [number; 32], incarnation: 1, state: "alive", exchanged: Vec::new() }
+        Self {
+            key: [number; 32],
+            incarnation: 1,
+            state: "alive",
+            exchanged: Vec::new(),
+        }
     }
 
     pub(crate) fn id(&self) -> String {

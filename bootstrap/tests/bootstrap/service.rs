@@ -1,4 +1,5 @@
-//! Tests the bootstrap node's monitoring routes, OpenAPI description, web page and graceful shutdown.
+//! Tests the bootstrap node's monitoring routes, OpenAPI description, web page and graceful
+//! shutdown.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,12 @@ fn openapi_lists_exactly_the_routes() {
     assert!(api["openapi"].as_str().unwrap().starts_with("3.1"), "{api}");
     let mut listed = BTreeSet::new();
     for (path, item) in api["paths"].as_object().unwrap() {
-        listed.extend(item.as_object().unwrap().keys().map(|method| format!("{method} {path}")));
+        listed.extend(
+            item.as_object()
+                .unwrap()
+                .keys()
+                .map(|method| format!("{method} {path}")),
+        );
         // A stream of events never ends, so only its head is requested.
         let answer = match (item.get("post").is_some(), path.as_str()) {
             (true, _) => bootstrap.post(path, "application/json", "{}"),
@@ -20,7 +26,10 @@ fn openapi_lists_exactly_the_routes() {
             (false, "/-/assets/{name}") => bootstrap.get("/-/assets/page.css"),
             (false, _) => bootstrap.get(path),
         };
-        assert!(answer.status != 404 && answer.status != 405, "{path} is listed and not there");
+        assert!(
+            answer.status != 404 && answer.status != 405,
+            "{path} is listed and not there"
+        );
     }
     let expected = [
         "post /join",
@@ -46,14 +55,39 @@ fn the_page_is_useful_without_its_script_and_under_a_strict_policy() {
     claim["c"] = "<b>".into();
     assert_eq!(bootstrap.join(&claim).status, 200);
     let page = bootstrap.get("/");
-    assert_eq!((page.status, page.header("content-type")), (200, "text/html; charset=utf-8"));
+    assert_eq!(
+        (page.status, page.header("content-type")),
+        (200, "text/html; charset=utf-8")
+    );
     let policy = page.header("content-security-policy");
-    assert!(policy.starts_with("default-src 'none'; script-src 'nonce-") && !policy.contains("unsafe"), "{policy}");
-    assert_eq!((page.header("x-content-type-options"), page.header("referrer-policy")), ("nosniff", "same-origin"));
+    assert!(
+        policy.starts_with("default-src 'none'; script-src 'nonce-") && !policy.contains("unsafe"),
+        "{policy}"
+    );
+    assert_eq!(
+        (
+            page.header("x-content-type-options"),
+            page.header("referrer-policy")
+        ),
+        ("nosniff", "same-origin")
+    );
     assert!(page.text.contains(&Node::new(1).address()) && page.text.contains("&lt;b&gt;"));
-    assert!(!page.text.contains("style=") && !page.text.contains("<b>"), "{}", page.text);
-    for name in page.text.split("\"/-/assets/").skip(1).filter_map(|rest| rest.split('"').next()) {
-        assert_eq!(bootstrap.get(&format!("/-/assets/{name}")).status, 200, "{name}");
+    assert!(
+        !page.text.contains("style=") && !page.text.contains("<b>"),
+        "{}",
+        page.text
+    );
+    for name in page
+        .text
+        .split("\"/-/assets/")
+        .skip(1)
+        .filter_map(|rest| rest.split('"').next())
+    {
+        assert_eq!(
+            bootstrap.get(&format!("/-/assets/{name}")).status,
+            200,
+            "{name}"
+        );
     }
 }
 
@@ -74,10 +108,21 @@ fn the_service_routes_tell_how_it_is() {
     ] {
         assert!(metrics.contains(line), "{line}\n{metrics}");
     }
-    for path in ["/", "/-/members", "/-/network", "/healthz", "/metrics", "/openapi.json"] {
+    for path in [
+        "/",
+        "/-/members",
+        "/-/network",
+        "/healthz",
+        "/metrics",
+        "/openapi.json",
+    ] {
         let (get, head) = (bootstrap.get(path), bootstrap.head(path));
         assert_eq!((head.status, head.text.as_str()), (200, ""), "{path}");
-        assert_eq!(head.header("content-type"), get.header("content-type"), "{path}");
+        assert_eq!(
+            head.header("content-type"),
+            get.header("content-type"),
+            "{path}"
+        );
     }
 }
 
@@ -96,5 +141,8 @@ fn both_signals_end_it_gracefully() {
 fn help_has_an_example() {
     let dir = tempfile::tempdir().unwrap();
     let help = String::from_utf8(run(&["--help"], dir.path()).stdout).unwrap();
-    assert!(help.contains("Example: gossip-cdn bootstrap --listen"), "{help}");
+    assert!(
+        help.contains("Example: gossip-cdn bootstrap --listen"),
+        "{help}"
+    );
 }

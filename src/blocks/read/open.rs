@@ -1,12 +1,15 @@
-//! Opens a payload (one block of a file) for reading, and fetches it from a peer if this node does not have it.
+//! Opens a payload (one block of a file) for reading, and fetches it from a peer if this node does
+//! not have it.
 //!
-//! 1. A missing payload is fetched from a peer. A large payload is streamed to the reader while it arrives, and each
-//!    block is verified before it is sent. A reader waits at most [`FIRST_BYTE`] for the first byte. If the reader
-//!    gives up, the node still continues to search for a peer that has the payload.
-//! 2. A blob's record (its metadata) may come from a dishonest peer. A payload is not served if its size differs from
-//!    the size in the record.
-//! 3. The store verifies every byte that is read. A corrupt payload counts as missing, so it is fetched again from
-//!    another node (read repair). If no node has an intact one, the reader combines the damaged ones.
+//! 1. A missing payload is fetched from a peer. A large payload is streamed to the reader while it
+//!    arrives, and each block is verified before it is sent. A reader waits at most [`FIRST_BYTE`]
+//!    for the first byte. If the reader gives up, the node still continues to search for a peer
+//!    that has the payload.
+//! 2. A blob's record (its metadata) may come from a dishonest peer. A payload is not served if its
+//!    size differs from the size in the record.
+//! 3. The store verifies every byte that is read. A corrupt payload counts as missing, so it is
+//!    fetched again from another node (read repair). If no node has an intact one, the reader
+//!    combines the damaged ones.
 
 use std::time::Duration;
 
@@ -20,8 +23,8 @@ use super::stream::Source;
 use super::{Opened, Reader};
 use crate::Error;
 
-/// How long a reader waits for the first byte of a payload that is not here. A guess: longer than people wait, shorter
-/// than proxies do.
+/// How long a reader waits for the first byte of a payload that is not here. A guess: longer than
+/// people wait, shorter than proxies do.
 const FIRST_BYTE: Duration = Duration::from_secs(30);
 /// How often a reader that waits for bytes looks whether any transfer is still bringing them.
 const STALL_CHECK: Duration = Duration::from_secs(1);
@@ -34,29 +37,55 @@ pub(super) struct Wanted {
 }
 
 impl Reader {
-    /// Opens a block that a record names, to be read from `from` on. `here` is what the store has of it.
-    pub(super) async fn open_stored(&self, missing: Missing, here: Option<PayloadReader>, from: u64) -> Result<Opened, Error> {
-        let wanted = || Wanted { reader: self.clone(), missing: missing.clone() };
+    /// Opens a block that a record names, to be read from `from` on. `here` is what the store has
+    /// of it.
+    pub(super) async fn open_stored(
+        &self,
+        missing: Missing,
+        here: Option<PayloadReader>,
+        from: u64,
+    ) -> Result<Opened, Error> {
+        let wanted = || Wanted {
+            reader: self.clone(),
+            missing: missing.clone(),
+        };
         let (source, is_hit) = match here {
             // A complete payload in memory needs no check.
-            Some(PayloadReader::Inline(bytes)) if bytes.len() as u64 == missing.size => (Source::Memory(bytes), true),
-            Some(reader) if wanted().is_right(&reader, from).await? => (wanted().source(reader)?, true),
+            Some(PayloadReader::Inline(bytes)) if bytes.len() as u64 == missing.size => {
+                (Source::Memory(bytes), true)
+            }
+            Some(reader) if wanted().is_right(&reader, from).await? => {
+                (wanted().source(reader)?, true)
+            }
             Some(_) | None => (wanted().fetch(from).await?, false),
         };
-        Ok(Opened { source, sequence: None, is_hit })
+        Ok(Opened {
+            source,
+            sequence: None,
+            is_hit,
+        })
     }
 }
 
 impl Wanted {
-    /// Whether the copy here can be read. Reads one byte, because errors cannot be reported after the answer has begun.
+    /// Whether the copy here can be read. Reads one byte, because errors cannot be reported after
+    /// the answer has begun.
     async fn is_right(&self, reader: &PayloadReader, from: u64) -> Result<bool, Error> {
-        let PayloadReader::File(file) = reader else { return Ok(true) };
-        if file.size() != self.missing.size || from >= file.size() || file.read_if_cached(from, 1).is_some() {
+        let PayloadReader::File(file) = reader else {
+            return Ok(true);
+        };
+        if file.size() != self.missing.size
+            || from >= file.size()
+            || file.read_if_cached(from, 1).is_some()
+        {
             return Ok(true);
         }
         let is_from_remote = file.is_from_remote();
         let file = file.clone();
-        match spawn_blocking(move || file.read(from, 1)).await.unwrap_or(Err(ReadError::Damaged)) {
+        match spawn_blocking(move || file.read(from, 1))
+            .await
+            .unwrap_or(Err(ReadError::Damaged))
+        {
             Ok(_) => Ok(true),
             Err(ReadError::Damaged) => Ok(false),
             Err(ReadError::Local(error)) if is_from_remote => {
@@ -69,12 +98,30 @@ impl Wanted {
 
     /// Fetches the payload. Returns when it is here, or when bytes beyond `from` are arriving.
     pub(super) async fn fetch(&self, from: u64) -> Result<Source, Error> {
-        if matches!(self.reader.blocks().store.room_to_fetch(std::slice::from_ref(&self.missing)), Ok(false)) {
+        if matches!(
+            self.reader
+                .blocks()
+                .store
+                .room_to_fetch(std::slice::from_ref(&self.missing)),
+            Ok(false)
+        ) {
             return Err(Error::NoRoom);
         }
-        match tokio::time::timeout(FIRST_BYTE, self.search(from)).await.unwrap_or(Err(Error::NoHolder)) {
-            // The payload fitted alone, but it may have been in a batch that did not, or others have taken its room.
-            Err(Error::NoHolder) if matches!(self.reader.blocks().store.room_for(self.missing.size.max(MAX_BATCH_BYTES)), Ok(false)) => {
+        match tokio::time::timeout(FIRST_BYTE, self.search(from))
+            .await
+            .unwrap_or(Err(Error::NoHolder))
+        {
+            // The payload fitted alone, but it may have been in a batch that did not, or others
+            // have taken its room.
+            Err(Error::NoHolder)
+                if matches!(
+                    self.reader
+                        .blocks()
+                        .store
+                        .room_for(self.missing.size.max(MAX_BATCH_BYTES)),
+                    Ok(false)
+                ) =>
+            {
                 Err(Error::NoRoom)
             }
             searched => searched,
@@ -83,14 +130,15 @@ impl Wanted {
 
     async fn search(&self, from: u64) -> Result<Source, Error> {
         let Missing { hash, size, .. } = self.missing;
-        // The core must hear of this reader even if bytes are arriving already: their transfer may be throttled.
+        // The core must hear of this reader even if bytes are arriving already: their transfer may
+        // be throttled.
         let want = self.reader.blocks().driver.want(self.missing.clone()).await;
         if size <= INLINE_MAX as u64 {
             want.await?;
             return self.here_now();
         }
-        // Wait for the first byte, because errors cannot be reported later. If a transfer ends without one, wait for
-        // the next transfer.
+        // Wait for the first byte, because errors cannot be reported later. If a transfer ends
+        // without one, wait for the next transfer.
         let begun = async {
             loop {
                 let mut arriving = self.reader.blocks().store.next_arriving(hash).await;
@@ -100,7 +148,8 @@ impl Wanted {
             }
         };
         tokio::select! {
-            // Poll this first: a transfer that has failed everywhere may look like one that is about to begin.
+            // Poll this first: a transfer that has failed everywhere may look like one that is
+            // about to begin.
             biased;
             wanted = want => {
                 wanted?;
@@ -112,10 +161,13 @@ impl Wanted {
 
     /// Reads on at `from` with the good parts of all pieces.
     pub(super) async fn combine(&self, from: u64) -> Result<Source, Error> {
-        self.reader.combine(self.missing.block(), from..from + 1).await
+        self.reader
+            .combine(self.missing.block(), from..from + 1)
+            .await
     }
 
-    /// Waits until no transfer is running, and [`Self::combine`] succeeds. Every holder may have found damage halfway.
+    /// Waits until no transfer is running, and [`Self::combine`] succeeds. Every holder may have
+    /// found damage halfway.
     pub(super) async fn combine_when_stalled(&self, from: u64) -> Source {
         loop {
             tokio::time::sleep(STALL_CHECK).await;
@@ -129,17 +181,29 @@ impl Wanted {
 
     /// Waits until the running transfer has stored the payload.
     pub(super) async fn await_transfer(&self) -> Result<Source, Error> {
-        self.reader.blocks().driver.want(self.missing.clone()).await.await?;
+        self.reader
+            .blocks()
+            .driver
+            .want(self.missing.clone())
+            .await
+            .await?;
         self.here_now()
     }
 
-    /// Opens the payload that was just fetched. It can only be missing if a newer version has replaced its version.
+    /// Opens the payload that was just fetched. It can only be missing if a newer version has
+    /// replaced its version.
     fn here_now(&self) -> Result<Source, Error> {
-        self.source(self.reader.blocks().store.payload(self.missing.hash)?.ok_or(Error::NoHolder)?)
+        self.source(
+            self.reader
+                .blocks()
+                .store
+                .payload(self.missing.hash)?
+                .ok_or(Error::NoHolder)?,
+        )
     }
 
-    /// Checks the size and makes a source. A payload of another size cannot belong to an honest record, so the record
-    /// lies.
+    /// Checks the size and makes a source. A payload of another size cannot belong to an honest
+    /// record, so the record lies.
     fn source(&self, reader: PayloadReader) -> Result<Source, Error> {
         if reader.size() != self.missing.size {
             tracing::warn!(blob = %self.missing.key.blob, "refusing to serve a blob whose content size differs from \
@@ -158,7 +222,10 @@ pub(super) mod tests {
     use bytes::Bytes;
     use gossip_cdn_protocol::io::RecordChange;
     use gossip_cdn_protocol::model::item::StateHash;
-    use gossip_cdn_protocol::{BlobId, Block, Content, ContentHash, NodeId, Payload, Persist, Record, Stamp, VectorClock, Version};
+    use gossip_cdn_protocol::{
+        BlobId, Block, Content, ContentHash, NodeId, Payload, Persist, Record, Stamp, VectorClock,
+        Version,
+    };
     use gossip_cdn_runtime::driver::{self, Inbox};
     use gossip_cdn_runtime::peers::{Peers, own_key};
     use gossip_cdn_server::tasks::Tasks;
@@ -171,16 +238,28 @@ pub(super) mod tests {
     use crate::read::stream;
 
     fn reader(blocks: &Blocks) -> Reader {
-        Reader::new(blocks.clone(), Peers::new(&own_key(&blocks.store), Default::default()), "test".to_owned())
+        Reader::new(
+            blocks.clone(),
+            Peers::new(&own_key(&blocks.store), Default::default()),
+            "test".to_owned(),
+        )
     }
 
-    /// Blocks in a folder of their own, and a core that never answers. Nothing is committed until the writer runs.
+    /// Blocks in a folder of their own, and a core that never answers. Nothing is committed until
+    /// the writer runs.
     fn blocks(dir: &std::path::Path) -> (Blocks, Writer, Inbox) {
         blocks_within(dir, None)
     }
 
     fn blocks_within(dir: &std::path::Path, space: Option<u64>) -> (Blocks, Writer, Inbox) {
-        let (store, writer) = Store::open(dir, Options { space, ..Options::small("test", [7; 32]) }).unwrap();
+        let (store, writer) = Store::open(
+            dir,
+            Options {
+                space,
+                ..Options::small("test", [7; 32])
+            },
+        )
+        .unwrap();
         let (driver, inbox) = driver::channel(store.clone());
         let tasks = Tasks::new(|_| panic!("a reader leaves no work behind"));
         (Blocks::new(store, driver, tasks), writer, inbox)
@@ -188,7 +267,11 @@ pub(super) mod tests {
 
     /// The payload of a record with that hash and size, which may be false.
     fn payload(hash: ContentHash, size: u64) -> Payload {
-        Payload::new(Block { hash, size }.into(), "text/plain".into(), Default::default())
+        Payload::new(
+            Block { hash, size }.into(),
+            "text/plain".into(),
+            Default::default(),
+        )
     }
 
     /// Stores bytes, and a record that names them.
@@ -198,11 +281,26 @@ pub(super) mod tests {
         let stored = upload.finish().await.unwrap();
         let (stamp, node) = (Stamp(1), NodeId::from_public_key(&[1; 32]));
         let content = Content::Payload(payload(stored.hash, stored.size));
-        let version = Version::new(stamp, node, content, VectorClock::from_iter([(node, stamp)]));
+        let version = Version::new(
+            stamp,
+            node,
+            content,
+            VectorClock::from_iter([(node, stamp)]),
+        );
         let key = blocks.store.key(BlobId(Uuid::from_u128(1)));
-        let change = RecordChange { key, record: Record::from(vec![version]), state: StateHash(0) };
+        let change = RecordChange {
+            key,
+            record: Record::from(vec![version]),
+            state: StateHash(0),
+        };
         let (reply, durable) = tokio::sync::oneshot::channel();
-        blocks.store.clone().room().await.persist(Persist { records: vec![change], ..Persist::default() }, reply);
+        blocks.store.clone().room().await.persist(
+            Persist {
+                records: vec![change],
+                ..Persist::default()
+            },
+            reply,
+        );
         blocks.store.close();
         spawn_blocking(|| writer.run()).await.unwrap().unwrap();
         assert_eq!(durable.await.unwrap(), Ok(()));
@@ -211,14 +309,27 @@ pub(super) mod tests {
 
     /// Opens a payload for a record that says it has `size` bytes.
     async fn opened(blocks: &Blocks, hash: ContentHash, size: u64) -> Result<Opened, Error> {
-        reader(blocks).open_stored(Missing { hash, size, key: blocks.store.key(BlobId(Uuid::nil())) }, blocks.store.payload(hash)?, 0).await
+        reader(blocks)
+            .open_stored(
+                Missing {
+                    hash,
+                    size,
+                    key: blocks.store.key(BlobId(Uuid::nil())),
+                },
+                blocks.store.payload(hash)?,
+                0,
+            )
+            .await
     }
 
     /// The source of a payload that is here.
     pub(in crate::read) async fn source_of(dir: &std::path::Path, bytes: &[u8]) -> Source {
         let (blocks, writer, _inbox) = blocks(dir);
         let _pin = stored(&blocks, writer, bytes).await;
-        opened(&blocks, ContentHash::of(bytes), bytes.len() as u64).await.unwrap().source
+        opened(&blocks, ContentHash::of(bytes), bytes.len() as u64)
+            .await
+            .unwrap()
+            .source
     }
 
     #[tokio::test]
@@ -228,10 +339,27 @@ pub(super) mod tests {
         let hash = ContentHash::of(b"");
         let _incoming = blocks.store.incoming(hash, 0).unwrap();
         let arriving = blocks.store.next_arriving(hash).await;
-        let missing = Missing { hash, size: 10, key: blocks.store.key(BlobId(Uuid::nil())) };
-        let body = stream::read(Source::Arriving(arriving, Box::new(Wanted { reader: reader(&blocks), missing })), 0..10);
-        let chunks: std::io::Result<Vec<Bytes>> = futures_util::TryStreamExt::try_collect(body).await;
-        assert_eq!(chunks.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+        let missing = Missing {
+            hash,
+            size: 10,
+            key: blocks.store.key(BlobId(Uuid::nil())),
+        };
+        let body = stream::read(
+            Source::Arriving(
+                arriving,
+                Box::new(Wanted {
+                    reader: reader(&blocks),
+                    missing,
+                }),
+            ),
+            0..10,
+        );
+        let chunks: std::io::Result<Vec<Bytes>> =
+            futures_util::TryStreamExt::try_collect(body).await;
+        assert_eq!(
+            chunks.unwrap_err().kind(),
+            std::io::ErrorKind::UnexpectedEof
+        );
     }
 
     #[tokio::test]
@@ -241,9 +369,16 @@ pub(super) mod tests {
             let (blocks, writer, _inbox) = blocks(dir.path());
             let _pin = stored(&blocks, writer, &bytes).await;
             let (hash, size) = (ContentHash::of(&bytes), bytes.len() as u64);
-            assert!(opened(&blocks, hash, size).await.is_ok_and(|opened| opened.is_hit));
+            assert!(
+                opened(&blocks, hash, size)
+                    .await
+                    .is_ok_and(|opened| opened.is_hit)
+            );
             for lie in [0, 1, size - 1, size + 1, u64::MAX] {
-                assert!(matches!(opened(&blocks, hash, lie).await, Err(Error::NoHolder)), "{lie}");
+                assert!(
+                    matches!(opened(&blocks, hash, lie).await, Err(Error::NoHolder)),
+                    "{lie}"
+                );
             }
         }
     }
@@ -254,7 +389,10 @@ pub(super) mod tests {
         let (blocks, _writer, _inbox) = blocks(dir.path());
         let hash = ContentHash::of(b"");
         let _incoming = blocks.store.incoming(hash, 0).unwrap();
-        assert!(matches!(opened(&blocks, hash, INLINE_MAX as u64 + 1).await, Err(Error::NoHolder)));
+        assert!(matches!(
+            opened(&blocks, hash, INLINE_MAX as u64 + 1).await,
+            Err(Error::NoHolder)
+        ));
     }
 
     #[tokio::test(start_paused = true)]
@@ -265,16 +403,23 @@ pub(super) mod tests {
             let started = Instant::now();
             // The payload seems to be arriving, but no byte comes, and the core does not answer.
             let _incoming = blocks.store.incoming(ContentHash([1; 32]), size).unwrap();
-            assert!(matches!(opened(&blocks, ContentHash([1; 32]), size).await, Err(Error::NoHolder)));
+            assert!(matches!(
+                opened(&blocks, ContentHash([1; 32]), size).await,
+                Err(Error::NoHolder)
+            ));
             assert_eq!(started.elapsed().as_secs(), FIRST_BYTE.as_secs());
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_fetch_that_fails_at_a_nearly_full_node_is_blamed_on_the_room_so_that_the_payload_is_passed_on() {
+    async fn a_fetch_that_fails_at_a_nearly_full_node_is_blamed_on_the_room_so_that_the_payload_is_passed_on()
+     {
         let dir = tempfile::tempdir().unwrap();
         let (blocks, _writer, _inbox) = blocks_within(dir.path(), Some(MAX_BATCH_BYTES - 1));
-        assert!(matches!(opened(&blocks, ContentHash([1; 32]), 100).await, Err(Error::NoRoom)));
+        assert!(matches!(
+            opened(&blocks, ContentHash([1; 32]), 100).await,
+            Err(Error::NoRoom)
+        ));
     }
 
     #[tokio::test(start_paused = true)]
@@ -294,18 +439,29 @@ pub(super) mod tests {
             let _pin = stored(&holder, writer, &vec![7; 100_000]).await;
             holder.store.encode(hash, 0..size, &mut encoded).unwrap();
             let second = blocks.store.incoming(hash, size).unwrap();
-            let Next::Part(part) = second.next() else { panic!("nothing is here") };
+            let Next::Part(part) = second.next() else {
+                panic!("nothing is here")
+            };
             part.receive(&encoded[..]).unwrap();
             second
         };
-        let (found, _second) = futures_util::future::join(opened(&blocks, hash, size), transfers).await;
+        let (found, _second) =
+            futures_util::future::join(opened(&blocks, hash, size), transfers).await;
         assert!(found.is_ok_and(|found| matches!(found.source, Source::Arriving(..))));
-        assert_eq!(begin.elapsed().as_secs(), 0, "it does not wait for the one that is over");
+        assert_eq!(
+            begin.elapsed().as_secs(),
+            0,
+            "it does not wait for the one that is over"
+        );
     }
 
     #[test]
     fn a_part_of_memory_never_leaves_it() {
-        let opened = Opened { source: Source::Memory(Bytes::from_static(b"0123456789")), sequence: None, is_hit: true };
+        let opened = Opened {
+            source: Source::Memory(Bytes::from_static(b"0123456789")),
+            sequence: None,
+            is_hit: true,
+        };
         assert_eq!(opened.at_once(&(2..5)).unwrap(), "234");
         assert_eq!(opened.at_once(&(0..10)).unwrap(), "0123456789");
         assert_eq!(opened.at_once(&(8..99)).unwrap(), "89");

@@ -1,7 +1,7 @@
 //! Streams the plain bytes of one block, which may be compressed.
 //!
-//! A read of all bytes needs no seek table, so it can begin while the block arrives. Any other range reads the table,
-//! and then only its own frames.
+//! A read of all bytes needs no seek table, so it can begin while the block arrives. Any other
+//! range reads the table, and then only its own frames.
 
 use std::io;
 use std::ops::Range;
@@ -47,11 +47,21 @@ pub(super) fn read(source: Source, segment: Segment, range: Range<u64>) -> Chunk
         let range = range.clone();
         let frames = async move {
             let entries = stored.map_ok(Vec::from).try_concat().await?;
-            compression::frames_of(segment, &entries, &range).map(|frames| stream::read(source, frames))
+            compression::frames_of(segment, &entries, &range)
+                .map(|frames| stream::read(source, frames))
         };
         stored = once(frames).try_flatten().boxed_local();
     }
-    try_unfold(Decoder { stored, buffer: BytesMut::new(), rest: range, plain_size: segment.plain.size }, Decoder::next).boxed_local()
+    try_unfold(
+        Decoder {
+            stored,
+            buffer: BytesMut::new(),
+            rest: range,
+            plain_size: segment.plain.size,
+        },
+        Decoder::next,
+    )
+    .boxed_local()
 }
 
 impl Decoder {
@@ -62,12 +72,20 @@ impl Decoder {
         let frame = loop {
             match compression::frame_length(&self.buffer)? {
                 Some(length) => break self.buffer.split_to(length),
-                None => self.buffer.extend_from_slice(&self.stored.try_next().await?.ok_or_else(compression::malformed)?),
+                None => self.buffer.extend_from_slice(
+                    &self
+                        .stored
+                        .try_next()
+                        .await?
+                        .ok_or_else(compression::malformed)?,
+                ),
             }
         };
         let start = self.rest.start - self.rest.start % FRAME as u64;
-        let within = |offset: u64| usize::try_from(offset - start).map_or(FRAME, |offset| offset.min(FRAME));
-        let plain = compression::decompress(&frame, within(self.plain_size))?.slice(within(self.rest.start)..within(self.rest.end));
+        let within =
+            |offset: u64| usize::try_from(offset - start).map_or(FRAME, |offset| offset.min(FRAME));
+        let plain = compression::decompress(&frame, within(self.plain_size))?
+            .slice(within(self.rest.start)..within(self.rest.end));
         self.rest.start += plain.len() as u64;
         Ok(Some((plain, self)))
     }
@@ -81,7 +99,9 @@ mod tests {
     use crate::compression::SeekTable;
 
     fn text() -> Vec<u8> {
-        (0..60_000).flat_map(|line| format!("line {line}\n").into_bytes()).collect()
+        (0..60_000)
+            .flat_map(|line| format!("line {line}\n").into_bytes())
+            .collect()
     }
 
     fn compressed(text: &[u8], frame_size: usize) -> (Bytes, Segment) {
@@ -94,12 +114,26 @@ mod tests {
         }
         let (table, plain) = table.finish().unwrap();
         stored.extend(table);
-        let block = Block { hash: ContentHash::of(&stored), size: stored.len() as u64 };
+        let block = Block {
+            hash: ContentHash::of(&stored),
+            size: stored.len() as u64,
+        };
         (stored.into(), Segment { block, plain })
     }
 
-    async fn bytes_of(stored: &Bytes, segment: Segment, range: Range<usize>) -> io::Result<Vec<u8>> {
-        read(Source::Memory(stored.clone()), segment, range.start as u64..range.end as u64).map_ok(Vec::from).try_concat().await
+    async fn bytes_of(
+        stored: &Bytes,
+        segment: Segment,
+        range: Range<usize>,
+    ) -> io::Result<Vec<u8>> {
+        read(
+            Source::Memory(stored.clone()),
+            segment,
+            range.start as u64..range.end as u64,
+        )
+        .map_ok(Vec::from)
+        .try_concat()
+        .await
     }
 
     #[tokio::test]
@@ -107,11 +141,26 @@ mod tests {
         let text = text();
         let (stored, segment) = compressed(&text, FRAME);
         assert_eq!(segment.plain.hash, ContentHash::of(&text));
-        assert!(zstd::decode_all(&stored[..]).unwrap() == text, "any decoder of zstd reads a block");
-        let edges = [0, 1, FRAME - 1, FRAME, FRAME + 1, 2 * FRAME, text.len() - 1, text.len()];
+        assert!(
+            zstd::decode_all(&stored[..]).unwrap() == text,
+            "any decoder of zstd reads a block"
+        );
+        let edges = [
+            0,
+            1,
+            FRAME - 1,
+            FRAME,
+            FRAME + 1,
+            2 * FRAME,
+            text.len() - 1,
+            text.len(),
+        ];
         for start in edges {
             for end in edges.into_iter().filter(|end| *end >= start) {
-                assert!(bytes_of(&stored, segment, start..end).await.unwrap() == text[start..end], "{start}..{end}");
+                assert!(
+                    bytes_of(&stored, segment, start..end).await.unwrap() == text[start..end],
+                    "{start}..{end}"
+                );
             }
         }
     }
@@ -119,15 +168,27 @@ mod tests {
     #[tokio::test]
     async fn a_block_that_differs_from_its_description_is_an_error() {
         let text = text();
-        for (frame_size, size) in [(FRAME + 1, text.len()), (FRAME - 1, text.len()), (FRAME, text.len() + 1), (FRAME, 9 * FRAME)] {
+        for (frame_size, size) in [
+            (FRAME + 1, text.len()),
+            (FRAME - 1, text.len()),
+            (FRAME, text.len() + 1),
+            (FRAME, 9 * FRAME),
+        ] {
             let (stored, mut segment) = compressed(&text, frame_size);
             segment.plain.size = size as u64;
             for start in [0, 1] {
-                assert!(bytes_of(&stored, segment, start..size).await.is_err(), "{frame_size}, {start}..{size}");
+                assert!(
+                    bytes_of(&stored, segment, start..size).await.is_err(),
+                    "{frame_size}, {start}..{size}"
+                );
             }
         }
         let (_, mut segment) = compressed(&text, FRAME);
         segment.block.size = text.len() as u64;
-        assert!(bytes_of(&text.clone().into(), segment, 0..text.len()).await.is_err());
+        assert!(
+            bytes_of(&text.clone().into(), segment, 0..text.len())
+                .await
+                .is_err()
+        );
     }
 }

@@ -1,6 +1,7 @@
 //! Writes one block of an upload to the store, compressed if its first frame shrinks enough.
 //!
-//! The stored bytes depend only on the plain ones, not on how they arrive. So equal uploads still share their blocks.
+//! The stored bytes depend only on the plain ones, not on how they arrive. So equal uploads still
+//! share their blocks.
 
 use std::io;
 use std::mem::{replace, take};
@@ -36,9 +37,21 @@ enum Encoding {
 }
 
 impl<'a> BlockWriter<'a> {
-    pub(super) fn new(blocks: &'a Blocks, observer: Option<Observer>, may_compress: MayCompress<'a>) -> Self {
+    pub(super) fn new(
+        blocks: &'a Blocks,
+        observer: Option<Observer>,
+        may_compress: MayCompress<'a>,
+    ) -> Self {
         let upload = blocks.store.upload().observed_by(observer.clone());
-        Self { blocks, observer, may_compress, upload, encoding: Encoding::Undecided, pending: Vec::new(), plain_size: 0 }
+        Self {
+            blocks,
+            observer,
+            may_compress,
+            upload,
+            encoding: Encoding::Undecided,
+            pending: Vec::new(),
+            plain_size: 0,
+        }
     }
 
     /// A writer for the next block of the same file.
@@ -51,7 +64,10 @@ impl<'a> BlockWriter<'a> {
     }
 
     pub(super) async fn wait_for<T>(&mut self, next: impl Future<Output = T>) -> Result<T, Error> {
-        self.upload.wait_for(next).await.map_err(|error| self.blocks.disk_error(error, 0))
+        self.upload
+            .wait_for(next)
+            .await
+            .map_err(|error| self.blocks.disk_error(error, 0))
     }
 
     pub(super) async fn write(&mut self, mut bytes: Bytes) -> Result<(), Error> {
@@ -60,7 +76,8 @@ impl<'a> BlockWriter<'a> {
             if matches!(self.encoding, Encoding::Plain) {
                 return self.append(bytes).await;
             }
-            self.pending.extend_from_slice(&bytes.split_to(bytes.len().min(FRAME - self.pending.len())));
+            self.pending
+                .extend_from_slice(&bytes.split_to(bytes.len().min(FRAME - self.pending.len())));
             if self.pending.len() == FRAME {
                 Box::pin(self.end_frame()).await?;
             }
@@ -77,7 +94,9 @@ impl<'a> BlockWriter<'a> {
             Encoding::Undecided | Encoding::Plain => return self.append(plain.into()).await,
         };
         let observer = self.observer.clone();
-        let encoded = spawn_blocking(move || encode(plain, table, observer)).await.map_err(|_| Error::Stopped)?;
+        let encoded = spawn_blocking(move || encode(plain, table, observer))
+            .await
+            .map_err(|_| Error::Stopped)?;
         let (stored, encoding) = encoded.map_err(Error::Disk)?;
         if matches!(encoding, Encoding::Compressed(_)) && self.upload.size() == 0 {
             // The observer must not see compressed bytes.
@@ -95,7 +114,10 @@ impl<'a> BlockWriter<'a> {
                 return Err(self.blocks.disk_error(error, size));
             }
         }
-        self.upload.write(bytes).await.map_err(|error| self.blocks.disk_error(error, size))
+        self.upload
+            .write(bytes)
+            .await
+            .map_err(|error| self.blocks.disk_error(error, size))
     }
 
     pub(super) async fn finish(mut self) -> Result<(Segment, Stored), Error> {
@@ -109,15 +131,31 @@ impl<'a> BlockWriter<'a> {
             plain = Some(described);
         }
         let size = self.upload.size();
-        let stored = self.upload.finish().await.map_err(|error| self.blocks.disk_error(error, size))?;
-        Ok((Segment { block: stored.block(), plain: plain.unwrap_or(stored.block()) }, stored))
+        let stored = self
+            .upload
+            .finish()
+            .await
+            .map_err(|error| self.blocks.disk_error(error, size))?;
+        Ok((
+            Segment {
+                block: stored.block(),
+                plain: plain.unwrap_or(stored.block()),
+            },
+            stored,
+        ))
     }
 }
 
-/// Returns the bytes to store for a frame, and the encoding of its block. The first frame has no `table` yet. Blocks.
-fn encode(plain: Vec<u8>, table: Option<Box<SeekTable>>, observer: Option<Observer>) -> io::Result<(Vec<u8>, Encoding)> {
+/// Returns the bytes to store for a frame, and the encoding of its block. The first frame has no
+/// `table` yet. Blocks.
+fn encode(
+    plain: Vec<u8>,
+    table: Option<Box<SeekTable>>,
+    observer: Option<Observer>,
+) -> io::Result<(Vec<u8>, Encoding)> {
     let frame = compression::compress(&plain)?;
-    let Some(mut table) = table.or_else(|| compression::is_worthwhile(&frame).then(Box::default)) else {
+    let Some(mut table) = table.or_else(|| compression::is_worthwhile(&frame).then(Box::default))
+    else {
         return Ok((plain, Encoding::Plain));
     };
     table.note(&plain, &frame)?;

@@ -1,7 +1,9 @@
-//! Resolves the names of origins, but never to an address at which a cloud serves a machine's credentials.
+//! Resolves the names of origins, but never to an address at which a cloud serves a machine's
+//! credentials.
 //!
-//! A name can get another address after its site was checked. So an origin at such an address must have the address
-//! itself in its URL, which needs the admin key, and for which no resolver is asked.
+//! A name can get another address after its site was checked. So an origin at such an address must
+//! have the address itself in its URL, which needs the admin key, and for which no resolver is
+//! asked.
 
 use std::io;
 use std::net::SocketAddr;
@@ -29,7 +31,10 @@ impl Service<Name> for Resolver {
             let found = GaiResolver::new().call(name).await?;
             let allowed = Vec::from_iter(found.filter(|address| !may_serve_metadata(address.ip())));
             if allowed.is_empty() {
-                return Err(io::Error::other("the name leads to a link-local or metadata address; put that address into the URL instead"));
+                return Err(io::Error::other(
+                    "the name leads to a link-local or metadata address; put that address into \
+                     the URL instead",
+                ));
             }
             Ok(allowed.into_iter())
         })
@@ -43,7 +48,15 @@ mod tests {
     #[tokio::test]
     async fn no_name_leads_to_a_link_local_address() {
         for name in ["169.254.169.254", "::ffff:169.254.0.1", "fe80::1"] {
-            assert!(Resolver.call(name.parse().unwrap()).await.unwrap_err().to_string().contains("link-local"), "{name}");
+            assert!(
+                Resolver
+                    .call(name.parse().unwrap())
+                    .await
+                    .unwrap_err()
+                    .to_string()
+                    .contains("link-local"),
+                "{name}"
+            );
         }
         assert!(Resolver.call("127.0.0.1".parse().unwrap()).await.is_ok());
     }

@@ -5,8 +5,8 @@
 //! N.index   a row for each item: half of its id (8), its offset (4), its length (4); a length of 0 means deleted
 //! ```
 //!
-//! Nothing is synced. A checksum covers the item's id, its length and the block's number too, so whatever a crash or a
-//! bad disk leaves behind is either right or missing.
+//! Nothing is synced. A checksum covers the item's id, its length and the block's number too, so
+//! whatever a crash or a bad disk leaves behind is either right or missing.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -68,7 +68,12 @@ pub(super) fn encode(id: Id, bytes: &[u8]) -> Vec<u8> {
 
 fn checksum(id: Id, length: usize, number: usize, block: &[u8]) -> [u8; CHECKSUM] {
     let mut digest = Digest::new(CrcAlgorithm::Crc64Nvme);
-    for part in [&id.bytes()[..], &(length as u64).to_le_bytes(), &(number as u64).to_le_bytes(), block] {
+    for part in [
+        &id.bytes()[..],
+        &(length as u64).to_le_bytes(),
+        &(number as u64).to_le_bytes(),
+        block,
+    ] {
         digest.update(part);
     }
     digest.finalize().to_le_bytes()
@@ -77,14 +82,20 @@ fn checksum(id: Id, length: usize, number: usize, block: &[u8]) -> [u8; CHECKSUM
 /// The bytes of a block without its checksum, if that matches.
 fn verified(id: Id, location: Location, number: usize, stored: Vec<u8>) -> Option<Bytes> {
     let (sum, block) = stored.split_first_chunk()?;
-    (*sum == checksum(id, location.length as usize, number, block)).then(|| Bytes::from(stored).slice(CHECKSUM..))
+    (*sum == checksum(id, location.length as usize, number, block))
+        .then(|| Bytes::from(stored).slice(CHECKSUM..))
 }
 
 impl Location {
     /// The offset of a block in the item, and its length, with its checksum.
     fn block(self, number: usize) -> (usize, usize) {
         let start = number * (CHECKSUM + BLOCK);
-        (start, (self.length as usize).saturating_sub(start).min(CHECKSUM + BLOCK))
+        (
+            start,
+            (self.length as usize)
+                .saturating_sub(start)
+                .min(CHECKSUM + BLOCK),
+        )
     }
 
     pub(super) fn blocks(self) -> usize {
@@ -114,10 +125,22 @@ impl OpenSegment {
 
     pub(super) fn append(&mut self, key: u64, item: &[u8]) -> io::Result<Location> {
         let length = u32::try_from(item.len()).map_err(io::Error::other)?;
-        let location = Location { segment: self.number, offset: self.length, length, row: self.rows, is_read: false };
+        let location = Location {
+            segment: self.number,
+            offset: self.length,
+            length,
+            row: self.rows,
+            is_read: false,
+        };
         self.data.write_all_at(item, self.length.into())?;
-        let row = [&key.to_le_bytes()[..], &self.length.to_le_bytes(), &length.to_le_bytes()].concat();
-        self.index.write_all_at(&row, u64::from(self.rows) * ROW as u64)?;
+        let row = [
+            &key.to_le_bytes()[..],
+            &self.length.to_le_bytes(),
+            &length.to_le_bytes(),
+        ]
+        .concat();
+        self.index
+            .write_all_at(&row, u64::from(self.rows) * ROW as u64)?;
         (self.length, self.rows) = (self.length + length, self.rows + 1);
         Ok(location)
     }
@@ -125,7 +148,10 @@ impl OpenSegment {
 
 impl Folder {
     pub(super) fn new(path: PathBuf) -> Self {
-        Self { path, open: quick_cache::sync::Cache::new(OPEN_FILES) }
+        Self {
+            path,
+            open: quick_cache::sync::Cache::new(OPEN_FILES),
+        }
     }
 
     /// The numbers of the segments in ascending order, each with the size of its files.
@@ -133,7 +159,10 @@ impl Folder {
         let mut sizes = std::collections::BTreeMap::new();
         for file in fs::read_dir(&self.path)? {
             let file = file?;
-            if let Some(number) = Path::new(&file.file_name()).file_stem().and_then(|stem| stem.to_str()?.parse::<u32>().ok()) {
+            if let Some(number) = Path::new(&file.file_name())
+                .file_stem()
+                .and_then(|stem| stem.to_str()?.parse::<u32>().ok())
+            {
                 *sizes.entry(number).or_default() += file.metadata()?.len();
             }
         }
@@ -142,12 +171,21 @@ impl Folder {
 
     pub(super) fn create(&self, number: u32) -> io::Result<OpenSegment> {
         fs::create_dir_all(&self.path)?;
-        Ok(OpenSegment { number, data: File::create(self.data(number))?, index: File::create(self.index(number))?, length: 0, rows: 0 })
+        Ok(OpenSegment {
+            number,
+            data: File::create(self.data(number))?,
+            index: File::create(self.index(number))?,
+            length: 0,
+            rows: 0,
+        })
     }
 
     pub(super) fn delete(&self, number: u32) {
         for file in [self.index(number), self.data(number)] {
-            if let Some(error) = fs::remove_file(&file).err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+            if let Some(error) = fs::remove_file(&file)
+                .err()
+                .filter(|error| error.kind() != io::ErrorKind::NotFound)
+            {
                 tracing::warn!(file = %file.display(), "cannot delete a file of the HTTP cache: {error}");
             }
         }
@@ -159,16 +197,33 @@ impl Folder {
         let index = fs::read(self.index(segment)).unwrap_or_default();
         let parse = |(row, bytes): (u16, &[u8; ROW])| {
             let (key, rest) = bytes.split_first_chunk()?;
-            let (offset, length) = (u32::from_le_bytes(*rest.first_chunk()?), u32::from_le_bytes(*rest.last_chunk()?));
-            (length > 0).then_some((u64::from_le_bytes(*key), Location { segment, offset, length, row, is_read: false }))
+            let (offset, length) = (
+                u32::from_le_bytes(*rest.first_chunk()?),
+                u32::from_le_bytes(*rest.last_chunk()?),
+            );
+            (length > 0).then_some((
+                u64::from_le_bytes(*key),
+                Location {
+                    segment,
+                    offset,
+                    length,
+                    row,
+                    is_read: false,
+                },
+            ))
         };
-        (0..u16::MAX).zip(index.as_chunks().0).filter_map(parse).collect()
+        (0..u16::MAX)
+            .zip(index.as_chunks().0)
+            .filter_map(parse)
+            .collect()
     }
 
     /// Marks an item as deleted, so that it does not return after a restart.
     pub(super) fn erase(&self, Location { segment, row, .. }: Location) {
         let erased = OpenOptions::new().write(true).open(self.index(segment));
-        if let Err(error) = erased.and_then(|index| index.write_all_at(&[0; ROW], u64::from(row) * ROW as u64)) {
+        if let Err(error) =
+            erased.and_then(|index| index.write_all_at(&[0; ROW], u64::from(row) * ROW as u64))
+        {
             tracing::debug!("cannot delete an item of the HTTP cache: {error}");
         }
     }
@@ -181,19 +236,33 @@ impl Folder {
     /// One block of an item, verified.
     pub(super) fn block(&self, id: Id, location: Location, number: usize) -> io::Result<Bytes> {
         let (start, length) = location.block(number);
-        verified(id, location, number, self.read(location, start, length)?).ok_or(io::ErrorKind::InvalidData.into())
+        verified(id, location, number, self.read(location, start, length)?)
+            .ok_or(io::ErrorKind::InvalidData.into())
     }
 
-    /// The same without blocking; `None` unless its file is open, and the system has the block in memory.
-    pub(super) fn block_if_cached(&self, id: Id, location: Location, number: usize) -> Option<Bytes> {
+    /// The same without blocking; `None` unless its file is open, and the system has the block in
+    /// memory.
+    pub(super) fn block_if_cached(
+        &self,
+        id: Id,
+        location: Location,
+        number: usize,
+    ) -> Option<Bytes> {
         let file = self.open.get(&location.segment)?;
         let (start, length) = location.block(number);
         let mut stored = vec![0; length];
-        fill_if_cached(&file, u64::from(location.offset) + start as u64, &mut stored).then(|| verified(id, location, number, stored))?
+        fill_if_cached(
+            &file,
+            u64::from(location.offset) + start as u64,
+            &mut stored,
+        )
+        .then(|| verified(id, location, number, stored))?
     }
 
     fn read(&self, location: Location, start: usize, length: usize) -> io::Result<Vec<u8>> {
-        let file = self.open.get_or_insert_with(&location.segment, || File::open(self.data(location.segment)).map(Arc::new))?;
+        let file = self.open.get_or_insert_with(&location.segment, || {
+            File::open(self.data(location.segment)).map(Arc::new)
+        })?;
         let mut bytes = vec![0; length];
         file.read_exact_at(&mut bytes, u64::from(location.offset) + start as u64)?;
         Ok(bytes)

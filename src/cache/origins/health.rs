@@ -1,9 +1,10 @@
 //! The health of an origin's servers, as one node sees it.
 //!
-//! 1. A server is *down* if a connection to it fails, or if it does not answer a *probe*: the node's own request for
-//!    `/`.
-//! 2. It is probed if it has answered nothing for [`SILENCE`] while a request waits, or has closed a connection without
-//!    a response. So no status and no slow URL marks it down, whatever visitors ask for.
+//! 1. A server is *down* if a connection to it fails, or if it does not answer a *probe*: the
+//!    node's own request for `/`.
+//! 2. It is probed if it has answered nothing for [`SILENCE`] while a request waits, or has closed
+//!    a connection without a response. So no status and no slow URL marks it down, whatever
+//!    visitors ask for.
 //! 3. Any response ends that state. While it lasts, a probe follows every [`PAUSE`].
 
 use std::convert::Infallible;
@@ -41,7 +42,12 @@ pub(crate) struct Server {
 
 impl Server {
     pub(super) fn new(url: String) -> Self {
-        Self { url, is_down: watch::Sender::default(), answered: Mutex::new(Instant::now()), is_probed: AtomicBool::default() }
+        Self {
+            url,
+            is_down: watch::Sender::default(),
+            answered: Mutex::new(Instant::now()),
+            is_probed: AtomicBool::default(),
+        }
     }
 
     pub(crate) fn is_down(&self) -> bool {
@@ -50,7 +56,11 @@ impl Server {
 
     /// Completes when it is down.
     pub(crate) async fn down(&self) {
-        self.is_down.subscribe().wait_for(|is_down| *is_down).await.ok();
+        self.is_down
+            .subscribe()
+            .wait_for(|is_down| *is_down)
+            .await
+            .ok();
     }
 
     pub(crate) fn on_response(&self) {
@@ -61,14 +71,21 @@ impl Server {
     }
 
     pub(crate) fn mark_down(&self) {
-        if self.is_down.send_if_modified(|is_down| !std::mem::replace(is_down, true)) {
-            tracing::warn!(origin = self.url, "the origin is down; stale responses and its backup are used until it answers again");
+        if self
+            .is_down
+            .send_if_modified(|is_down| !std::mem::replace(is_down, true))
+        {
+            tracing::warn!(
+                origin = self.url,
+                "the origin is down; stale responses and its backup are used until it answers again"
+            );
         }
     }
 }
 
 impl Request {
-    /// Has a server probed whenever it is silent for too long. Run it while this request waits for that server.
+    /// Has a server probed whenever it is silent for too long. Run it while this request waits for
+    /// that server.
     pub(crate) async fn watch(&self, server: usize) -> Infallible {
         loop {
             sleep(SILENCE).await;
@@ -78,12 +95,24 @@ impl Request {
         }
     }
 
-    /// Has a server probed until it answers. The probe has the site's first domain, and not a name that a visitor
-    /// chose.
+    /// Has a server probed until it answers. The probe has the site's first domain, and not a name
+    /// that a visitor chose.
     pub(crate) fn probe(&self, server: usize) {
-        if !self.origin.servers[server].is_probed.swap(true, Ordering::SeqCst) {
-            let names = self.names(&PublicUrl { name: self.origin.config.domain.clone(), port: None, ..self.url.clone() });
-            actix_rt::spawn(Box::pin(probe(Data::clone(&self.worker), Arc::downgrade(&self.origin), server, names)));
+        if !self.origin.servers[server]
+            .is_probed
+            .swap(true, Ordering::SeqCst)
+        {
+            let names = self.names(&PublicUrl {
+                name: self.origin.config.domain.clone(),
+                port: None,
+                ..self.url.clone()
+            });
+            actix_rt::spawn(Box::pin(probe(
+                Data::clone(&self.worker),
+                Arc::downgrade(&self.origin),
+                server,
+                names,
+            )));
         }
     }
 }
@@ -93,9 +122,18 @@ async fn probe(worker: Data<Worker>, origin: Weak<Origin>, server: usize, names:
     while let Some(origin) = origin.upgrade() {
         let server = &origin.servers[server];
         let began = Instant::now();
-        let head = names.request("HEAD", &format!("{}/", server.url)).header(http1::header::USER_AGENT, AGENT);
+        let head = names
+            .request("HEAD", &format!("{}/", server.url))
+            .header(http1::header::USER_AGENT, AGENT);
         if let Ok(request) = head.body(Outgoing::default())
-            && let Ok(Ok(_)) = timeout(SILENCE, worker.connections.client(&origin, &names, Reuse::Never).request(request)).await
+            && let Ok(Ok(_)) = timeout(
+                SILENCE,
+                worker
+                    .connections
+                    .client(&origin, &names, Reuse::Never)
+                    .request(request),
+            )
+            .await
         {
             server.on_response();
         }

@@ -1,7 +1,10 @@
-//! Limits how many requests wait for the headers of an origin's responses, and shares the limits out by address.
+//! Limits how many requests wait for the headers of an origin's responses, and shares the limits
+//! out by address.
 //!
-//! 1. A request first waits for its *turn*. The requests of one address get their turns in their order.
-//! 2. One that the origin has left waiting for [`SLOW`] moves to a larger limit. So long polls hold up nobody.
+//! 1. A request first waits for its *turn*. The requests of one address get their turns in their
+//!    order.
+//! 2. One that the origin has left waiting for [`SLOW`] moves to a larger limit. So long polls hold
+//!    up nobody.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -24,7 +27,8 @@ const SLOW: Duration = Duration::from_secs(2);
 /// The capacity for slow requests.
 const MAX_SLOW: usize = 4096;
 
-/// Requests without a body have two separate limits, so that private pages cannot hold up the cache's own fetches.
+/// Requests without a body have two separate limits, so that private pages cannot hold up the
+/// cache's own fetches.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Lane {
     /// The response is expected to be stored.
@@ -57,8 +61,16 @@ struct Turn<'a> {
 
 impl Lanes {
     pub(super) fn new() -> Self {
-        let queue = || Queue { running: Pool::new(RUNNING), freed: Notify::new(), lines: Mutex::default() };
-        Self { admitted: Pool::new(ADMITTED), queues: [queue(), queue()], slow: Pool::new(MAX_SLOW) }
+        let queue = || Queue {
+            running: Pool::new(RUNNING),
+            freed: Notify::new(),
+            lines: Mutex::default(),
+        };
+        Self {
+            admitted: Pool::new(ADMITTED),
+            queues: [queue(), queue()],
+            slow: Pool::new(MAX_SLOW),
+        }
     }
 
     /// Runs a request when it is its turn.
@@ -87,7 +99,10 @@ impl Queue {
         loop {
             let freed = self.freed.notified();
             if let Some(permit) = self.running.take(client, 1) {
-                return Turn { queue: self, permit: Some(permit) };
+                return Turn {
+                    queue: self,
+                    permit: Some(permit),
+                };
             }
             freed.await;
         }
@@ -95,12 +110,15 @@ impl Queue {
 
     fn line(&self, client: Client) -> Arc<tokio::sync::Mutex<()>> {
         let mut lines = self.lines.lock();
-        lines.get(&client).and_then(Weak::upgrade).unwrap_or_else(|| {
-            lines.retain(|_, line| line.strong_count() > 0);
-            let line = Arc::default();
-            lines.insert(client, Arc::downgrade(&line));
-            line
-        })
+        lines
+            .get(&client)
+            .and_then(Weak::upgrade)
+            .unwrap_or_else(|| {
+                lines.retain(|_, line| line.strong_count() > 0);
+                let line = Arc::default();
+                lines.insert(client, Arc::downgrade(&line));
+                line
+            })
     }
 }
 
@@ -128,11 +146,25 @@ mod tests {
             begun.set(begun.get() + 1);
             pending::<Result<(), CacheError>>().await
         };
-        let mut polls = Box::pin(join_all((0..1000).map(|_| lanes.run(Lane::Caching, greedy, hang()))));
+        let mut polls = Box::pin(join_all(
+            (0..1000).map(|_| lanes.run(Lane::Caching, greedy, hang())),
+        ));
         assert!(timeout(SLOW / 2, &mut polls).await.is_err());
         assert_eq!(begun.get(), 288);
-        let quick = |lane, client| lanes.run(lane, client, async { Ok(()) }).now_or_never().is_some();
-        assert_eq!([quick(Lane::Caching, greedy), quick(Lane::Passing, greedy), quick(Lane::Caching, other)], [false, true, true]);
+        let quick = |lane, client| {
+            lanes
+                .run(lane, client, async { Ok(()) })
+                .now_or_never()
+                .is_some()
+        };
+        assert_eq!(
+            [
+                quick(Lane::Caching, greedy),
+                quick(Lane::Passing, greedy),
+                quick(Lane::Caching, other)
+            ],
+            [false, true, true]
+        );
         assert!(timeout(SLOW * 4, &mut polls).await.is_err());
         assert!(begun.get() == 1000 && quick(Lane::Caching, greedy));
     }

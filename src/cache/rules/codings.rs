@@ -1,4 +1,5 @@
-//! Which responses are compressed, in which coding, and under which entity tag (RFC 9110 sections 8.4 and 12.5.3).
+//! Which responses are compressed, in which coding, and under which entity tag (RFC 9110 sections
+//! 8.4 and 12.5.3).
 
 use std::ops::RangeInclusive;
 
@@ -47,53 +48,87 @@ impl Coding {
     pub(crate) fn is_accepted(self, request: &HeaderMap) -> bool {
         items(&joined(request, header::ACCEPT_ENCODING).unwrap_or_default()).any(|item| {
             let (name, weight) = item.split_once(';').unwrap_or((item, "q=1"));
-            name.trim().eq_ignore_ascii_case(self.name()) && weight.contains(|digit| matches!(digit, '1'..='9'))
+            name.trim().eq_ignore_ascii_case(self.name())
+                && weight.contains(|digit| matches!(digit, '1'..='9'))
         })
     }
 
-    /// The entity tag of a response in this coding. It is weak, because another release may compress differently.
+    /// The entity tag of a response in this coding. It is weak, because another release may
+    /// compress differently.
     pub(crate) fn tag(self, response: &HeaderMap) -> Option<String> {
         let tag = response.get(header::ETAG)?.to_str().ok()?;
         let weakness = if tag.starts_with("W/") { WEAK } else { "" };
-        Some(format!("W/\"{}{weakness}-{}\"", tag.trim_start_matches("W/").trim_matches('"'), self.name()))
+        Some(format!(
+            "W/\"{}{weakness}-{}\"",
+            tag.trim_start_matches("W/").trim_matches('"'),
+            self.name()
+        ))
     }
 
     /// The tag from which [`Self::tag`] has made this one.
     fn original_tag(self, tag: &str) -> Option<String> {
-        let text = tag.strip_prefix("W/\"")?.strip_suffix('"')?.strip_suffix(self.name())?.strip_suffix('-')?;
-        Some(text.strip_suffix(WEAK).map_or_else(|| format!("\"{text}\""), |text| format!("W/\"{text}\"")))
+        let text = tag
+            .strip_prefix("W/\"")?
+            .strip_suffix('"')?
+            .strip_suffix(self.name())?
+            .strip_suffix('-')?;
+        Some(
+            text.strip_suffix(WEAK)
+                .map_or_else(|| format!("\"{text}\""), |text| format!("W/\"{text}\"")),
+        )
     }
 
     /// Whether the client has a response in this coding already.
     pub(crate) fn is_held(self, response: &HeaderMap, request: &HeaderMap) -> bool {
-        self.tag(response).is_some_and(|own| preconditions_of(request).lists_copy(&own))
+        self.tag(response)
+            .is_some_and(|own| preconditions_of(request).lists_copy(&own))
     }
 }
 
 /// Turns the tags of compressed responses in `If-Match` back into those that the origin knows.
 pub(crate) fn restore_tags(request: &mut HeaderMap) {
-    let Some(list) = joined(request, header::IF_MATCH) else { return };
-    let restore = |tag: &str| Coding::ALL.iter().find_map(|coding| coding.original_tag(tag));
+    let Some(list) = joined(request, header::IF_MATCH) else {
+        return;
+    };
+    let restore = |tag: &str| {
+        Coding::ALL
+            .iter()
+            .find_map(|coding| coding.original_tag(tag))
+    };
     if items(&list).any(|tag| restore(tag).is_some()) {
-        let tags = Vec::from_iter(items(&list).map(|tag| restore(tag).unwrap_or_else(|| tag.to_owned())));
-        HeaderValue::try_from(tags.join(", ")).map(|value| request.insert(header::IF_MATCH, value)).ok();
+        let tags =
+            Vec::from_iter(items(&list).map(|tag| restore(tag).unwrap_or_else(|| tag.to_owned())));
+        HeaderValue::try_from(tags.join(", "))
+            .map(|value| request.insert(header::IF_MATCH, value))
+            .ok();
     }
 }
 
 /// Whether a response with a body of that length may be compressed, and gains from it.
 pub(crate) fn is_compressible(response: &HeaderMap, length: u64) -> bool {
-    let is_text = |text: &str| text.starts_with("text/") || text.ends_with("+json") || text.ends_with("+xml") || TYPES.contains(&text);
-    let is_forbidden =
-        || items(&joined(response, header::CACHE_CONTROL).unwrap_or_default()).any(|item| item.eq_ignore_ascii_case("no-transform"));
+    let is_text = |text: &str| {
+        text.starts_with("text/")
+            || text.ends_with("+json")
+            || text.ends_with("+xml")
+            || TYPES.contains(&text)
+    };
+    let is_forbidden = || {
+        items(&joined(response, header::CACHE_CONTROL).unwrap_or_default())
+            .any(|item| item.eq_ignore_ascii_case("no-transform"))
+    };
     SIZES.contains(&length)
-        && response.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).is_some_and(|text| is_text(&essence(text)))
+        && response
+            .get(header::CONTENT_TYPE)
+            .and_then(|value| value.to_str().ok())
+            .is_some_and(|text| is_text(&essence(text)))
         && !response.contains_key(header::CONTENT_ENCODING)
         && !is_forbidden()
 }
 
 /// Whether a response says that it depends on the client's codings.
 pub(crate) fn varies(response: &HeaderMap) -> bool {
-    items(&joined(response, header::VARY).unwrap_or_default()).any(|name| name.eq_ignore_ascii_case("accept-encoding"))
+    items(&joined(response, header::VARY).unwrap_or_default())
+        .any(|name| name.eq_ignore_ascii_case("accept-encoding"))
 }
 
 #[cfg(test)]
@@ -109,16 +144,31 @@ mod tests {
             ("content-type: text/html", 1023, false),
             ("content-type: text/html", (16 << 20) + 1, false),
             ("content-type: image/png", 1024, false),
-            ("content-type: text/html|content-encoding: gzip", 1024, false),
-            ("content-type: text/html|cache-control: public, No-Transform", 1024, false),
+            (
+                "content-type: text/html|content-encoding: gzip",
+                1024,
+                false,
+            ),
+            (
+                "content-type: text/html|cache-control: public, No-Transform",
+                1024,
+                false,
+            ),
         ] {
-            assert_eq!(is_compressible(&headers(lines), length), is_compressed, "{lines} {length}");
+            assert_eq!(
+                is_compressible(&headers(lines), length),
+                is_compressed,
+                "{lines} {length}"
+            );
         }
     }
 
     #[test]
     fn a_coding_with_the_weight_zero_is_not_accepted() {
         let request = headers("accept-encoding: deflate, br;q=0.0, GZIP;q=0.5");
-        assert_eq!(Coding::ALL.map(|coding| coding.is_accepted(&request)), [false, true]);
+        assert_eq!(
+            Coding::ALL.map(|coding| coding.is_accepted(&request)),
+            [false, true]
+        );
     }
 }

@@ -1,13 +1,15 @@
 //! What a request shows about who may see its response.
 //!
-//! An origin can recognize a client by any header, such as `X-Api-Key`. So a request is *anonymous* only if all its
-//! headers are on a list, and only then does the cache go beyond what the origin has explicitly allowed.
+//! An origin can recognize a client by any header, such as `X-Api-Key`. So a request is *anonymous*
+//! only if all its headers are on a list, and only then does the cache go beyond what the origin
+//! has explicitly allowed.
 
 use actix_web::http::header::{self, HeaderMap, HeaderName};
 use gossip_cdn_schema::site::paths::is_static;
 use serde::{Deserialize, Serialize};
 
-/// The headers that browsers, proxies and package managers send by themselves, in alphabetical order.
+/// The headers that browsers, proxies and package managers send by themselves, in alphabetical
+/// order.
 const ANONYMOUS: &[&str] = &[
     "accept",
     "accept-charset",
@@ -77,7 +79,8 @@ pub(crate) enum Identity {
     Authorization,
 }
 
-/// What the rules need to know about a request. A stored response keeps the context of the request that fetched it.
+/// What the rules need to know about a request. A stored response keeps the context of the request
+/// that fetched it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Context {
     pub(crate) identity: Identity,
@@ -105,14 +108,24 @@ pub(crate) struct SiteTerms<'a> {
 impl SiteTerms<'_> {
     /// Whether an anonymous request may have this header.
     pub(super) fn is_anonymous_header(&self, name: &HeaderName) -> bool {
-        ANONYMOUS.binary_search(&name.as_str()).is_ok() || self.anonymous_headers.iter().any(|listed| listed == name.as_str())
+        ANONYMOUS.binary_search(&name.as_str()).is_ok()
+            || self
+                .anonymous_headers
+                .iter()
+                .any(|listed| listed == name.as_str())
     }
 }
 
 impl Context {
-    /// The context of a request for `path`, which includes the query, with its headers as they go to the origin.
+    /// The context of a request for `path`, which includes the query, with its headers as they go
+    /// to the origin.
     pub(crate) fn new(path: &str, headers: &HeaderMap, terms: SiteTerms<'_>) -> Self {
-        let SiteTerms { is_mirror, lifetime, stale, .. } = terms;
+        let SiteTerms {
+            is_mirror,
+            lifetime,
+            stale,
+            ..
+        } = terms;
         let identity = if headers.contains_key(header::AUTHORIZATION) {
             Identity::Authorization
         } else if headers.contains_key(header::COOKIE) && !is_mirror {
@@ -122,7 +135,13 @@ impl Context {
         } else {
             Identity::OtherHeader
         };
-        Self { identity, has_static_path: is_static(path), is_mirror, lifetime, stale }
+        Self {
+            identity,
+            has_static_path: is_static(path),
+            is_mirror,
+            lifetime,
+            stale,
+        }
     }
 
     pub(super) fn is_anonymous(self) -> bool {
@@ -133,7 +152,8 @@ impl Context {
         matches!(self.identity, Identity::Cookie | Identity::Authorization)
     }
 
-    /// Whether a response with those headers is a static file. Many applications send a page for any path.
+    /// Whether a response with those headers is a static file. Many applications send a page for
+    /// any path.
     pub(super) fn is_static_file(self, response: &HeaderMap) -> bool {
         self.has_static_path && !is_html(response)
     }
@@ -145,7 +165,11 @@ impl Context {
 }
 
 pub(super) fn is_html(response: &HeaderMap) -> bool {
-    response.get_all(header::CONTENT_TYPE).any(|kind| kind.as_bytes().windows(4).any(|word| word.eq_ignore_ascii_case(b"html")))
+    response.get_all(header::CONTENT_TYPE).any(|kind| {
+        kind.as_bytes()
+            .windows(4)
+            .any(|word| word.eq_ignore_ascii_case(b"html"))
+    })
 }
 
 #[cfg(test)]
@@ -157,16 +181,31 @@ mod tests {
     fn a_request_is_anonymous_only_if_all_its_headers_are_on_the_list() {
         assert!(ANONYMOUS.is_sorted());
         for (lines, identity) in [
-            ("user-agent: a|accept: */*|sec-fetch-mode: cors|range: bytes=0-", Identity::Anonymous),
+            (
+                "user-agent: a|accept: */*|sec-fetch-mode: cors|range: bytes=0-",
+                Identity::Anonymous,
+            ),
             ("user-agent: a|x-api-key: 1", Identity::OtherHeader),
             ("accept-token: 1", Identity::OtherHeader),
             ("x-api-key: 1|cookie: a=b", Identity::Cookie),
             ("cookie: a=b|authorization: x", Identity::Authorization),
         ] {
-            assert_eq!(Context::new("/", &headers(lines), SiteTerms::default()).identity, identity, "{lines}");
+            assert_eq!(
+                Context::new("/", &headers(lines), SiteTerms::default()).identity,
+                identity,
+                "{lines}"
+            );
         }
         assert_eq!(
-            Context::new("/", &headers("cookie: a=b"), SiteTerms { is_mirror: true, ..SiteTerms::default() }).identity,
+            Context::new(
+                "/",
+                &headers("cookie: a=b"),
+                SiteTerms {
+                    is_mirror: true,
+                    ..SiteTerms::default()
+                }
+            )
+            .identity,
             Identity::OtherHeader
         );
     }
@@ -176,12 +215,21 @@ mod tests {
         for (path, response, is_static) in [
             ("/a/b.css", "content-type: text/css", true),
             ("/b.PNG?v=1.2", "", true),
-            ("/account/b.css", "content-type: Text/HTML; charset=utf-8", false),
+            (
+                "/account/b.css",
+                "content-type: Text/HTML; charset=utf-8",
+                false,
+            ),
             ("/account?b.css", "", false),
             ("/b.css/account", "", false),
             ("/invoice.pdf", "", false),
         ] {
-            assert_eq!(Context::new(path, &headers(""), SiteTerms::default()).is_static_file(&headers(response)), is_static, "{path}");
+            assert_eq!(
+                Context::new(path, &headers(""), SiteTerms::default())
+                    .is_static_file(&headers(response)),
+                is_static,
+                "{path}"
+            );
         }
     }
 }

@@ -8,7 +8,8 @@ use gossip_cdn_schema::site::forwarding::{Override, is_from_proxy};
 
 use super::fields::{items, joined};
 
-/// The header in which nodes describe a request or a response to each other. No client or origin sees or sets it.
+/// The header in which nodes describe a request or a response to each other. No client or origin
+/// sees or sets it.
 pub(crate) const BETWEEN_NODES: HeaderName = HeaderName::from_static("gossip-cache");
 const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
 
@@ -53,29 +54,50 @@ pub(crate) fn end_to_end(headers: &HeaderMap) -> HeaderMap {
 
 /// The length of a body, if its message states one.
 pub(crate) fn stated_length(headers: &HeaderMap) -> Option<u64> {
-    let length = headers.get(header::CONTENT_LENGTH).filter(|_| !headers.contains_key(header::TRANSFER_ENCODING))?;
+    let length = headers
+        .get(header::CONTENT_LENGTH)
+        .filter(|_| !headers.contains_key(header::TRANSFER_ENCODING))?;
     length.to_str().ok()?.parse::<i64>().ok()?.try_into().ok()
 }
 
 /// The headers of a client's request as they go to the origin, without `Host`.
-pub(crate) fn for_origin(request: &HeaderMap, &Forwarded { name, host, client, is_https }: &Forwarded<'_>) -> HeaderMap {
+pub(crate) fn for_origin(
+    request: &HeaderMap,
+    &Forwarded {
+        name,
+        host,
+        client,
+        is_https,
+    }: &Forwarded<'_>,
+) -> HeaderMap {
     let mut headers = end_to_end(request);
     headers.retain(|name, _| !is_from_proxy(name.as_str()));
     if let Ok(host) = HeaderValue::try_from(host) {
         headers.insert(header::X_FORWARDED_HOST, host);
     }
-    headers.insert(header::X_FORWARDED_PROTO, HeaderValue::from_static(if is_https { "https" } else { "http" }));
+    headers.insert(
+        header::X_FORWARDED_PROTO,
+        HeaderValue::from_static(if is_https { "https" } else { "http" }),
+    );
     if let Ok(client) = HeaderValue::try_from(client.to_canonical().to_string()) {
         headers.insert(header::X_FORWARDED_FOR, client);
     }
     // HTTP/2 has a line for each cookie (RFC 9113 section 8.2.3).
-    let cookies: Vec<&[u8]> = headers.get_all(header::COOKIE).map(HeaderValue::as_bytes).collect();
-    if let Some(Ok(line)) = (cookies.len() > 1).then(|| HeaderValue::try_from(cookies.join(&b"; "[..]))) {
+    let cookies: Vec<&[u8]> = headers
+        .get_all(header::COOKIE)
+        .map(HeaderValue::as_bytes)
+        .collect();
+    if let Some(Ok(line)) =
+        (cookies.len() > 1).then(|| HeaderValue::try_from(cookies.join(&b"; "[..])))
+    {
         headers.insert(header::COOKIE, line);
     }
     // These are copied from the original, so that `Connection` cannot remove them.
     headers.remove(CDN_LOOP);
-    for value in request.get_all(CDN_LOOP).chain(&HeaderValue::try_from(name)) {
+    for value in request
+        .get_all(CDN_LOOP)
+        .chain(&HeaderValue::try_from(name))
+    {
         headers.append(CDN_LOOP, value.clone());
     }
     headers
@@ -86,11 +108,18 @@ pub(crate) fn remove_overrides(request: &mut HeaderMap) {
     request.retain(|name, _| Override::of(name.as_str()).is_none());
 }
 
-/// Whether a request may log in its whole connection, as NTLM and Negotiate do. An unknown scheme is assumed to.
+/// Whether a request may log in its whole connection, as NTLM and Negotiate do. An unknown scheme
+/// is assumed to.
 pub(crate) fn may_bind_connection(request: &HeaderMap) -> bool {
     request.get_all(header::AUTHORIZATION).any(|value| {
-        let scheme = value.as_bytes().split(|byte| *byte == b' ').next().unwrap_or_default();
-        !STATELESS_SCHEMES.iter().any(|known| known.as_bytes().eq_ignore_ascii_case(scheme))
+        let scheme = value
+            .as_bytes()
+            .split(|byte| *byte == b' ')
+            .next()
+            .unwrap_or_default();
+        !STATELESS_SCHEMES
+            .iter()
+            .any(|known| known.as_bytes().eq_ignore_ascii_case(scheme))
     })
 }
 
@@ -99,17 +128,24 @@ pub(crate) fn is_loop(request: &HeaderMap, name: &str) -> bool {
     items(&joined(request, CDN_LOOP).unwrap_or_default()).any(|item| item == name)
 }
 
-/// Whether a request asks for a WebSocket. No other protocol is passed on, because the cache could not see the requests
-/// in it.
+/// Whether a request asks for a WebSocket. No other protocol is passed on, because the cache could
+/// not see the requests in it.
 pub(crate) fn is_websocket(request: &HeaderMap) -> bool {
-    request.get(header::UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
+    request
+        .get(header::UPGRADE)
+        .is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
 /// Makes a redirect to the origin's own address relative, so that the client stays with the cache.
 pub(crate) fn hide_origin(response: &mut HeaderMap, origin: &str) {
-    let path = response.get(header::LOCATION).and_then(|location| location.to_str().ok()?.strip_prefix(origin));
+    let path = response
+        .get(header::LOCATION)
+        .and_then(|location| location.to_str().ok()?.strip_prefix(origin));
     // With a second slash, the path would name another host.
-    let path = path.filter(|path| path.strip_prefix('/').is_some_and(|rest| !rest.starts_with(['/', '\\', '\t'])));
+    let path = path.filter(|path| {
+        path.strip_prefix('/')
+            .is_some_and(|rest| !rest.starts_with(['/', '\\', '\t']))
+    });
     if let Some(Ok(path)) = path.map(HeaderValue::try_from) {
         response.insert(header::LOCATION, path);
     }
@@ -121,30 +157,51 @@ mod tests {
     use crate::rules::examples::headers;
 
     fn forwarded(lines: &str) -> Vec<String> {
-        let all =
-            for_origin(&headers(lines), &Forwarded { name: "a.test", host: "a.test:81", client: [192, 0, 2, 1].into(), is_https: false });
-        let mut lines: Vec<_> = all.iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
+        let all = for_origin(
+            &headers(lines),
+            &Forwarded {
+                name: "a.test",
+                host: "a.test:81",
+                client: [192, 0, 2, 1].into(),
+                is_https: false,
+            },
+        );
+        let mut lines: Vec<_> = all
+            .iter()
+            .map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()))
+            .collect();
         lines.sort();
         lines
     }
 
     #[test]
     fn a_client_neither_sets_nor_removes_the_headers_of_the_cache() {
-        let own = ["cdn-loop: a.test", "x-forwarded-for: 192.0.2.1", "x-forwarded-host: a.test:81", "x-forwarded-proto: http"];
+        let own = [
+            "cdn-loop: a.test",
+            "x-forwarded-for: 192.0.2.1",
+            "x-forwarded-host: a.test:81",
+            "x-forwarded-proto: http",
+        ];
         for lines in [
             "host: b|forwarded: host=b|x-forwarded-host: b|x-forwarded-port: 1|x_forwarded_host: b",
-            "true-client-ip: b|cf-connecting-ip: b|client-ip: b|fastly-client-ip: b|x-real-ip: b|client_ip: b|x.real.ip: b|gossip-cache: b",
-            "connection: x-forwarded-host, cdn-loop, mine|mine: 1|te: trailers|upgrade: b|content-length: 0",
+            "true-client-ip: b|cf-connecting-ip: b|client-ip: b|fastly-client-ip: b|x-real-ip: \
+             b|client_ip: b|x.real.ip: b|gossip-cache: b",
+            "connection: x-forwarded-host, cdn-loop, mine|mine: 1|te: trailers|upgrade: \
+             b|content-length: 0",
         ] {
             assert_eq!(forwarded(lines), own, "{lines}");
         }
         assert_eq!(forwarded("cookie: a=1|cookie: b=2")[1], "cookie: a=1; b=2");
-        assert!(is_loop(&headers("cdn-loop: other, a.test"), "a.test") && !is_loop(&headers("cdn-loop: other"), "a.test"));
+        assert!(
+            is_loop(&headers("cdn-loop: other, a.test"), "a.test")
+                && !is_loop(&headers("cdn-loop: other"), "a.test")
+        );
     }
 
     #[test]
     fn overrides_are_matched_by_their_whole_names() {
-        let mut overrides = headers("x-original-url: /b|x_rewrite_url: /b|x-http-method-override: PUT|x-host: b");
+        let mut overrides =
+            headers("x-original-url: /b|x_rewrite_url: /b|x-http-method-override: PUT|x-host: b");
         remove_overrides(&mut overrides);
         assert!(overrides.is_empty());
         let mut others = headers("x-original-filename: a|x-hostname: b|x-hosted-zone: c");
@@ -157,17 +214,33 @@ mod tests {
         for lines in ["", "authorization: Basic YQ==", "authorization: bearer a"] {
             assert!(!may_bind_connection(&headers(lines)), "{lines}");
         }
-        for value in ["NTLM a", "negotiate a", "Unheard-Of a", "a", "Basic YQ==|authorization: NTLM a"] {
-            assert!(may_bind_connection(&headers(&format!("authorization: {value}"))), "{value}");
+        for value in [
+            "NTLM a",
+            "negotiate a",
+            "Unheard-Of a",
+            "a",
+            "Basic YQ==|authorization: NTLM a",
+        ] {
+            assert!(
+                may_bind_connection(&headers(&format!("authorization: {value}"))),
+                "{value}"
+            );
         }
     }
 
     #[test]
     fn only_a_redirect_to_the_origin_itself_becomes_relative() {
-        for (location, result) in [("http://o/a/", Some("/a/")), ("http://other/a", None), ("http://o//a", None)] {
+        for (location, result) in [
+            ("http://o/a/", Some("/a/")),
+            ("http://other/a", None),
+            ("http://o//a", None),
+        ] {
             let mut response = headers(&format!("location: {location}"));
             hide_origin(&mut response, "http://o");
-            assert_eq!(response.get(header::LOCATION).unwrap(), result.unwrap_or(location));
+            assert_eq!(
+                response.get(header::LOCATION).unwrap(),
+                result.unwrap_or(location)
+            );
         }
     }
 }

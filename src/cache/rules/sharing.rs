@@ -1,6 +1,7 @@
 //! Decides whether a visitor's request may be shared, and what is left out of it for that.
 //!
-//! Whatever leaves the key leaves the request too. Otherwise a visitor could change a response that others get.
+//! Whatever leaves the key leaves the request too. Otherwise a visitor could change a response that
+//! others get.
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderMap};
@@ -49,20 +50,31 @@ impl Sharing<'_> {
         }
         let cookies = joined(request, header::COOKIE);
         // Some servers separate cookies by commas or spaces too.
-        let mut names = cookies.iter().flat_map(|line| line.split([';', ',', ' ', '\t'])).filter_map(|cookie| cookie.split('=').next());
-        if let Some(name) = self.private_cookies.and_then(|private| names.find(|name| is_listed(private, name))) {
+        let mut names = cookies
+            .iter()
+            .flat_map(|line| line.split([';', ',', ' ', '\t']))
+            .filter_map(|cookie| cookie.split('=').next());
+        if let Some(name) = self
+            .private_cookies
+            .and_then(|private| names.find(|name| is_listed(private, name)))
+        {
             return Plan::Bypass(format!("it has the private cookie {name}"));
         }
         let has_telling_cookies = cookies.is_some() && self.private_cookies.is_none() && !is_mirror;
         if request.contains_key(header::AUTHORIZATION) || has_telling_cookies && !is_static(path) {
             return Plan::AsItCame;
         }
-        let drops_cookies = cookies.is_some() && (has_telling_cookies || self.private_cookies.is_some());
+        let drops_cookies =
+            cookies.is_some() && (has_telling_cookies || self.private_cookies.is_some());
         let shorter = without_parameters(path, self.ignore_query);
         if shorter.is_none() && !drops_cookies || storing::forbids_storing(request) {
             return Plan::AsItCame;
         }
-        Plan::Trial(Trial { path: shorter.unwrap_or_else(|| path.to_owned()), drops_cookies, is_guess: has_telling_cookies })
+        Plan::Trial(Trial {
+            path: shorter.unwrap_or_else(|| path.to_owned()),
+            drops_cookies,
+            is_guess: has_telling_cookies,
+        })
     }
 }
 
@@ -82,11 +94,18 @@ pub fn without_parameters(path: &str, listed: &[String]) -> Option<String> {
         return None;
     }
     let kept = Vec::from_iter(query.split('&').filter(|pair| !is_ignored(pair)));
-    Some(if kept.is_empty() { path.to_owned() } else { format!("{path}?{}", kept.join("&")) })
+    Some(if kept.is_empty() {
+        path.to_owned()
+    } else {
+        format!("{path}?{}", kept.join("&"))
+    })
 }
 
 fn is_listed(patterns: &[String], name: &str) -> bool {
-    !name.is_empty() && patterns.iter().any(|pattern| matches_wildcards(pattern, name))
+    !name.is_empty()
+        && patterns
+            .iter()
+            .any(|pattern| matches_wildcards(pattern, name))
 }
 
 #[cfg(test)]
@@ -97,21 +116,68 @@ mod tests {
     #[test]
     fn only_what_a_rule_or_an_extension_allows_is_left_out_of_a_request() {
         let (private, ignored) = (["session*".to_owned()], ["utm_*".to_owned()]);
-        let ruled = Sharing { bypass: false, private_cookies: Some(&private), ignore_query: &ignored };
-        let only_query = Sharing { private_cookies: None, ..ruled };
-        let trial = |path: &str, drops_cookies, is_guess| Plan::Trial(Trial { path: path.into(), drops_cookies, is_guess });
+        let ruled = Sharing {
+            bypass: false,
+            private_cookies: Some(&private),
+            ignore_query: &ignored,
+        };
+        let only_query = Sharing {
+            private_cookies: None,
+            ..ruled
+        };
+        let trial = |path: &str, drops_cookies, is_guess| {
+            Plan::Trial(Trial {
+                path: path.into(),
+                drops_cookies,
+                is_guess,
+            })
+        };
         for (sharing, path, request, plan) in [
             (Sharing::default(), "/a.css", "", Plan::AsItCame),
-            (Sharing::default(), "/a.css?utm_x", "cookie: a=1", trial("/a.css?utm_x", true, true)),
-            (Sharing::default(), "/a.css", "cookie: a=1|authorization: Basic a", Plan::AsItCame),
+            (
+                Sharing::default(),
+                "/a.css?utm_x",
+                "cookie: a=1",
+                trial("/a.css?utm_x", true, true),
+            ),
+            (
+                Sharing::default(),
+                "/a.css",
+                "cookie: a=1|authorization: Basic a",
+                Plan::AsItCame,
+            ),
             (Sharing::default(), "/a.pdf", "cookie: a=1", Plan::AsItCame),
             (only_query, "/?utm_x=1", "cookie: a=1", Plan::AsItCame),
-            (only_query, "/?p=1&utm_x=1&q", "", trial("/?p=1&q", false, false)),
-            (ruled, "/?utm_x=1", "cookie: _ga=session", trial("/", true, false)),
-            (ruled, "/a.css", "cookie: a=1; session_2=b", Plan::Bypass("it has the private cookie session_2".into())),
-            (ruled, "/", "cookie: a=1|cache-control: no-store", Plan::AsItCame),
+            (
+                only_query,
+                "/?p=1&utm_x=1&q",
+                "",
+                trial("/?p=1&q", false, false),
+            ),
+            (
+                ruled,
+                "/?utm_x=1",
+                "cookie: _ga=session",
+                trial("/", true, false),
+            ),
+            (
+                ruled,
+                "/a.css",
+                "cookie: a=1; session_2=b",
+                Plan::Bypass("it has the private cookie session_2".into()),
+            ),
+            (
+                ruled,
+                "/",
+                "cookie: a=1|cache-control: no-store",
+                Plan::AsItCame,
+            ),
         ] {
-            assert_eq!(sharing.plan(path, &headers(request), false), plan, "{path} {request}");
+            assert_eq!(
+                sharing.plan(path, &headers(request), false),
+                plan,
+                "{path} {request}"
+            );
         }
     }
 }

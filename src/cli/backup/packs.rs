@@ -1,4 +1,5 @@
-//! The format of a backup at another S3 server (proposal 0067). Every object is a file of age (age-encryption.org/v1).
+//! The format of a backup at another S3 server (proposal 0067). Every object is a file of age
+//! (age-encryption.org/v1).
 //!
 //! ```text
 //! PREFIX/index.age         the manifest and the packs of the last run that came to its end
@@ -20,7 +21,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::client::{chunk, collect};
 use crate::error::CommandError;
-use crate::remote::{Region, RemoteServer, S3Error, children, header, parse_xml, text_of, with_retries};
+use crate::remote::{
+    Region, RemoteServer, S3Error, children, header, parse_xml, text_of, with_retries,
+};
 
 pub(super) const INDEX: &str = "index.age";
 pub(super) const PREVIOUS: &str = "previous.age";
@@ -61,11 +64,27 @@ pub(super) fn data_name(hash: ContentHash) -> String {
 impl Repository {
     pub(super) fn new(url: &str, region: Region) -> Result<Self, CommandError> {
         let parts = Vec::from_iter(url.trim_end_matches('/').splitn(5, '/'));
-        let [scheme @ ("http:" | "https:"), "", host, bucket, ref prefix @ ..] = parts[..] else {
-            return Err(CommandError::Usage("write the place of the backup as https://HOST/BUCKET/PREFIX".to_owned()));
+        let [
+            scheme @ ("http:" | "https:"),
+            "",
+            host,
+            bucket,
+            ref prefix @ ..,
+        ] = parts[..]
+        else {
+            return Err(CommandError::Usage(
+                "write the place of the backup as https://HOST/BUCKET/PREFIX".to_owned(),
+            ));
         };
-        let prefix = prefix.first().map(|prefix| format!("{prefix}/")).unwrap_or_default();
-        Ok(Self { server: RemoteServer::new(&format!("{scheme}//{host}"), region)?, bucket: bucket.to_owned(), prefix })
+        let prefix = prefix
+            .first()
+            .map(|prefix| format!("{prefix}/"))
+            .unwrap_or_default();
+        Ok(Self {
+            server: RemoteServer::new(&format!("{scheme}//{host}"), region)?,
+            bucket: bucket.to_owned(),
+            prefix,
+        })
     }
 
     pub(super) fn path(&self, name: &str) -> String {
@@ -75,15 +94,25 @@ impl Repository {
     /// `None` if there is no such object.
     pub(super) async fn get(&self, name: &str) -> Result<Option<Bytes>, S3Error> {
         let attempt = async || {
-            let mut response = self.server.send(Method::Get, &self.path(name), &[], &[], Bytes::new()).await?;
+            let mut response = self
+                .server
+                .send(Method::Get, &self.path(name), &[], &[], Bytes::new())
+                .await?;
             let mut body = BytesMut::new();
             while body.len() <= MAX_OBJECT
                 && let Some(bytes) = chunk(&mut response).await?
             {
                 body.extend_from_slice(&bytes);
             }
-            let is_whole = header(&response, "content-length").is_none_or(|length| length.parse() == Ok(body.len()));
-            if is_whole { Ok(body.freeze()) } else { Err(S3Error::other(format!("the download of {name} was cut short"))) }
+            let is_whole = header(&response, "content-length")
+                .is_none_or(|length| length.parse() == Ok(body.len()));
+            if is_whole {
+                Ok(body.freeze())
+            } else {
+                Err(S3Error::other(format!(
+                    "the download of {name} was cut short"
+                )))
+            }
         };
         match with_retries(attempt).await {
             Err(error) if error.is_any(&[404]) => Ok(None),
@@ -93,24 +122,49 @@ impl Repository {
 
     /// `None` if the object is missing or damaged.
     pub(super) async fn get_data(&self, hash: ContentHash) -> Result<Option<Bytes>, S3Error> {
-        Ok(self.get(&data_name(hash)).await?.filter(|bytes| ContentHash::of(bytes) == hash))
+        Ok(self
+            .get(&data_name(hash))
+            .await?
+            .filter(|bytes| ContentHash::of(bytes) == hash))
     }
 
     pub(super) async fn put(&self, name: &str, body: Bytes) -> Result<(), S3Error> {
         // The signature does not cover the body, and a bucket with object lock demands a checksum.
         let mut crc = flate2::Crc::new();
         crc.update(&body);
-        self.change(Method::Put, name, &[("x-amz-checksum-crc32", &STANDARD.encode(crc.sum().to_be_bytes()))], body).await
+        self.change(
+            Method::Put,
+            name,
+            &[(
+                "x-amz-checksum-crc32",
+                &STANDARD.encode(crc.sum().to_be_bytes()),
+            )],
+            body,
+        )
+        .await
     }
 
     pub(super) async fn delete(&self, name: &str) -> Result<(), S3Error> {
         self.change(Method::Delete, name, &[], Bytes::new()).await
     }
 
-    async fn change(&self, method: Method, name: &str, headers: &[(&str, &str)], body: Bytes) -> Result<(), S3Error> {
-        with_retries(async || Ok(collect(self.server.send(method, &self.path(name), &[], headers, body.clone()).await?).await?))
-            .await
-            .map(drop)
+    async fn change(
+        &self,
+        method: Method,
+        name: &str,
+        headers: &[(&str, &str)],
+        body: Bytes,
+    ) -> Result<(), S3Error> {
+        with_retries(async || {
+            Ok(collect(
+                self.server
+                    .send(method, &self.path(name), &[], headers, body.clone())
+                    .await?,
+            )
+            .await?)
+        })
+        .await
+        .map(drop)
     }
 
     /// The hashes of all objects with data.
@@ -120,11 +174,21 @@ impl Repository {
         let mut cursor: Option<String> = None;
         loop {
             let mut query = vec![("list-type", "2"), ("prefix", prefix.as_str())];
-            query.extend(cursor.as_deref().map(|cursor| ("continuation-token", cursor)));
+            query.extend(
+                cursor
+                    .as_deref()
+                    .map(|cursor| ("continuation-token", cursor)),
+            );
             let body = self.server.read(&self.bucket, &query).await?;
             let page = parse_xml(&body)?;
-            let keys = children(page.root_element(), "Contents").filter_map(|entry| text_of(entry, "Key"));
-            hashes.extend(keys.filter_map(|key| key.strip_prefix(&prefix)?.strip_suffix(".age")?.parse::<ContentHash>().ok()));
+            let keys =
+                children(page.root_element(), "Contents").filter_map(|entry| text_of(entry, "Key"));
+            hashes.extend(keys.filter_map(|key| {
+                key.strip_prefix(&prefix)?
+                    .strip_suffix(".age")?
+                    .parse::<ContentHash>()
+                    .ok()
+            }));
             cursor = text_of(page.root_element(), "NextContinuationToken").map(str::to_owned);
             if cursor.is_none() {
                 return Ok(hashes);
@@ -133,19 +197,30 @@ impl Repository {
     }
 }
 
-pub(super) fn encrypt(recipients: &[Box<dyn age::Recipient>], plain: &[u8]) -> Result<Bytes, CommandError> {
+pub(super) fn encrypt(
+    recipients: &[Box<dyn age::Recipient>],
+    plain: &[u8],
+) -> Result<Bytes, CommandError> {
     let encrypt = || {
-        let encryptor = age::Encryptor::with_recipients(recipients.iter().map(Box::as_ref)).map_err(std::io::Error::other)?;
+        let encryptor = age::Encryptor::with_recipients(recipients.iter().map(Box::as_ref))
+            .map_err(std::io::Error::other)?;
         let mut writer = encryptor.wrap_output(Vec::new())?;
         writer.write_all(plain)?;
         writer.finish()
     };
-    encrypt().map(Bytes::from).map_err(|error| CommandError::Failed(format!("cannot encrypt the backup: {error}")))
+    encrypt()
+        .map(Bytes::from)
+        .map_err(|error| CommandError::Failed(format!("cannot encrypt the backup: {error}")))
 }
 
 /// `None` if it is for another key, or damaged.
 pub(super) fn decrypt(identities: &[&dyn age::Identity], encrypted: &[u8]) -> Option<Vec<u8>> {
     let mut plain = Vec::new();
-    age::Decryptor::new_buffered(encrypted).ok()?.decrypt(identities.iter().copied()).ok()?.read_to_end(&mut plain).ok()?;
+    age::Decryptor::new_buffered(encrypted)
+        .ok()?
+        .decrypt(identities.iter().copied())
+        .ok()?
+        .read_to_end(&mut plain)
+        .ok()?;
     Some(plain)
 }

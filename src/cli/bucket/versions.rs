@@ -1,4 +1,5 @@
-//! `bucket set` and `bucket restore`: keeps the versions of a bucket's objects, and puts a folder back to an earlier time.
+//! `bucket set` and `bucket restore`: keeps the versions of a bucket's objects, and puts a folder
+//! back to an earlier time.
 
 use awc::http::Method;
 use clap::Args;
@@ -21,7 +22,8 @@ pub(super) struct SetArgs {
     /// Bucket name
     #[arg(value_parser = name)]
     bucket: String,
-    /// Keep overwritten and deleted files for this long, such as 30d, or "forever". "off" keeps no further versions
+    /// Keep overwritten and deleted files for this long, such as 30d, or "forever". "off" keeps no
+    /// further versions
     #[arg(long, value_name = "DAYS")]
     keep_versions: Option<String>,
     /// Refuse object locks that last longer than this, such as 90d. "none" removes the limit
@@ -30,7 +32,8 @@ pub(super) struct SetArgs {
     /// Whether a key that may upload may also make its objects public, with the ACL public-read
     #[arg(long, value_name = "true|false")]
     public_uploads: Option<bool>,
-    /// Whether the ACL of an S3 upload is accepted and has no effect, as at MinIO. Existing files do not change
+    /// Whether the ACL of an S3 upload is accepted and has no effect, as at MinIO. Existing files
+    /// do not change
     #[arg(long, value_name = "true|false")]
     ignore_acls: Option<bool>,
     /// Whether new files are compressed on disk, if that saves space
@@ -46,7 +49,8 @@ pub(super) struct RestoreArgs {
     /// Bucket or folder to put back
     #[arg(value_name = "BUCKET[/FOLDER]")]
     folder: KeyRef,
-    /// The time to go back to: "2026-12-24 18:00" in local time, or with an offset such as 2026-12-24T17:00Z
+    /// The time to go back to: "2026-12-24 18:00" in local time, or with an offset such as
+    /// 2026-12-24T17:00Z
     #[arg(long, value_name = "TIME", value_parser = time)]
     at: Timestamp,
     /// Only say how many files would change
@@ -57,16 +61,26 @@ pub(super) struct RestoreArgs {
 }
 
 fn time(text: &str) -> Result<Timestamp, jiff::Error> {
-    text.parse().or_else(|_| TimeZone::system().to_timestamp(text.parse::<DateTime>()?))
+    text.parse()
+        .or_else(|_| TimeZone::system().to_timestamp(text.parse::<DateTime>()?))
 }
 
 pub(super) async fn set(screen: &Screen, arguments: SetArgs) -> Result<(), CommandError> {
     let settings = [
         ("keep_versions", arguments.keep_versions),
         ("max_retention", arguments.max_retention),
-        ("public_uploads", arguments.public_uploads.map(|allowed| allowed.to_string())),
-        ("ignore_acls", arguments.ignore_acls.map(|ignores| ignores.to_string())),
-        ("compression", arguments.compression.map(|is_on| is_on.to_string())),
+        (
+            "public_uploads",
+            arguments.public_uploads.map(|allowed| allowed.to_string()),
+        ),
+        (
+            "ignore_acls",
+            arguments.ignore_acls.map(|ignores| ignores.to_string()),
+        ),
+        (
+            "compression",
+            arguments.compression.map(|is_on| is_on.to_string()),
+        ),
     ];
     let bucket = show_or_change(screen, arguments.connection, &arguments.bucket, &settings).await?;
     screen.show(
@@ -82,23 +96,44 @@ pub(super) async fn set(screen: &Screen, arguments: SetArgs) -> Result<(), Comma
     )
 }
 
-pub(super) async fn restore(screen: &Screen, RestoreArgs { folder, at, dry_run, connection }: RestoreArgs) -> Result<(), CommandError> {
+pub(super) async fn restore(
+    screen: &Screen,
+    RestoreArgs {
+        folder,
+        at,
+        dry_run,
+        connection,
+    }: RestoreArgs,
+) -> Result<(), CommandError> {
     let client = connection.client().await?;
     let path = format!("/-/buckets/{}/restore", folder.bucket);
     let mut after = Some(String::new());
     let mut restored = 0;
     let mut deleted = 0;
     while after.is_some() {
-        let query =
-            [("prefix", Some(folder.prefix())), ("at", Some(at.to_string())), ("after", after), ("dry_run", Some(dry_run.to_string()))];
-        let step: RestoreResponse = client.change(Method::POST, &with_query(&path, &query)).await?;
+        let query = [
+            ("prefix", Some(folder.prefix())),
+            ("at", Some(at.to_string())),
+            ("after", after),
+            ("dry_run", Some(dry_run.to_string())),
+        ];
+        let step: RestoreResponse = client
+            .change(Method::POST, &with_query(&path, &query))
+            .await?;
         restored += step.restored;
         deleted += step.deleted;
         after = step.next;
     }
-    let [restore, delete] = if dry_run { ["would restore", "delete"] } else { ["restored", "deleted"] };
+    let [restore, delete] = if dry_run {
+        ["would restore", "delete"]
+    } else {
+        ["restored", "deleted"]
+    };
     screen.show(
         &json!({ "at": at.to_string(), "restored": restored, "deleted": deleted }),
-        &format!("back to {at}: {restore} {}, and {delete} {deleted} that did not exist then", counted(restored, "file")),
+        &format!(
+            "back to {at}: {restore} {}, and {delete} {deleted} that did not exist then",
+            counted(restored, "file")
+        ),
     )
 }

@@ -1,6 +1,7 @@
 //! Finds the node on this machine, so that commands there work on whichever port it listens.
 //!
-//! A container has the node's settings in its environment, and the systemd service has them in a file.
+//! A container has the node's settings in its environment, and the systemd service has them in a
+//! file.
 
 use std::fs;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -12,31 +13,50 @@ const SERVICE_SETTINGS: &str = "/etc/gossip-cdn/node.env";
 /// Where a node without settings listens.
 const DEFAULT_URL: &str = "http://127.0.0.1:7701";
 
-/// The base URL of the node on this machine. A node with a certificate accepts plain HTTP from there too.
+/// The base URL of the node on this machine. A node with a certificate accepts plain HTTP from
+/// there too.
 pub(super) fn url() -> String {
     let of_service = |name: &str| value_in(&fs::read_to_string(SERVICE_SETTINGS).ok()?, name);
-    listen(variable).or_else(|| listen(of_service)).as_deref().and_then(url_of).unwrap_or_else(|| DEFAULT_URL.to_owned())
+    listen(variable)
+        .or_else(|| listen(of_service))
+        .as_deref()
+        .and_then(url_of)
+        .unwrap_or_else(|| DEFAULT_URL.to_owned())
 }
 
-/// The address that a node with these variables listens on, if they or its configuration file set one.
+/// The address that a node with these variables listens on, if they or its configuration file set
+/// one.
 fn listen(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
     variable("GOSSIP_CDN_LISTEN").or_else(|| {
-        let config: toml::Table = fs::read_to_string(variable("GOSSIP_CDN_CONFIG")?).ok()?.parse().ok()?;
+        let config: toml::Table = fs::read_to_string(variable("GOSSIP_CDN_CONFIG")?)
+            .ok()?
+            .parse()
+            .ok()?;
         Some(config.get("listen")?.as_str()?.to_owned())
     })
 }
 
 /// The value of a variable in an environment file. As in systemd, the last assignment counts.
 fn value_in(file: &str, name: &str) -> Option<String> {
-    let (_, value) = file.lines().filter_map(|line| line.split_once('=')).rfind(|(key, _)| key.trim() == name)?;
+    let (_, value) = file
+        .lines()
+        .filter_map(|line| line.split_once('='))
+        .rfind(|(key, _)| key.trim() == name)?;
     Some(value.trim().trim_matches(['"', '\'']).to_owned())
 }
 
 /// The URL that leads to a listening address. Port 0 does not tell where the node is.
 fn url_of(listen: &str) -> Option<String> {
-    let mut address = listen.parse().ok().filter(|address: &SocketAddr| address.port() != 0)?;
+    let mut address = listen
+        .parse()
+        .ok()
+        .filter(|address: &SocketAddr| address.port() != 0)?;
     if address.ip().is_unspecified() {
-        address.set_ip(if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
+        address.set_ip(if address.is_ipv4() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            Ipv6Addr::LOCALHOST.into()
+        });
     }
     Some(format!("http://{address}"))
 }
@@ -60,10 +80,20 @@ mod tests {
     #[test]
     fn the_variable_takes_precedence_over_the_configuration_file() {
         let config = tempfile::NamedTempFile::new().unwrap();
-        fs::write(&config, "name = 'a'\nlisten = '0.0.0.0:1' # all addresses\n").unwrap();
-        for (more, address) in [("", "0.0.0.0:1"), ("GOSSIP_CDN_LISTEN=0.0.0.0:2", "0.0.0.0:2")] {
+        fs::write(
+            &config,
+            "name = 'a'\nlisten = '0.0.0.0:1' # all addresses\n",
+        )
+        .unwrap();
+        for (more, address) in [
+            ("", "0.0.0.0:1"),
+            ("GOSSIP_CDN_LISTEN=0.0.0.0:2", "0.0.0.0:2"),
+        ] {
             let file = format!("GOSSIP_CDN_CONFIG={}\n{more}", config.path().display());
-            assert_eq!(listen(|name| value_in(&file, name)).as_deref(), Some(address));
+            assert_eq!(
+                listen(|name| value_in(&file, name)).as_deref(),
+                Some(address)
+            );
         }
     }
 

@@ -26,10 +26,17 @@ pub(crate) struct Logins {
 
 impl Logins {
     pub(crate) fn load() -> Result<Self, CommandError> {
-        let Some(file) = file() else { return Ok(Self::default()) };
+        let Some(file) = file() else {
+            return Ok(Self::default());
+        };
         match fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
             // Service accounts often have no home folder, or inherit that of another user.
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::PermissionDenied) => {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::PermissionDenied
+                ) =>
+            {
                 Ok(Self::default())
             }
             read => read.map_err(|error| CommandError::of_file("read", &file, &error)),
@@ -41,21 +48,38 @@ impl Logins {
     }
 
     pub(crate) fn save(&self) -> Result<PathBuf, CommandError> {
-        let file = file().ok_or_else(|| CommandError::Failed("cannot save the login: set HOME or XDG_CONFIG_HOME".into()))?;
-        self.write(&file).map_err(|error| CommandError::of_file("write", &file, &error))?;
+        let file = file().ok_or_else(|| {
+            CommandError::Failed("cannot save the login: set HOME or XDG_CONFIG_HOME".into())
+        })?;
+        self.write(&file)
+            .map_err(|error| CommandError::of_file("write", &file, &error))?;
         Ok(file)
     }
 
     /// Replaces the file atomically with one that only this user can read.
     fn write(&self, file: &Path) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o700).create(file.parent().unwrap_or(file))?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(file.parent().unwrap_or(file))?;
         let text = serde_json::to_string_pretty(self)? + "\n";
-        replace(file, &file.with_extension(std::process::id().to_string()), text.as_bytes()).map(drop)
+        replace(
+            file,
+            &file.with_extension(std::process::id().to_string()),
+            text.as_bytes(),
+        )
+        .map(drop)
     }
 }
 
 /// The file's place according to the XDG Base Directory Specification.
 fn file() -> Option<PathBuf> {
-    let configured = variable("XDG_CONFIG_HOME").map(PathBuf::from).filter(|folder| folder.is_absolute());
-    Some(configured.or_else(|| Some(Path::new(&variable("HOME")?).join(".config")))?.join("gossip-cdn/credentials.json"))
+    let configured = variable("XDG_CONFIG_HOME")
+        .map(PathBuf::from)
+        .filter(|folder| folder.is_absolute());
+    Some(
+        configured
+            .or_else(|| Some(Path::new(&variable("HOME")?).join(".config")))?
+            .join("gossip-cdn/credentials.json"),
+    )
 }

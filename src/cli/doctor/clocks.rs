@@ -10,40 +10,60 @@ use crate::screen::printable;
 
 const CHECK: &str = "time";
 const REMEDY: &str = "synchronise the clocks of all nodes, for example with NTP";
-const CONFIRM: &str = "correct any wrong clock, and start the nodes that are down; if the time is right and this remains, run \
-                       `gossip-cdn data confirm-time` at this node";
+const CONFIRM: &str = "correct any wrong clock, and start the nodes that are down; if the time is \
+                       right and this remains, run `gossip-cdn data confirm-time` at this node";
 
 pub(super) fn check(time: &TimeStatus, known: &Members) -> Vec<Finding> {
-    let reference = if time.source == TimeSource::Network { "the network's time" } else { "this node's clock" };
+    let reference = if time.source == TimeSource::Network {
+        "the network's time"
+    } else {
+        "this node's clock"
+    };
     let mut findings = Vec::new();
     for (id, seconds) in &time.wrong_clocks {
-        let name = known.members.iter().find(|member| member.id == *id).map_or(id, |member| &member.address);
+        let name = known
+            .members
+            .iter()
+            .find(|member| member.id == *id)
+            .map_or(id, |member| &member.address);
         let distance = humantime::format_duration(Duration::from_secs(seconds.unsigned_abs()));
         let direction = if *seconds > 0 { "ahead of" } else { "behind" };
-        findings.push(Finding::fault(CHECK, format!("the clock of {} is {distance} {direction} {reference}", printable(name)), REMEDY));
+        findings.push(Finding::fault(
+            CHECK,
+            format!(
+                "the clock of {} is {distance} {direction} {reference}",
+                printable(name)
+            ),
+            REMEDY,
+        ));
     }
     match time.source {
         TimeSource::Network | TimeSource::Own | TimeSource::Measuring => {}
         TimeSource::Jumped => findings.push(Finding::warning(
             CHECK,
-            "the clock of this node has jumped, so nothing expires and no retention ends for an hour",
-            "correct the clock within that hour; if it is right, `gossip-cdn data confirm-time` ends the pause",
+            "the clock of this node has jumped, so nothing expires and no retention ends for an \
+             hour",
+            "correct the clock within that hour; if it is right, `gossip-cdn data confirm-time` \
+             ends the pause",
         )),
         TimeSource::Unconfirmed => findings.push(Finding::fault(
             CHECK,
-            "the clock of the only voter has jumped, or the node was off for a day or more, so nothing expires and no retention ends",
+            "the clock of the only voter has jumped, or the node was off for a day or more, so \
+             nothing expires and no retention ends",
             CONFIRM,
         )),
         TimeSource::Disputed => findings.push(Finding::fault(
             CHECK,
-            "the clocks have disagreed, and too few of them confirm the time, so nothing expires, and no retention begins or ends",
+            "the clocks have disagreed, and too few of them confirm the time, so nothing expires, \
+             and no retention begins or ends",
             CONFIRM,
         )),
         // Without a wrong clock, voters are missing, and other checks say so.
         TimeSource::Unknown if findings.is_empty() => {}
         TimeSource::Unknown => findings.push(Finding::fault(
             CHECK,
-            "no majority of the voters agrees on the time, so nothing expires, and no retention begins or ends",
+            "no majority of the voters agrees on the time, so nothing expires, and no retention \
+             begins or ends",
             REMEDY,
         )),
     }

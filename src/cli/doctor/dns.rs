@@ -19,8 +19,19 @@ pub(super) async fn check(client: &Client) -> Vec<Finding> {
         Err(error) => return vec![Finding::unknown("dns", error.to_string())],
     };
     if problems.is_empty() && !domains.is_empty() {
-        return vec![Finding::fine("dns", format!("the nodes are the name servers of {}, and all sites lead there", domains.join(", ")))];
+        return vec![Finding::fine(
+            "dns",
+            format!(
+                "the nodes are the name servers of {}, and all sites lead there",
+                domains.join(", ")
+            ),
+        )];
     }
-    let warning = |DnsProblem { detail, remedy, records }| Finding::warning("dns", detail, [vec![remedy], records].concat().join("\n"));
+    let warning =
+        |DnsProblem {
+             detail,
+             remedy,
+             records,
+         }| Finding::warning("dns", detail, [vec![remedy], records].concat().join("\n"));
     problems.into_iter().map(warning).collect()
 }

@@ -1,4 +1,5 @@
-//! The checks of readiness: whether the node is fit to serve, and whether the other nodes of its owner say that they are.
+//! The checks of readiness: whether the node is fit to serve, and whether the other nodes of its
+//! owner say that they are.
 
 use gossip_cdn_schema::map::Map;
 use gossip_cdn_schema::members::{MemberResponse, MemberStatus, Members};
@@ -16,7 +17,9 @@ const CHECK: &str = "ready";
 async fn ask(client: &Client, path: &str) -> Result<Option<(Unreadiness, String)>, CommandError> {
     let response = client.answer(client.read(path).send()).await?;
     let (status, body) = (response.status(), collect(response).await?);
-    let state = client.parse::<ReadinessProblem>(&body).map_or(Unreadiness::Other, |problem| problem.state());
+    let state = client
+        .parse::<ReadinessProblem>(&body)
+        .map_or(Unreadiness::Other, |problem| problem.state());
     Ok((!status.is_success()).then(|| (state, explain(status, &body))))
 }
 
@@ -28,47 +31,89 @@ pub(super) async fn check(client: &Client) -> Finding {
         Err(error) => (U::Other, error.to_string()),
     };
     match state {
-        U::WaitingForPeers => Finding::fault(CHECK, detail, "start the other nodes, and give all the same secret and the same --peers"),
-        U::SecondNetwork => Finding::fault(CHECK, detail, "see \"If a node without peers loses its disk\" in docs/failures.md"),
-        U::CatchingUp | U::TakingOver => Finding::warning(CHECK, detail, "wait: the node becomes ready by itself"),
-        U::Draining => Finding::warning(CHECK, detail, "stop the node when `gossip-cdn member drain` says that it can be shut down"),
-        U::Stopping => Finding::fault(CHECK, detail, "wait until the node has stopped, and start it again"),
+        U::WaitingForPeers => Finding::fault(
+            CHECK,
+            detail,
+            "start the other nodes, and give all the same secret and the same --peers",
+        ),
+        U::SecondNetwork => Finding::fault(
+            CHECK,
+            detail,
+            "see \"If a node without peers loses its disk\" in docs/failures.md",
+        ),
+        U::CatchingUp | U::TakingOver => {
+            Finding::warning(CHECK, detail, "wait: the node becomes ready by itself")
+        }
+        U::Draining => Finding::warning(
+            CHECK,
+            detail,
+            "stop the node when `gossip-cdn member drain` says that it can be shut down",
+        ),
+        U::Stopping => Finding::fault(
+            CHECK,
+            detail,
+            "wait until the node has stopped, and start it again",
+        ),
         U::Restored => {
-            let remedy = "wait a minute if the other voters are running, and start them otherwise. If half of them or more are lost or \
-                 were restored too, run `gossip-cdn data recover --yes` at one node";
+            let remedy = "wait a minute if the other voters are running, and start them \
+                          otherwise. If half of them or more are lost or were restored too, run \
+                          `gossip-cdn data recover --yes` at one node";
             Finding::fault(CHECK, detail, remedy)
         }
-        U::SetupPending => {
-            Finding::fault(CHECK, detail, "start a majority of the nodes, and check the file with `gossip-cdn apply --dry-run`")
-        }
+        U::SetupPending => Finding::fault(
+            CHECK,
+            detail,
+            "start a majority of the nodes, and check the file with `gossip-cdn apply --dry-run`",
+        ),
         U::BehindFullDisk => Finding::fault(CHECK, detail, FREE_DISK),
         U::DiskHangs | U::StoreFailed => {
             let remedy = format!(
-                "{CHECK_DISK}, full or read-only. The node recovers by itself when the disk works again; otherwise see \"If a machine is \
-                 broken\" in docs/failures.md"
+                "{CHECK_DISK}, full or read-only. The node recovers by itself when the disk works \
+                 again; otherwise see \"If a machine is broken\" in docs/failures.md"
             );
             Finding::fault(CHECK, detail, remedy)
         }
-        U::NotAdmittedYet | U::Refused | U::Unreachable | U::LinksStalled | U::WrongClock | U::NoMajority | U::Other => {
-            Finding::fault(CHECK, detail, "see the other checks and the node's log")
-        }
+        U::NotAdmittedYet
+        | U::Refused
+        | U::Unreachable
+        | U::LinksStalled
+        | U::WrongClock
+        | U::NoMajority
+        | U::Other => Finding::fault(CHECK, detail, "see the other checks and the node's log"),
     }
 }
 
 /// Whether the node serves no network at all, so that it cannot answer the other checks.
 pub(super) async fn has_no_network(client: &Client) -> bool {
-    matches!(ask(client, "/readyz").await, Ok(Some((Unreadiness::WaitingForPeers | Unreadiness::SecondNetwork, _))))
+    matches!(
+        ask(client, "/readyz").await,
+        Ok(Some((
+            Unreadiness::WaitingForPeers | Unreadiness::SecondNetwork,
+            _
+        )))
+    )
 }
 
-/// Whether the node calls a majority of the voters in vain. It is asked only if it suspects a member.
+/// Whether the node calls a majority of the voters in vain. It is asked only if it suspects a
+/// member.
 pub(super) async fn misses_majority(client: &Client, known: &Members) -> bool {
-    known.members.iter().any(|member| member.state == MemberStatus::Suspect)
-        && matches!(ask(client, "/readyz?strong").await, Ok(Some((Unreadiness::NoMajority, _))))
+    known
+        .members
+        .iter()
+        .any(|member| member.state == MemberStatus::Suspect)
+        && matches!(
+            ask(client, "/readyz?strong").await,
+            Ok(Some((Unreadiness::NoMajority, _)))
+        )
 }
 
-/// The other nodes that answer, but will not become ready without help. `map` is the response of `/-/network`. The nodes of
-/// other owners are left out, because the operator can neither trust nor repair them.
-pub(super) fn of_members<'a>(known: &'a Members, map: &'a Map) -> impl Iterator<Item = Finding> + 'a {
+/// The other nodes that answer, but will not become ready without help. `map` is the response of
+/// `/-/network`. The nodes of other owners are left out, because the operator can neither trust nor
+/// repair them.
+pub(super) fn of_members<'a>(
+    known: &'a Members,
+    map: &'a Map,
+) -> impl Iterator<Item = Finding> + 'a {
     use Unreadiness as U;
     let judge = |member: &MemberResponse| {
         let why = match map.node(&member.id)?.report.unready? {
@@ -80,14 +125,31 @@ pub(super) fn of_members<'a>(known: &'a Members, map: &'a Map) -> impl Iterator<
             U::SetupPending => "it has not applied its setup file",
             U::Refused => "other members refuse it",
             U::TakingOver | U::WaitingForPeers | U::SecondNetwork => return None,
-            U::CatchingUp | U::NotAdmittedYet | U::Unreachable | U::Restored | U::Draining | U::Stopping | U::NoMajority | U::Other => {
+            U::CatchingUp
+            | U::NotAdmittedYet
+            | U::Unreachable
+            | U::Restored
+            | U::Draining
+            | U::Stopping
+            | U::NoMajority
+            | U::Other => {
                 return None;
             }
         };
         let id = &member.id;
         let address = printable(&member.address);
         let remedy = format!("run `gossip-cdn doctor --node {address}`");
-        Some(Finding::fault("members", format!("the node {id} at {address} is not ready: {why}"), remedy))
+        Some(Finding::fault(
+            "members",
+            format!("the node {id} at {address} is not ready: {why}"),
+            remedy,
+        ))
     };
-    known.members.iter().filter(|member| !member.is_self && member.state == MemberStatus::Alive && known.is_own(member)).filter_map(judge)
+    known
+        .members
+        .iter()
+        .filter(|member| {
+            !member.is_self && member.state == MemberStatus::Alive && known.is_own(member)
+        })
+        .filter_map(judge)
 }

@@ -16,15 +16,43 @@ pub(super) async fn check(client: &Client) -> Vec<Finding> {
     }
 }
 
-fn of_queue(WebhookResponse { name, waiting, max_waiting, delay_seconds, dropped, error }: WebhookResponse) -> Finding {
-    let detail = format!("the queue of the webhook {name} has {waiting} of at most {max_waiting} events");
+fn of_queue(
+    WebhookResponse {
+        name,
+        waiting,
+        max_waiting,
+        delay_seconds,
+        dropped,
+        error,
+    }: WebhookResponse,
+) -> Finding {
+    let detail =
+        format!("the queue of the webhook {name} has {waiting} of at most {max_waiting} events");
     if dropped > 0 {
-        let remedy = format!("fix the receiver, compare its data with the buckets, and then run `gossip-cdn webhook reset {name}`");
-        Finding::fault("events", format!("{detail}; it has overflowed, and dropped {}", counted(dropped, "event")), remedy)
+        let remedy = format!(
+            "fix the receiver, compare its data with the buckets, and then run `gossip-cdn \
+             webhook reset {name}`"
+        );
+        Finding::fault(
+            "events",
+            format!(
+                "{detail}; it has overflowed, and dropped {}",
+                counted(dropped, "event")
+            ),
+            remedy,
+        )
     } else if let Some(error) = error {
-        Finding::warning("events", format!("{detail}: {error}"), "fix the receiver, and check that every node can reach it")
+        Finding::warning(
+            "events",
+            format!("{detail}: {error}"),
+            "fix the receiver, and check that every node can reach it",
+        )
     } else if delay_seconds > LATE {
-        Finding::warning("events", format!("{detail}; the oldest is {delay_seconds} s old"), "make the receiver answer sooner")
+        Finding::warning(
+            "events",
+            format!("{detail}; the oldest is {delay_seconds} s old"),
+            "make the receiver answer sooner",
+        )
     } else {
         Finding::fine("events", detail)
     }

@@ -19,7 +19,8 @@ use crate::{Connection, Outcome};
 /// Arguments of `rm`.
 #[derive(Debug, Args)]
 pub struct RmArgs {
-    /// Files or folders to delete. The deletion is always sent to --node, even if a link names another node
+    /// Files or folders to delete. The deletion is always sent to --node, even if a link names
+    /// another node
     #[arg(required = true, value_name = "BUCKET/PATH|ID|LINK")]
     operands: Vec<Operand>,
     /// Delete all files in a folder. A bucket itself stays until `gossip-cdn bucket rm`
@@ -35,23 +36,64 @@ pub struct RmArgs {
     connection: Connection,
 }
 
-pub(crate) async fn run(screen: &Screen, RmArgs { operands, recursive, dry_run, yes, connection }: RmArgs) -> Outcome {
+pub(crate) async fn run(
+    screen: &Screen,
+    RmArgs {
+        operands,
+        recursive,
+        dry_run,
+        yes,
+        connection,
+    }: RmArgs,
+) -> Outcome {
     let (client, mut tally) = (connection.client().await?, Tally::default());
     for operand in &operands {
-        tally.go_on(screen, remove(screen, &client, operand, recursive, Consent::of_flags(dry_run, yes)).await)?;
+        tally.go_on(
+            screen,
+            remove(
+                screen,
+                &client,
+                operand,
+                recursive,
+                Consent::of_flags(dry_run, yes),
+            )
+            .await,
+        )?;
     }
     Ok(tally)
 }
 
-async fn remove(screen: &Screen, client: &Client, operand: &Operand, recursive: bool, consent: Consent) -> Result<(), CommandError> {
+async fn remove(
+    screen: &Screen,
+    client: &Client,
+    operand: &Operand,
+    recursive: bool,
+    consent: Consent,
+) -> Result<(), CommandError> {
     let dry_run = consent == Consent::DryRun;
     let path = match operand {
         Operand::Path(path) => path,
         Operand::Blob(name) => {
-            let BlobRef { id, version: None, .. } = resolve_here(client, name).await? else {
-                return Err(CommandError::Usage("this link names one version, but `rm` deletes the whole file; remove ?version=".into()));
+            let BlobRef {
+                id, version: None, ..
+            } = resolve_here(client, name).await?
+            else {
+                return Err(CommandError::Usage(
+                    "this link names one version, but `rm` deletes the whole file; remove \
+                     ?version="
+                        .into(),
+                ));
             };
-            let result = client.perform(if dry_run { Method::HEAD } else { Method::DELETE }, &format!("/blobs/{id}")).await;
+            let result = client
+                .perform(
+                    if dry_run {
+                        Method::HEAD
+                    } else {
+                        Method::DELETE
+                    },
+                    &format!("/blobs/{id}"),
+                )
+                .await;
             result.map_err(|error| error.about(&id.to_string()))?;
             return report(screen, &id, dry_run);
         }
@@ -65,7 +107,11 @@ async fn remove(screen: &Screen, client: &Client, operand: &Operand, recursive: 
     if is_folder(&path.key) {
         return Err(path.explain_absence(client).await);
     }
-    let result = if dry_run { path.file(client).await.map(drop) } else { delete_key(client, path).await };
+    let result = if dry_run {
+        path.file(client).await.map(drop)
+    } else {
+        delete_key(client, path).await
+    };
     match result {
         Ok(()) => report(screen, path, dry_run),
         Err(CommandError::NotFound(_)) => Err(path.explain_absence(client).await),
@@ -74,27 +120,56 @@ async fn remove(screen: &Screen, client: &Client, operand: &Operand, recursive: 
 }
 
 async fn delete_key(client: &Client, path: &KeyRef) -> Result<(), CommandError> {
-    let result = client.perform(Method::DELETE, &path_of(&path.bucket, &path.key)).await;
-    result.map(drop).map_err(|error| error.about(&printable(&path.to_string())))
+    let result = client
+        .perform(Method::DELETE, &path_of(&path.bucket, &path.key))
+        .await;
+    result
+        .map(drop)
+        .map_err(|error| error.about(&printable(&path.to_string())))
 }
 
 fn report(screen: &Screen, file: &impl Display, dry_run: bool) -> Result<(), CommandError> {
     let file = file.to_string();
-    announce(screen, &json!({ "file": file, "deleted": !dry_run }), &printable(if dry_run { &file } else { "" }))
+    announce(
+        screen,
+        &json!({ "file": file, "deleted": !dry_run }),
+        &printable(if dry_run { &file } else { "" }),
+    )
 }
 
 /// Deletes the files in a folder, and returns their number. The first error stops it.
-pub(crate) async fn folder(screen: &Screen, client: &Client, folder: &KeyRef, consent: Consent) -> Result<u64, CommandError> {
+pub(crate) async fn folder(
+    screen: &Screen,
+    client: &Client,
+    folder: &KeyRef,
+    consent: Consent,
+) -> Result<u64, CommandError> {
     let deletion = Deletion::prepare(screen, client, folder, consent, |_| true).await?;
-    deletion.perform(screen, client, |file| report(screen, file, consent == Consent::DryRun)).await
+    deletion
+        .perform(screen, client, |file| {
+            report(screen, file, consent == Consent::DryRun)
+        })
+        .await
 }
 
 /// Deletes these ids below a path of the API.
-pub(crate) async fn delete(screen: &Screen, client: &Client, path: &str, ids: impl Iterator<Item = impl Display>) -> Outcome {
+pub(crate) async fn delete(
+    screen: &Screen,
+    client: &Client,
+    path: &str,
+    ids: impl Iterator<Item = impl Display>,
+) -> Outcome {
     let mut tally = Tally::default();
     for id in ids {
-        let result = client.perform(Method::DELETE, &format!("{path}/{id}")).await;
-        tally.go_on(screen, result.map(drop).map_err(|error| error.about(&id.to_string())))?;
+        let result = client
+            .perform(Method::DELETE, &format!("{path}/{id}"))
+            .await;
+        tally.go_on(
+            screen,
+            result
+                .map(drop)
+                .map_err(|error| error.about(&id.to_string())),
+        )?;
     }
     Ok(tally)
 }

@@ -1,4 +1,5 @@
-//! The `recover` command: lets the surviving nodes go on after a majority of the voters is lost for good.
+//! The `recover` command: lets the surviving nodes go on after a majority of the voters is lost for
+//! good.
 
 use std::time::Duration;
 
@@ -23,7 +24,8 @@ const SETTLING: Duration = Duration::from_secs(300);
 /// Arguments of `recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
-    /// Recover, although the last writes may be lost. Without this flag, the command only shows what it would do
+    /// Recover, although the last writes may be lost. Without this flag, the command only shows
+    /// what it would do
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -34,12 +36,15 @@ pub(crate) async fn run(screen: &Screen, RecoverArgs { yes, connection }: Recove
     let client = connection.owner().await?;
     let mut patient = client.clone();
     patient.time_limit = RECOVERING;
-    let answer: RecoveryResponse = patient.change(Method::POST, &format!("/-/recover?confirm={yes}")).await?;
+    let answer: RecoveryResponse = patient
+        .change(Method::POST, &format!("/-/recover?confirm={yes}"))
+        .await?;
     screen.note(&risk(&answer));
     if !yes {
         return Err(CommandError::Usage(
-            "nothing was changed. Start every node that still has its data, and make sure that the others stay down. If a majority is \
-             still missing, run this command again with --yes, at one node only"
+            "nothing was changed. Start every node that still has its data, and make sure that \
+             the others stay down. If a majority is still missing, run this command again with \
+             --yes, at one node only"
                 .into(),
         ));
     }
@@ -57,12 +62,21 @@ pub(crate) async fn run(screen: &Screen, RecoverArgs { yes, connection }: Recove
 /// Names the absent voters, and says what a recovery without them can cost.
 fn risk(answer: &RecoveryResponse) -> String {
     if answer.voters == 0 {
-        return "this node belongs to no history. A recovery creates one, with the live nodes as its voters".into();
+        return "this node belongs to no history. A recovery creates one, with the live nodes as \
+                its voters"
+            .into();
     }
-    let line = |voter: &AbsentVoter| format!("  {}  {}\n", printable(&voter.id), printable(voter.address.as_deref().unwrap_or_default()));
+    let line = |voter: &AbsentVoter| {
+        format!(
+            "  {}  {}\n",
+            printable(&voter.id),
+            printable(voter.address.as_deref().unwrap_or_default())
+        )
+    };
     format!(
-        "a majority of the {} voting nodes does not answer. These voters are absent:\n{}Writes that only they know may be lost, even if \
-         they were acknowledged. An absent voter that is only cut off may go on answering requests until it hears of the recovery.",
+        "a majority of the {} voting nodes does not answer. These voters are absent:\n{}Writes \
+         that only they know may be lost, even if they were acknowledged. An absent voter that is \
+         only cut off may go on answering requests until it hears of the recovery.",
         answer.voters,
         String::from_iter(answer.absent.iter().map(line))
     )
@@ -74,9 +88,14 @@ async fn await_majority(client: &Client) -> Result<(), CommandError> {
     loop {
         match check_majority(client).await {
             Ok(()) => return Ok(()),
-            Err(CommandError::Failed(_)) if tokio::time::Instant::now() < deadline => tokio::time::sleep(ASK).await,
+            Err(CommandError::Failed(_)) if tokio::time::Instant::now() < deadline => {
+                tokio::time::sleep(ASK).await
+            }
             Err(error) => {
-                let text = format!("the node has created a new history, but is not ready yet; see `gossip-cdn doctor`: {error}");
+                let text = format!(
+                    "the node has created a new history, but is not ready yet; see `gossip-cdn \
+                     doctor`: {error}"
+                );
                 return Err(CommandError::Failed(text));
             }
         }
@@ -87,6 +106,12 @@ async fn await_majority(client: &Client) -> Result<(), CommandError> {
 async fn check_majority(client: &Client) -> Result<(), CommandError> {
     let response = client.answer(client.read("/readyz?strong").send()).await?;
     let (status, body) = (response.status(), collect(response).await?);
-    let is_drained = client.parse::<ReadinessProblem>(&body).is_ok_and(|problem| problem.state() == Unreadiness::Draining);
-    if status.is_success() || is_drained { Ok(()) } else { Err(CommandError::Failed(explain(status, &body))) }
+    let is_drained = client
+        .parse::<ReadinessProblem>(&body)
+        .is_ok_and(|problem| problem.state() == Unreadiness::Draining);
+    if status.is_success() || is_drained {
+        Ok(())
+    } else {
+        Err(CommandError::Failed(explain(status, &body)))
+    }
 }

@@ -1,4 +1,5 @@
-//! The `scrub` command: asks a node to verify all its stored data against the hashes, and waits for the result.
+//! The `scrub` command: asks a node to verify all its stored data against the hashes, and waits for
+//! the result.
 
 use std::time::Duration;
 
@@ -26,10 +27,14 @@ pub struct ScrubArgs {
 pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
     let ScrubArgs { connection } = arguments;
     let client = connection.admin().await?;
-    client.success(client.write(Method::POST, "/-/scrub").send()).await?;
+    client
+        .success(client.write(Method::POST, "/-/scrub").send())
+        .await?;
     let mut status = ended(screen, &client).await?;
     if status.damage.missing > 0 {
-        screen.note(&format!("waiting up to {REPLACED_WITHIN} s for the repair of damaged payloads"));
+        screen.note(&format!(
+            "waiting up to {REPLACED_WITHIN} s for the repair of damaged payloads"
+        ));
     }
     for _ in 0..REPLACED_WITHIN {
         if status.damage.missing == 0 {
@@ -44,11 +49,15 @@ pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
     let missing = status.damage.missing;
     let records = status.scrub.records_bad;
     if missing > 0 {
-        let why = format!("damaged payloads that are not repaired yet, also from before this scrub: {missing}; see `gossip-cdn doctor`");
+        let why = format!(
+            "damaged payloads that are not repaired yet, also from before this scrub: {missing}; \
+             see `gossip-cdn doctor`"
+        );
         tally.go_on(screen, Err(CommandError::Failed(why)))?;
     }
     if records > 0 {
-        let why = format!("{records} metadata records are damaged: restart the node to repair them");
+        let why =
+            format!("{records} metadata records are damaged: restart the node to repair them");
         tally.go_on(screen, Err(CommandError::Failed(why)))?;
     }
     Ok(tally)
@@ -69,7 +78,12 @@ async fn ended(screen: &Screen, client: &Client) -> Result<StatusResponse, Comma
 }
 
 fn summary(scrub: &ScrubResponse) -> String {
-    format!("checked {} payloads, {}; {} damaged", scrub.payloads, bytes(scrub.bytes), scrub.bad)
+    format!(
+        "checked {} payloads, {}; {} damaged",
+        scrub.payloads,
+        bytes(scrub.bytes),
+        scrub.bad
+    )
 }
 
 #[cfg(test)]
@@ -78,7 +92,15 @@ mod tests {
 
     #[test]
     fn what_a_scrub_found_is_said_in_a_line() {
-        let said = summary(&ScrubResponse { payloads: 3, bytes: 2048, bad: 1, ..Default::default() });
-        assert!(said.starts_with("checked 3 payloads, 2") && said.ends_with("; 1 damaged"), "{said}");
+        let said = summary(&ScrubResponse {
+            payloads: 3,
+            bytes: 2048,
+            bad: 1,
+            ..Default::default()
+        });
+        assert!(
+            said.starts_with("checked 3 payloads, 2") && said.ends_with("; 1 damaged"),
+            "{said}"
+        );
     }
 }

@@ -22,21 +22,36 @@ pub struct ConfirmTimeArgs {
     connection: Connection,
 }
 
-pub(crate) async fn confirm(screen: &Screen, ConfirmTimeArgs { yes, connection }: ConfirmTimeArgs) -> Outcome {
+pub(crate) async fn confirm(
+    screen: &Screen,
+    ConfirmTimeArgs { yes, connection }: ConfirmTimeArgs,
+) -> Outcome {
     let client = connection.owner().await?;
     let clock = Clock::new();
     let shown = clock.now();
     screen.note(&format!(
-        "this machine's clock shows {}; once that is confirmed, everything that has expired by then is deleted",
+        "this machine's clock shows {}; once that is confirmed, everything that has expired by \
+         then is deleted",
         rfc3339(shown.wall)
     ));
     if !yes && !screen.confirm("Is this the right date and time?") {
-        return Err(CommandError::Usage("nothing was changed. If that time is right, run this command again with --yes".into()));
+        return Err(CommandError::Usage(
+            "nothing was changed. If that time is right, run this command again with --yes".into(),
+        ));
     }
     // The operator has agreed to the time that was shown, even if the clock has been set since.
     let now = rfc3339(shown.wall_at(clock.now().instant));
-    let answer: TimeConfirmation = client.change(Method::POST, &with_query("/-/confirm-time", &[("now", Some(now))])).await?;
-    let text = if answer.was_doubted { "the time is confirmed" } else { "the node had no doubt about the time" };
+    let answer: TimeConfirmation = client
+        .change(
+            Method::POST,
+            &with_query("/-/confirm-time", &[("now", Some(now))]),
+        )
+        .await?;
+    let text = if answer.was_doubted {
+        "the time is confirmed"
+    } else {
+        "the node had no doubt about the time"
+    };
     screen.show(&json!(answer), text)?;
     Ok(Tally::default())
 }

@@ -1,4 +1,5 @@
-//! Walks the sorted listings of both servers side by side (a merge join), so memory does not grow with a bucket.
+//! Walks the sorted listings of both servers side by side (a merge join), so memory does not grow
+//! with a bucket.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,7 +26,11 @@ struct Listing<F> {
 
 impl<F: AsyncFn(Pairs<'_>) -> Result<ComparedPage, S3Error>> Listing<F> {
     fn new(page: F) -> Self {
-        Self { page, versions: VecDeque::new(), next: Some(BTreeMap::new()) }
+        Self {
+            page,
+            versions: VecDeque::new(),
+            next: Some(BTreeMap::new()),
+        }
     }
 
     /// The next key. Reads until all its versions are here.
@@ -34,17 +39,22 @@ impl<F: AsyncFn(Pairs<'_>) -> Result<ComparedPage, S3Error>> Listing<F> {
         while key_of(self.versions.front()) == key_of(self.versions.back())
             && let Some(cursor) = self.next.take()
         {
-            let query = Vec::from_iter(cursor.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+            let query = Vec::from_iter(
+                cursor
+                    .iter()
+                    .map(|(name, value)| (name.as_str(), value.as_str())),
+            );
             let ComparedPage { versions, next } = (self.page)(&query).await?;
-            if next.as_ref() == Some(&cursor) || !versions.is_empty() && key_of(versions.first()) < key_of(self.versions.back()) {
+            if next.as_ref() == Some(&cursor)
+                || !versions.is_empty() && key_of(versions.first()) < key_of(self.versions.back())
+            {
                 return Err(S3Error::other("the server does not list its keys in order"));
             }
             // A server may begin a key again if the version at the end of the last page is gone.
-            if let Some(again) = self
-                .versions
-                .iter()
-                .position(|held| Some((&held.key, held.identity)) == versions.first().map(|first| (&first.key, first.identity)))
-            {
+            if let Some(again) = self.versions.iter().position(|held| {
+                Some((&held.key, held.identity))
+                    == versions.first().map(|first| (&first.key, first.identity))
+            }) {
                 self.versions.truncate(again);
             }
             self.versions.extend(versions);
@@ -54,7 +64,11 @@ impl<F: AsyncFn(Pairs<'_>) -> Result<ComparedPage, S3Error>> Listing<F> {
     }
 
     fn take(&mut self, key: &str) -> Vec<ComparedVersion> {
-        let count = self.versions.iter().take_while(|version| version.key == key).count();
+        let count = self
+            .versions
+            .iter()
+            .take_while(|version| version.key == key)
+            .count();
         self.versions.drain(..count).rev().collect()
     }
 }
@@ -64,10 +78,16 @@ pub(super) fn join(
     source: impl AsyncFn(Pairs<'_>) -> Result<ComparedPage, S3Error>,
     target: impl AsyncFn(Pairs<'_>) -> Result<ComparedPage, S3Error>,
 ) -> impl Stream<Item = Result<KeyVersions, S3Error>> {
-    stream::try_unfold((Listing::new(source), Listing::new(target)), async |(mut source, mut target)| {
-        let (one, other) = try_join(source.first_key(), target.first_key()).await?;
-        let versions =
-            one.into_iter().chain(other).min().map(|key| KeyVersions { wanted: source.take(&key), held: target.take(&key), key });
-        Ok(versions.map(|versions| (versions, (source, target))))
-    })
+    stream::try_unfold(
+        (Listing::new(source), Listing::new(target)),
+        async |(mut source, mut target)| {
+            let (one, other) = try_join(source.first_key(), target.first_key()).await?;
+            let versions = one.into_iter().chain(other).min().map(|key| KeyVersions {
+                wanted: source.take(&key),
+                held: target.take(&key),
+                key,
+            });
+            Ok(versions.map(|versions| (versions, (source, target))))
+        },
+    )
 }

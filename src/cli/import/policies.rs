@@ -1,6 +1,8 @@
-//! Maps MinIO's IAM policies to the permissions of a key. They never allow more than the policies do.
+//! Maps MinIO's IAM policies to the permissions of a key. They never allow more than the policies
+//! do.
 //!
-//! 1. What may take a right away makes the whole policy unusable: a `Deny`, a condition, or an unknown element.
+//! 1. What may take a right away makes the whole policy unusable: a `Deny`, a condition, or an
+//!    unknown element.
 //! 2. What only adds a right that no permission can say is left out, and named.
 //!
 //! `tests/s3/switch.py` compares the result with what MinIO itself allows.
@@ -16,7 +18,15 @@ const ON_OBJECTS: [(&str, &[&str]); 7] = [
     ("get", &["s3:GetObject"]),
     ("get-tags", &["s3:GetObjectTagging"]),
     ("put", &["s3:PutObject"]),
-    ("write", &["s3:PutObject", "s3:PutObjectTagging", "s3:DeleteObjectTagging", "s3:AbortMultipartUpload"]),
+    (
+        "write",
+        &[
+            "s3:PutObject",
+            "s3:PutObjectTagging",
+            "s3:DeleteObjectTagging",
+            "s3:AbortMultipartUpload",
+        ],
+    ),
     ("delete", &["s3:DeleteObject"]),
     // Unlike Amazon S3, MinIO does not ask for s3:DeleteObjectVersion.
     ("destroy", &["s3:DeleteObject"]),
@@ -29,10 +39,13 @@ const LIST: &str = "list";
 const MAKE_BUCKET: &str = "create";
 const ADMIN: &str = "admin";
 /// The actions that those rights stand for or include.
-const MAPPED: &str = "GetObject GetObjectVersion GetObjectTagging GetObjectVersionTagging GetObjectAttributes GetObjectRetention \
-    GetObjectLegalHold PutObject PutObjectTagging DeleteObjectTagging PutObjectRetention PutObjectLegalHold AbortMultipartUpload \
-    ListMultipartUploadParts ListBucketMultipartUploads DeleteObject DeleteObjectVersion ListBucket ListBucketVersions \
-    ListAllMyBuckets HeadBucket CreateBucket GetBucketLocation GetBucketVersioning GetBucketObjectLockConfiguration";
+const MAPPED: &str = "GetObject GetObjectVersion GetObjectTagging GetObjectVersionTagging \
+                      GetObjectAttributes GetObjectRetention GetObjectLegalHold PutObject \
+                      PutObjectTagging DeleteObjectTagging PutObjectRetention PutObjectLegalHold \
+                      AbortMultipartUpload ListMultipartUploadParts ListBucketMultipartUploads \
+                      DeleteObject DeleteObjectVersion ListBucket ListBucketVersions \
+                      ListAllMyBuckets HeadBucket CreateBucket GetBucketLocation \
+                      GetBucketVersioning GetBucketObjectLockConfiguration";
 
 /// What some policies allow.
 #[derive(Debug, Default)]
@@ -59,17 +72,28 @@ impl Grant {
     /// What both allow.
     fn common(&self, other: &Self) -> Option<Self> {
         let both = [(self, other), (other, self)];
-        let narrower =
-            |is_wider: fn(&Self, &Self) -> bool| both.into_iter().find(|(wide, narrow)| is_wider(wide, narrow)).map(|(_, narrow)| narrow);
+        let narrower = |is_wider: fn(&Self, &Self) -> bool| {
+            both.into_iter()
+                .find(|(wide, narrow)| is_wider(wide, narrow))
+                .map(|(_, narrow)| narrow)
+        };
         Some(Self {
-            bucket: narrower(|wide, narrow| matches_any(&[&wide.bucket], &narrow.bucket))?.bucket.clone(),
-            prefix: narrower(|wide, narrow| narrow.prefix.starts_with(&wide.prefix))?.prefix.clone(),
+            bucket: narrower(|wide, narrow| matches_any(&[&wide.bucket], &narrow.bucket))?
+                .bucket
+                .clone(),
+            prefix: narrower(|wide, narrow| narrow.prefix.starts_with(&wide.prefix))?
+                .prefix
+                .clone(),
             right: narrower(|wide, narrow| [ADMIN, narrow.right].contains(&wide.right))?.right,
         })
     }
 
     fn place(&self) -> String {
-        if [ADMIN, MAKE_BUCKET].contains(&self.right) { self.bucket.clone() } else { format!("{}/{}*", self.bucket, self.prefix) }
+        if [ADMIN, MAKE_BUCKET].contains(&self.right) {
+            self.bucket.clone()
+        } else {
+            format!("{}/{}*", self.bucket, self.prefix)
+        }
     }
 }
 
@@ -87,7 +111,9 @@ impl Rights {
         let policy: Value = serde_json::from_str(&policy).map_err(|_| "cannot be read")?;
         for statement in each(&policy["Statement"]) {
             let mut names = statement.as_object().ok_or("is missing or empty")?.keys();
-            if let Some(name) = names.find(|name| !["Sid", "Effect", "Action", "Resource", "Condition"].contains(&name.as_str())) {
+            if let Some(name) = names.find(|name| {
+                !["Sid", "Effect", "Action", "Resource", "Condition"].contains(&name.as_str())
+            }) {
                 return Err(format!("has the element {name}"));
             } else if statement["Effect"] != "Allow" {
                 return Err("has a Deny".to_owned());
@@ -95,12 +121,22 @@ impl Rights {
                 return Err("has a condition".to_owned());
             }
             let actions = texts(&statement["Action"])?;
-            let is_mapped =
-                |action: &&str| action.strip_prefix("s3:").is_some_and(|name| name == "*" || MAPPED.split(' ').any(|known| known == name));
-            self.unmapped
-                .extend(actions.iter().filter(|action| !is_mapped(action)).map(|action| format!("MinIO's action {action}, or part of it")));
+            let is_mapped = |action: &&str| {
+                action
+                    .strip_prefix("s3:")
+                    .is_some_and(|name| name == "*" || MAPPED.split(' ').any(|known| known == name))
+            };
+            self.unmapped.extend(
+                actions
+                    .iter()
+                    .filter(|action| !is_mapped(action))
+                    .map(|action| format!("MinIO's action {action}, or part of it")),
+            );
             for resource in statement.get("Resource").map_or(Ok(vec![]), texts)? {
-                self.allow(&actions, resource.strip_prefix("arn:aws:s3:::").unwrap_or(resource));
+                self.allow(
+                    &actions,
+                    resource.strip_prefix("arn:aws:s3:::").unwrap_or(resource),
+                );
             }
         }
         Ok(())
@@ -127,43 +163,79 @@ impl Rights {
         for (right, needed) in ON_OBJECTS {
             if needed.iter().all(has) {
                 self.grant(right, bucket, keys);
-            } else if let Some(action) = needed.iter().find(|action| has(action) && !OF_UPLOADS.contains(action)) {
-                self.unmapped.insert(format!("{action}, because the right {right} needs all of {}", needed.join(", ")));
+            } else if let Some(action) = needed
+                .iter()
+                .find(|action| has(action) && !OF_UPLOADS.contains(action))
+            {
+                self.unmapped.insert(format!(
+                    "{action}, because the right {right} needs all of {}",
+                    needed.join(", ")
+                ));
             }
         }
     }
 
     fn grant(&mut self, right: &'static str, bucket: &str, keys: &str) {
-        let grant = prefix_of(keys).map(|prefix| Grant { bucket: bucket.to_owned(), prefix: prefix.to_owned(), right });
-        match grant.filter(|grant| !keys.contains("${") && format!("{right}:{}", grant.place()).parse::<Permission>().is_ok()) {
+        let grant = prefix_of(keys).map(|prefix| Grant {
+            bucket: bucket.to_owned(),
+            prefix: prefix.to_owned(),
+            right,
+        });
+        match grant.filter(|grant| {
+            !keys.contains("${")
+                && format!("{right}:{}", grant.place())
+                    .parse::<Permission>()
+                    .is_ok()
+        }) {
             Some(grant) => _ = self.grants.insert(grant),
-            None => _ = self.unmapped.insert(format!("its rights on {bucket}/{keys}, which is not a prefix followed by *")),
+            None => {
+                _ = self.unmapped.insert(format!(
+                    "its rights on {bucket}/{keys}, which is not a prefix followed by *"
+                ))
+            }
         }
     }
 
     /// What both allow.
     pub(super) fn within(self, other: &Self) -> Self {
-        let grants = self.grants.iter().flat_map(|own| other.grants.iter().filter_map(|theirs| own.common(theirs))).collect();
+        let grants = self
+            .grants
+            .iter()
+            .flat_map(|own| other.grants.iter().filter_map(|theirs| own.common(theirs)))
+            .collect();
         Self { grants, ..self }
     }
 
     /// Whether they allow anything in that bucket.
     pub(super) fn apply_to(&self, bucket: &str) -> bool {
-        self.grants.iter().any(|grant| matches_any(&[&grant.bucket], bucket))
+        self.grants
+            .iter()
+            .any(|grant| matches_any(&[&grant.bucket], bucket))
     }
 
     /// The fewest permissions that say the same.
     pub(super) fn permissions(&self) -> Vec<String> {
         let mut by_place: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for grant in &self.grants {
-            let is_covered = |wanted: &Grant| self.grants.iter().any(|other| other != grant && other.covers(wanted));
+            let is_covered = |wanted: &Grant| {
+                self.grants
+                    .iter()
+                    .any(|other| other != grant && other.covers(wanted))
+            };
             // The right to create a bucket is also that to upload into it.
-            let is_too_wide = grant.right == MAKE_BUCKET && !is_covered(&Grant { right: "put", ..grant.clone() });
+            let is_too_wide = grant.right == MAKE_BUCKET
+                && !is_covered(&Grant {
+                    right: "put",
+                    ..grant.clone()
+                });
             if !is_covered(grant) && !is_too_wide {
                 by_place.entry(grant.place()).or_default().push(grant.right);
             }
         }
-        by_place.into_iter().map(|(place, rights)| format!("{}:{place}", rights.join(","))).collect()
+        by_place
+            .into_iter()
+            .map(|(place, rights)| format!("{}:{place}", rights.join(",")))
+            .collect()
     }
 }
 
@@ -194,13 +266,29 @@ mod tests {
             ("s3:GetObject", "s?op/*", ""),
         ] {
             let rights = rights(action, resource);
-            assert_eq!((rights.permissions().join(" ").as_str(), rights.unmapped.is_empty()), (expected, !expected.is_empty()));
+            assert_eq!(
+                (
+                    rights.permissions().join(" ").as_str(),
+                    rights.unmapped.is_empty()
+                ),
+                (expected, !expected.is_empty())
+            );
         }
     }
 
     #[test]
     fn a_service_account_gets_only_what_its_user_has_too() {
-        assert_eq!(rights("s3:GetObject", "*/img/*").within(&rights("s3:*", "logs-*")).permissions(), ["get:logs-*/img/*"]);
-        assert!(rights("s3:*", "logs/*").within(&rights("s3:*", "logs-*")).permissions().is_empty());
+        assert_eq!(
+            rights("s3:GetObject", "*/img/*")
+                .within(&rights("s3:*", "logs-*"))
+                .permissions(),
+            ["get:logs-*/img/*"]
+        );
+        assert!(
+            rights("s3:*", "logs/*")
+                .within(&rights("s3:*", "logs-*"))
+                .permissions()
+                .is_empty()
+        );
     }
 }

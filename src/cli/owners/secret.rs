@@ -1,4 +1,5 @@
-//! The `secret` command: prints a new network secret, or the settings with which more nodes join a running one.
+//! The `secret` command: prints a new network secret, or the settings with which more nodes join a
+//! running one.
 
 use awc::http::Method;
 use clap::Args;
@@ -25,15 +26,30 @@ pub struct SecretArgs {
     connection: Connection,
 }
 
-pub(crate) async fn run(screen: &Screen, SecretArgs { hosts, new, connection }: SecretArgs) -> Outcome {
+pub(crate) async fn run(
+    screen: &Screen,
+    SecretArgs {
+        hosts,
+        new,
+        connection,
+    }: SecretArgs,
+) -> Outcome {
     if new {
         return generate(screen);
     }
     let may_generate = hosts.is_empty() && !connection.is_named();
-    match connection.owner().await?.change(Method::POST, "/-/secret").await {
+    match connection
+        .owner()
+        .await?
+        .change(Method::POST, "/-/secret")
+        .await
+    {
         Ok(settings) => show(screen, settings, hosts),
         Err(CommandError::Unreachable(_)) if may_generate => {
-            screen.note("No node runs on this machine, so this is a new secret, for GOSSIP_CDN_SECRET on all nodes of a new network.");
+            screen.note(
+                "No node runs on this machine, so this is a new secret, for GOSSIP_CDN_SECRET on \
+                 all nodes of a new network.",
+            );
             generate(screen)
         }
         Err(error) => {
@@ -44,13 +60,22 @@ pub(crate) async fn run(screen: &Screen, SecretArgs { hosts, new, connection }: 
 }
 
 fn generate(screen: &Screen) -> Outcome {
-    let random = clock::entropy().map_err(|error| CommandError::Failed(format!("cannot get random bytes: {error}")))?;
+    let random = clock::entropy()
+        .map_err(|error| CommandError::Failed(format!("cannot get random bytes: {error}")))?;
     let secret = NetworkSecret::new(random).reveal();
     screen.show(&json!({ "GOSSIP_CDN_SECRET": secret }), &secret)?;
     Ok(Tally::default())
 }
 
-fn show(screen: &Screen, NetworkSettings { secret, mut peers, root_key }: NetworkSettings, hosts: Vec<String>) -> Outcome {
+fn show(
+    screen: &Screen,
+    NetworkSettings {
+        secret,
+        mut peers,
+        root_key,
+    }: NetworkSettings,
+    hosts: Vec<String>,
+) -> Outcome {
     let is_loopback = peers.iter().all(|peer| is_local(&format!("http://{peer}")));
     for host in hosts {
         if !peers.contains(&host) {
@@ -59,16 +84,31 @@ fn show(screen: &Screen, NetworkSettings { secret, mut peers, root_key }: Networ
     }
     let mut settings = vec![("SECRET", secret)];
     settings.extend((peers.len() > 1).then(|| ("PEERS", peers.join(","))));
-    settings.extend(root_key.into_iter().flat_map(|key| [("ROOT_KEY", key.id), ("ROOT_SECRET", key.secret)]));
-    let variables = || settings.iter().map(|(name, value)| (format!("GOSSIP_CDN_{name}"), printable(value)));
-    screen.show(&variables().collect(), &String::from_iter(variables().map(|(name, value)| format!("{name}={value}\n"))))?;
+    settings.extend(
+        root_key
+            .into_iter()
+            .flat_map(|key| [("ROOT_KEY", key.id), ("ROOT_SECRET", key.secret)]),
+    );
+    let variables = || {
+        settings
+            .iter()
+            .map(|(name, value)| (format!("GOSSIP_CDN_{name}"), printable(value)))
+    };
+    screen.show(
+        &variables().collect(),
+        &String::from_iter(variables().map(|(name, value)| format!("{name}={value}\n"))),
+    )?;
     screen.note(if peers.len() > 1 {
-        "Give all nodes these settings, this one included, and restart them one at a time. Keep them secret."
+        "Give all nodes these settings, this one included, and restart them one at a time. Keep \
+         them secret."
     } else {
         "To add nodes, run this command again with the names or addresses of their machines."
     });
     if is_loopback {
-        screen.note("The listed members have loopback addresses. For other machines, restart this node with --listen 0.0.0.0:7701 first.");
+        screen.note(
+            "The listed members have loopback addresses. For other machines, restart this node \
+             with --listen 0.0.0.0:7701 first.",
+        );
     }
     Ok(Tally::default())
 }

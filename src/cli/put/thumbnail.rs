@@ -1,7 +1,8 @@
-//! Makes the thumbnail that goes with the upload of a picture. A node never decodes pictures itself (proposal 0051).
+//! Makes the thumbnail that goes with the upload of a picture. A node never decodes pictures itself
+//! (proposal 0051).
 //!
-//! A thumbnail is a square from the middle of the upright picture, on white, as a JPEG without the picture's metadata.
-//! The console makes the same in `web/files/thumbnail.js`.
+//! A thumbnail is a square from the middle of the upright picture, on white, as a JPEG without the
+//! picture's metadata. The console makes the same in `web/files/thumbnail.js`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,39 +13,70 @@ use gossip_cdn_model::object::{MAX_THUMBNAIL, MAX_THUMBNAIL_HEADER, THUMBNAIL_HE
 use gossip_cdn_schema::headers::SMALL_PICTURE;
 use image::codecs::jpeg::JpegEncoder;
 use image::imageops::{overlay, thumbnail};
-use image::{DynamicImage, ImageDecoder as _, ImageFormat, ImageReader, ImageResult, Limits, Rgba, RgbaImage};
+use image::{
+    DynamicImage, ImageDecoder as _, ImageFormat, ImageReader, ImageResult, Limits, Rgba, RgbaImage,
+};
 use tokio::task::spawn_blocking;
 
-/// The sides in pixels and the qualities that are tried in turn, until the thumbnail is small enough.
+/// The sides in pixels and the qualities that are tried in turn, until the thumbnail is small
+/// enough.
 const ATTEMPTS: [(u32, u8); 5] = [(400, 65), (400, 40), (360, 30), (280, 30), (140, 30)];
 /// The most bytes of a decoded picture. A photo of 100 megapixels fits.
 const MAX_DECODED: u64 = 320 << 20;
 
-/// The headers with the thumbnail of the file; none if the file needs none or is not a JPEG, PNG or WebP.
+/// The headers with the thumbnail of the file; none if the file needs none or is not a JPEG, PNG or
+/// WebP.
 pub(super) async fn headers(path: PathBuf) -> ImageResult<Vec<(&'static str, String)>> {
-    let jpeg = spawn_blocking(move || if needs_thumbnail(&path) { encode(&square_of(&path)?) } else { Ok(None) });
+    let jpeg = spawn_blocking(move || {
+        if needs_thumbnail(&path) {
+            encode(&square_of(&path)?)
+        } else {
+            Ok(None)
+        }
+    });
     let jpeg = jpeg.await.map_err(io::Error::other)??.unwrap_or_default();
-    Ok(THUMBNAIL_HEADERS.into_iter().zip(jpeg.chunks(MAX_THUMBNAIL_HEADER / 4 * 3).map(|part| STANDARD.encode(part))).collect())
+    Ok(THUMBNAIL_HEADERS
+        .into_iter()
+        .zip(
+            jpeg.chunks(MAX_THUMBNAIL_HEADER / 4 * 3)
+                .map(|part| STANDARD.encode(part)),
+        )
+        .collect())
 }
 
 /// A small picture is its own thumbnail. A pipe has no size, so it is never read here.
 fn needs_thumbnail(path: &Path) -> bool {
     let is_picture = ImageFormat::from_path(path).is_ok_and(|format| format.reading_enabled());
-    is_picture && path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > SMALL_PICTURE)
+    is_picture
+        && path
+            .metadata()
+            .is_ok_and(|metadata| metadata.is_file() && metadata.len() > SMALL_PICTURE)
 }
 
 /// The upright middle of a picture, at the side of the first attempt.
 fn square_of(path: &Path) -> ImageResult<DynamicImage> {
-    let mut decoder = ImageReader::open(path)?.with_guessed_format()?.into_decoder()?;
+    let mut decoder = ImageReader::open(path)?
+        .with_guessed_format()?
+        .into_decoder()?;
     let mut limits = Limits::default();
     limits.max_alloc = Some(MAX_DECODED);
     limits.reserve(decoder.total_bytes())?;
     let orientation = decoder.orientation()?;
     let picture = DynamicImage::from_decoder(decoder)?;
     let (crop, (side, _)) = (picture.width().min(picture.height()), ATTEMPTS[0]);
-    let middle = picture.crop_imm((picture.width() - crop) / 2, (picture.height() - crop) / 2, crop, crop);
+    let middle = picture.crop_imm(
+        (picture.width() - crop) / 2,
+        (picture.height() - crop) / 2,
+        crop,
+        crop,
+    );
     let mut square = RgbaImage::from_pixel(side, side, Rgba([u8::MAX; 4]));
-    overlay(&mut square, &middle.thumbnail_exact(side, side).into_rgba8(), 0, 0);
+    overlay(
+        &mut square,
+        &middle.thumbnail_exact(side, side).into_rgba8(),
+        0,
+        0,
+    );
     let mut square = DynamicImage::from(square);
     square.apply_orientation(orientation);
     Ok(square)
@@ -55,7 +87,8 @@ fn encode(square: &DynamicImage) -> ImageResult<Option<Vec<u8>>> {
     let square = square.to_rgb8();
     for (side, quality) in ATTEMPTS {
         let mut jpeg = Vec::new();
-        JpegEncoder::new_with_quality(&mut jpeg, quality).encode_image(&thumbnail(&square, side, side))?;
+        JpegEncoder::new_with_quality(&mut jpeg, quality)
+            .encode_image(&thumbnail(&square, side, side))?;
         if jpeg.len() <= MAX_THUMBNAIL {
             return Ok(Some(jpeg));
         }
@@ -78,8 +111,16 @@ mod tests {
         let file = tempfile::NamedTempFile::with_suffix(".png").unwrap();
         let mut encoder = PngEncoder::new(file.as_file());
         encoder.set_exif_metadata(exif.to_vec()).unwrap();
-        encoder.write_image(&RgbaImage::from_fn(600, 300, |x, y| Rgba(pixel(x, y))), 600, 300, ExtendedColorType::Rgba8).unwrap();
-        image::load_from_memory(&encode(&square_of(file.path()).unwrap()).unwrap().unwrap()).unwrap()
+        encoder
+            .write_image(
+                &RgbaImage::from_fn(600, 300, |x, y| Rgba(pixel(x, y))),
+                600,
+                300,
+                ExtendedColorType::Rgba8,
+            )
+            .unwrap();
+        image::load_from_memory(&encode(&square_of(file.path()).unwrap()).unwrap().unwrap())
+            .unwrap()
     }
 
     #[test]
@@ -93,14 +134,18 @@ mod tests {
         let square = thumbnail_of(TURNED, pixel);
         let colour = |x, y| square.get_pixel(x, y).0.map(|channel| channel > 127);
         assert_eq!(square.dimensions(), (400, 400));
-        assert_eq!([colour(5, 5), colour(395, 5)], [[false, false, true, true]; 2]);
+        assert_eq!(
+            [colour(5, 5), colour(395, 5)],
+            [[false, false, true, true]; 2]
+        );
         assert_eq!([colour(5, 395), colour(395, 395)], [[true; 4]; 2]);
     }
 
     #[test]
     fn a_picture_that_does_not_compress_gets_a_smaller_thumbnail() {
         let noise = |x: u32, y: u32| {
-            let [red, green, blue, ..] = *blake3::hash(&[(x / 3).to_le_bytes(), (y / 3).to_le_bytes()].concat()).as_bytes();
+            let [red, green, blue, ..] =
+                *blake3::hash(&[(x / 3).to_le_bytes(), (y / 3).to_le_bytes()].concat()).as_bytes();
             [red, green, blue, 255]
         };
         assert!(thumbnail_of(b"", noise).width() < 400);

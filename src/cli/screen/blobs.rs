@@ -11,7 +11,9 @@ pub(crate) fn rows<'a>(blobs: impl IntoIterator<Item = &'a BlobResponse>) -> Str
             blob.id.clone(),
             blob.created.clone(),
             blob.size.map(bytes).unwrap_or_default(),
-            blob.copies.map(|count| format!("{count} {}", if count == 1 { "copy" } else { "copies" })).unwrap_or_default(),
+            blob.copies
+                .map(|count| format!("{count} {}", if count == 1 { "copy" } else { "copies" }))
+                .unwrap_or_default(),
             blob.media_type.clone().unwrap_or_default(),
             name_of(&blob.file_name, &blob.bucket, &blob.key),
         ]
@@ -20,7 +22,11 @@ pub(crate) fn rows<'a>(blobs: impl IntoIterator<Item = &'a BlobResponse>) -> Str
 }
 
 /// The file name of a blob, or its bucket and key.
-pub(crate) fn name_of(file_name: &Option<String>, bucket: &Option<String>, key: &Option<String>) -> String {
+pub(crate) fn name_of(
+    file_name: &Option<String>,
+    bucket: &Option<String>,
+    key: &Option<String>,
+) -> String {
     match (bucket, key) {
         (Some(bucket), Some(key)) => format!("{bucket}/{key}"),
         _ => file_name.clone().unwrap_or_default(),

@@ -14,7 +14,10 @@ use crate::{Connection, Outcome};
 #[derive(Debug, Subcommand)]
 pub enum AccessLogCommand {
     /// Start or replace the access log of a site or a bucket
-    #[command(after_help = "Example: gossip-cdn site access-log set www --to logs --format combined --days 14")]
+    #[command(
+        after_help = "Example: gossip-cdn site access-log set www --to logs --format combined \
+                      --days 14"
+    )]
     Set(SetArgs),
     /// List the access logs
     #[command(after_help = "Example: gossip-cdn site access-log ls")]
@@ -54,23 +57,57 @@ pub struct RmArgs {
 pub(crate) async fn run(screen: &Screen, command: AccessLogCommand) -> Outcome {
     let path_of = |name: &str| format!("/-/access-logs/{}", escaped(name));
     match command {
-        AccessLogCommand::Set(SetArgs { name, to, format, days, connection }) => {
-            let log = AccessLog { to, format: if format == "json" { LineFormat::Json } else { LineFormat::Combined }, days };
+        AccessLogCommand::Set(SetArgs {
+            name,
+            to,
+            format,
+            days,
+            connection,
+        }) => {
+            let log = AccessLog {
+                to,
+                format: if format == "json" {
+                    LineFormat::Json
+                } else {
+                    LineFormat::Combined
+                },
+                days,
+            };
             let client = connection.admin().await?;
-            client.persist(|| client.write(Method::PUT, &path_of(&name)).send_json(&log)).await?;
-            screen.note(&format!("each request appears in {}/{} within a minute", log.to, AccessLog::folder(&name)));
+            client
+                .persist(|| client.write(Method::PUT, &path_of(&name)).send_json(&log))
+                .await?;
+            screen.note(&format!(
+                "each request appears in {}/{} within a minute",
+                log.to,
+                AccessLog::folder(&name)
+            ));
         }
         AccessLogCommand::Ls(connection) => {
-            let listed: Verbatim<AccessLogsResponse> = connection.admin().await?.json("/-/access-logs").await?;
-            let mut rows = vec![["NAME", "FOLDER", "FORMAT", "DAYS"].map(String::from).to_vec()];
+            let listed: Verbatim<AccessLogsResponse> =
+                connection.admin().await?.json("/-/access-logs").await?;
+            let mut rows = vec![
+                ["NAME", "FOLDER", "FORMAT", "DAYS"]
+                    .map(String::from)
+                    .to_vec(),
+            ];
             for (name, AccessLog { to, format, days }) in listed.read.access_logs {
                 let folder = format!("{to}/{}", AccessLog::folder(&name));
-                rows.push(vec![name, folder, format!("{format:?}").to_lowercase(), days.to_string()]);
+                rows.push(vec![
+                    name,
+                    folder,
+                    format!("{format:?}").to_lowercase(),
+                    days.to_string(),
+                ]);
             }
             screen.show(&listed.json, &table(&rows))?;
         }
         AccessLogCommand::Rm(RmArgs { name, connection }) => {
-            connection.admin().await?.perform(Method::DELETE, &path_of(&name)).await?;
+            connection
+                .admin()
+                .await?
+                .perform(Method::DELETE, &path_of(&name))
+                .await?;
         }
     }
     Ok(Tally::default())

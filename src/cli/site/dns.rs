@@ -14,8 +14,9 @@ use crate::{Connection, Outcome};
 #[derive(Debug, Subcommand)]
 pub enum DnsCommand {
     /// Add a domain, or change its name servers, its fixed records and the zones of its clients
-    #[command(after_help = "Example: gossip-cdn site dns set cdn.example.org --ns ns1.example.org,ns2.example.org\n         \
-                            gossip-cdn dns set cdn.example.org --network 10.1.0.0/16=berlin,paris")]
+    #[command(after_help = "Example: gossip-cdn site dns set cdn.example.org --ns \
+                            ns1.example.org,ns2.example.org\n         gossip-cdn dns set \
+                            cdn.example.org --network 10.1.0.0/16=berlin,paris")]
     Set(SetArgs),
     /// List the domains, and which nodes are in the answers
     #[command(after_help = "Example: gossip-cdn site dns ls")]
@@ -39,10 +40,12 @@ pub struct SetArgs {
     /// Add a fixed record, such as "@ MX 10 mail.example.org"; may be given several times
     #[arg(long, value_name = "RECORD")]
     record: Vec<String>,
-    /// Send the clients in a range to the first of these zones that has a ready node; may be given several times
+    /// Send the clients in a range to the first of these zones that has a ready node; may be given
+    /// several times
     #[arg(long, value_name = "RANGE=ZONES", value_parser = parse_network)]
     network: Vec<(String, Vec<String>)>,
-    /// Remove a fixed record as `dns ls` shows it, or a range such as 10.1.0.0/16; may be given several times
+    /// Remove a fixed record as `dns ls` shows it, or a range such as 10.1.0.0/16; may be given
+    /// several times
     #[arg(long, value_name = "TEXT")]
     remove: Vec<String>,
     #[command(flatten)]
@@ -78,30 +81,75 @@ pub(crate) async fn run(screen: &Screen, command: DnsCommand) -> Outcome {
             screen.show(&listed.json, &describe(listed.read))?;
         }
         DnsCommand::Rm(RmArgs { domain, connection }) => {
-            connection.admin().await?.perform(Method::DELETE, &path_of(&domain)).await?;
+            connection
+                .admin()
+                .await?
+                .perform(Method::DELETE, &path_of(&domain))
+                .await?;
         }
-        DnsCommand::Withhold(WithholdArgs { member, undo, connection }) => {
+        DnsCommand::Withhold(WithholdArgs {
+            member,
+            undo,
+            connection,
+        }) => {
             let client = connection.admin().await?;
             let id = NamedMembers::ask(&client).await?.find(&member)?;
-            client.perform(if undo { Method::DELETE } else { Method::PUT }, &format!("/-/dns/withheld/{id}")).await?;
+            client
+                .perform(
+                    if undo { Method::DELETE } else { Method::PUT },
+                    &format!("/-/dns/withheld/{id}"),
+                )
+                .await?;
             screen.note("resolvers and browsers follow within about two minutes");
         }
     }
     Ok(Tally::default())
 }
 
-async fn set(screen: &Screen, SetArgs { domain, ns, record, network, remove, connection }: SetArgs) -> Result<(), CommandError> {
+async fn set(
+    screen: &Screen,
+    SetArgs {
+        domain,
+        ns,
+        record,
+        network,
+        remove,
+        connection,
+    }: SetArgs,
+) -> Result<(), CommandError> {
     let name_servers = ns.map(|names| names.iter().map(|name| normal(name)).collect());
-    let change = DomainChange { name_servers, records: record, networks: network.into_iter().collect(), remove };
+    let change = DomainChange {
+        name_servers,
+        records: record,
+        networks: network.into_iter().collect(),
+        remove,
+    };
     let client = connection.admin().await?;
-    client.persist(|| client.write(Method::PATCH, &path_of(&domain)).send_json(&change)).await?;
-    screen.note("the domain is stored; `gossip-cdn doctor` checks it, and prints the records to create at your DNS provider");
+    client
+        .persist(|| {
+            client
+                .write(Method::PATCH, &path_of(&domain))
+                .send_json(&change)
+        })
+        .await?;
+    screen.note(
+        "the domain is stored; `gossip-cdn doctor` checks it, and prints the records to create at \
+         your DNS provider",
+    );
     Ok(())
 }
 
 fn parse_network(text: &str) -> Result<(String, Vec<String>), &'static str> {
-    let (range, zones) = text.split_once('=').ok_or("expected a range and its zones, such as 10.1.0.0/16=berlin,paris")?;
-    Ok((range.to_owned(), zones.split(',').map(|zone| zone.trim().to_owned()).collect()))
+    let (range, zones) = text
+        .split_once('=')
+        .ok_or("expected a range and its zones, such as 10.1.0.0/16=berlin,paris")?;
+    Ok((
+        range.to_owned(),
+        zones
+            .split(',')
+            .map(|zone| zone.trim().to_owned())
+            .collect(),
+    ))
 }
 
 fn normal(name: &str) -> String {
@@ -117,11 +165,33 @@ fn describe(DnsResponse { domains, nodes }: DnsResponse) -> String {
     for (name, domain) in domains {
         let row = |setting: &str, value| vec![name.clone(), setting.to_owned(), value];
         settings.push(row("ns", domain.name_servers.join(",")));
-        settings.extend(domain.records.into_iter().map(|record| row("record", record)));
-        settings.extend(domain.networks.iter().map(|(range, zones)| row("network", format!("{range} -> {}", zones.join(",")))));
+        settings.extend(
+            domain
+                .records
+                .into_iter()
+                .map(|record| row("record", record)),
+        );
+        settings.extend(
+            domain
+                .networks
+                .iter()
+                .map(|(range, zones)| row("network", format!("{range} -> {}", zones.join(",")))),
+        );
     }
-    let mut rows = vec![["NODE", "ZONE", "ADDRESSES", "NAME SERVER", "IN THE ANSWERS"].map(String::from).to_vec()];
-    for DnsNode { name, zone, addresses, name_server, left_out, .. } in nodes {
+    let mut rows = vec![
+        ["NODE", "ZONE", "ADDRESSES", "NAME SERVER", "IN THE ANSWERS"]
+            .map(String::from)
+            .to_vec(),
+    ];
+    for DnsNode {
+        name,
+        zone,
+        addresses,
+        name_server,
+        left_out,
+        ..
+    } in nodes
+    {
         rows.push(vec![
             name,
             zone.unwrap_or_default(),

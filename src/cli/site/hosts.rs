@@ -1,4 +1,5 @@
-//! The `host` command: the names under which all nodes serve the APIs and the console, and which no site can get.
+//! The `host` command: the names under which all nodes serve the APIs and the console, and which no
+//! site can get.
 
 use awc::http::Method;
 use clap::{Args, Subcommand};
@@ -37,11 +38,25 @@ pub struct HostArgs {
 pub(crate) async fn run(screen: &Screen, command: HostCommand) -> Outcome {
     let (change, connection) = match command {
         HostCommand::Ls(connection) => return list(screen, connection).await,
-        HostCommand::Add(HostArgs { names, connection }) => (HostsChange { add: names, remove: Vec::new() }, connection),
-        HostCommand::Rm(HostArgs { names, connection }) => (HostsChange { add: Vec::new(), remove: names }, connection),
+        HostCommand::Add(HostArgs { names, connection }) => (
+            HostsChange {
+                add: names,
+                remove: Vec::new(),
+            },
+            connection,
+        ),
+        HostCommand::Rm(HostArgs { names, connection }) => (
+            HostsChange {
+                add: Vec::new(),
+                remove: names,
+            },
+            connection,
+        ),
     };
     let client = connection.admin().await?;
-    let response = client.persist(|| client.write(Method::PATCH, "/-/hosts").send_json(&change)).await?;
+    let response = client
+        .persist(|| client.write(Method::PATCH, "/-/hosts").send_json(&change))
+        .await?;
     let rollout: RolloutResponse = client.parse(&collect(response).await?)?;
     Ok(report_rollout(screen, &rollout))
 }
@@ -56,7 +71,10 @@ async fn list(screen: &Screen, connection: Connection) -> Outcome {
         rows.push(vec![name, "in the configuration of this node".to_owned()]);
     }
     for (name, key) in listed.read.used {
-        rows.push(vec![name, format!("not declared, but used with the key {key}")]);
+        rows.push(vec![
+            name,
+            format!("not declared, but used with the key {key}"),
+        ]);
     }
     screen.show(&listed.json, &table(&rows))?;
     Ok(Tally::default())

@@ -32,7 +32,8 @@ pub struct TailArgs {
     /// Only the paths that begin with this
     #[arg(long, value_name = "PREFIX")]
     path: Option<String>,
-    /// Only this result of the cache, such as hit or miss, or this reason for a miss, such as set-cookie
+    /// Only this result of the cache, such as hit or miss, or this reason for a miss, such as
+    /// set-cookie
     #[arg(long, value_name = "RESULT")]
     cache: Option<String>,
     /// Only this client, or this range of clients
@@ -43,7 +44,16 @@ pub struct TailArgs {
 }
 
 pub(crate) async fn run(screen: &Screen, arguments: TailArgs) -> Outcome {
-    let TailArgs { name, bucket, status, method, path, cache, client, connection } = arguments;
+    let TailArgs {
+        name,
+        bucket,
+        status,
+        method,
+        path,
+        cache,
+        client,
+        connection,
+    } = arguments;
     let filter = [
         ("bucket", Some(bucket.to_string())),
         ("status", status),
@@ -56,14 +66,31 @@ pub(crate) async fn run(screen: &Screen, arguments: TailArgs) -> Outcome {
     let mut after = None;
     let mut missing_before = None;
     loop {
-        let path = with_query(&format!("/-/tail/{}", escaped(&name)), &[&filter[..], &[("after", after)]].concat());
-        let TailResponse { requests, skipped, missing, next } = node.json(&path).await?;
+        let path = with_query(
+            &format!("/-/tail/{}", escaped(&name)),
+            &[&filter[..], &[("after", after)]].concat(),
+        );
+        let TailResponse {
+            requests,
+            skipped,
+            missing,
+            next,
+        } = node.json(&path).await?;
         if missing_before.as_ref() != Some(&missing) {
-            let exception = if missing.is_empty() { String::new() } else { format!(" but {}", missing.join(", ")) };
-            screen.note(&printable(&format!("following {name} at all nodes{exception}")));
+            let exception = if missing.is_empty() {
+                String::new()
+            } else {
+                format!(" but {}", missing.join(", "))
+            };
+            screen.note(&printable(&format!(
+                "following {name} at all nodes{exception}"
+            )));
         }
         if skipped > 0 {
-            screen.note(&format!("skipped {}, which came too fast; use a filter, or an access log", counted(skipped, "request")));
+            screen.note(&format!(
+                "skipped {}, which came too fast; use a filter, or an access log",
+                counted(skipped, "request")
+            ));
         }
         for line in requests {
             screen.show(&json!(line), &printable(&describe(line)))?;
@@ -74,7 +101,29 @@ pub(crate) async fn run(screen: &Screen, arguments: TailArgs) -> Outcome {
     }
 }
 
-fn describe(RequestLine { time, node, client, method, host, path, status, bytes: sent, micros, cache, reason, .. }: RequestLine) -> String {
-    let result = cache.unwrap_or_default() + &reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
-    format!("{time}  {node}  {client}  {status}  {method} {host}{path}  {}  {:.1} ms  {result}", bytes(sent), micros as f64 / 1000.0)
+fn describe(
+    RequestLine {
+        time,
+        node,
+        client,
+        method,
+        host,
+        path,
+        status,
+        bytes: sent,
+        micros,
+        cache,
+        reason,
+        ..
+    }: RequestLine,
+) -> String {
+    let result = cache.unwrap_or_default()
+        + &reason
+            .map(|reason| format!(" ({reason})"))
+            .unwrap_or_default();
+    format!(
+        "{time}  {node}  {client}  {status}  {method} {host}{path}  {}  {:.1} ms  {result}",
+        bytes(sent),
+        micros as f64 / 1000.0
+    )
 }

@@ -37,9 +37,24 @@ pub struct TrafficArgs {
     connection: Connection,
 }
 
-pub(crate) async fn run(screen: &Screen, TrafficArgs { name, since, bucket, top, connection }: TrafficArgs) -> Outcome {
-    let path = name.map_or_else(|| "/-/traffic".to_owned(), |name| format!("/-/traffic/{}", escaped(&name)));
-    let path = with_query(&path, &[("since", Some(since)), ("bucket", Some(bucket.to_string()))]);
+pub(crate) async fn run(
+    screen: &Screen,
+    TrafficArgs {
+        name,
+        since,
+        bucket,
+        top,
+        connection,
+    }: TrafficArgs,
+) -> Outcome {
+    let path = name.map_or_else(
+        || "/-/traffic".to_owned(),
+        |name| format!("/-/traffic/{}", escaped(&name)),
+    );
+    let path = with_query(
+        &path,
+        &[("since", Some(since)), ("bucket", Some(bucket.to_string()))],
+    );
     let traffic: Verbatim<TrafficResponse> = connection.admin().await?.json(&path).await?;
     screen.show(&traffic.json, &describe(&traffic.read, top.into()))?;
     if !traffic.read.missing.is_empty() {
@@ -55,53 +70,148 @@ fn describe(traffic: &TrafficResponse, top: usize) -> String {
     let totals = &traffic.totals;
     let mut sections = vec![overview(traffic), reasons(traffic, top)];
     for (name, heading) in LISTS {
-        let whole = if name == "missed_paths" { totals.misses } else { totals.requests };
-        sections.extend(traffic.top.get(name).map(|entries| list(heading, entries.iter().take(top), whole)));
+        let whole = if name == "missed_paths" {
+            totals.misses
+        } else {
+            totals.requests
+        };
+        sections.extend(
+            traffic
+                .top
+                .get(name)
+                .map(|entries| list(heading, entries.iter().take(top), whole)),
+        );
     }
     sections.push(list("NODE", traffic.nodes.iter(), totals.requests));
-    Vec::from_iter(sections.iter().filter(|rows| rows.len() > 1).map(|rows| table(rows))).join("\n")
+    Vec::from_iter(
+        sections
+            .iter()
+            .filter(|rows| rows.len() > 1)
+            .map(|rows| table(rows)),
+    )
+    .join("\n")
 }
 
 fn overview(traffic: &TrafficResponse) -> Vec<Vec<String>> {
-    let TrafficResponse { subject, from, nodes, missing, totals: Counts { requests, hits, misses, .. }, .. } = traffic;
-    let statuses = Vec::from_iter(traffic.statuses.iter().map(|(status, requests)| format!("{status} ({requests})")));
+    let TrafficResponse {
+        subject,
+        from,
+        nodes,
+        missing,
+        totals:
+            Counts {
+                requests,
+                hits,
+                misses,
+                ..
+            },
+        ..
+    } = traffic;
+    let statuses = Vec::from_iter(
+        traffic
+            .statuses
+            .iter()
+            .map(|(status, requests)| format!("{status} ({requests})")),
+    );
     let mut rows = vec![
-        ("traffic", format!("{subject}, since {from:.16}Z, at {} of {}", nodes.len(), counted(nodes.len() + missing.len(), "node"))),
+        (
+            "traffic",
+            format!(
+                "{subject}, since {from:.16}Z, at {} of {}",
+                nodes.len(),
+                counted(nodes.len() + missing.len(), "node")
+            ),
+        ),
         ("requests", requests.to_string()),
         ("sent", bytes(traffic.totals.bytes)),
         ("hit rate", percent(*hits, hits + misses)),
         ("statuses", statuses.join(", ")),
     ];
     if let Some(Latency { median_ms, p95_ms }) = traffic.origin_latency {
-        rows.push(("origin latency", format!("{median_ms} ms in the median, 95% within {p95_ms} ms")));
+        rows.push((
+            "origin latency",
+            format!("{median_ms} ms in the median, 95% within {p95_ms} ms"),
+        ));
     }
-    for (url, nodes) in traffic.origins.iter().filter(|(_, nodes)| !nodes.is_empty()) {
-        rows.push(("origin down", format!("{url}, as seen from {}", nodes.join(", "))));
+    for (url, nodes) in traffic
+        .origins
+        .iter()
+        .filter(|(_, nodes)| !nodes.is_empty())
+    {
+        rows.push((
+            "origin down",
+            format!("{url}, as seen from {}", nodes.join(", ")),
+        ));
     }
     if traffic.dropped_log_lines > 0 {
-        rows.push(("access log", format!("lacks {}", counted(traffic.dropped_log_lines, "line"))));
+        rows.push((
+            "access log",
+            format!("lacks {}", counted(traffic.dropped_log_lines, "line")),
+        ));
     }
-    rows.extend(traffic.log_errors.iter().map(|error| ("access log", error.clone())));
-    rows.into_iter().map(|(name, value)| vec![name.to_owned(), value]).collect()
+    rows.extend(
+        traffic
+            .log_errors
+            .iter()
+            .map(|error| ("access log", error.clone())),
+    );
+    rows.into_iter()
+        .map(|(name, value)| vec![name.to_owned(), value])
+        .collect()
 }
 
 fn reasons(traffic: &TrafficResponse, top: usize) -> Vec<Vec<String>> {
     let mut rows = vec![["MISSES", "SHARE", "REASON"].map(String::from).to_vec()];
-    for ReasonResponse { name, requests, meaning, advice } in traffic.reasons.iter().take(top) {
-        rows.push(vec![requests.to_string(), percent(*requests, traffic.totals.misses), name.clone(), meaning.clone()]);
-        rows.extend(advice.as_ref().map(|advice| vec![String::new(), String::new(), String::new(), format!("-> {advice}")]));
+    for ReasonResponse {
+        name,
+        requests,
+        meaning,
+        advice,
+    } in traffic.reasons.iter().take(top)
+    {
+        rows.push(vec![
+            requests.to_string(),
+            percent(*requests, traffic.totals.misses),
+            name.clone(),
+            meaning.clone(),
+        ]);
+        rows.extend(advice.as_ref().map(|advice| {
+            vec![
+                String::new(),
+                String::new(),
+                String::new(),
+                format!("-> {advice}"),
+            ]
+        }));
     }
     rows
 }
 
-fn list<'a>(heading: &str, entries: impl Iterator<Item = &'a Ranked>, whole: u64) -> Vec<Vec<String>> {
+fn list<'a>(
+    heading: &str,
+    entries: impl Iterator<Item = &'a Ranked>,
+    whole: u64,
+) -> Vec<Vec<String>> {
     let mut rows = vec![["REQUESTS", "SHARE", heading].map(String::from).to_vec()];
-    for Ranked { name, requests, uncertainty } in entries {
-        rows.push(vec![format!("{requests}{}", if *uncertainty > 0 { "+" } else { "" }), percent(*requests, whole), name.clone()]);
+    for Ranked {
+        name,
+        requests,
+        uncertainty,
+    } in entries
+    {
+        rows.push(vec![
+            format!("{requests}{}", if *uncertainty > 0 { "+" } else { "" }),
+            percent(*requests, whole),
+            name.clone(),
+        ]);
     }
     rows
 }
 
 fn percent(part: u64, whole: u64) -> String {
-    if whole == 0 { "-".to_owned() } else { format!("{:.1}%", 100.0 * part as f64 / whole as f64) }
+    if whole == 0 {
+        "-".to_owned()
+    } else {
+        format!("{:.1}%", 100.0 * part as f64 / whole as f64)
+    }
 }

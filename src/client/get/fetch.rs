@@ -1,10 +1,11 @@
 //! Fetches the bytes of a download from one node, or from several nodes in parallel (`--from`).
 //!
-//! 1. Bytes are passed to the output in order and exactly once, regardless of interruptions and retries.
-//! 2. After an interruption, the next attempt resumes at the byte where the previous attempt stopped. A node is no
-//!    longer used after [`ATTEMPTS`] consecutive attempts without progress.
-//! 3. A node that lacks the blob or has another version of it is dropped immediately. After any other failure, the next
-//!    attempt goes to the node that has failed least often.
+//! 1. Bytes are passed to the output in order and exactly once, regardless of interruptions and
+//!    retries.
+//! 2. After an interruption, the next attempt resumes at the byte where the previous attempt
+//!    stopped. A node is no longer used after [`ATTEMPTS`] consecutive attempts without progress.
+//! 3. A node that lacks the blob or has another version of it is dropped immediately. After any
+//!    other failure, the next attempt goes to the node that has failed least often.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -23,11 +24,13 @@ use crate::error::Error;
 
 /// Most attempts in a row that bring no byte.
 const ATTEMPTS: u32 = 5;
-/// The pause before the second attempt; it doubles with each, unless the node says how long to wait.
+/// The pause before the second attempt; it doubles with each, unless the node says how long to
+/// wait.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Ranges in progress per node.
 const PER_NODE: usize = 2;
-/// Longest range requested from one node at a time. At most twice as many of them as there are nodes wait in memory.
+/// Longest range requested from one node at a time. At most twice as many of them as there are
+/// nodes wait in memory.
 const SEGMENT_MAX: u64 = 4 << 20;
 /// Shortest range: a smaller one is not worth a request.
 const SEGMENT_MIN: u64 = 256 << 10;
@@ -58,7 +61,12 @@ enum AttemptError {
 }
 
 /// Fetches everything from the pipe's position to the end.
-pub(super) async fn fetch(nodes: &[Client], wanted: &WantedBlob, pipe: &mut Pipe<'_>, progress: &dyn Fn(Progress)) -> Result<(), Break> {
+pub(super) async fn fetch(
+    nodes: &[Client],
+    wanted: &WantedBlob,
+    pipe: &mut Pipe<'_>,
+    progress: &dyn Fn(Progress),
+) -> Result<(), Break> {
     let crew = Crew::new(nodes, wanted);
     let mut pieces = match nodes {
         [_] => crew.read(pipe.taken..wanted.extent.size).boxed_local(),
@@ -71,7 +79,8 @@ pub(super) async fn fetch(nodes: &[Client], wanted: &WantedBlob, pipe: &mut Pipe
     };
     while let Some(piece) = pieces.next().await {
         let piece = piece?;
-        pipe.push(&piece).map_err(|error| Error::of_output(&error))?;
+        pipe.push(&piece)
+            .map_err(|error| Error::of_output(&error))?;
         progress(Progress::At(pipe.taken));
     }
     Ok(())
@@ -80,14 +89,17 @@ pub(super) async fn fetch(nodes: &[Client], wanted: &WantedBlob, pipe: &mut Pipe
 /// Cuts the bytes from `start` to `size` into ranges for `nodes` nodes, in order and without gaps.
 fn plan(start: u64, size: u64, nodes: usize) -> impl Iterator<Item = Range<u64>> {
     let left = size.saturating_sub(start);
-    let length = left.div_ceil(nodes as u64 * SEGMENTS_PER_NODE).clamp(SEGMENT_MIN, SEGMENT_MAX);
+    let length = left
+        .div_ceil(nodes as u64 * SEGMENTS_PER_NODE)
+        .clamp(SEGMENT_MIN, SEGMENT_MAX);
     (0..left.div_ceil(length)).map(move |n| start + n * length..size.min(start + (n + 1) * length))
 }
 
 /// The nodes that a download is shared among.
 struct Crew<'a> {
     wanted: &'a WantedBlob,
-    /// Each answer that is being read holds its node too, so the reference count says how busy a node is.
+    /// Each answer that is being read holds its node too, so the reference count says how busy a
+    /// node is.
     hands: Vec<Rc<Hand>>,
 }
 
@@ -120,9 +132,17 @@ impl Hand {
 impl<'a> Crew<'a> {
     fn new(nodes: &[Client], wanted: &'a WantedBlob) -> Self {
         let hand = |node: &Client| {
-            Rc::new(Hand { node: node.clone(), failures: Cell::new(0), pause: Cell::new(Duration::ZERO), out: RefCell::new(None) })
+            Rc::new(Hand {
+                node: node.clone(),
+                failures: Cell::new(0),
+                pause: Cell::new(Duration::ZERO),
+                out: RefCell::new(None),
+            })
         };
-        Self { wanted, hands: nodes.iter().map(hand).collect() }
+        Self {
+            wanted,
+            hands: nodes.iter().map(hand).collect(),
+        }
     }
 
     /// The bytes of a range, from as many nodes in turn as necessary.
@@ -135,7 +155,9 @@ impl<'a> Crew<'a> {
                 };
                 match body.next().await {
                     Ok(mut bytes) => {
-                        bytes.truncate(usize::try_from(range.end - range.start).unwrap_or(usize::MAX));
+                        bytes.truncate(
+                            usize::try_from(range.end - range.start).unwrap_or(usize::MAX),
+                        );
                         range.start += bytes.len() as u64;
                         hand.failures.set(0);
                         hand.pause.set(Duration::ZERO);
@@ -164,32 +186,61 @@ impl<'a> Crew<'a> {
         }
     }
 
-    /// The node that failed least; among those, the one with the shortest pause; and among those, the least busy one.
-    /// If none is left, the reason.
+    /// The node that failed least; among those, the one with the shortest pause; and among those,
+    /// the least busy one. If none is left, the reason.
     fn assign(&self) -> Result<Rc<Hand>, Break> {
         let able = self.hands.iter().filter(|hand| hand.out.borrow().is_none());
-        if let Some(hand) = able.min_by_key(|hand| (hand.failures.get(), hand.pause.get(), Rc::strong_count(hand))) {
+        if let Some(hand) = able.min_by_key(|hand| {
+            (
+                hand.failures.get(),
+                hand.pause.get(),
+                Rc::strong_count(hand),
+            )
+        }) {
             return Ok(Rc::clone(hand));
         }
-        // Prefer a fault, because it says more than a change. If all nodes answered, only changes remain.
-        let mut reasons = self.hands.iter().filter_map(|hand| hand.out.borrow().clone());
-        Err(reasons.find(|why| matches!(why, Break::Fault(_))).unwrap_or(Break::Changed))
+        // Prefer a fault, because it says more than a change. If all nodes answered, only changes
+        // remain.
+        let mut reasons = self
+            .hands
+            .iter()
+            .filter_map(|hand| hand.out.borrow().clone());
+        Err(reasons
+            .find(|why| matches!(why, Break::Fault(_)))
+            .unwrap_or(Break::Changed))
     }
 }
 
-/// Asks a node for a range of the wanted version. Only the status is checked here, because the hash at the end proves
-/// the bytes.
-async fn open(node: &Client, wanted: &WantedBlob, range: &Range<u64>) -> Result<BytesAnswer, AttemptError> {
-    let mut request = node.read(&wanted.path()).insert_header((header::IF_MATCH, wanted.etag.as_str()));
+/// Asks a node for a range of the wanted version. Only the status is checked here, because the hash
+/// at the end proves the bytes.
+async fn open(
+    node: &Client,
+    wanted: &WantedBlob,
+    range: &Range<u64>,
+) -> Result<BytesAnswer, AttemptError> {
+    let mut request = node
+        .read(&wanted.path())
+        .insert_header((header::IF_MATCH, wanted.etag.as_str()));
     if *range != (0..wanted.extent.size) {
-        request = request.insert_header((header::RANGE, format!("bytes={}-{}", range.start, range.end - 1)));
+        request = request.insert_header((
+            header::RANGE,
+            format!("bytes={}-{}", range.start, range.end - 1),
+        ));
     }
-    let response = node.answer(request.send()).await.map_err(AttemptError::Passing)?;
+    let response = node
+        .answer(request.send())
+        .await
+        .map_err(AttemptError::Passing)?;
     match response.status() {
         StatusCode::PARTIAL_CONTENT => Ok(BytesAnswer { response, skip: 0 }),
         // This is the whole payload: a proxy may ignore the range.
-        StatusCode::OK => Ok(BytesAnswer { response, skip: range.start }),
-        StatusCode::PRECONDITION_FAILED | StatusCode::RANGE_NOT_SATISFIABLE => Err(AttemptError::Final(Break::Changed)),
+        StatusCode::OK => Ok(BytesAnswer {
+            response,
+            skip: range.start,
+        }),
+        StatusCode::PRECONDITION_FAILED | StatusCode::RANGE_NOT_SATISFIABLE => {
+            Err(AttemptError::Final(Break::Changed))
+        }
         _ => match client::busy(&response) {
             Some(pause) => Err(AttemptError::Busy(pause, node.refusal(response).await)),
             None => Err(AttemptError::Final(node.refusal(response).await.into())),
@@ -208,14 +259,18 @@ impl BytesAnswer {
     /// The next wanted bytes, at least one. An error if the connection closed early.
     async fn next(&mut self) -> Result<Bytes, Error> {
         while let Some(mut bytes) = client::chunk(&mut self.response).await? {
-            let skipped = usize::try_from(self.skip).unwrap_or(usize::MAX).min(bytes.len());
+            let skipped = usize::try_from(self.skip)
+                .unwrap_or(usize::MAX)
+                .min(bytes.len());
             self.skip -= skipped as u64;
             let wanted = bytes.split_off(skipped);
             if !wanted.is_empty() {
                 return Ok(wanted);
             }
         }
-        Err(Error::Failed("the connection closed before the download was complete".into()))
+        Err(Error::Failed(
+            "the connection closed before the download was complete".into(),
+        ))
     }
 }
 

@@ -1,4 +1,5 @@
-//! Hashes a download block by block, because a file that was uploaded in parts has no hash of its whole.
+//! Hashes a download block by block, because a file that was uploaded in parts has no hash of its
+//! whole.
 
 use std::io;
 
@@ -20,7 +21,10 @@ impl BlockHasher {
     pub(super) fn like(file: &Extent) -> Self {
         let mut sizes = Vec::from_iter(file.blocks().map(|block| block.size));
         sizes.pop();
-        Self { sizes, ..Self::default() }
+        Self {
+            sizes,
+            ..Self::default()
+        }
     }
 
     pub(super) fn finish(mut self) -> io::Result<ContentHash> {
@@ -29,14 +33,20 @@ impl BlockHasher {
     }
 
     fn end_block(&mut self) {
-        self.finished.push(Block { hash: ContentHash(self.open.finalize().into()), size: self.open.count() });
+        self.finished.push(Block {
+            hash: ContentHash(self.open.finalize().into()),
+            size: self.open.count(),
+        });
         self.open.reset();
     }
 }
 
 impl io::Write for BlockHasher {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = self.sizes.get(self.finished.len()).map_or(u64::MAX, |size| size - self.open.count());
+        let room = self
+            .sizes
+            .get(self.finished.len())
+            .map_or(u64::MAX, |size| size - self.open.count());
         let length = usize::try_from(room).map_or(bytes.len(), |room| room.min(bytes.len()));
         self.open.update(&bytes[..length]);
         if length as u64 == room {
@@ -58,11 +68,16 @@ mod tests {
 
     #[test]
     fn only_the_bytes_of_a_file_give_its_hash() {
-        let file =
-            Extent::join(["ab", "cde", "f"].map(|text| Block { hash: ContentHash::of(text.as_bytes()), size: text.len() as u64 })).unwrap();
+        let file = Extent::join(["ab", "cde", "f"].map(|text| Block {
+            hash: ContentHash::of(text.as_bytes()),
+            size: text.len() as u64,
+        }))
+        .unwrap();
         let matches = |pieces: &[&str]| {
             let mut hasher = BlockHasher::like(&file);
-            pieces.iter().for_each(|piece| hasher.write_all(piece.as_bytes()).unwrap());
+            pieces
+                .iter()
+                .for_each(|piece| hasher.write_all(piece.as_bytes()).unwrap());
             hasher.finish().unwrap() == file.hash
         };
         assert!(matches(&["abcdef"]) && matches(&["a", "bc", "def"]));

@@ -2,7 +2,8 @@
 //!
 //! 1. A part file is locked, so only one download at a time writes it.
 //! 2. A part file that is longer than the blob cannot be resumed, so it is truncated to zero.
-//! 3. The hash also covers the bytes that were already in the file, so a resumed download is verified as a whole.
+//! 3. The hash also covers the bytes that were already in the file, so a resumed download is
+//!    verified as a whole.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -27,11 +28,23 @@ impl Part {
     pub(super) fn open(target: &Path, wanted: &Extent) -> Result<(Self, Pipe<'static>), Error> {
         let path = target.with_added_extension("part");
         let doing = |error: io::Error| Error::of_file("write", &path, &error);
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path).map_err(doing)?;
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(&path)
+            .map_err(doing)?;
         match file.try_lock() {
             Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(Error::Failed(format!("another download is writing {}", path.display()))),
-            // The file system has no locks. If two downloads disturb each other, the hash at the end shows it.
+            Err(TryLockError::WouldBlock) => {
+                return Err(Error::Failed(format!(
+                    "another download is writing {}",
+                    path.display()
+                )));
+            }
+            // The file system has no locks. If two downloads disturb each other, the hash at the
+            // end shows it.
             Err(TryLockError::Error(_)) => {}
         }
         if file.metadata().map_err(doing)?.len() > wanted.size {
@@ -39,13 +52,15 @@ impl Part {
         }
         let output = file.try_clone().map_err(doing)?;
         let mut pipe = Pipe::new(Box::new(output), wanted);
-        pipe.taken = read_into(&file, &mut pipe.hasher).map_err(|error| Error::of_file("read", &path, &error))?;
+        pipe.taken = read_into(&file, &mut pipe.hasher)
+            .map_err(|error| Error::of_file("read", &path, &error))?;
         Ok((Self { path, file }, pipe))
     }
 
     /// Removes the file, because its bytes are useless.
     pub(super) fn remove(self) -> Result<(), Error> {
-        std::fs::remove_file(&self.path).map_err(|error| Error::of_file("remove", &self.path, &error))
+        std::fs::remove_file(&self.path)
+            .map_err(|error| Error::of_file("remove", &self.path, &error))
     }
 
     /// Leaves the file for the next attempt, unless it is empty.
@@ -58,7 +73,10 @@ impl Part {
 
     /// Renames the file to `target`, once its bytes are on the disk.
     pub(super) fn publish(self, target: &Path) -> Result<(), Error> {
-        let published = self.file.sync_all().and_then(|()| std::fs::rename(&self.path, target));
+        let published = self
+            .file
+            .sync_all()
+            .and_then(|()| std::fs::rename(&self.path, target));
         published.map_err(|error| Error::of_file("write", target, &error))
     }
 }
@@ -70,7 +88,8 @@ pub fn hash_of(path: &Path) -> Result<ContentHash, Error> {
 
 pub(super) fn hash_by(path: &Path, mut hasher: BlockHasher) -> Result<ContentHash, Error> {
     let read = File::open(path).and_then(|file| read_into(&file, &mut hasher));
-    read.and_then(|_| hasher.finish()).map_err(|error| Error::of_file("read", path, &error))
+    read.and_then(|_| hasher.finish())
+        .map_err(|error| Error::of_file("read", path, &error))
 }
 
 /// Hashes the rest of a file, and returns its length. BLAKE3 is fast only with large pieces.
@@ -89,7 +108,11 @@ pub(super) struct Pipe<'a> {
 impl<'a> Pipe<'a> {
     /// A pipe into `output`, for the bytes of that file.
     pub(super) fn new(output: Box<dyn Write + 'a>, wanted: &Extent) -> Self {
-        Self { output, hasher: BlockHasher::like(wanted), taken: 0 }
+        Self {
+            output,
+            hasher: BlockHasher::like(wanted),
+            taken: 0,
+        }
     }
 
     pub(super) fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -111,7 +134,11 @@ mod tests {
     use super::*;
 
     fn file_of(size: u64) -> Extent {
-        gossip_cdn_model::Block { hash: ContentHash([0; 32]), size }.into()
+        gossip_cdn_model::Block {
+            hash: ContentHash([0; 32]),
+            size,
+        }
+        .into()
     }
 
     #[test]
@@ -156,7 +183,13 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let target = folder.path().join("x");
         let first = Part::open(&target, &file_of(6)).unwrap();
-        assert!(Part::open(&target, &file_of(6)).err().unwrap().to_string().contains("another download"));
+        assert!(
+            Part::open(&target, &file_of(6))
+                .err()
+                .unwrap()
+                .to_string()
+                .contains("another download")
+        );
         drop(first);
         assert!(Part::open(&target, &file_of(6)).is_ok());
     }
@@ -172,6 +205,12 @@ mod tests {
                 Ok(())
             }
         }
-        assert_eq!(Pipe::new(Box::new(Full), &file_of(1)).push(b"x").unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(
+            Pipe::new(Box::new(Full), &file_of(1))
+                .push(b"x")
+                .unwrap_err()
+                .kind(),
+            io::ErrorKind::StorageFull
+        );
     }
 }

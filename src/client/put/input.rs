@@ -1,11 +1,13 @@
 //! Reads the content of an upload, and decides which length to announce for it.
 //!
-//! The size that a file system states can be wrong: most files state 0 bytes in `/proc` and 4096 bytes in `/sys`,
-//! whatever they contain. A file can also change while it is read.
+//! The size that a file system states can be wrong: most files state 0 bytes in `/proc` and 4096
+//! bytes in `/sys`, whatever they contain. A file can also change while it is read.
 //!
-//! 1. The first chunk of a regular file is read before the request starts. If the file ends there, its length is known.
+//! 1. The first chunk of a regular file is read before the request starts. If the file ends there,
+//!    its length is known.
 //! 2. A longer file is announced with its stated size, unless the first chunk has disproved that.
-//! 3. If such a file ends early, the upload fails. If it goes on, as a log does, only the announced bytes are sent.
+//! 3. If such a file ends early, the upload fails. If it goes on, as a log does, only the announced
+//!    bytes are sent.
 
 use std::fs::File;
 use std::io::{self, Cursor, Read};
@@ -71,20 +73,43 @@ impl Input {
     pub(super) fn open(content: Content) -> io::Result<Self> {
         let file = match content {
             Content::File(path) => File::open(path)?,
-            Content::Bytes(bytes) => return Ok(Self { length: Some(bytes.len() as u64), reader: Box::new(Cursor::new(bytes)) }),
-            Content::StandardInput => return Ok(Self { reader: Box::new(io::stdin()), length: None }),
+            Content::Bytes(bytes) => {
+                return Ok(Self {
+                    length: Some(bytes.len() as u64),
+                    reader: Box::new(Cursor::new(bytes)),
+                });
+            }
+            Content::StandardInput => {
+                return Ok(Self {
+                    reader: Box::new(io::stdin()),
+                    length: None,
+                });
+            }
         };
         let metadata = file.metadata()?;
-        if metadata.is_file() { Self::measure(file, metadata.len()) } else { Ok(Self { reader: Box::new(file), length: None }) }
+        if metadata.is_file() {
+            Self::measure(file, metadata.len())
+        } else {
+            Ok(Self {
+                reader: Box::new(file),
+                length: None,
+            })
+        }
     }
 
     fn measure(mut file: impl Read + Send + 'static, stated: u64) -> io::Result<Self> {
         let mut first = Vec::new();
         let read = file.by_ref().take(CHUNK).read_to_end(&mut first)? as u64;
         Ok(if read < CHUNK {
-            Self { reader: Box::new(Cursor::new(first)), length: Some(read) }
+            Self {
+                reader: Box::new(Cursor::new(first)),
+                length: Some(read),
+            }
         } else {
-            Self { reader: Box::new(Cursor::new(first).chain(file)), length: (stated >= read).then_some(stated) }
+            Self {
+                reader: Box::new(Cursor::new(first).chain(file)),
+                length: (stated >= read).then_some(stated),
+            }
         })
     }
 
@@ -94,11 +119,17 @@ impl Input {
         let mut left = self.length.unwrap_or(u64::MAX);
         while left > 0 {
             let mut chunk = Vec::new();
-            let read = match self.reader.by_ref().take(left.min(CHUNK)).read_to_end(&mut chunk) {
+            let read = match self
+                .reader
+                .by_ref()
+                .take(left.min(CHUNK))
+                .read_to_end(&mut chunk)
+            {
                 Ok(0) if self.length.is_none() => break,
                 Ok(0) => Err(io::Error::new(
                     io::ErrorKind::UnexpectedEof,
-                    "the file became shorter while it was read, so nothing was stored; upload it again when it no longer changes",
+                    "the file became shorter while it was read, so nothing was stored; upload it \
+                     again when it no longer changes",
                 )),
                 read => read.map(|_| Bytes::from(chunk)),
             };
@@ -112,7 +143,10 @@ impl Input {
                 break;
             }
         }
-        Sent { hash: ContentHash(*hasher.finalize().as_bytes()), has_grown: left == 0 && self.reader.read_exact(&mut [0]).is_ok() }
+        Sent {
+            hash: ContentHash(*hasher.finalize().as_bytes()),
+            has_grown: left == 0 && self.reader.read_exact(&mut [0]).is_ok(),
+        }
     }
 }
 
@@ -125,15 +159,27 @@ mod tests {
         let input = Input::measure(io::repeat(b'x').take(actual), stated).unwrap();
         let (length, (chunks, mut read)) = (input.length, mpsc::channel(9));
         let Sent { hash, has_grown } = input.read_through(&chunks);
-        let bytes = std::iter::from_fn(|| read.try_recv().ok()).collect::<io::Result<Vec<_>>>().map(|chunks| chunks.concat());
+        let bytes = std::iter::from_fn(|| read.try_recv().ok())
+            .collect::<io::Result<Vec<_>>>()
+            .map(|chunks| chunks.concat());
         assert!(bytes.iter().all(|bytes| ContentHash::of(bytes) == hash));
-        (length, bytes.map(|bytes| bytes.len() as u64).map_err(|error| error.kind()), has_grown)
+        (
+            length,
+            bytes
+                .map(|bytes| bytes.len() as u64)
+                .map_err(|error| error.kind()),
+            has_grown,
+        )
     }
 
     #[test]
     fn a_short_file_is_sent_whole_whatever_size_it_states() {
         for (actual, stated) in [(6, 6), (6, 4096), (6, 0), (6, 2), (0, 4096), (6, 9 * CHUNK)] {
-            assert_eq!(upload(actual, stated), (Some(actual), Ok(actual), false), "{actual} bytes, {stated} stated");
+            assert_eq!(
+                upload(actual, stated),
+                (Some(actual), Ok(actual), false),
+                "{actual} bytes, {stated} stated"
+            );
         }
     }
 
@@ -143,6 +189,9 @@ mod tests {
         assert_eq!(upload(long, long), (Some(long), Ok(long), false));
         assert_eq!(upload(long, 4096), (None, Ok(long), false));
         assert_eq!(upload(long + 1, long), (Some(long), Ok(long), true));
-        assert_eq!(upload(long - 1, long), (Some(long), Err(io::ErrorKind::UnexpectedEof), false));
+        assert_eq!(
+            upload(long - 1, long),
+            (Some(long), Err(io::ErrorKind::UnexpectedEof), false)
+        );
     }
 }

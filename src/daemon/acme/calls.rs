@@ -1,6 +1,8 @@
-//! An adapter that lets the `instant-acme` crate use awc, the node's HTTP client, which avoids a second HTTP library.
+//! An adapter that lets the `instant-acme` crate use awc, the node's HTTP client, which avoids a
+//! second HTTP library.
 //!
-//! instant-acme requires a client that is `Send`, and awc's is not, so requests are passed through a channel.
+//! instant-acme requires a client that is `Send`, and awc's is not, so requests are passed through
+//! a channel.
 
 use std::time::Duration;
 
@@ -31,10 +33,19 @@ impl HttpClient for AcmeClient {
     }
 }
 
-/// Runs `work` with a client that trusts the authorities of this machine. `work` must drop the client when it ends.
-pub(super) async fn with_client<F: Future>(work: impl FnOnce(Box<dyn HttpClient>) -> F) -> F::Output {
-    let connector = awc::Connector::new().timeout(TIMEOUT).rustls_0_23(tls::trusted_here());
-    let client = awc::Client::builder().connector(connector).timeout(TIMEOUT).disable_redirects().finish();
+/// Runs `work` with a client that trusts the authorities of this machine. `work` must drop the
+/// client when it ends.
+pub(super) async fn with_client<F: Future>(
+    work: impl FnOnce(Box<dyn HttpClient>) -> F,
+) -> F::Output {
+    let connector = awc::Connector::new()
+        .timeout(TIMEOUT)
+        .rustls_0_23(tls::trusted_here());
+    let client = awc::Client::builder()
+        .connector(connector)
+        .timeout(TIMEOUT)
+        .disable_redirects()
+        .finish();
     let (sender, mut calls) = mpsc::channel(1);
     let working = work(Box::new(AcmeClient(sender)));
     let calling = async {
@@ -53,10 +64,25 @@ async fn call(client: &awc::Client, request: AcmeRequest) -> Result<BytesRespons
     let method = head.method.as_str().parse().map_err(|why| failed(&why))?;
     // awc does not repeat a request that meets a closing connection, so each request has its own.
     let request = client.request(method, head.uri.to_string()).force_close();
-    let request = head.headers.iter().fold(request, |request, (name, value)| request.append_header((name.as_str(), value.as_bytes())));
-    let mut answer = request.send_body(body.to_bytes()).await.map_err(|why| failed(&why))?.timeout(TIMEOUT);
-    let body = answer.body().limit(MAX_ANSWER).await.map_err(|why| failed(&why))?;
+    let request = head.headers.iter().fold(request, |request, (name, value)| {
+        request.append_header((name.as_str(), value.as_bytes()))
+    });
+    let mut answer = request
+        .send_body(body.to_bytes())
+        .await
+        .map_err(|why| failed(&why))?
+        .timeout(TIMEOUT);
+    let body = answer
+        .body()
+        .limit(MAX_ANSWER)
+        .await
+        .map_err(|why| failed(&why))?;
     let response = http1::Response::builder().status(answer.status().as_u16());
-    let response = answer.headers().iter().fold(response, |response, (name, value)| response.header(name.as_str(), value.as_bytes()));
+    let response = answer
+        .headers()
+        .iter()
+        .fold(response, |response, (name, value)| {
+            response.header(name.as_str(), value.as_bytes())
+        });
     Ok(response.body(Full::new(body))?.into())
 }

@@ -18,7 +18,8 @@ use super::{AcmeSettings, CHALLENGE};
 /// The names for which a node gets certificates by itself.
 pub(crate) struct Certificates {
     pub(super) settings: AcmeSettings,
-    /// Each authority has its own, so that the certificate of one for tests is not taken for a real one.
+    /// Each authority has its own, so that the certificate of one for tests is not taken for a real
+    /// one.
     pub(super) folder: PathBuf,
     slots: RwLock<BTreeMap<String, Slot>>,
 }
@@ -40,7 +41,8 @@ pub(super) struct Slot {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Question {
     pub(super) name: String,
-    /// The URL of the authority. A certificate of one for tests must not spread among nodes that use a real one.
+    /// The URL of the authority. A certificate of one for tests must not spread among nodes that
+    /// use a real one.
     pub(super) directory: String,
     /// The digest with which to answer the authority's check.
     pub(super) challenge: Option<Vec<u8>>,
@@ -71,25 +73,57 @@ impl Slot {
     }
 
     fn is_paused(&self) -> bool {
-        self.paused_until.is_some_and(|until| Instant::now() < until)
+        self.paused_until
+            .is_some_and(|until| Instant::now() < until)
     }
 }
 
 impl Certificates {
     /// It has no names yet.
     pub(crate) fn new(settings: AcmeSettings, data: &Path) -> Arc<Self> {
-        let folder = data.join("acme").join(format!("{:.16}", blake3::hash(settings.directory.as_bytes()).to_hex().as_str()));
-        Arc::new(Self { settings, folder, slots: RwLock::default() })
+        let folder = data.join("acme").join(format!(
+            "{:.16}",
+            blake3::hash(settings.directory.as_bytes())
+                .to_hex()
+                .as_str()
+        ));
+        Arc::new(Self {
+            settings,
+            folder,
+            slots: RwLock::default(),
+        })
     }
 
-    /// Sets the names besides those in the settings. A new one begins with the certificate in its file, if there is one.
-    /// A name gets none of its own while its wildcard has one that is being kept valid.
+    /// Sets the names besides those in the settings. A new one begins with the certificate in its
+    /// file, if there is one. A name gets none of its own while its wildcard has one that is being
+    /// kept valid.
     pub(crate) fn set_names(&self, more: Vec<String>) {
-        let is_covered = |name: &str| !is_wildcard(name) && self.slots.read().get(&wildcard_of(name)).is_some_and(Slot::is_dependable);
-        let names: BTreeSet<String> = more.into_iter().filter(|name| !is_covered(name)).chain(self.settings.names.clone()).collect();
+        let is_covered = |name: &str| {
+            !is_wildcard(name)
+                && self
+                    .slots
+                    .read()
+                    .get(&wildcard_of(name))
+                    .is_some_and(Slot::is_dependable)
+        };
+        let names: BTreeSet<String> = more
+            .into_iter()
+            .filter(|name| !is_covered(name))
+            .chain(self.settings.names.clone())
+            .collect();
         let known = self.names();
-        let added: Vec<_> =
-            names.difference(&known).map(|name| (name.clone(), Slot { issued: self.load(name), ..Slot::default() })).collect();
+        let added: Vec<_> = names
+            .difference(&known)
+            .map(|name| {
+                (
+                    name.clone(),
+                    Slot {
+                        issued: self.load(name),
+                        ..Slot::default()
+                    },
+                )
+            })
+            .collect();
         let mut slots = self.slots.write();
         slots.retain(|name, _| names.contains(name));
         slots.extend(added);
@@ -99,25 +133,48 @@ impl Certificates {
         self.slots.read().keys().cloned().collect()
     }
 
-    /// How to answer a client; `None` while there is no certificate for it. One that names no known host gets that of the
-    /// node's first name.
+    /// How to answer a client; `None` while there is no certificate for it. One that names no known
+    /// host gets that of the node's first name.
     pub(crate) fn config(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
-        let is_authority = hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == CHALLENGE));
+        let is_authority = hello
+            .alpn()
+            .is_some_and(|mut offered| offered.any(|protocol| protocol == CHALLENGE));
         let slots = self.slots.read();
         let of_name = |name| match slots.get(name) {
             Some(own) if is_authority || own.issued.is_some() => Some(own),
-            own => slots.get(&wildcard_of(name)).filter(|slot| slot.issued.is_some()).or(own),
+            own => slots
+                .get(&wildcard_of(name))
+                .filter(|slot| slot.issued.is_some())
+                .or(own),
         };
-        let slot = hello.server_name().and_then(of_name).or_else(|| slots.get(self.settings.names.first()?))?;
-        if is_authority { slot.proof.clone() } else { slot.issued.as_ref().map(|issued| Arc::clone(&issued.config)) }
+        let slot = hello
+            .server_name()
+            .and_then(of_name)
+            .or_else(|| slots.get(self.settings.names.first()?))?;
+        if is_authority {
+            slot.proof.clone()
+        } else {
+            slot.issued
+                .as_ref()
+                .map(|issued| Arc::clone(&issued.config))
+        }
     }
 
-    /// When the first of the certificates expires. While one is missing, this is the start of 1970, as if it had expired.
+    /// When the first of the certificates expires. While one is missing, this is the start of 1970,
+    /// as if it had expired.
     pub(crate) fn expiry(&self) -> Option<WallTime> {
         // Previews work without the certificate of their wildcard.
         let slots = self.slots.read();
-        let needed = slots.iter().filter(|(name, slot)| slot.is_dependable() || !is_wildcard(name));
-        needed.map(|(_, slot)| slot.issued.as_ref().map_or(WallTime(0), |issued| issued.until)).min()
+        let needed = slots
+            .iter()
+            .filter(|(name, slot)| slot.is_dependable() || !is_wildcard(name));
+        needed
+            .map(|(_, slot)| {
+                slot.issued
+                    .as_ref()
+                    .map_or(WallTime(0), |issued| issued.until)
+            })
+            .min()
     }
 
     /// Whether a name has a certificate that is valid at that time.
@@ -129,7 +186,8 @@ impl Certificates {
         self.issued(name).is_some_and(|issued| issued.until > now)
     }
 
-    /// Whether this node must not order a certificate for a name yet, because its last order has failed.
+    /// Whether this node must not order a certificate for a name yet, because its last order has
+    /// failed.
     pub(super) fn is_paused(&self, name: &str) -> bool {
         self.slots.read().get(name).is_some_and(Slot::is_paused)
     }
@@ -143,11 +201,20 @@ impl Certificates {
     }
 
     /// `None` unless this node gets a certificate for that name from that authority.
-    pub(super) fn answer(&self, Question { name, directory, challenge }: &Question) -> Option<Answer> {
+    pub(super) fn answer(
+        &self,
+        Question {
+            name,
+            directory,
+            challenge,
+        }: &Question,
+    ) -> Option<Answer> {
         if *directory != self.settings.directory {
             return None;
         }
-        let proof = challenge.as_ref().and_then(|digest| issued::proof(name, digest).ok());
+        let proof = challenge
+            .as_ref()
+            .and_then(|digest| issued::proof(name, digest).ok());
         self.change(name, |slot| {
             slot.proof = proof.or(slot.proof.take());
             Answer {
@@ -165,7 +232,11 @@ impl Certificates {
 
     fn load(&self, name: &str) -> Option<Arc<Issued>> {
         let read = fs::read_to_string(self.file(name)).and_then(Issued::read);
-        if let Some(error) = read.as_ref().err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+        if let Some(error) = read
+            .as_ref()
+            .err()
+            .filter(|error| error.kind() != io::ErrorKind::NotFound)
+        {
             tracing::warn!(file = %self.file(name).display(), "replacing an unusable certificate: {error}");
         }
         read.ok().map(Arc::new)

@@ -1,5 +1,5 @@
-//! Parses the certificate that an ACME authority issued, and creates the self-signed certificate for the TLS-ALPN-01
-//! challenge.
+//! Parses the certificate that an ACME authority issued, and creates the self-signed certificate
+//! for the TLS-ALPN-01 challenge.
 
 use std::io;
 use std::sync::Arc;
@@ -36,14 +36,22 @@ pub(super) struct Generation {
 }
 
 impl Generation {
-    /// The line that records it before the PEM blocks, where other programs ignore it (RFC 7468 section 2).
+    /// The line that records it before the PEM blocks, where other programs ignore it (RFC 7468
+    /// section 2).
     pub(super) fn label(self) -> String {
         format!("Generation: {} {}\n", self.owner_key, self.expulsions)
     }
 
     fn of(pem: &str) -> Option<Self> {
-        let (owner_key, expulsions) = pem.lines().next()?.strip_prefix("Generation: ")?.split_once(' ')?;
-        Some(Self { owner_key: owner_key.parse().ok()?, expulsions: expulsions.parse().ok()? })
+        let (owner_key, expulsions) = pem
+            .lines()
+            .next()?
+            .strip_prefix("Generation: ")?
+            .split_once(' ')?;
+        Some(Self {
+            owner_key: owner_key.parse().ok()?,
+            expulsions: expulsions.parse().ok()?,
+        })
     }
 
     /// Whether a key of this generation must be replaced in the `present` one.
@@ -55,9 +63,12 @@ impl Generation {
 impl Issued {
     /// Reads a key and a chain of certificates.
     pub(super) fn read(pem: String) -> io::Result<Self> {
-        let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(io::Error::other)?;
+        let chain = CertificateDer::pem_slice_iter(pem.as_bytes())
+            .collect::<Result<_, _>>()
+            .map_err(io::Error::other)?;
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(io::Error::other)?;
-        let certified = CertifiedKey::from_der(chain, key, &provider()).map_err(io::Error::other)?;
+        let certified =
+            CertifiedKey::from_der(chain, key, &provider()).map_err(io::Error::other)?;
         let (from, until) = validity(&certified)?;
         Ok(Self {
             generation: Generation::of(&pem).unwrap_or_default(),
@@ -69,15 +80,24 @@ impl Issued {
     }
 }
 
-/// How to answer an authority that checks the name. `digest` is the SHA-256 of the key authorization.
+/// How to answer an authority that checks the name. `digest` is the SHA-256 of the key
+/// authorization.
 pub(super) fn proof(name: &str, digest: &[u8]) -> io::Result<Arc<ServerConfig>> {
     let key = KeyPair::generate().map_err(io::Error::other)?;
     let mut wanted = CertificateParams::new([name.to_owned()]).map_err(io::Error::other)?;
-    wanted.custom_extensions.push(CustomExtension::new_acme_identifier(digest));
+    wanted
+        .custom_extensions
+        .push(CustomExtension::new_acme_identifier(digest));
     let certificate = wanted.self_signed(&key).map_err(io::Error::other)?;
     // `CertifiedKey::from_der` would read the certificate, and refuse its critical extension.
-    let key = provider().key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into())).map_err(io::Error::other)?;
-    Ok(showing(CertifiedKey::new(vec![certificate.into()], key), super::CHALLENGE))
+    let key = provider()
+        .key_provider
+        .load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into()))
+        .map_err(io::Error::other)?;
+    Ok(showing(
+        CertifiedKey::new(vec![certificate.into()], key),
+        super::CHALLENGE,
+    ))
 }
 
 #[cfg(test)]
@@ -88,13 +108,26 @@ mod tests {
 
     #[test]
     fn a_certificate_is_due_after_two_thirds_of_its_life_and_needs_its_own_key() {
-        let (key, mut wanted) = (KeyPair::generate().unwrap(), CertificateParams::new(["a.example".to_owned()]).unwrap());
+        let (key, mut wanted) = (
+            KeyPair::generate().unwrap(),
+            CertificateParams::new(["a.example".to_owned()]).unwrap(),
+        );
         // Times are written in another form from 2050 on.
-        (wanted.not_before, wanted.not_after) = (rcgen::date_time_ymd(2049, 12, 1), rcgen::date_time_ymd(2050, 3, 1));
+        (wanted.not_before, wanted.not_after) = (
+            rcgen::date_time_ymd(2049, 12, 1),
+            rcgen::date_time_ymd(2050, 3, 1),
+        );
         let certificate = wanted.self_signed(&key).unwrap().pem();
         let issued = Issued::read(key.serialize_pem() + &certificate).unwrap();
-        assert!(rfc3339(issued.due).starts_with("2050-01-30T00:00") && rfc3339(issued.until).starts_with("2050-03-01T00:00"));
-        for bad in [KeyPair::generate().unwrap().serialize_pem() + &certificate, key.serialize_pem(), certificate] {
+        assert!(
+            rfc3339(issued.due).starts_with("2050-01-30T00:00")
+                && rfc3339(issued.until).starts_with("2050-03-01T00:00")
+        );
+        for bad in [
+            KeyPair::generate().unwrap().serialize_pem() + &certificate,
+            key.serialize_pem(),
+            certificate,
+        ] {
             assert!(Issued::read(bad).is_err());
         }
     }

@@ -10,20 +10,23 @@ use gossip_cdn_server::logging::LogFormat;
 use super::root_key::KeyVariables;
 use super::{ConfigError, NodeConfig};
 
-/// The configuration of a demo: the flags of `gossip-cdn demo`. The environment variables are for a node and do not
-/// apply.
+/// The configuration of a demo: the flags of `gossip-cdn demo`. The environment variables are for a
+/// node and do not apply.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct DemoConfig {
-    /// Number of nodes; a demo that is resumed starts all the nodes that it had, even if they are more
+    /// Number of nodes; a demo that is resumed starts all the nodes that it had, even if they are
+    /// more
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     pub nodes: u16,
-    /// Port of the bootstrap node; the nodes use the following ports, and the console the one before. 0 picks free ports
+    /// Port of the bootstrap node; the nodes use the following ports, and the console the one
+    /// before. 0 picks free ports
     #[arg(long, value_name = "PORT", default_value_t = 7700)]
     pub base_port: u16,
     /// Data folder for all nodes; reuse it to resume an earlier demo
     #[arg(long, value_name = "DIR", default_value = "gossip-cdn-data")]
     pub data: PathBuf,
-    /// Also be a cache in front of the web server at this base URL, under the host name cache.localhost
+    /// Also be a cache in front of the web server at this base URL, under the host name
+    /// cache.localhost
     #[arg(long, value_name = "URL")]
     pub origin: Option<String>,
     /// Like --origin, for a server that must get its own host name, such as a package mirror
@@ -47,7 +50,10 @@ impl DemoConfig {
             return Err(ConfigError(format!("--origin, --mirror: {error}")));
         }
         if self.base_port == 1 {
-            return Err(ConfigError("--base-port 1 leaves no port before it for the console: choose a higher port".to_owned()));
+            return Err(ConfigError(
+                "--base-port 1 leaves no port before it for the console: choose a higher port"
+                    .to_owned(),
+            ));
         }
         self.node_address(self.nodes.into()).map(drop)
     }
@@ -60,7 +66,11 @@ impl DemoConfig {
     /// The site in front of that server.
     pub(crate) fn site(&self) -> Option<SiteSettings> {
         let site = SiteSettings::in_front_of(vec![self.cached()?.clone()]);
-        Some(SiteSettings { domains: vec![Self::CACHED_NAME.to_owned()], preset: self.mirror.as_ref().map(|_| Preset::Mirror), ..site })
+        Some(SiteSettings {
+            domains: vec![Self::CACHED_NAME.to_owned()],
+            preset: self.mirror.as_ref().map(|_| Preset::Mirror),
+            ..site
+        })
     }
 
     /// Where the console listens.
@@ -70,17 +80,29 @@ impl DemoConfig {
 
     /// The bootstrap node.
     pub(crate) fn bootstrap(&self) -> gossip_cdn_bootstrap::Config {
-        gossip_cdn_bootstrap::Config::new((Ipv4Addr::LOCALHOST, self.base_port).into(), self.data.join("bootstrap"))
+        gossip_cdn_bootstrap::Config::new(
+            (Ipv4Addr::LOCALHOST, self.base_port).into(),
+            self.data.join("bootstrap"),
+        )
     }
 
-    /// How many nodes the demo starts with. It leaves out none that has a folder, because the others might lack a majority.
+    /// How many nodes the demo starts with. It leaves out none that has a folder, because the
+    /// others might lack a majority.
     pub(crate) fn node_count(&self) -> usize {
-        let resumed = (1..=usize::from(u16::MAX)).take_while(|number| self.data.join(format!("node-{number}")).is_dir()).count();
+        let resumed = (1..=usize::from(u16::MAX))
+            .take_while(|number| self.data.join(format!("node-{number}")).is_dir())
+            .count();
         resumed.max(self.nodes.into())
     }
 
-    /// The node with that number, from 1 on. The addresses are those of the bootstrap node and the console.
-    pub(crate) fn node(&self, number: usize, bootstrap: SocketAddr, console: SocketAddr) -> Result<NodeConfig, ConfigError> {
+    /// The node with that number, from 1 on. The addresses are those of the bootstrap node and the
+    /// console.
+    pub(crate) fn node(
+        &self,
+        number: usize,
+        bootstrap: SocketAddr,
+        console: SocketAddr,
+    ) -> Result<NodeConfig, ConfigError> {
         let is_first = number == 1;
         let ignored = KeyVariables::read().names().filter(|_| is_first);
         Ok(NodeConfig {
@@ -92,7 +114,9 @@ impl DemoConfig {
             // One node founds the message history. After a restart the nodes continue it.
             found: is_first,
             buckets: vec!["demo".into()],
-            warnings: Vec::from_iter(ignored.map(|names| format!("the demo is always open, and ignores {names}"))),
+            warnings: Vec::from_iter(
+                ignored.map(|names| format!("the demo is always open, and ignores {names}")),
+            ),
             demo_console: Some(format!("http://{console}")),
             // All of them share one machine.
             cache_bytes: 16 << 20,
@@ -105,8 +129,16 @@ impl DemoConfig {
 
     fn node_address(&self, number: usize) -> Result<SocketAddr, ConfigError> {
         let base_port = self.base_port;
-        let port = if base_port == 0 { Ok(0) } else { u16::try_from(usize::from(base_port) + number) };
-        let port = port.map_err(|_| ConfigError(format!("--base-port {base_port} is too high for {number} nodes: choose a lower port")))?;
+        let port = if base_port == 0 {
+            Ok(0)
+        } else {
+            u16::try_from(usize::from(base_port) + number)
+        };
+        let port = port.map_err(|_| {
+            ConfigError(format!(
+                "--base-port {base_port} is too high for {number} nodes: choose a lower port"
+            ))
+        })?;
         Ok((Ipv4Addr::LOCALHOST, port).into())
     }
 }
@@ -119,18 +151,42 @@ mod tests {
     use crate::config::BOOTSTRAP;
 
     fn demo(base_port: u16) -> DemoConfig {
-        DemoConfig { nodes: 2, base_port, data: "d".into(), origin: None, mirror: None, log_format: LogFormat::Pretty, log: "warn".into() }
+        DemoConfig {
+            nodes: 2,
+            base_port,
+            data: "d".into(),
+            origin: None,
+            mirror: None,
+            log_format: LogFormat::Pretty,
+            log: "warn".into(),
+        }
     }
 
     #[test]
     fn a_demo_has_its_ports_in_a_row() {
         let usual = demo(7700);
-        let nodes = [1, 2].map(|number| usual.node(number, usual.bootstrap().listen, usual.console_address()).unwrap());
-        assert_eq!(nodes.each_ref().map(|node| node.listen.unwrap().port()), [7701, 7702]);
+        let nodes = [1, 2].map(|number| {
+            usual
+                .node(number, usual.bootstrap().listen, usual.console_address())
+                .unwrap()
+        });
+        assert_eq!(
+            nodes.each_ref().map(|node| node.listen.unwrap().port()),
+            [7701, 7702]
+        );
         assert_eq!(nodes[1].data.as_deref(), Some(Path::new("d/node-2")));
         assert_eq!(nodes[0].bootstrap, [BOOTSTRAP]);
-        assert_eq!(nodes[0].demo_console.as_deref(), Some("http://127.0.0.1:7699"));
+        assert_eq!(
+            nodes[0].demo_console.as_deref(),
+            Some("http://127.0.0.1:7699")
+        );
         assert!(usual.check().is_ok() && demo(65_534).check().is_err() && demo(1).check().is_err());
-        assert_eq!([demo(0).console_address().port(), demo(0).node_address(2).unwrap().port()], [0, 0]);
+        assert_eq!(
+            [
+                demo(0).console_address().port(),
+                demo(0).node_address(2).unwrap().port()
+            ],
+            [0, 0]
+        );
     }
 }

@@ -5,15 +5,27 @@ use gossip_cdn_store::DiskSetting;
 
 use super::ConfigError;
 
-pub(super) fn read(texts: &[String], has_remote_tier: bool) -> Result<Vec<DiskSetting>, ConfigError> {
+pub(super) fn read(
+    texts: &[String],
+    has_remote_tier: bool,
+) -> Result<Vec<DiskSetting>, ConfigError> {
     if has_remote_tier && !texts.is_empty() {
-        return Err(ConfigError("--disk and --payloads both take the large files: use only one of them".into()));
+        return Err(ConfigError(
+            "--disk and --payloads both take the large files: use only one of them".into(),
+        ));
     }
     let mut disks = Vec::<DiskSetting>::new();
     for text in texts {
-        let disk = setting(&text.parse().map_err(|why| ConfigError(format!("--disk: {why}")))?);
+        let disk = setting(
+            &text
+                .parse()
+                .map_err(|why| ConfigError(format!("--disk: {why}")))?,
+        );
         if disks.iter().any(|earlier| earlier.path == disk.path) {
-            return Err(ConfigError(format!("--disk names {} twice: remove one", disk.path.display())));
+            return Err(ConfigError(format!(
+                "--disk names {} twice: remove one",
+                disk.path.display()
+            )));
         }
         disks.push(disk);
     }

@@ -1,4 +1,5 @@
-//! Declares the settings of `gossip-cdn node`, and parses them from flags, environment variables or a TOML file.
+//! Declares the settings of `gossip-cdn node`, and parses them from flags, environment variables or
+//! a TOML file.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -19,119 +20,238 @@ use super::root_key::KeyVariables;
 use super::secret::SecretVariables;
 use super::{ConfigError, LanSetting};
 
-/// Flags of `gossip-cdn node`, and their environment variables. The configuration file has the same settings, except
-/// those that make sense for a single start only. It may also have the secrets, for which there are no flags.
+/// Flags of `gossip-cdn node`, and their environment variables. The configuration file has the same
+/// settings, except those that make sense for a single start only. It may also have the secrets,
+/// for which there are no flags.
 #[derive(Debug, Clone, Default, Args, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[expect(rustdoc::bare_urls, rustdoc::invalid_html_tags, reason = "the comments of the fields are the text of --help, not Markdown")]
+#[expect(
+    rustdoc::bare_urls,
+    rustdoc::invalid_html_tags,
+    reason = "the comments of the fields are the text of --help, not Markdown"
+)]
 pub struct NodeArgs {
     /// TOML file with any of these settings; keys are the flag names, with _ instead of -
     #[serde(skip)]
-    #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_CONFIG", help_heading = "Common")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "GOSSIP_CDN_CONFIG",
+        help_heading = "Common"
+    )]
     pub(super) config: Option<PathBuf>,
-    /// Name of this node in `gossip-cdn member ls`, the console and the metrics. An empty node replaces a dead member
-    /// that was given the same name [default: the machine's host name]
-    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_NAME", help_heading = "Common")]
+    /// Name of this node in `gossip-cdn member ls`, the console and the metrics. An empty node
+    /// replaces a dead member that was given the same name [default: the machine's host name]
+    #[arg(
+        long,
+        value_name = "NAME",
+        env = "GOSSIP_CDN_NAME",
+        help_heading = "Common"
+    )]
     #[serde(deserialize_with = "as_flag")]
     pub(super) name: Option<String>,
-    /// Address and port to listen on; port 0 picks a free one [default: 127.0.0.1:7701, or 0.0.0.0:7701 in a closed
-    /// network that has a member on another machine]
+    /// Address and port to listen on; port 0 picks a free one [default: 127.0.0.1:7701, or
+    /// 0.0.0.0:7701 in a closed network that has a member on another machine]
     #[arg(long, value_name = "ADDRESS", env = "GOSSIP_CDN_LISTEN", value_parser = parse_listen, help_heading = "Common")]
     pub(super) listen: Option<SocketAddr>,
     /// Data folder; created if it is missing [default: ./gossip-cdn-data/node-<port>]
-    #[arg(long, value_name = "DIR", env = "GOSSIP_CDN_DATA", help_heading = "Common")]
+    #[arg(
+        long,
+        value_name = "DIR",
+        env = "GOSSIP_CDN_DATA",
+        help_heading = "Common"
+    )]
     pub(super) data: Option<PathBuf>,
-    /// Base URL of a bootstrap node; may be given several times [default: http://127.0.0.1:7700, or none on a
-    /// locked node]
-    #[arg(long, value_name = "URL", env = "GOSSIP_CDN_BOOTSTRAP", value_delimiter = ',', help_heading = "Network")]
+    /// Base URL of a bootstrap node; may be given several times [default: http://127.0.0.1:7700, or
+    /// none on a locked node]
+    #[arg(
+        long,
+        value_name = "URL",
+        env = "GOSSIP_CDN_BOOTSTRAP",
+        value_delimiter = ',',
+        help_heading = "Network"
+    )]
     pub(super) bootstrap: Vec<String>,
     /// Create a closed network, which only invited nodes can join (see `gossip-cdn invite`)
     #[arg(long, env = "GOSSIP_CDN_CLOSED", value_parser = BoolishValueParser::new(), help_heading = "Network")]
     pub(super) closed: bool,
-    /// Nodes of a private network, the same list on each: names or addresses, with ports if these differ from this
-    /// node's. Empty nodes create the network when all of them have answered. See "Network secret" below
-    #[arg(long, value_name = "HOST[:PORT]", env = "GOSSIP_CDN_PEERS", value_delimiter = ',', help_heading = "Common")]
+    /// Nodes of a private network, the same list on each: names or addresses, with ports if these
+    /// differ from this node's. Empty nodes create the network when all of them have answered. See
+    /// "Network secret" below
+    #[arg(
+        long,
+        value_name = "HOST[:PORT]",
+        env = "GOSSIP_CDN_PEERS",
+        value_delimiter = ',',
+        help_heading = "Common"
+    )]
     #[serde(deserialize_with = "one_or_more")]
     pub(super) peers: Vec<String>,
-    /// Join a closed network without its secret. Pass an invitation from `gossip-cdn invite`: - for standard input, or
-    /// a file name. GOSSIP_CDN_JOIN may also be its text. Only needed at the first start
-    #[arg(long, value_name = "INVITATION", env = "GOSSIP_CDN_JOIN", hide_env_values = true, help_heading = "Network")]
+    /// Join a closed network without its secret. Pass an invitation from `gossip-cdn invite`: - for
+    /// standard input, or a file name. GOSSIP_CDN_JOIN may also be its text. Only needed at the
+    /// first start
+    #[arg(
+        long,
+        value_name = "INVITATION",
+        env = "GOSSIP_CDN_JOIN",
+        hide_env_values = true,
+        help_heading = "Network"
+    )]
     pub(super) join: Option<String>,
-    /// Use no bootstrap node; the node still contacts the members that it knows, and those named with
-    /// `gossip-cdn member introduce`
+    /// Use no bootstrap node; the node still contacts the members that it knows, and those named
+    /// with `gossip-cdn member introduce`
     #[arg(long, env = "GOSSIP_CDN_NO_BOOTSTRAP", value_parser = BoolishValueParser::new(), help_heading = "Network")]
     pub(super) no_bootstrap: bool,
     /// Base URL at which other nodes reach this one [default: from --listen]
-    #[arg(long, value_name = "URL", env = "GOSSIP_CDN_ADVERTISE", help_heading = "Network")]
+    #[arg(
+        long,
+        value_name = "URL",
+        env = "GOSSIP_CDN_ADVERTISE",
+        help_heading = "Network"
+    )]
     pub(super) advertise: Option<String>,
-    /// Public base URL of this node, such as a proxy's https://files.example.org. It is used in links, and allowed as
-    /// the console's origin [default: the address that each client uses]
-    #[arg(long, value_name = "URL", env = "GOSSIP_CDN_PUBLIC_URL", help_heading = "Common")]
+    /// Public base URL of this node, such as a proxy's https://files.example.org. It is used in
+    /// links, and allowed as the console's origin [default: the address that each client uses]
+    #[arg(
+        long,
+        value_name = "URL",
+        env = "GOSSIP_CDN_PUBLIC_URL",
+        help_heading = "Common"
+    )]
     pub(super) public_url: Option<String>,
     /// Certificate chain for https:// clients, as PEM; reloaded when it changes. Requires --tls-key
-    #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_TLS_CERT", help_heading = "HTTPS")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "GOSSIP_CDN_TLS_CERT",
+        help_heading = "HTTPS"
+    )]
     pub(super) tls_cert: Option<PathBuf>,
     /// Private key for --tls-cert, as PEM
-    #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_TLS_KEY", help_heading = "HTTPS")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "GOSSIP_CDN_TLS_KEY",
+        help_heading = "HTTPS"
+    )]
     pub(super) tls_key: Option<PathBuf>,
-    /// Obtain and renew certificates for the host names of all sites and origins. Port 443 of each must reach this node,
-    /// or in a closed network any of your nodes. By using this flag, you accept the certificate authority's terms of
-    /// service
+    /// Obtain and renew certificates for the host names of all sites and origins. Port 443 of each
+    /// must reach this node, or in a closed network any of your nodes. By using this flag, you
+    /// accept the certificate authority's terms of service
     #[arg(long, env = "GOSSIP_CDN_ACME", value_parser = BoolishValueParser::new(), help_heading = "HTTPS")]
     pub(super) acme: bool,
-    /// Obtain and renew a certificate for this host name of the node, and turn on --acme; may be given several times
-    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_TLS_NAME", value_delimiter = ',', help_heading = "Common")]
+    /// Obtain and renew a certificate for this host name of the node, and turn on --acme; may be
+    /// given several times
+    #[arg(
+        long,
+        value_name = "NAME",
+        env = "GOSSIP_CDN_TLS_NAME",
+        value_delimiter = ',',
+        help_heading = "Common"
+    )]
     #[serde(deserialize_with = "one_or_more")]
     pub(super) tls_name: Vec<String>,
     /// Also listen on this address, such as 0.0.0.0:80, and redirect every request there to HTTPS
     #[arg(long, value_name = "ADDRESS", env = "GOSSIP_CDN_REDIRECT_FROM", value_parser = parse_listen, help_heading = "HTTPS")]
     pub(super) redirect_from: Option<SocketAddr>,
     /// Tell browsers to use only HTTPS for sites and origins, for this time, such as 365d (HSTS)
-    #[arg(long, value_name = "TIME", env = "GOSSIP_CDN_HSTS", help_heading = "HTTPS")]
+    #[arg(
+        long,
+        value_name = "TIME",
+        env = "GOSSIP_CDN_HSTS",
+        help_heading = "HTTPS"
+    )]
     #[serde(deserialize_with = "as_flag")]
     pub(super) hsts: Option<Span>,
     /// ACME directory URL for --acme and --tls-name [default: Let's Encrypt]
-    #[arg(long, value_name = "URL", env = "GOSSIP_CDN_ACME_DIRECTORY", help_heading = "HTTPS")]
+    #[arg(
+        long,
+        value_name = "URL",
+        env = "GOSSIP_CDN_ACME_DIRECTORY",
+        help_heading = "HTTPS"
+    )]
     pub(super) acme_directory: Option<String>,
-    /// Run a name server on this address, such as 203.0.113.7:53, for the domains of `gossip-cdn dns`; may be given
-    /// several times
-    #[arg(long, value_name = "ADDRESS", env = "GOSSIP_CDN_DNS", value_delimiter = ',', help_heading = "DNS")]
+    /// Run a name server on this address, such as 203.0.113.7:53, for the domains of
+    /// `gossip-cdn dns`; may be given several times
+    #[arg(
+        long,
+        value_name = "ADDRESS",
+        env = "GOSSIP_CDN_DNS",
+        value_delimiter = ',',
+        help_heading = "DNS"
+    )]
     #[serde(deserialize_with = "one_or_more")]
     pub(super) dns: Vec<String>,
-    /// IP address to which the name servers send visitors of this node; may be given several times [default: the one
-    /// that other nodes use]
-    #[arg(long, value_name = "IP", env = "GOSSIP_CDN_PUBLIC_ADDRESS", value_delimiter = ',', help_heading = "DNS")]
+    /// IP address to which the name servers send visitors of this node; may be given several times
+    /// [default: the one that other nodes use]
+    #[arg(
+        long,
+        value_name = "IP",
+        env = "GOSSIP_CDN_PUBLIC_ADDRESS",
+        value_delimiter = ',',
+        help_heading = "DNS"
+    )]
     #[serde(deserialize_with = "one_or_more")]
     pub(super) public_address: Vec<String>,
-    /// Latitude and longitude of this node, such as 40.7,-74.0, by which the name servers find the nearest one
-    #[arg(long, value_name = "LAT,LON", env = "GOSSIP_CDN_LOCATION", allow_hyphen_values = true, help_heading = "DNS")]
+    /// Latitude and longitude of this node, such as 40.7,-74.0, by which the name servers find the
+    /// nearest one
+    #[arg(
+        long,
+        value_name = "LAT,LON",
+        env = "GOSSIP_CDN_LOCATION",
+        allow_hyphen_values = true,
+        help_heading = "DNS"
+    )]
     #[serde(deserialize_with = "as_flag")]
     pub(super) location: Option<Location>,
     /// With --dns: a database of cities in the MaxMind DB format, which tells where clients are
-    #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_GEO_DATABASE", help_heading = "DNS")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "GOSSIP_CDN_GEO_DATABASE",
+        help_heading = "DNS"
+    )]
     pub(super) geo_database: Option<PathBuf>,
     /// Name of the cluster; nodes of other clusters are refused [default: gossip-cdn]
-    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_CLUSTER", help_heading = "Network")]
+    #[arg(
+        long,
+        value_name = "NAME",
+        env = "GOSSIP_CDN_CLUSTER",
+        help_heading = "Network"
+    )]
     pub(super) cluster: Option<String>,
-    /// Discover nodes on the local network by sending heartbeats to this multicast or broadcast address and port.
-    /// Requires --cluster [default address: 239.255.77.1:7799]
+    /// Discover nodes on the local network by sending heartbeats to this multicast or broadcast
+    /// address and port. Requires --cluster [default address: 239.255.77.1:7799]
     #[arg(long, value_name = "ADDRESS", env = "GOSSIP_CDN_LAN", num_args = 0..=1, default_missing_value = "true", help_heading = "Network")]
     #[serde(deserialize_with = "as_flag")]
     pub(super) lan: Option<LanSetting>,
     /// Create a message history if the node belongs to none; use it on one node of a new network
     #[arg(long, env = "GOSSIP_CDN_FOUND", value_parser = BoolishValueParser::new(), help_heading = "Network")]
     pub(super) found: bool,
-    /// Maximum number of nodes that vote on the order of writes and messages, 1 to 7: more voters tolerate more
-    /// failures, fewer cause less traffic. Use the same value on all nodes [default: 7]
-    #[arg(long, value_name = "N", env = "GOSSIP_CDN_VOTERS", help_heading = "Network")]
+    /// Maximum number of nodes that vote on the order of writes and messages, 1 to 7: more voters
+    /// tolerate more failures, fewer cause less traffic. Use the same value on all nodes [default:
+    /// 7]
+    #[arg(
+        long,
+        value_name = "N",
+        env = "GOSSIP_CDN_VOTERS",
+        help_heading = "Network"
+    )]
     pub(super) voters: Option<usize>,
-    /// Never become a voter; use it on a machine that often sleeps or is offline. The node still serves all requests,
-    /// and the others do not need it for a majority
+    /// Never become a voter; use it on a machine that often sleeps or is offline. The node still
+    /// serves all requests, and the others do not need it for a majority
     #[arg(long, env = "GOSSIP_CDN_NO_VOTE", value_parser = BoolishValueParser::new(), help_heading = "Network")]
     pub(super) no_vote: bool,
-    /// Host name that requests may use, besides IP addresses, localhost and the advertised name; a locked node without
-    /// sites accepts any name. May be given several times. For the names of sites, see `gossip-cdn site`
-    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_HOST", value_delimiter = ',', help_heading = "Sites and origins")]
+    /// Host name that requests may use, besides IP addresses, localhost and the advertised name; a
+    /// locked node without sites accepts any name. May be given several times. For the names of
+    /// sites, see `gossip-cdn site`
+    #[arg(
+        long,
+        value_name = "NAME",
+        env = "GOSSIP_CDN_HOST",
+        value_delimiter = ',',
+        help_heading = "Sites and origins"
+    )]
     pub(super) host: Vec<String>,
     /// No longer a setting. It is read only so that a node can say what has replaced it
     #[arg(long, env = "GOSSIP_CDN_ORIGIN", hide = true)]
@@ -139,8 +259,15 @@ pub struct NodeArgs {
     /// The same
     #[arg(long, env = "GOSSIP_CDN_MIRROR", hide = true)]
     pub(super) mirror: Vec<String>,
-    /// Allow writes from web pages of this origin (CORS), such as https://example.org; may be given several times
-    #[arg(long, value_name = "ORIGIN", env = "GOSSIP_CDN_ALLOW_ORIGIN", value_delimiter = ',', help_heading = "Sites and origins")]
+    /// Allow writes from web pages of this origin (CORS), such as https://example.org; may be given
+    /// several times
+    #[arg(
+        long,
+        value_name = "ORIGIN",
+        env = "GOSSIP_CDN_ALLOW_ORIGIN",
+        value_delimiter = ',',
+        help_heading = "Sites and origins"
+    )]
     pub(super) allow_origin: Vec<String>,
     #[arg(skip)]
     pub(super) root_key: Option<String>,
@@ -157,132 +284,274 @@ pub struct NodeArgs {
     #[arg(skip = SecretVariables::read())]
     pub(super) secret_variables: SecretVariables,
     /// Buckets that the node creates when an S3 client first uses them, separated by commas
-    #[arg(long, value_name = "NAMES", env = "S3_BUCKET", value_delimiter = ',', help_heading = "Access")]
+    #[arg(
+        long,
+        value_name = "NAMES",
+        env = "S3_BUCKET",
+        value_delimiter = ',',
+        help_heading = "Access"
+    )]
     pub(super) s3_bucket: Vec<String>,
     /// On a locked node: make new blobs outside buckets public, unless their upload says otherwise
     #[arg(long, env = "GOSSIP_CDN_PUBLIC_BLOBS", value_parser = BoolishValueParser::new(), help_heading = "Access")]
     pub(super) public_blobs: bool,
-    /// On a locked node: accept keys sent over plain HTTP from public addresses, where others can read them
+    /// On a locked node: accept keys sent over plain HTTP from public addresses, where others can
+    /// read them
     #[arg(long, env = "GOSSIP_CDN_PLAIN_KEYS", value_parser = BoolishValueParser::new(), help_heading = "Access")]
     pub(super) plain_keys: bool,
     /// Apply this setup file, as `gossip-cdn apply` does, unless the network has applied it before
-    #[arg(long, value_name = "FILE", env = "GOSSIP_CDN_APPLY", help_heading = "Access")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "GOSSIP_CDN_APPLY",
+        help_heading = "Access"
+    )]
     pub(super) apply: Option<PathBuf>,
-    /// Declare that the disks of all nodes are encrypted, so that S3 clients may ask for server-side encryption (AES256)
+    /// Declare that the disks of all nodes are encrypted, so that S3 clients may ask for
+    /// server-side encryption (AES256)
     #[arg(long, env = "GOSSIP_CDN_ENCRYPTED_DISKS", value_parser = BoolishValueParser::new(), help_heading = "Storage")]
     pub(super) encrypted_disks: bool,
-    /// In a closed network: rotate this node's key. The node keeps its id, voting role and blobs. Use for one start
-    /// only
+    /// In a closed network: rotate this node's key. The node keeps its id, voting role and blobs.
+    /// Use for one start only
     #[serde(skip)]
     #[arg(long, help_heading = "Network")]
     pub(super) new_key: bool,
     /// Largest blob that the node accepts [default: 64GiB]
-    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_MAX_BLOB", help_heading = "Limits")]
+    #[arg(
+        long,
+        value_name = "SIZE",
+        env = "GOSSIP_CDN_MAX_BLOB",
+        help_heading = "Limits"
+    )]
     #[serde(deserialize_with = "as_flag")]
     pub(super) max_blob: Option<Size>,
     /// Maximum number of concurrent uploads [default: 256]
-    #[arg(long, value_name = "N", env = "GOSSIP_CDN_MAX_UPLOADS", help_heading = "Limits")]
+    #[arg(
+        long,
+        value_name = "N",
+        env = "GOSSIP_CDN_MAX_UPLOADS",
+        help_heading = "Limits"
+    )]
     pub(super) max_uploads: Option<usize>,
-    /// Maximum number of connections: half of them for requests in progress, and half for idle ones [default: 8192 on a
-    /// locked node, or half of the open file limit if that is lower; no limit on an open node]
-    #[arg(long, value_name = "N", env = "GOSSIP_CDN_MAX_CONNECTIONS", help_heading = "Limits")]
+    /// Maximum number of connections: half of them for requests in progress, and half for idle ones
+    /// [default: 8192 on a locked node, or half of the open file limit if that is lower; no limit
+    /// on an open node]
+    #[arg(
+        long,
+        value_name = "N",
+        env = "GOSSIP_CDN_MAX_CONNECTIONS",
+        help_heading = "Limits"
+    )]
     pub(super) max_connections: Option<usize>,
-    /// Failed logins per minute after which a client address is throttled; 0 turns throttling off [default: 20]
-    #[arg(long, value_name = "N", env = "GOSSIP_CDN_FAILED_LOGINS", help_heading = "Access")]
+    /// Failed logins per minute after which a client address is throttled; 0 turns throttling off
+    /// [default: 20]
+    #[arg(
+        long,
+        value_name = "N",
+        env = "GOSSIP_CDN_FAILED_LOGINS",
+        help_heading = "Access"
+    )]
     pub(super) failed_logins: Option<u32>,
-    /// Take the client's address from the X-Forwarded-For or Forwarded header of this proxy; may be given several times
-    #[arg(long, value_name = "ADDRESS[/BITS]", env = "GOSSIP_CDN_TRUSTED_PROXY", value_delimiter = ',', help_heading = "Access")]
+    /// Take the client's address from the X-Forwarded-For or Forwarded header of this proxy; may be
+    /// given several times
+    #[arg(
+        long,
+        value_name = "ADDRESS[/BITS]",
+        env = "GOSSIP_CDN_TRUSTED_PROXY",
+        value_delimiter = ',',
+        help_heading = "Access"
+    )]
     pub(super) trusted_proxy: Vec<String>,
     /// Seconds that a client may stall in a download or an upload [default: 30]
-    #[arg(long, value_name = "SECONDS", env = "GOSSIP_CDN_CLIENT_IDLE", help_heading = "Limits")]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        env = "GOSSIP_CDN_CLIENT_IDLE",
+        help_heading = "Limits"
+    )]
     pub(super) client_idle: Option<u64>,
-    /// A rate in bytes per second, such as repair=20MiB; may be given several times. `repair` limits the copies that this
-    /// node takes over (64MiB), `scrub` the reads of a scrub (16MiB), and `relay` what it relays for one member (64MiB).
-    /// `min-upload` is the rate below which a client counts as idle (240). `dns` counts the responses to one network over
-    /// UDP (200). 0 means no limit, except for `scrub`
-    #[arg(long, value_name = "KIND=RATE", env = "GOSSIP_CDN_RATE", value_delimiter = ',', help_heading = "Limits")]
+    /// A rate in bytes per second, such as repair=20MiB; may be given several times. `repair`
+    /// limits the copies that this node takes over (64MiB), `scrub` the reads of a scrub (16MiB),
+    /// and `relay` what it relays for one member (64MiB). `min-upload` is the rate below which a
+    /// client counts as idle (240). `dns` counts the responses to one network over UDP (200). 0
+    /// means no limit, except for `scrub`
+    #[arg(
+        long,
+        value_name = "KIND=RATE",
+        env = "GOSSIP_CDN_RATE",
+        value_delimiter = ',',
+        help_heading = "Limits"
+    )]
     #[serde(deserialize_with = "one_or_more")]
     pub(super) rate: Vec<String>,
-    /// Disk space to keep free; uploads, messages and replication cannot use it [default: 5 % of the disk or 1GiB,
-    /// whichever is smaller]
-    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_RESERVE", help_heading = "Storage")]
+    /// Disk space to keep free; uploads, messages and replication cannot use it [default: 5 % of
+    /// the disk or 1GiB, whichever is smaller]
+    #[arg(
+        long,
+        value_name = "SIZE",
+        env = "GOSSIP_CDN_RESERVE",
+        help_heading = "Storage"
+    )]
     #[serde(deserialize_with = "as_flag")]
     pub(super) reserve: Option<Size>,
-    /// Maximum disk space for blobs, including cached ones; 0 moves all blobs to other nodes [default: what the
-    /// node's blobs use, plus what is free for more]
-    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_SPACE", help_heading = "Common")]
+    /// Maximum disk space for blobs, including cached ones; 0 moves all blobs to other nodes
+    /// [default: what the node's blobs use, plus what is free for more]
+    #[arg(
+        long,
+        value_name = "SIZE",
+        env = "GOSSIP_CDN_SPACE",
+        help_heading = "Common"
+    )]
     #[serde(deserialize_with = "as_flag")]
     pub(super) space: Option<Size>,
-    /// Keep large files on this disk instead of in the data folder, and at most SIZE there; may be given several times.
-    /// After the node's first start, a new disk also needs `gossip-cdn disk add`
-    #[arg(long, value_name = "PATH[=SIZE]", env = "GOSSIP_CDN_DISK", value_delimiter = ',', help_heading = "Common")]
+    /// Keep large files on this disk instead of in the data folder, and at most SIZE there; may be
+    /// given several times. After the node's first start, a new disk also needs
+    /// `gossip-cdn disk add`
+    #[arg(
+        long,
+        value_name = "PATH[=SIZE]",
+        env = "GOSSIP_CDN_DISK",
+        value_delimiter = ',',
+        help_heading = "Common"
+    )]
     #[serde(deserialize_with = "one_or_more")]
     pub(super) disk: Vec<String>,
-    /// Store large blobs in an object store (s3://BUCKET/PREFIX, gs://... or az://...), and use the local disk as a
-    /// cache. The endpoint and credentials are read from the AWS_, GOOGLE_ or AZURE_ environment variables
-    #[arg(long, value_name = "URL", env = "GOSSIP_CDN_PAYLOADS", help_heading = "Storage")]
+    /// Store large blobs in an object store (s3://BUCKET/PREFIX, gs://... or az://...), and use the
+    /// local disk as a cache. The endpoint and credentials are read from the AWS_, GOOGLE_ or
+    /// AZURE_ environment variables
+    #[arg(
+        long,
+        value_name = "URL",
+        env = "GOSSIP_CDN_PAYLOADS",
+        help_heading = "Storage"
+    )]
     pub(super) payloads: Option<String>,
-    /// Failure domain of this node; the copies of a blob and the votes go to different zones [default: a zone of its
-    /// own]
-    #[arg(long, value_name = "NAME", env = "GOSSIP_CDN_ZONE", help_heading = "Common")]
+    /// Failure domain of this node; the copies of a blob and the votes go to different zones
+    /// [default: a zone of its own]
+    #[arg(
+        long,
+        value_name = "NAME",
+        env = "GOSSIP_CDN_ZONE",
+        help_heading = "Common"
+    )]
     #[serde(deserialize_with = "as_flag")]
     pub(super) zone: Option<String>,
-    /// Replication factor: a number, or `all`. Only used when this node creates a network; change it later with
-    /// `gossip-cdn data settings` [default: 3]
-    #[arg(long, value_name = "N", env = "GOSSIP_CDN_COPIES", help_heading = "Storage")]
+    /// Replication factor: a number, or `all`. Only used when this node creates a network; change
+    /// it later with `gossip-cdn data settings` [default: 3]
+    #[arg(
+        long,
+        value_name = "N",
+        env = "GOSSIP_CDN_COPIES",
+        help_heading = "Storage"
+    )]
     #[serde(deserialize_with = "as_flag")]
     pub(super) copies: Option<CopyCount>,
-    /// How long a key that was deleted from a strong bucket takes space; nodes may be away for longer [default: 1h]
-    #[arg(long, value_name = "TIME", env = "GOSSIP_CDN_KEEP_TOMBSTONES", help_heading = "Storage")]
+    /// How long a key that was deleted from a strong bucket takes space; nodes may be away for
+    /// longer [default: 1h]
+    #[arg(
+        long,
+        value_name = "TIME",
+        env = "GOSSIP_CDN_KEEP_TOMBSTONES",
+        help_heading = "Storage"
+    )]
     #[serde(deserialize_with = "as_flag")]
     pub(super) keep_tombstones: Option<Span>,
-    /// Time between scrubs, which verify all data stored on the node; 0 disables automatic scrubs [default: 30d]
-    #[arg(long, value_name = "TIME", env = "GOSSIP_CDN_SCRUB_INTERVAL", help_heading = "Storage")]
+    /// Time between scrubs, which verify all data stored on the node; 0 disables automatic scrubs
+    /// [default: 30d]
+    #[arg(
+        long,
+        value_name = "TIME",
+        env = "GOSSIP_CDN_SCRUB_INTERVAL",
+        help_heading = "Storage"
+    )]
     #[serde(deserialize_with = "as_flag")]
     pub(super) scrub_interval: Option<Span>,
-    /// Memory for the database's page cache; a further 50 % of this amount is used for each of: frequently read files,
-    /// responses of origins, and compressed text [default: 64MiB]
-    #[arg(long, value_name = "SIZE", env = "GOSSIP_CDN_CACHE", help_heading = "Storage")]
+    /// Memory for the database's page cache; a further 50 % of this amount is used for each of:
+    /// frequently read files, responses of origins, and compressed text [default: 64MiB]
+    #[arg(
+        long,
+        value_name = "SIZE",
+        env = "GOSSIP_CDN_CACHE",
+        help_heading = "Storage"
+    )]
     #[serde(deserialize_with = "as_flag")]
     pub(super) cache: Option<Size>,
     /// Threads that serve HTTP [default: one for each processor]
-    #[arg(long, value_name = "N", env = "GOSSIP_CDN_WORKERS", help_heading = "Limits")]
+    #[arg(
+        long,
+        value_name = "N",
+        env = "GOSSIP_CDN_WORKERS",
+        help_heading = "Limits"
+    )]
     pub(super) workers: Option<usize>,
     /// Keep no statistics for `gossip-cdn traffic` and the console
     #[arg(long, env = "GOSSIP_CDN_NO_STATISTICS", value_parser = BoolishValueParser::new(), help_heading = "Logging")]
     pub(super) no_statistics: bool,
     /// Format of the log on standard error [default: pretty]
-    #[arg(long, value_name = "FORMAT", env = "GOSSIP_CDN_LOG_FORMAT", help_heading = "Logging")]
+    #[arg(
+        long,
+        value_name = "FORMAT",
+        env = "GOSSIP_CDN_LOG_FORMAT",
+        help_heading = "Logging"
+    )]
     pub(super) log_format: Option<LogFormat>,
     /// Log filter, such as "warn" or "info,gossip_cdn=debug" [default: info]
-    #[arg(long, value_name = "FILTER", env = "GOSSIP_CDN_LOG", help_heading = "Logging")]
+    #[arg(
+        long,
+        value_name = "FILTER",
+        env = "GOSSIP_CDN_LOG",
+        help_heading = "Logging"
+    )]
     pub(super) log: Option<String>,
 }
 
 /// Reads the configuration file.
 pub(super) fn read_file(path: &Path) -> Result<NodeArgs, ConfigError> {
-    let bad = |what: String| ConfigError(format!("--config {}: {what}; correct the file or omit the flag", path.display()));
+    let bad = |what: String| {
+        ConfigError(format!(
+            "--config {}: {what}; correct the file or omit the flag",
+            path.display()
+        ))
+    };
     let text = std::fs::read_to_string(path).map_err(|error| bad(error.to_string()))?;
     toml::from_str(&text).map_err(|error| {
-        let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+        let before = error
+            .span()
+            .and_then(|span| text.get(..span.start))
+            .unwrap_or_default();
         let line = before.matches('\n').count() + 1;
-        bad(format!("line {line}: {}", error.message().replace('\n', ", ")))
+        bad(format!(
+            "line {line}: {}",
+            error.message().replace('\n', ", ")
+        ))
     })
 }
 
 /// Parses a value of the file like the flag's text. It may be a string, a number or `true`.
-fn as_flag<'de, D: Deserializer<'de>, T: FromStr<Err: fmt::Display>>(deserializer: D) -> Result<Option<T>, D::Error> {
+fn as_flag<'de, D: Deserializer<'de>, T: FromStr<Err: fmt::Display>>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
     let value = serde_json::Value::deserialize(deserializer)?;
-    let text = value.as_str().map_or_else(|| value.to_string(), ToOwned::to_owned);
+    let text = value
+        .as_str()
+        .map_or_else(|| value.to_string(), ToOwned::to_owned);
     text.parse().map(Some).map_err(serde::de::Error::custom)
 }
 
 /// Parses a list of the file, which may be a single string.
 fn one_or_more<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     let value = serde_json::Value::deserialize(deserializer)?;
-    serde_json::from_value(if value.is_array() { value } else { vec![value].into() }).map_err(serde::de::Error::custom)
+    serde_json::from_value(if value.is_array() {
+        value
+    } else {
+        vec![value].into()
+    })
+    .map_err(serde::de::Error::custom)
 }
 
 fn parse_listen(text: &str) -> Result<SocketAddr, String> {
-    text.parse().map_err(|_| "expected an address and port such as 127.0.0.1:7701, or 0.0.0.0:7701 for all addresses".into())
+    text.parse().map_err(|_| {
+        "expected an address and port such as 127.0.0.1:7701, or 0.0.0.0:7701 for all addresses"
+            .into()
+    })
 }

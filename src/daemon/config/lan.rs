@@ -3,12 +3,12 @@
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::str::FromStr;
 
-/// Default address of heartbeats: a group of the IPv4 local scope (RFC 2365, section 6.1), and a port next to those of
-/// nodes.
+/// Default address of heartbeats: a group of the IPv4 local scope (RFC 2365, section 6.1), and a
+/// port next to those of nodes.
 const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 77, 1), 7799);
 
-/// The value of `--lan`: nothing or `true`, `false`, or a group or broadcast address with its port. `None` if
-/// heartbeats are off.
+/// The value of `--lan`: nothing or `true`, `false`, or a group or broadcast address with its port.
+/// `None` if heartbeats are off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LanSetting(pub Option<SocketAddrV4>);
 
@@ -16,16 +16,21 @@ impl FromStr for LanSetting {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, &'static str> {
-        let bad = "expected a multicast group or a broadcast address with its port, such as 239.255.77.1:7799 or 192.168.1.255:7799, or no \
-             value";
+        let bad = "expected a multicast group or a broadcast address with its port, such as \
+                   239.255.77.1:7799 or 192.168.1.255:7799, or no value";
         match text {
             "true" => Ok(Self(Some(GROUP))),
             "false" => Ok(Self(None)),
             _ => {
                 let address: SocketAddrV4 = text.parse().map_err(|_| bad)?;
-                // Only the interface's mask shows what a broadcast address is. So refuse only what can never be one.
+                // Only the interface's mask shows what a broadcast address is. So refuse only what
+                // can never be one.
                 let usable = !address.ip().is_unspecified() && address.port() != 0;
-                if usable { Ok(Self(Some(address))) } else { Err(bad) }
+                if usable {
+                    Ok(Self(Some(address)))
+                } else {
+                    Err(bad)
+                }
             }
         }
     }
@@ -40,8 +45,18 @@ mod tests {
         let taken = |text: &str| text.parse::<LanSetting>().unwrap().0;
         assert!(taken("true").unwrap().ip().is_multicast());
         assert_eq!(taken("false"), None);
-        assert_eq!(taken("127.255.255.255:9000"), Some("127.255.255.255:9000".parse().unwrap()));
-        for wrong in ["", "yes please", "239.255.0.1", "0.0.0.0:7799", "239.255.0.1:0", "[ff15::1]:7799"] {
+        assert_eq!(
+            taken("127.255.255.255:9000"),
+            Some("127.255.255.255:9000".parse().unwrap())
+        );
+        for wrong in [
+            "",
+            "yes please",
+            "239.255.0.1",
+            "0.0.0.0:7799",
+            "239.255.0.1:0",
+            "[ff15::1]:7799",
+        ] {
             assert!(wrong.parse::<LanSetting>().is_err(), "{wrong}");
         }
     }

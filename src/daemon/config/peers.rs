@@ -7,14 +7,25 @@ use gossip_cdn_protocol::model::member::is_base_url;
 
 use super::ConfigError;
 
-/// Most peers in the list. All of them are asked at once, and a large network needs only a few to be found.
+/// Most peers in the list. All of them are asked at once, and a large network needs only a few to
+/// be found.
 const MAX_PEERS: usize = 64;
 
-/// The peers as `HOST:PORT`. One without a port has `own_port`, because equal nodes listen on the same one.
+/// The peers as `HOST:PORT`. One without a port has `own_port`, because equal nodes listen on the
+/// same one.
 pub(super) fn read(given: &[String], own_port: u16) -> Result<Vec<String>, ConfigError> {
     let mut peers = Vec::new();
-    for word in given.iter().flat_map(|text| text.split([',', ' '])).filter(|word| !word.is_empty()) {
-        let invalid = || ConfigError(format!("--peers {word:?} is not a host with an optional port: use one such as a.example.org:7701"));
+    for word in given
+        .iter()
+        .flat_map(|text| text.split([',', ' ']))
+        .filter(|word| !word.is_empty())
+    {
+        let invalid = || {
+            ConfigError(format!(
+                "--peers {word:?} is not a host with an optional port: use one such as \
+                 a.example.org:7701"
+            ))
+        };
         let peer = authority(word, own_port).ok_or_else(invalid)?;
         if !peers.contains(&peer) {
             peers.push(peer);
@@ -22,17 +33,32 @@ pub(super) fn read(given: &[String], own_port: u16) -> Result<Vec<String>, Confi
     }
     if peers.len() > MAX_PEERS {
         return Err(ConfigError(format!(
-            "--peers has more than {MAX_PEERS} entries: list only a few nodes, and the others will find them"
+            "--peers has more than {MAX_PEERS} entries: list only a few nodes, and the others \
+             will find them"
         )));
     }
     Ok(peers)
 }
 
 fn authority(word: &str, own_port: u16) -> Option<String> {
-    let word = word.strip_prefix("http://").unwrap_or(word).trim_end_matches('/');
-    let word = if word.parse::<Ipv6Addr>().is_ok() { format!("[{word}]") } else { word.to_ascii_lowercase() };
-    let parsed = word.parse::<Authority>().ok().filter(|_| is_base_url(&format!("http://{word}")))?;
-    let port = if parsed.host() == word { own_port } else { parsed.port_u16()? };
+    let word = word
+        .strip_prefix("http://")
+        .unwrap_or(word)
+        .trim_end_matches('/');
+    let word = if word.parse::<Ipv6Addr>().is_ok() {
+        format!("[{word}]")
+    } else {
+        word.to_ascii_lowercase()
+    };
+    let parsed = word
+        .parse::<Authority>()
+        .ok()
+        .filter(|_| is_base_url(&format!("http://{word}")))?;
+    let port = if parsed.host() == word {
+        own_port
+    } else {
+        parsed.port_u16()?
+    };
     (port != 0 && !parsed.host().is_empty()).then(|| format!("{}:{port}", parsed.host()))
 }
 
@@ -42,11 +68,26 @@ mod tests {
 
     #[test]
     fn a_peer_is_a_name_or_an_address_and_has_this_nodes_port_unless_it_names_one() {
-        let given = ["A.example, b:1,http://10.0.0.1:2/".to_owned(), "fd00::1,[fd00::2]:3,a.example:443,".to_owned()];
-        assert_eq!(read(&given, 443).unwrap(), ["a.example:443", "b:1", "10.0.0.1:2", "[fd00::1]:443", "[fd00::2]:3"]);
+        let given = [
+            "A.example, b:1,http://10.0.0.1:2/".to_owned(),
+            "fd00::1,[fd00::2]:3,a.example:443,".to_owned(),
+        ];
+        assert_eq!(
+            read(&given, 443).unwrap(),
+            [
+                "a.example:443",
+                "b:1",
+                "10.0.0.1:2",
+                "[fd00::1]:443",
+                "[fd00::2]:3"
+            ]
+        );
         for wrong in ["a/b", "a:", "a:70000", "a:0", ":1", "user@a", "https://a"] {
             assert!(read(&[wrong.to_owned()], 443).is_err(), "{wrong}");
         }
-        assert!(read(&["a".to_owned()], 0).is_err(), "a node on a free port cannot guess the others'");
+        assert!(
+            read(&["a".to_owned()], 0).is_err(),
+            "a node on a free port cannot guess the others'"
+        );
     }
 }

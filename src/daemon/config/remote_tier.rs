@@ -1,5 +1,5 @@
-//! Parses `--payloads`, the URL of an external object store (the remote tier), and reads its credentials from the
-//! environment.
+//! Parses `--payloads`, the URL of an external object store (the remote tier), and reads its
+//! credentials from the environment.
 
 use gossip_cdn_protocol::model::grant::Secret;
 
@@ -42,8 +42,13 @@ pub struct RemoteTierConfig {
 
 impl RemoteTierConfig {
     pub(super) fn new(url: &str) -> Result<Self, ConfigError> {
-        let malformed =
-            || ConfigError("--payloads: use s3://BUCKET/PREFIX, gs://... or az://..., and put the credentials in the environment".into());
+        let malformed = || {
+            ConfigError(
+                "--payloads: use s3://BUCKET/PREFIX, gs://... or az://..., and put the \
+                 credentials in the environment"
+                    .into(),
+            )
+        };
         let (provider, place) = match url.split_once("://") {
             Some(("s3", place)) => (Provider::S3, place),
             Some(("gs", place)) => (Provider::Google, place),
@@ -51,15 +56,34 @@ impl RemoteTierConfig {
             _ => return Err(malformed()),
         };
         let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
-        if bucket.is_empty() || !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
+        if bucket.is_empty()
+            || !bucket
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
+        {
             return Err(malformed());
         }
         if !cfg!(feature = "object-store") {
-            return Err(ConfigError("--payloads is not supported by this build: build the program with `--features object-store`".into()));
+            return Err(ConfigError(
+                "--payloads is not supported by this build: build the program with `--features \
+                 object-store`"
+                    .into(),
+            ));
         }
         // App Service names the source of its managed identity without a prefix.
-        let is_known = |name: &str| name.starts_with(provider.variables()) || name == "IDENTITY_ENDPOINT";
-        let all = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, Secret::new(value.into_string().ok()?))));
-        Ok(Self { provider, bucket: bucket.into(), prefix: prefix.into(), variables: all.filter(|(name, _)| is_known(name)).collect() })
+        let is_known =
+            |name: &str| name.starts_with(provider.variables()) || name == "IDENTITY_ENDPOINT";
+        let all = std::env::vars_os().filter_map(|(name, value)| {
+            Some((
+                name.into_string().ok()?,
+                Secret::new(value.into_string().ok()?),
+            ))
+        });
+        Ok(Self {
+            provider,
+            bucket: bucket.into(),
+            prefix: prefix.into(),
+            variables: all.filter(|(name, _)| is_known(name)).collect(),
+        })
     }
 }

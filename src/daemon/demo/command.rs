@@ -25,7 +25,9 @@ pub enum DemoCommand {
     #[command(after_help = "Example: gossip-cdn demo heal node-3")]
     Heal(Target),
     /// Stop a node, or the bootstrap node
-    #[command(after_help = "Example: gossip-cdn demo stop node-2\n         gossip-cdn demo stop bootstrap")]
+    #[command(
+        after_help = "Example: gossip-cdn demo stop node-2\n         gossip-cdn demo stop bootstrap"
+    )]
     Stop(Target),
     /// Start a node again, or the bootstrap node
     #[command(after_help = "Example: gossip-cdn demo start node-2")]
@@ -54,7 +56,11 @@ pub struct Target {
 }
 
 fn node_name(text: &str) -> Result<String, &'static str> {
-    if is_node_name(text) { Ok(text.to_owned()) } else { Err("give the name of a node, such as node-2") }
+    if is_node_name(text) {
+        Ok(text.to_owned())
+    } else {
+        Err("give the name of a node, such as node-2")
+    }
 }
 
 #[derive(Deserialize)]
@@ -94,25 +100,43 @@ impl DemoCommand {
             Self::Stop(target) => (target, "stop"),
             Self::Start(target) => (target, "start"),
         };
-        demo.control(&format!("/-/demo/nodes/{name}/{action}")).await
+        demo.control(&format!("/-/demo/nodes/{name}/{action}"))
+            .await
     }
 }
 
 impl Console {
     async fn control(&self, path: &str) -> Result<Vec<String>, Error> {
-        let outcome: Outcome = Client::new(self.console.clone()).change(Method::POST, path).await.map_err(|error| self.explain(error))?;
+        let outcome: Outcome = Client::new(self.console.clone())
+            .change(Method::POST, path)
+            .await
+            .map_err(|error| self.explain(error))?;
         Ok(vec![printable(&outcome.message)])
     }
 
     async fn status(&self) -> Result<Vec<String>, Error> {
-        let status: Status = Client::new(self.console.clone()).json("/-/demo").await.map_err(|error| self.explain(error))?;
-        let row =
-            |name: &str, url: &str, state: &str, beliefs: &str| printable(format!("{name:9}  {url:22}  {state:7}  {beliefs}").trim_end());
+        let status: Status = Client::new(self.console.clone())
+            .json("/-/demo")
+            .await
+            .map_err(|error| self.explain(error))?;
+        let row = |name: &str, url: &str, state: &str, beliefs: &str| {
+            printable(format!("{name:9}  {url:22}  {state:7}  {beliefs}").trim_end())
+        };
         let mut lines = vec![row("NAME", "URL", "STATE", "BELIEVES")];
         for node in &status.nodes {
-            lines.push(row(&node.name, &node.server.url, &node.server.state, &beliefs(node, &status.nodes)));
+            lines.push(row(
+                &node.name,
+                &node.server.url,
+                &node.server.state,
+                &beliefs(node, &status.nodes),
+            ));
         }
-        lines.push(row(BOOTSTRAP, &status.bootstrap.url, &status.bootstrap.state, ""));
+        lines.push(row(
+            BOOTSTRAP,
+            &status.bootstrap.url,
+            &status.bootstrap.state,
+            "",
+        ));
         Ok(lines)
     }
 
@@ -121,13 +145,22 @@ impl Console {
         if !matches!(error, Error::Unreachable(_)) {
             return error;
         }
-        Error::Unreachable(format!("no demo answers at {}; run `gossip-cdn demo`, or name its console with --console", self.console))
+        Error::Unreachable(format!(
+            "no demo answers at {}; run `gossip-cdn demo`, or name its console with --console",
+            self.console
+        ))
     }
 }
 
 /// What a node believes about the others, such as `node-1 alive, node-3 dead`.
 fn beliefs(node: &Node, all: &[Node]) -> String {
     let others = all.iter().filter(|other| other.id != node.id);
-    let known = others.filter_map(|other| Some(format!("{} {}", other.name, node.members.get(&other.id)?.name())));
+    let known = others.filter_map(|other| {
+        Some(format!(
+            "{} {}",
+            other.name,
+            node.members.get(&other.id)?.name()
+        ))
+    });
     known.collect::<Vec<_>>().join(", ")
 }

@@ -7,10 +7,14 @@
 //! | `POST /-/demo/nodes/NAME/stop`, `start`, `cut`, `heal` | changes that node |
 //! | `POST /-/demo/nodes/NAME/upload`, `write`, `send`, `send-ordered` | passes the body to a fixed route of that node |
 //!
-//! 1. The server listens on loopback, and has a port of its own. So no uploaded file and no site shares its origin.
-//! 2. It refuses other host names (DNS rebinding) and the requests of other pages (cross-site request forgery).
-//! 3. It refuses what has passed a proxy, because a site of the demo could name this server as its origin.
-//! 4. No request has a query, and a control has no body. So no client can choose a path, an address or a flag.
+//! 1. The server listens on loopback, and has a port of its own. So no uploaded file and no site
+//!    shares its origin.
+//! 2. It refuses other host names (DNS rebinding) and the requests of other pages (cross-site
+//!    request forgery).
+//! 3. It refuses what has passed a proxy, because a site of the demo could name this server as its
+//!    origin.
+//! 4. No request has a query, and a control has no body. So no client can choose a path, an address
+//!    or a flag.
 
 use std::io;
 use std::net::TcpListener;
@@ -41,7 +45,8 @@ const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../../web":
 /// The headers with which a proxy, such as a node in front of an origin, marks a request.
 const PROXY_MARKS: [&str; 4] = ["cdn-loop", "forwarded", "via", "x-forwarded-for"];
 
-const HINT: &str = "This is the console of the demo, which stores nothing. Open / in a browser, or use the port of a node.";
+const HINT: &str = "This is the console of the demo, which stores nothing. Open / in a browser, \
+                    or use the port of a node.";
 
 /// Asks the demo's thread to apply a control.
 pub(super) struct ControlRequest {
@@ -67,17 +72,27 @@ impl Demo {
 
     async fn apply(&self, control: Control, mut body: Payload) -> Result<HttpResponse, Problem> {
         if body.next().await.is_some() {
-            return Err(Problem::new(StatusCode::BAD_REQUEST, "bad-body", "A control takes no body. Nothing was changed."));
+            return Err(Problem::new(
+                StatusCode::BAD_REQUEST,
+                "bad-body",
+                "A control takes no body. Nothing was changed.",
+            ));
         }
         let (reply, answer) = oneshot::channel();
-        self.controls.try_send(ControlRequest { control, reply }).map_err(|_| unavailable())?;
+        self.controls
+            .try_send(ControlRequest { control, reply })
+            .map_err(|_| unavailable())?;
         let message = answer.await.map_err(|_| unavailable())??;
         Ok(HttpResponse::Ok().json(json!({ "message": message })))
     }
 }
 
 fn unavailable() -> Problem {
-    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", "The demo is busy, or is stopping. Try again.")
+    Problem::new(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "busy",
+        "The demo is busy, or is stopping. Try again.",
+    )
 }
 
 /// Starts the server on its own thread.
@@ -97,7 +112,10 @@ pub(super) fn start(
         App::new()
             .app_data(Data::clone(&demo))
             .app_data(Data::new(ASSETS))
-            .app_data(Data::new(problem::Routes::new(routes.map(|(path, method)| (path.to_owned(), vec![method])), HINT)))
+            .app_data(Data::new(problem::Routes::new(
+                routes.map(|(path, method)| (path.to_owned(), vec![method])),
+                HINT,
+            )))
             .route("/", web::get().to(page))
             .route("/-/demo", web::get().to(state))
             .route("/-/demo/nodes", web::post().to(add))
@@ -107,7 +125,15 @@ pub(super) fn start(
             .wrap(from_fn(guard))
             .wrap(from_fn(request::observe))
     };
-    let server = serve::serve(listener, serve::Settings { workers: Some(1), ..serve::Settings::default() }, app, |_, _| ())?;
+    let server = serve::serve(
+        listener,
+        serve::Settings {
+            workers: Some(1),
+            ..serve::Settings::default()
+        },
+        app,
+        |_, _| (),
+    )?;
     let handle = server.handle();
     actix_rt::spawn(server);
     Ok(handle)
@@ -122,33 +148,53 @@ async fn guard(request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Resul
 }
 
 fn check(request: &ServiceRequest) -> Result<(), Problem> {
-    let is_proxied = PROXY_MARKS.iter().any(|name| request.headers().contains_key(*name));
+    let is_proxied = PROXY_MARKS
+        .iter()
+        .any(|name| request.headers().contains_key(*name));
     if is_proxied || Guards::default().check(request.head()).is_err() {
-        let detail = "The demo's console answers only its own page and programs on this machine, at 127.0.0.1 or localhost.";
+        let detail = "The demo's console answers only its own page and programs on this machine, \
+                      at 127.0.0.1 or localhost.";
         return Err(Problem::new(StatusCode::FORBIDDEN, "origin", detail));
     }
     if !request.query_string().is_empty() {
-        return Err(Problem::new(StatusCode::BAD_REQUEST, "bad-query", "The demo's console takes no parameters. Nothing was changed."));
+        return Err(Problem::new(
+            StatusCode::BAD_REQUEST,
+            "bad-query",
+            "The demo's console takes no parameters. Nothing was changed.",
+        ));
     }
     Ok(())
 }
 
 async fn page() -> HttpResponse {
-    let body = "<h1>Demo</h1><p class=\"lead\">This page needs JavaScript. In a terminal, <code>gossip-cdn demo --help</code> \
-        lists the same controls.</p>";
-    Page { title: "Demo · Gossip CDN", whose: "demo", script: Some("demo/demo.js"), body, ..Page::default() }
-        .respond(ASSETS, HttpResponse::Ok())
+    let body = "<h1>Demo</h1><p class=\"lead\">This page needs JavaScript. In a terminal, \
+                <code>gossip-cdn demo --help</code> lists the same controls.</p>";
+    Page {
+        title: "Demo · Gossip CDN",
+        whose: "demo",
+        script: Some("demo/demo.js"),
+        body,
+        ..Page::default()
+    }
+    .respond(ASSETS, HttpResponse::Ok())
 }
 
 async fn state(demo: Data<Demo>) -> Result<HttpResponse, Problem> {
-    Ok(HttpResponse::Ok().insert_header((header::CACHE_CONTROL, "no-store")).json(demo.view().await?))
+    Ok(HttpResponse::Ok()
+        .insert_header((header::CACHE_CONTROL, "no-store"))
+        .json(demo.view().await?))
 }
 
 async fn add(demo: Data<Demo>, body: Payload) -> Result<HttpResponse, Problem> {
     demo.apply(Control::Add, body).await
 }
 
-async fn act(demo: Data<Demo>, path: Path<(String, String)>, request: HttpRequest, body: Payload) -> Result<HttpResponse, Problem> {
+async fn act(
+    demo: Data<Demo>,
+    path: Path<(String, String)>,
+    request: HttpRequest,
+    body: Payload,
+) -> Result<HttpResponse, Problem> {
     let (name, action) = path.into_inner();
     let (method, route) = match action.as_str() {
         "stop" => return demo.apply(Control::Stop(name), body).await,
@@ -158,11 +204,23 @@ async fn act(demo: Data<Demo>, path: Path<(String, String)>, request: HttpReques
         "upload" => (Method::POST, "/blobs".to_owned()),
         "write" => (Method::PUT, format!("/blobs/{NOTE}/note.txt")),
         "send" => (Method::POST, "/-/messages".to_owned()),
-        "send-ordered" => (Method::POST, "/-/messages?channel=ordered&timeout=0".to_owned()),
-        _ => return Err(Problem::new(StatusCode::NOT_FOUND, "unknown-control", "The demo has no such control.")),
+        "send-ordered" => (
+            Method::POST,
+            "/-/messages?channel=ordered&timeout=0".to_owned(),
+        ),
+        _ => {
+            return Err(Problem::new(
+                StatusCode::NOT_FOUND,
+                "unknown-control",
+                "The demo has no such control.",
+            ));
+        }
     };
     let nodes = demo.view().await?.nodes;
-    let node = nodes.iter().find(|node| node.name == name).ok_or_else(|| unknown_node(nodes.len()))?;
+    let node = nodes
+        .iter()
+        .find(|node| node.name == name)
+        .ok_or_else(|| unknown_node(nodes.len()))?;
     if node.state == State::Stopped {
         return Err(stopped_node(&name));
     }
@@ -170,17 +228,44 @@ async fn act(demo: Data<Demo>, path: Path<(String, String)>, request: HttpReques
 }
 
 /// Sends the body of a request to a node, as any client could, and returns the node's answer.
-async fn pass_on(method: Method, url: &str, request: &HttpRequest, body: Payload) -> Result<HttpResponse, Problem> {
-    let client = awc::Client::builder().disable_timeout().disable_redirects().finish();
-    let mut passed = client.request(method, url).no_decompress().insert_header((header::ACCEPT, "application/json"));
+async fn pass_on(
+    method: Method,
+    url: &str,
+    request: &HttpRequest,
+    body: Payload,
+) -> Result<HttpResponse, Problem> {
+    let client = awc::Client::builder()
+        .disable_timeout()
+        .disable_redirects()
+        .finish();
+    let mut passed = client
+        .request(method, url)
+        .no_decompress()
+        .insert_header((header::ACCEPT, "application/json"));
     if let Some(media_type) = request.headers().get(header::CONTENT_TYPE) {
         passed = passed.insert_header((header::CONTENT_TYPE, media_type));
     }
-    let no_answer = |why: String| Problem::new(StatusCode::BAD_GATEWAY, "no-answer", format!("The node did not answer: {why}."));
-    let mut response = passed.send_stream(body).await.map_err(|error| no_answer(error.to_string()))?;
-    let answer = response.body().await.map_err(|error| no_answer(error.to_string()))?;
+    let no_answer = |why: String| {
+        Problem::new(
+            StatusCode::BAD_GATEWAY,
+            "no-answer",
+            format!("The node did not answer: {why}."),
+        )
+    };
+    let mut response = passed
+        .send_stream(body)
+        .await
+        .map_err(|error| no_answer(error.to_string()))?;
+    let answer = response
+        .body()
+        .await
+        .map_err(|error| no_answer(error.to_string()))?;
     let mut passed_back = HttpResponse::build(response.status());
-    passed_back.content_type(if response.status().is_success() { "application/json" } else { problem::MEDIA_TYPE });
+    passed_back.content_type(if response.status().is_success() {
+        "application/json"
+    } else {
+        problem::MEDIA_TYPE
+    });
     if let Some(copies) = response.headers().get("durable-copies") {
         passed_back.insert_header(("durable-copies", copies));
     }

@@ -1,7 +1,8 @@
 //! The nodes of a demo, and the controls that stop, start, cut off and add them.
 //!
 //! 1. A node keeps its name, its folder and its port when it is stopped and started again.
-//! 2. A control names a node, and nothing else. Folders, ports and settings come from the demo's configuration alone.
+//! 2. A control names a node, and nothing else. Folders, ports and settings come from the demo's
+//!    configuration alone.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -23,10 +24,11 @@ use crate::{RunningNode, StartError};
 
 /// The name of the bootstrap node in controls.
 pub(super) const BOOTSTRAP: &str = "bootstrap";
-/// The number of nodes beyond which no control adds one. Each has a dozen threads, and a place in the picture.
+/// The number of nodes beyond which no control adds one. Each has a dozen threads, and a place in
+/// the picture.
 const MAX_ADDED: usize = 12;
-/// How often a node that was stopped tries to lock its folder, and the pause in between. Its former threads release the
-/// folder a moment after it has stopped.
+/// How often a node that was stopped tries to lock its folder, and the pause in between. Its former
+/// threads release the folder a moment after it has stopped.
 const LOCK_ATTEMPTS: usize = 100;
 const LOCK_PAUSE: Duration = Duration::from_millis(100);
 
@@ -75,21 +77,38 @@ pub(super) struct Network {
 impl Network {
     /// A demo in which nothing runs yet. `console` is the address of its console.
     pub(super) fn new(config: DemoConfig, console: SocketAddr) -> Self {
-        Self { config, console, roster: Roster::default(), bootstrap: None, running: BTreeMap::new() }
+        Self {
+            config,
+            console,
+            roster: Roster::default(),
+            bootstrap: None,
+            running: BTreeMap::new(),
+        }
     }
 
     pub(super) fn roster(&self) -> Roster {
         Rc::clone(&self.roster)
     }
 
-    /// Starts the bootstrap node and all nodes. After an error, [`Self::stop`] stops those that have started.
+    /// Starts the bootstrap node and all nodes. After an error, [`Self::stop`] stops those that
+    /// have started.
     pub(super) async fn start(&mut self) -> Result<Addresses, StartError> {
         let bootstrap = self.start_bootstrap().await?;
         for index in 0..self.config.node_count() {
             self.start_node(index).await?;
         }
-        let nodes = self.roster.borrow().nodes.iter().map(|node| (node.name.clone(), node.address)).collect();
-        Ok(Addresses { console: self.console, bootstrap, nodes })
+        let nodes = self
+            .roster
+            .borrow()
+            .nodes
+            .iter()
+            .map(|node| (node.name.clone(), node.address))
+            .collect();
+        Ok(Addresses {
+            console: self.console,
+            bootstrap,
+            nodes,
+        })
     }
 
     /// Stops everything.
@@ -107,10 +126,17 @@ impl Network {
         if self.running.is_empty() {
             return std::future::pending().await;
         }
-        select_all(self.running.values_mut().map(|node| Box::pin(node.failed()))).await.0
+        select_all(
+            self.running
+                .values_mut()
+                .map(|node| Box::pin(node.failed())),
+        )
+        .await
+        .0
     }
 
-    /// Applies a control, and returns a sentence about the result. Repeating a control, except `Add`, changes nothing.
+    /// Applies a control, and returns a sentence about the result. Repeating a control, except
+    /// `Add`, changes nothing.
     pub(super) async fn apply(&mut self, control: Control) -> Result<String, Problem> {
         match control {
             Control::Stop(name) if name == BOOTSTRAP => {
@@ -118,7 +144,10 @@ impl Network {
                 if let Some(bootstrap) = self.bootstrap.take() {
                     bootstrap.stop().await;
                 }
-                Ok("The bootstrap node is stopped. Nodes that know each other do not need it.".to_owned())
+                Ok(
+                    "The bootstrap node is stopped. Nodes that know each other do not need it."
+                        .to_owned(),
+                )
             }
             Control::Start(name) if name == BOOTSTRAP => {
                 if self.bootstrap.is_none() {
@@ -126,9 +155,9 @@ impl Network {
                 }
                 Ok("The bootstrap node is running.".to_owned())
             }
-            Control::Cut(name) | Control::Heal(name) if name == BOOTSTRAP => {
-                Err(conflict("The bootstrap node can only be stopped and started.".to_owned()))
-            }
+            Control::Cut(name) | Control::Heal(name) if name == BOOTSTRAP => Err(conflict(
+                "The bootstrap node can only be stopped and started.".to_owned(),
+            )),
             Control::Stop(name) => {
                 let index = self.index_of(&name)?;
                 self.roster.borrow_mut().nodes[index].running = None;
@@ -146,7 +175,9 @@ impl Network {
             }
             Control::Cut(name) => {
                 self.set_cut(&name, true)?;
-                Ok(format!("{name} is cut off from the other nodes. Clients still reach it."))
+                Ok(format!(
+                    "{name} is cut off from the other nodes. Clients still reach it."
+                ))
             }
             Control::Heal(name) => {
                 self.set_cut(&name, false)?;
@@ -158,11 +189,18 @@ impl Network {
 
     fn index_of(&self, name: &str) -> Result<usize, Problem> {
         let roster = self.roster.borrow();
-        roster.nodes.iter().position(|node| node.name == name).ok_or_else(|| unknown_node(roster.nodes.len()))
+        roster
+            .nodes
+            .iter()
+            .position(|node| node.name == name)
+            .ok_or_else(|| unknown_node(roster.nodes.len()))
     }
 
     fn set_cut(&self, name: &str, is_cut: bool) -> Result<(), Problem> {
-        let node = self.running.get(&self.index_of(name)?).ok_or_else(|| stopped_node(name))?;
+        let node = self
+            .running
+            .get(&self.index_of(name)?)
+            .ok_or_else(|| stopped_node(name))?;
         node.driver.routes().uplink.set_cut(is_cut);
         Ok(())
     }
@@ -170,10 +208,16 @@ impl Network {
     async fn add_node(&mut self) -> Result<String, Problem> {
         let index = self.roster.borrow().nodes.len();
         if index >= MAX_ADDED {
-            return Err(conflict(format!("The demo has {index} nodes. For more than {MAX_ADDED}, start it with --nodes.")));
+            return Err(conflict(format!(
+                "The demo has {index} nodes. For more than {MAX_ADDED}, start it with --nodes."
+            )));
         }
         let DemoNode { name, address, .. } = self.start_node(index).await.map_err(not_started)?;
-        let note = if self.bootstrap.is_some() { "" } else { " It finds no other node until the bootstrap node is started." };
+        let note = if self.bootstrap.is_some() {
+            ""
+        } else {
+            " It finds no other node until the bootstrap node is started."
+        };
         Ok(format!("{name} is running at http://{address}.{note}"))
     }
 
@@ -190,7 +234,9 @@ impl Network {
     async fn restart_node(&mut self, index: usize) -> Result<DemoNode, StartError> {
         for _ in 1..LOCK_ATTEMPTS {
             match self.start_node(index).await {
-                Err(StartError::Store(OpenError::Locked { .. })) => tokio::time::sleep(LOCK_PAUSE).await,
+                Err(StartError::Store(OpenError::Locked { .. })) => {
+                    tokio::time::sleep(LOCK_PAUSE).await
+                }
                 result => return result,
             }
         }
@@ -199,14 +245,26 @@ impl Network {
 
     /// Starts the node at that position of the roster, or the next one after its end.
     async fn start_node(&mut self, index: usize) -> Result<DemoNode, StartError> {
-        let bootstrap = self.roster.borrow().bootstrap.expect("the bootstrap node is started before the nodes");
-        let mut config = self.config.node(index + 1, bootstrap, self.console).map_err(|error| StartError::Config(error.to_string()))?;
+        let bootstrap = self
+            .roster
+            .borrow()
+            .bootstrap
+            .expect("the bootstrap node is started before the nodes");
+        let mut config = self
+            .config
+            .node(index + 1, bootstrap, self.console)
+            .map_err(|error| StartError::Config(error.to_string()))?;
         if let Some(earlier) = self.roster.borrow().nodes.get(index) {
             config.listen = Some(earlier.address);
         }
         let name = config.name.clone();
         let node = Box::pin(crate::start(config)).await.map_err(of_demo)?;
-        let entry = DemoNode { name, id: node.id, address: node.address, running: Some((Rc::clone(&node.service), node.driver.clone())) };
+        let entry = DemoNode {
+            name,
+            id: node.id,
+            address: node.address,
+            running: Some((Rc::clone(&node.service), node.driver.clone())),
+        };
         self.running.insert(index, node);
         let nodes = &mut self.roster.borrow_mut().nodes;
         match nodes.get_mut(index) {
@@ -219,12 +277,18 @@ impl Network {
 
 /// The refusal of a name that none of so many nodes has.
 pub(super) fn unknown_node(nodes: usize) -> Problem {
-    Problem::new(StatusCode::NOT_FOUND, "unknown-node", format!("The demo has no such node. Its nodes are node-1 to node-{nodes}."))
+    Problem::new(
+        StatusCode::NOT_FOUND,
+        "unknown-node",
+        format!("The demo has no such node. Its nodes are node-1 to node-{nodes}."),
+    )
 }
 
 /// The refusal of something that only a running node can do.
 pub(super) fn stopped_node(name: &str) -> Problem {
-    conflict(format!("{name} is stopped. Start it with `gossip-cdn demo start {name}`."))
+    conflict(format!(
+        "{name} is stopped. Start it with `gossip-cdn demo start {name}`."
+    ))
 }
 
 fn conflict(detail: String) -> Problem {
@@ -238,6 +302,10 @@ fn not_started(error: StartError) -> Problem {
 /// The same error with a remedy that fits the demo, which has no `--listen`.
 fn of_demo(error: impl Into<StartError>) -> StartError {
     let error = error.into();
-    let (StartError::Listen(cause) | StartError::Bootstrap(gossip_cdn_bootstrap::StartError::Listen(cause))) = error else { return error };
+    let (StartError::Listen(cause)
+    | StartError::Bootstrap(gossip_cdn_bootstrap::StartError::Listen(cause))) = error
+    else {
+        return error;
+    };
     StartError::Ports(cause)
 }

@@ -1,6 +1,8 @@
-//! What each node of a demo knows: its members, its newest files, its versions of one shared blob, and its messages.
+//! What each node of a demo knows: its members, its newest files, its versions of one shared blob,
+//! and its messages.
 //!
-//! Every node is asked for itself, and nothing is merged. So the console shows it when the nodes disagree.
+//! Every node is asked for itself, and nothing is merged. So the console shows it when the nodes
+//! disagree.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -92,7 +94,8 @@ struct FileView {
 struct VersionView {
     #[serde(flatten)]
     version: LiveVersion,
-    /// The beginning of its content, as the node serves it; `None` if it does not serve it at the moment.
+    /// The beginning of its content, as the node serves it; `None` if it does not serve it at the
+    /// moment.
     text: Option<String>,
 }
 
@@ -118,8 +121,16 @@ pub(super) struct Observer {
 
 impl Observer {
     pub(super) fn new(roster: Roster) -> Self {
-        let client = awc::Client::builder().timeout(std::time::Duration::from_secs(1)).finish();
-        Self { roster, client, feeds: BTreeMap::new(), calls: VecDeque::new(), texts: BTreeMap::new() }
+        let client = awc::Client::builder()
+            .timeout(std::time::Duration::from_secs(1))
+            .finish();
+        Self {
+            roster,
+            client,
+            feeds: BTreeMap::new(),
+            calls: VecDeque::new(),
+            texts: BTreeMap::new(),
+        }
     }
 
     pub(super) async fn view(&mut self) -> View {
@@ -130,31 +141,73 @@ impl Observer {
         }
         let bootstrap = BootstrapView {
             url: members.bootstrap.map(url_of),
-            state: if members.is_bootstrap_running { State::Running } else { State::Stopped },
+            state: if members.is_bootstrap_running {
+                State::Running
+            } else {
+                State::Stopped
+            },
         };
-        View { bootstrap, nodes, note: NOTE, calls: self.calls.clone() }
+        View {
+            bootstrap,
+            nodes,
+            note: NOTE,
+            calls: self.calls.clone(),
+        }
     }
 
-    async fn node_view(&mut self, DemoNode { name, id, address, running }: DemoNode) -> NodeView {
+    async fn node_view(
+        &mut self,
+        DemoNode {
+            name,
+            id,
+            address,
+            running,
+        }: DemoNode,
+    ) -> NodeView {
         let url = url_of(address);
         let Some((service, driver)) = running else {
-            return NodeView { name, id, url, state: State::Stopped, knowledge: Knowledge::default() };
+            return NodeView {
+                name,
+                id,
+                url,
+                state: State::Stopped,
+                knowledge: Knowledge::default(),
+            };
         };
         self.collect_calls(id, &driver);
-        let state = if driver.routes().uplink.is_cut() { State::Cut } else { State::Running };
+        let state = if driver.routes().uplink.is_cut() {
+            State::Cut
+        } else {
+            State::Running
+        };
         // A node that is being stopped gives no answer.
         let knowledge = self.knowledge(&service, &url).await.unwrap_or_default();
-        NodeView { name, id, url, state, knowledge }
+        NodeView {
+            name,
+            id,
+            url,
+            state,
+            knowledge,
+        }
     }
 
     async fn knowledge(&mut self, service: &Service, url: &str) -> Result<Knowledge, Error> {
         let overview = service.overview(FILES).await?;
-        let members = overview.members.iter().map(|view| (view.member.id.to_string(), MemberStatus::from(&view.member))).collect();
+        let members = overview
+            .members
+            .iter()
+            .map(|view| (view.member.id.to_string(), MemberStatus::from(&view.member)))
+            .collect();
         let mut files = Vec::new();
         for (id, record) in &overview.newest.entries {
-            let Some(payload) = record.winner().and_then(|winner| winner.content.payload()) else { continue };
+            let Some(payload) = record.winner().and_then(|winner| winner.content.payload()) else {
+                continue;
+            };
             let stored = service.blobs.is_stored_here(payload)?;
-            files.extend(BlobResponse::of_record(url, *id, record, service.now()).map(|blob| FileView { blob, stored }));
+            files.extend(
+                BlobResponse::of_record(url, *id, record, service.now())
+                    .map(|blob| FileView { blob, stored }),
+            );
         }
         let mut messages = service.latest_messages(MESSAGES).await?;
         messages.extend(service.pending_messages(None, MESSAGES).await?.messages);
@@ -163,49 +216,93 @@ impl Observer {
         }
         let note = NOTE.parse().expect("it is a GUID");
         let record = service.blobs.local_record(note)?.unwrap_or_default();
-        let reason = (record.versions().len() > 1).then(|| explain(&record, |node| service.label_of(node)));
-        Ok(Knowledge { members, files, versions: self.versions(service, url, note, &record).await, reason, messages })
+        let reason =
+            (record.versions().len() > 1).then(|| explain(&record, |node| service.label_of(node)));
+        Ok(Knowledge {
+            members,
+            files,
+            versions: self.versions(service, url, note, &record).await,
+            reason,
+            messages,
+        })
     }
 
     /// Describes the live versions of a record. The text of each is downloaded from the node once.
-    async fn versions(&mut self, service: &Service, url: &str, blob: BlobId, record: &Record) -> Vec<VersionView> {
+    async fn versions(
+        &mut self,
+        service: &Service,
+        url: &str,
+        blob: BlobId,
+        record: &Record,
+    ) -> Vec<VersionView> {
         let earlier = self.texts.remove(&service.id()).unwrap_or_default();
         let mut versions = Vec::new();
         for version in record.versions() {
             let text = match earlier.iter().find(|(id, _)| *id == version.id()) {
                 Some((_, text)) => Some(text.clone()),
-                None if version.content.payload().is_some_and(|payload| payload.size > 0) => {
-                    self.download(&format!("{url}/blobs/{blob}?version={}", version.id())).await
+                None if version
+                    .content
+                    .payload()
+                    .is_some_and(|payload| payload.size > 0) =>
+                {
+                    self.download(&format!("{url}/blobs/{blob}?version={}", version.id()))
+                        .await
                 }
                 None => Some(String::new()),
             };
             if let Some(text) = &text {
-                self.texts.entry(service.id()).or_default().push((version.id(), text.clone()));
+                self.texts
+                    .entry(service.id())
+                    .or_default()
+                    .push((version.id(), text.clone()));
             }
-            versions.push(VersionView { version: LiveVersion::new(blob, version, service.now()), text });
+            versions.push(VersionView {
+                version: LiveVersion::new(blob, version, service.now()),
+                text,
+            });
         }
         versions
     }
 
     async fn download(&self, url: &str) -> Option<String> {
-        let mut response = self.client.get(url).force_close().insert_header(("range", format!("bytes=0-{PREVIEW}"))).send().await.ok()?;
-        let body = response.body().await.ok().filter(|_| response.status().is_success())?;
+        let mut response = self
+            .client
+            .get(url)
+            .force_close()
+            .insert_header(("range", format!("bytes=0-{PREVIEW}")))
+            .send()
+            .await
+            .ok()?;
+        let body = response
+            .body()
+            .await
+            .ok()
+            .filter(|_| response.status().is_success())?;
         Some(String::from_utf8_lossy(&body).into_owned())
     }
 
     /// Takes the calls that have reached a node since the last view.
     fn collect_calls(&mut self, id: NodeId, driver: &Handle) {
-        let feed = self.feeds.entry(id).or_insert_with(|| driver.changes().subscribe());
+        let feed = self
+            .feeds
+            .entry(id)
+            .or_insert_with(|| driver.changes().subscribe());
         let own = id.to_string();
         loop {
             match feed.try_recv() {
-                // A node also announces the calls that it attempts. Only a fetch is not announced by its receiver.
+                // A node also announces the calls that it attempts. Only a fetch is not announced
+                // by its receiver.
                 Ok(EventData::Exchange { from, to, kind }) if to == own || kind == "payload" => {
                     let number = self.calls.back().map_or(1, |call| call.number + 1);
                     if self.calls.len() == CALLS {
                         self.calls.pop_front();
                     }
-                    self.calls.push_back(Call { number, from, to, kind });
+                    self.calls.push_back(Call {
+                        number,
+                        from,
+                        to,
+                        kind,
+                    });
                 }
                 Ok(_) | Err(TryRecvError::Lagged(_)) => {}
                 Err(TryRecvError::Empty) => return,

@@ -1,8 +1,8 @@
-//! Runs the rules of [`gossip_cdn_protocol::model::admission::founding`] for a new node that has the secret and a list
-//! of peers.
+//! Runs the rules of [`gossip_cdn_protocol::model::admission::founding`] for a new node that has
+//! the secret and a list of peers.
 //!
-//! The node has no store yet, because it does not know its network. It keeps its key and the founding in a file of
-//! their own until the store has them.
+//! The node has no store yet, because it does not know its network. It keeps its key and the
+//! founding in a file of their own until the store has them.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -42,13 +42,17 @@ pub(super) struct Joining {
 
 impl Joining {
     pub(super) fn is_under_way(dir: &Path) -> Result<bool, OpenError> {
-        dir.join(FILE_NAME).try_exists().map_err(|error| unusable(dir, error))
+        dir.join(FILE_NAME)
+            .try_exists()
+            .map_err(|error| unusable(dir, error))
     }
 
     /// Reads the file, or creates it with that key.
     pub(super) fn resume(dir: &Path, key: [u8; 32]) -> Result<Self, OpenError> {
         if Self::is_under_way(dir)? {
-            return fs::read(dir.join(FILE_NAME)).and_then(|json| checked_json::from_slice(&json)).map_err(|error| unusable(dir, error));
+            return fs::read(dir.join(FILE_NAME))
+                .and_then(|json| checked_json::from_slice(&json))
+                .map_err(|error| unusable(dir, error));
         }
         let joining = Self { key, stored: None };
         joining.write(dir).map(|()| joining)
@@ -56,30 +60,55 @@ impl Joining {
 
     /// Removes the file, because the store has its content.
     pub(super) fn end(dir: &Path) -> Result<(), OpenError> {
-        fs::remove_file(dir.join(FILE_NAME)).and_then(|()| fs::File::open(dir)?.sync_all()).map_err(|error| unusable(dir, error))
+        fs::remove_file(dir.join(FILE_NAME))
+            .and_then(|()| fs::File::open(dir)?.sync_all())
+            .map_err(|error| unusable(dir, error))
     }
 
     fn write(&self, dir: &Path) -> Result<(), OpenError> {
         let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-        let written = created.and_then(|()| replace(&dir.join(FILE_NAME), &dir.join(DRAFT_NAME), &checked_json::to_vec(self)?));
+        let written = created.and_then(|()| {
+            replace(
+                &dir.join(FILE_NAME),
+                &dir.join(DRAFT_NAME),
+                &checked_json::to_vec(self)?,
+            )
+        });
         written.map(drop).map_err(|error| unusable(dir, error))
     }
 }
 
 fn unusable(dir: &Path, source: io::Error) -> OpenError {
-    OpenError::Io { path: dir.join(FILE_NAME), source }
+    OpenError::Io {
+        path: dir.join(FILE_NAME),
+        source,
+    }
 }
 
 /// The id of a new node with that key, and how it greets its peers.
-pub(super) fn greeter(key: [u8; 32], cluster: &str, secret: &NetworkSecret) -> (NodeId, Greeter, Credential) {
+pub(super) fn greeter(
+    key: [u8; 32],
+    cluster: &str,
+    secret: &NetworkSecret,
+) -> (NodeId, Greeter, Credential) {
     let id = NodeId::from_public_key(&SecretKey::from(key).public().0);
-    let head = Envelope { version: VERSION, cluster: cluster.to_owned(), sender: id, incarnation: 0, body: () };
-    (id, Greeter::new(&OwnKey::new(move || key), head, secret.network_key()), Credential::of_secret(secret, id))
+    let head = Envelope {
+        version: VERSION,
+        cluster: cluster.to_owned(),
+        sender: id,
+        incarnation: 0,
+        body: (),
+    };
+    (
+        id,
+        Greeter::new(&OwnKey::new(move || key), head, secret.network_key()),
+        Credential::of_secret(secret, id),
+    )
 }
 
 impl Opening<'_> {
-    /// Waits until the node has found a network, or has founded one with its peers. Also returns the members that it
-    /// found.
+    /// Waits until the node has found a network, or has founded one with its peers. Also returns
+    /// the members that it found.
     pub(super) async fn find_network(
         &mut self,
         joining: &mut Joining,
@@ -88,8 +117,20 @@ impl Opening<'_> {
         let config = self.config;
         let (id, greeter, credential) = greeter(joining.key, &config.cluster, secret);
         let max_voters = if config.votes { config.voters } else { 0 };
-        let mut newcomer = Newcomer { id, started: crate::wall(), max_voters, proposal: None, stored: joining.stored.clone() };
-        let room = WaitingRoom::open(config, self.listener, joining.key, Some(secret.clone()), Unreadiness::WaitingForPeers)?;
+        let mut newcomer = Newcomer {
+            id,
+            started: crate::wall(),
+            max_voters,
+            proposal: None,
+            stored: joining.stored.clone(),
+        };
+        let room = WaitingRoom::open(
+            config,
+            self.listener,
+            joining.key,
+            Some(secret.clone()),
+            Unreadiness::WaitingForPeers,
+        )?;
         loop {
             room.show(Standing::Newcomer(newcomer.clone()));
             let mut answers = greet_all(&config.peers, &greeter, &credential).await;
@@ -133,26 +174,48 @@ pub(super) fn round_of(answers: &mut Answers, secret: &NetworkSecret) -> (Round,
                 round.networks.push(presence.network);
                 members.push(presence.claim);
             }
-            Standing::Member(..) => answers.missing.push("a member with another secret".to_owned()),
-            Standing::Stopped { .. } => answers.missing.push("a node that has stopped because its network was the second".to_owned()),
+            Standing::Member(..) => answers
+                .missing
+                .push("a member with another secret".to_owned()),
+            Standing::Stopped { .. } => answers
+                .missing
+                .push("a node that has stopped because its network was the second".to_owned()),
         }
     }
     round.is_complete = answers.missing.is_empty();
-    // An empty node cannot know whether an invitation was still valid, so it prefers the members that have the secret.
+    // An empty node cannot know whether an invitation was still valid, so it prefers the members
+    // that have the secret.
     if members.iter().any(Member::has_owner_key) {
         members.retain(Member::has_owner_key);
     }
-    (round, members.into_iter().take(MAX_ENTRANCES).map(|member| Entrance::new(member.id, member.address)).collect())
+    (
+        round,
+        members
+            .into_iter()
+            .take(MAX_ENTRANCES)
+            .map(|member| Entrance::new(member.id, member.address))
+            .collect(),
+    )
 }
 
 fn reason(obstacle: Obstacle, missing: &[String]) -> String {
     let why = match obstacle {
-        Obstacle::Silent => {
-            &format!("It creates one only when all its peers have answered and are empty. It waits for {}.", missing.join(", "))
+        Obstacle::Silent => &format!(
+            "It creates one only when all its peers have answered and are empty. It waits for {}.",
+            missing.join(", ")
+        ),
+        Obstacle::NotListed => {
+            "None of its peers has one either. It is not in its own list (--peers), so it waits \
+             until they create one."
         }
-        Obstacle::NotListed => "None of its peers has one either. It is not in its own list (--peers), so it waits until they create one.",
-        Obstacle::Alone => "Its list (--peers) leads only to itself. Add the other nodes, or remove the list to run a single server.",
-        Obstacle::Disagreement => "It waits until its peers see the same nodes. If this lasts, give all of them the same list (--peers).",
+        Obstacle::Alone => {
+            "Its list (--peers) leads only to itself. Add the other nodes, or remove the list to \
+             run a single server."
+        }
+        Obstacle::Disagreement => {
+            "It waits until its peers see the same nodes. If this lasts, give all of them the same \
+             list (--peers)."
+        }
         Obstacle::Founding => "It is creating one with its peers.",
     };
     format!("This node is empty, and has found no network yet. {why}")

@@ -1,6 +1,8 @@
-//! The file by which a node remembers that it has joined with an empty disk, and has not taken its place yet.
+//! The file by which a node remembers that it has joined with an empty disk, and has not taken its
+//! place yet.
 //!
-//! So a restart neither lets it serve what little it has, nor makes it forget the member that it replaces.
+//! So a restart neither lets it serve what little it has, nor makes it forget the member that it
+//! replaces.
 
 use std::fs::{self, File};
 use std::io;
@@ -25,13 +27,18 @@ pub(crate) fn is_marked(dir: &Path) -> io::Result<bool> {
 
 /// Starts the task that waits until a newcomer has taken its place, and removes the file.
 pub(crate) fn watch(dir: &Path, driver: &Handle, jobs: &Jobs) -> Gate {
-    let (path, driver, unfilled) = (dir.join(FILE_NAME), driver.clone(), Gate::closed(|| Error::Unfilled));
+    let (path, driver, unfilled) = (
+        dir.join(FILE_NAME),
+        driver.clone(),
+        Gate::closed(|| Error::Unfilled),
+    );
     let watched = unfilled.clone();
     jobs.spawn("newcomer", move || async move {
         settle_in(&watched, &driver).await;
         if let Err(error) = fs::remove_file(path) {
             tracing::warn!(
-                "cannot remove the file {FILE_NAME} from the data folder, so the next start will wait for a voter again: {error}"
+                "cannot remove the file {FILE_NAME} from the data folder, so the next start will \
+                 wait for a voter again: {error}"
             );
         }
     });

@@ -1,7 +1,8 @@
 //! Stops a node whose secret has founded two networks, if its own is the later one.
 //!
-//! That happens when a node without a list of peers loses its disk. The node serves nothing from then on, also after a
-//! restart, and keeps all its data. With another secret, its network is no longer the second one and runs again.
+//! That happens when a node without a list of peers loses its disk. The node serves nothing from
+//! then on, also after a restart, and keeps all its data. With another secret, its network is no
+//! longer the second one and runs again.
 
 use std::convert::Infallible;
 use std::io;
@@ -37,23 +38,56 @@ impl SecondNetwork {
     /// The meeting that the folder records, if it still concerns the node.
     pub(crate) fn read(dir: &Path, identity: &Identity) -> io::Result<Option<Self>> {
         let path = dir.join(FILE_NAME);
-        let found: Option<Self> = path.try_exists()?.then(|| checked_json::from_slice(&std::fs::read(path)?)).transpose()?;
-        Ok(found.filter(|found| identity.node_credentials.as_ref().is_some_and(|credentials| credentials.network == found.own)))
+        let found: Option<Self> = path
+            .try_exists()?
+            .then(|| checked_json::from_slice(&std::fs::read(path)?))
+            .transpose()?;
+        Ok(found.filter(|found| {
+            identity
+                .node_credentials
+                .as_ref()
+                .is_some_and(|credentials| credentials.network == found.own)
+        }))
     }
 
     pub(crate) fn write(&self, dir: &Path) -> io::Result<()> {
-        replace(&dir.join(FILE_NAME), &dir.join(DRAFT_NAME), &checked_json::to_vec(self)?).map(drop)
+        replace(
+            &dir.join(FILE_NAME),
+            &dir.join(DRAFT_NAME),
+            &checked_json::to_vec(self)?,
+        )
+        .map(drop)
     }
 
     /// Refuses all requests for ever, and says why.
-    pub(crate) async fn stand_still(&self, config: &NodeConfig, listener: &TcpListener, identity: &Identity) -> io::Result<Infallible> {
-        let secret = identity.node_credentials.as_ref().and_then(|credentials| credentials.owner_key()).map(|key| key.secret());
-        let room = WaitingRoom::open(config, listener, identity.secret, secret, Unreadiness::SecondNetwork)?;
-        room.show(Standing::Stopped { network: self.own.id, older: self.older });
+    pub(crate) async fn stand_still(
+        &self,
+        config: &NodeConfig,
+        listener: &TcpListener,
+        identity: &Identity,
+    ) -> io::Result<Infallible> {
+        let secret = identity
+            .node_credentials
+            .as_ref()
+            .and_then(|credentials| credentials.owner_key())
+            .map(|key| key.secret());
+        let room = WaitingRoom::open(
+            config,
+            listener,
+            identity.secret,
+            secret,
+            Unreadiness::SecondNetwork,
+        )?;
+        room.show(Standing::Stopped {
+            network: self.own.id,
+            older: self.older,
+        });
         let reason = format!(
-            "This node has stopped serving, because its network {} was created after the network {}, which has the same secret. \
-             Nothing was deleted. Move its data folder aside, and start it with the list of all peers (--peers): it then joins the \
-             older network. To read the files in the old folder, start a node on it with a new secret and on another port.",
+            "This node has stopped serving, because its network {} was created after the network \
+             {}, which has the same secret. Nothing was deleted. Move its data folder aside, and \
+             start it with the list of all peers (--peers): it then joins the older network. To \
+             read the files in the old folder, start a node on it with a new secret and on \
+             another port.",
             self.own.id, self.older
         );
         room.explain(&reason);

@@ -1,6 +1,8 @@
-//! The server of a node that serves no network: it waits for its peers, or has stopped for an older network.
+//! The server of a node that serves no network: it waits for its peers, or has stopped for an older
+//! network.
 //!
-//! It answers greetings and `/healthz`. Every other request gets 503 with the reason, so no client sees an empty store.
+//! It answers greetings and `/healthz`. Every other request gets 503 with the reason, so no client
+//! sees an empty store.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -26,7 +28,8 @@ const MAX_CONNECTIONS: usize = 512;
 /// How long the last requests may take.
 const DRAIN: Duration = Duration::from_secs(1);
 /// The reason for clients on other machines, who need not learn the addresses of the peers.
-const PUBLIC_REASON: &str = "This node serves no network at the moment. Its log, or `gossip-cdn doctor` on its machine, says why.";
+const PUBLIC_REASON: &str = "This node serves no network at the moment. Its log, or `gossip-cdn \
+                             doctor` on its machine, says why.";
 
 /// A running server.
 pub(super) struct WaitingRoom {
@@ -53,9 +56,19 @@ impl WaitingRoom {
         unreadiness: Unreadiness,
     ) -> std::io::Result<Self> {
         let reason = Mutex::new("This node is looking for its peers.".to_owned());
-        let state = Data::new(State { cluster: config.cluster.clone(), secret, unreadiness, standing: Mutex::default(), reason });
+        let state = Data::new(State {
+            cluster: config.cluster.clone(),
+            secret,
+            unreadiness,
+            standing: Mutex::default(),
+            reason,
+        });
         let shared = state.clone();
-        let app = move || App::new().app_data(shared.clone()).default_service(web::to(answer));
+        let app = move || {
+            App::new()
+                .app_data(shared.clone())
+                .default_service(web::to(answer))
+        };
         let for_nodes = Arc::new(OwnKey::new(move || key).server());
         let settings = serve::Settings {
             workers: Some(1),
@@ -71,7 +84,10 @@ impl WaitingRoom {
         })?;
         let handle = server.handle();
         actix_rt::spawn(server);
-        Ok(Self { server: handle, state })
+        Ok(Self {
+            server: handle,
+            state,
+        })
     }
 
     /// Sets what peers are told.
@@ -89,16 +105,27 @@ impl WaitingRoom {
     }
 }
 
-async fn answer(request: HttpRequest, body: Payload, state: Data<State>) -> Result<HttpResponse, Problem> {
+async fn answer(
+    request: HttpRequest,
+    body: Payload,
+    state: Data<State>,
+) -> Result<HttpResponse, Problem> {
     match (request.path().strip_prefix("/gossip/"), &state.secret) {
         (Some(ROUTE), Some(secret)) => {
-            gossip::on_greeting_while_waiting(&request, body, &state.cluster, secret, || state.standing.lock().clone()).await
+            gossip::on_greeting_while_waiting(&request, body, &state.cluster, secret, || {
+                state.standing.lock().clone()
+            })
+            .await
         }
         // To a member, 503 would be a sign of life.
         (Some(_), _) => Ok(HttpResponse::NotFound().finish()),
         (None, _) if request.path() == "/healthz" => Ok(HttpResponse::Ok().body("ok\n")),
         (None, _) => {
-            let reason = if Transport::of(&request).looks_local { state.reason.lock().clone() } else { PUBLIC_REASON.to_owned() };
+            let reason = if Transport::of(&request).looks_local {
+                state.reason.lock().clone()
+            } else {
+                PUBLIC_REASON.to_owned()
+            };
             Err(endpoints::not_ready(state.unreadiness.code(), reason))
         }
     }

@@ -1,7 +1,7 @@
 //! The file by which `restore` tells a node that its data folder was restored.
 //!
-//! The file is written before anything else, and stays until the node has caught up with its network. So neither an
-//! interrupted restore nor a restart lets a node serve the past.
+//! The file is written before anything else, and stays until the node has caught up with its
+//! network. So neither an interrupted restore nor a restart lets a node serve the past.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
@@ -34,12 +34,17 @@ pub(crate) struct Marker {
 }
 
 impl Marker {
-    /// Claims a folder for a backup. It must be new or empty, or have an interrupted restore of a backup.
+    /// Claims a folder for a backup. It must be new or empty, or have an interrupted restore of a
+    /// backup.
     pub(super) fn begin(dir: &Path) -> Result<(), RestoreError> {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         let is_interrupted = Self::read(dir)?.is_some_and(|marker| !marker.is_complete);
         let is_content = |entry: io::Result<fs::DirEntry>| {
-            !entry.is_ok_and(|entry| ["lost+found", DRAFT_NAME].map(Into::into).contains(&entry.file_name()))
+            !entry.is_ok_and(|entry| {
+                ["lost+found", DRAFT_NAME]
+                    .map(Into::into)
+                    .contains(&entry.file_name())
+            })
         };
         if !is_interrupted && fs::read_dir(dir)?.any(is_content) {
             return Err(RestoreError::Usage(format!(
@@ -53,27 +58,50 @@ impl Marker {
 
     pub(super) fn read(dir: &Path) -> io::Result<Option<Self>> {
         let path = dir.join(FILE_NAME);
-        path.try_exists()?.then(|| Ok(serde_json::from_slice(&fs::read(path)?)?)).transpose()
+        path.try_exists()?
+            .then(|| Ok(serde_json::from_slice(&fs::read(path)?)?))
+            .transpose()
     }
 
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
-        replace(&dir.join(FILE_NAME), &dir.join(DRAFT_NAME), &serde_json::to_vec(self)?).map(drop)
+        replace(
+            &dir.join(FILE_NAME),
+            &dir.join(DRAFT_NAME),
+            &serde_json::to_vec(self)?,
+        )
+        .map(drop)
     }
 
-    /// Reads the marker for a node that is about to start. Fails if no node may start in that folder.
+    /// Reads the marker for a node that is about to start. Fails if no node may start in that
+    /// folder.
     pub(crate) fn at_start(dir: &Path) -> Result<Option<Self>, StartError> {
         let why = match Self::read(dir) {
-            _ if is_backup(dir) => format!("is a backup; run `gossip-cdn restore {} --data DIR`, and start the node on DIR", dir.display()),
-            Ok(Some(Self { is_complete: false, .. })) => "has an unfinished restore; run `gossip-cdn restore` again".to_owned(),
+            _ if is_backup(dir) => format!(
+                "is a backup; run `gossip-cdn restore {} --data DIR`, and start the node on DIR",
+                dir.display()
+            ),
+            Ok(Some(Self {
+                is_complete: false, ..
+            })) => "has an unfinished restore; run `gossip-cdn restore` again".to_owned(),
             Ok(marker) => return Ok(marker),
-            Err(error) => format!("has an unreadable file {FILE_NAME}: {error}; check its owner and its permissions"),
+            Err(error) => format!(
+                "has an unreadable file {FILE_NAME}: {error}; check its owner and its permissions"
+            ),
         };
-        Err(StartError::Config(format!("--data: {} {why}", dir.display())))
+        Err(StartError::Config(format!(
+            "--data: {} {why}",
+            dir.display()
+        )))
     }
 
-    /// Starts the task that waits until the node has caught up, removes the marker, and forgets the node's old ids.
+    /// Starts the task that waits until the node has caught up, removes the marker, and forgets the
+    /// node's old ids.
     pub(crate) fn watch(self, dir: &Path, driver: &Handle, jobs: &Jobs) -> Gate {
-        let (dir, driver, unconfirmed) = (dir.to_owned(), driver.clone(), Gate::closed(|| Error::Unconfirmed));
+        let (dir, driver, unconfirmed) = (
+            dir.to_owned(),
+            driver.clone(),
+            Gate::closed(|| Error::Unconfirmed),
+        );
         let watched = unconfirmed.clone();
         jobs.spawn("restore", move || self.conclude(dir, watched, driver));
         unconfirmed
@@ -83,7 +111,10 @@ impl Marker {
         confirm(&unconfirmed, &driver, self.founds).await;
         tracing::info!("the restored node has caught up, and serves clients");
         if let Err(error) = fs::remove_file(dir.join(FILE_NAME)) {
-            tracing::warn!("cannot remove {FILE_NAME} from the data folder, so the next start will wait for a majority again: {error}");
+            tracing::warn!(
+                "cannot remove {FILE_NAME} from the data folder, so the next start will wait for \
+                 a majority again: {error}"
+            );
         }
         forget_predecessors(&driver, &self.predecessors).await;
     }

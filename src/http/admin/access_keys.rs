@@ -1,11 +1,13 @@
-//! The routes that issue, list and revoke access keys, begin and end sessions, and tell a client which key it uses.
+//! The routes that issue, list and revoke access keys, begin and end sessions, and tell a client
+//! which key it uses.
 
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, post};
 use gossip_cdn_protocol::model::grant::scope::{KeyScope, Right};
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, NEVER};
 use gossip_cdn_schema::access::{
-    AccessKeyRequest, AccessKeyResponse, AccessKeysResponse, CallerKind, CallerResponse, KeyState, SessionResponse,
+    AccessKeyRequest, AccessKeyResponse, AccessKeysResponse, CallerKind, CallerResponse, KeyState,
+    SessionResponse,
 };
 use gossip_cdn_schema::time::{parse_rfc3339, rfc3339};
 use gossip_cdn_server::guard::host_name;
@@ -43,24 +45,57 @@ pub(crate) async fn issue(
     body: JsonBody<AccessKeyRequest>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let AccessKeyRequest { name, may, seconds, until, id, secret, bytes } = body.0;
+    let AccessKeyRequest {
+        name,
+        may,
+        seconds,
+        until,
+        id,
+        secret,
+        bytes,
+    } = body.0;
     let invalid = |code, why: &str| Error::Invalid(code, why.to_owned());
     let until = match (seconds, until.as_deref().map(parse_rfc3339)) {
         (None, None) => NEVER,
         (Some(seconds), None) => service.expiry(seconds)?,
         (None, Some(Some(until))) if until > service.now() => until,
-        _ => return Err(invalid("bad-period", "until must be a future time such as 2030-01-31T00:00:00Z, and excludes seconds.").into()),
+        _ => {
+            return Err(invalid(
+                "bad-period",
+                "until must be a future time such as 2030-01-31T00:00:00Z, and excludes seconds.",
+            )
+            .into());
+        }
     };
     if id.is_some() != secret.is_some() {
-        return Err(invalid("bad-id", "Choose both the id and the secret of a key, or neither.").into());
+        return Err(invalid(
+            "bad-id",
+            "Choose both the id and the secret of a key, or neither.",
+        )
+        .into());
     }
-    let chosen = id.zip(secret).map(|(id, secret)| ChosenKey { id, secret, may_replace: false });
-    let key = service.issue_key(KeyRequest { name, scope: KeyScope::parse(may)?, until, chosen, bytes }).await?;
+    let chosen = id.zip(secret).map(|(id, secret)| ChosenKey {
+        id,
+        secret,
+        may_replace: false,
+    });
+    let key = service
+        .issue_key(KeyRequest {
+            name,
+            scope: KeyScope::parse(may)?,
+            until,
+            chosen,
+            bytes,
+        })
+        .await?;
     note(&request, |details| {
         details.subject = Some(key.public_id());
         details.change = Some(permissions(&key).join(" "));
     });
-    let answer = AccessKeyResponse { secret: Some(key.secret.reveal().to_owned()), ..describe(&key, 0, Ok(())) };
+    let answer = AccessKeyResponse {
+        secret: Some(key.secret.reveal().to_owned()),
+        ..describe(&key, 0, Ok(()))
+    };
     Ok(HttpResponse::Created().insert_header(NO_STORE).json(answer))
 }
 
@@ -68,10 +103,18 @@ pub(crate) async fn issue(
 #[utoipa::path(tag = "access", responses((status = 200, description = "The keys that have not been revoked", body = AccessKeysResponse),
     (status = 409, description = "The node is open, so it has no keys", content_type = "application/problem+json")))]
 #[get("/-/keys")]
-pub(crate) async fn list_access_keys(_may: MayAdmin, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn list_access_keys(
+    _may: MayAdmin,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     let issued = service.issued_keys().await?;
-    let keys = issued.iter().map(|(entry, validity)| describe(&entry.key, entry.used_bytes(), *validity)).collect();
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(AccessKeysResponse { keys }))
+    let keys = issued
+        .iter()
+        .map(|(entry, validity)| describe(&entry.key, entry.used_bytes(), *validity))
+        .collect();
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(AccessKeysResponse { keys }))
 }
 
 /// Permanently revokes an access key, and all shared links that it has created.
@@ -80,7 +123,11 @@ pub(crate) async fn list_access_keys(_may: MayAdmin, service: Data<Service>) -> 
     (status = 404, description = "This node does not know any key with that id", content_type = "application/problem+json"),
     (status = 409, description = "The node is open, so it has no keys", content_type = "application/problem+json")))]
 #[delete("/-/keys/{id}")]
-pub(crate) async fn revoke(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn revoke(
+    _may: MayAdmin,
+    id: Path<String>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     service.revoke_key(id.into_inner()).await?;
     Ok(HttpResponse::NoContent().finish())
 }
@@ -98,12 +145,16 @@ pub(crate) async fn begin_session(
 ) -> Result<HttpResponse, HttpError> {
     auth::audit(&request, Action::Admin);
     let host = host_name(request.head()).unwrap_or_default();
-    let SessionKey { id, secret, until } = service.begin_session(&auth::key_id(&request), &host, query.seconds.unwrap_or(DAY)).await?;
-    Ok(HttpResponse::Created().insert_header(NO_STORE).json(SessionResponse {
-        id,
-        secret: secret.reveal().to_owned(),
-        until: rfc3339(until),
-    }))
+    let SessionKey { id, secret, until } = service
+        .begin_session(&auth::key_id(&request), &host, query.seconds.unwrap_or(DAY))
+        .await?;
+    Ok(HttpResponse::Created()
+        .insert_header(NO_STORE)
+        .json(SessionResponse {
+            id,
+            secret: secret.reveal().to_owned(),
+            until: rfc3339(until),
+        }))
 }
 
 /// Ends the session with whose key this request was sent.
@@ -117,7 +168,9 @@ pub(crate) async fn end_session(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     auth::audit(&request, Action::Admin);
-    service.end_session(&principal, &auth::key_id(&request)).await?;
+    service
+        .end_session(&principal, &auth::key_id(&request))
+        .await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -126,18 +179,47 @@ pub(crate) async fn end_session(
 #[get("/-/whoami")]
 pub(crate) async fn whoami(AnyKey(principal): AnyKey, service: Data<Service>) -> HttpResponse {
     let (kind, id) = match &principal {
-        Principal::Admin | Principal::AdminSession => (CallerKind::Admin, service.settings.admin_key.as_ref().map(|key| key.id.clone())),
-        Principal::Root => (CallerKind::Root, service.settings.root_key.as_ref().map(|key| key.id.clone())),
+        Principal::Admin | Principal::AdminSession => (
+            CallerKind::Admin,
+            service
+                .settings
+                .admin_key
+                .as_ref()
+                .map(|key| key.id.clone()),
+        ),
+        Principal::Root => (
+            CallerKind::Root,
+            service.settings.root_key.as_ref().map(|key| key.id.clone()),
+        ),
         Principal::Issued(key) => (CallerKind::Issued, Some(key.public_id())),
-        Principal::Everybody | Principal::Anonymous | Principal::Link(_) | Principal::Rejected(_) => (CallerKind::Open, None),
+        Principal::Everybody
+        | Principal::Anonymous
+        | Principal::Link(_)
+        | Principal::Rejected(_) => (CallerKind::Open, None),
     };
-    let may = principal.issued_key().map_or_else(|| vec![Right::Admin.name().to_owned()], permissions);
-    let name = principal.issued_key().map(|key| key.name.clone()).filter(|name| !name.is_empty());
-    HttpResponse::Ok().insert_header(NO_STORE).json(CallerResponse { kind, name, id, may })
+    let may = principal
+        .issued_key()
+        .map_or_else(|| vec![Right::Admin.name().to_owned()], permissions);
+    let name = principal
+        .issued_key()
+        .map(|key| key.name.clone())
+        .filter(|name| !name.is_empty());
+    HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(CallerResponse {
+            kind,
+            name,
+            id,
+            may,
+        })
 }
 
 fn permissions(key: &IssuedKey) -> Vec<String> {
-    key.scope.permissions().iter().map(ToString::to_string).collect()
+    key.scope
+        .permissions()
+        .iter()
+        .map(ToString::to_string)
+        .collect()
 }
 
 fn describe(key: &IssuedKey, used: u64, validity: Result<(), Invalid>) -> AccessKeyResponse {

@@ -1,6 +1,7 @@
 //! Tells the command line on the node's machine where to find the admin key.
 //!
-//! The route answers only over node-to-node TLS, which an HTTP proxy on this machine cannot forward for its clients.
+//! The route answers only over node-to-node TLS, which an HTTP proxy on this machine cannot forward
+//! for its clients.
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
@@ -17,8 +18,21 @@ use crate::errors::HttpError;
 #[utoipa::path(tag = "access", responses((status = 200, description = "The path of the file", body = AdminKeyResponse),
     (status = 404, description = "The node is open, or the client is on another machine or does not use node-to-node TLS", content_type = "application/problem+json")))]
 #[get("/-/admin-key")]
-pub(crate) async fn locate(_may: Anybody, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn locate(
+    _may: Anybody,
+    request: HttpRequest,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     let is_direct = Transport::of(&request).looks_local && gossip::caller_of(&request).is_some();
-    let key = service.settings.admin_key.as_ref().filter(|_| is_direct).ok_or(Error::UnknownPath)?;
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(AdminKeyResponse { file: key.file.display().to_string() }))
+    let key = service
+        .settings
+        .admin_key
+        .as_ref()
+        .filter(|_| is_direct)
+        .ok_or(Error::UnknownPath)?;
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(AdminKeyResponse {
+            file: key.file.display().to_string(),
+        }))
 }

@@ -1,7 +1,8 @@
 //! `POST /-/backup`, which streams a backup of the running node.
 //!
-//! A backup has the secrets of all issued keys, and the network secret if the node has it. So it needs the same
-//! credential as the download of that secret. The backup of an open node has no secrets.
+//! A backup has the secrets of all issued keys, and the network secret if the node has it. So it
+//! needs the same credential as the download of that secret. The backup of an open node has no
+//! secrets.
 
 use actix_web::web::{Data, Payload, Query};
 use actix_web::{HttpRequest, HttpResponse, post};
@@ -16,7 +17,8 @@ use crate::auth::may::{MayAdmin, OwnerKeyExport};
 use crate::errors::HttpError;
 use crate::{NO_STORE, body};
 
-/// Most pieces that a client may say it has. Their hashes take 1 GiB, and only one backup runs at a time.
+/// Most pieces that a client may say it has. Their hashes take 1 GiB, and only one backup runs at a
+/// time.
 const MAX_SAVED: usize = 32 << 20;
 
 /// What to include.
@@ -28,7 +30,8 @@ pub(crate) struct BackupQuery {
     local: bool,
 }
 
-/// Streams a consistent backup of this node, for `gossip-cdn backup`. On a locked node, only the admin key may do this.
+/// Streams a consistent backup of this node, for `gossip-cdn backup`. On a locked node, only the
+/// admin key may do this.
 #[utoipa::path(tag = "node", params(BackupQuery),
     request_body(content_type = "application/octet-stream", description = "The hashes of the pieces that the client has, 32 bytes each"),
     responses(
@@ -43,16 +46,36 @@ pub(crate) async fn backup(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let turn = service.backup_turn()?;
-    let saved = read_hashes(Body::new(&request, payload, service.settings.client_timeout), &service).await?;
-    let frames = service.into_inner().backup(turn, BackupRequest { saved, is_local: query.local });
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).content_type("application/octet-stream").streaming(frames.map(|frame| frame.encode())))
+    let saved = read_hashes(
+        Body::new(&request, payload, service.settings.client_timeout),
+        &service,
+    )
+    .await?;
+    let frames = service.into_inner().backup(
+        turn,
+        BackupRequest {
+            saved,
+            is_local: query.local,
+        },
+    );
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .content_type("application/octet-stream")
+        .streaming(frames.map(|frame| frame.encode())))
 }
 
 async fn read_hashes(mut body: Body, service: &Service) -> Result<Vec<ContentHash>, Error> {
-    let invalid = || Error::Invalid("bad-hashes", format!("The body must consist of at most {MAX_SAVED} hashes of 32 bytes."));
+    let invalid = || {
+        Error::Invalid(
+            "bad-hashes",
+            format!("The body must consist of at most {MAX_SAVED} hashes of 32 bytes."),
+        )
+    };
     let (mut hashes, mut rest) = (Vec::new(), Vec::new());
     while let Some(chunk) = body.next().await {
-        rest.extend_from_slice(&chunk.map_err(|error| body::cut(error, service.settings.client_timeout))?);
+        rest.extend_from_slice(
+            &chunk.map_err(|error| body::cut(error, service.settings.client_timeout))?,
+        );
         let (whole, part) = rest.as_chunks();
         hashes.extend(whole.iter().copied().map(ContentHash));
         rest = part.to_vec();
@@ -60,5 +83,9 @@ async fn read_hashes(mut body: Body, service: &Service) -> Result<Vec<ContentHas
             return Err(invalid());
         }
     }
-    if rest.is_empty() { Ok(hashes) } else { Err(invalid()) }
+    if rest.is_empty() {
+        Ok(hashes)
+    } else {
+        Err(invalid())
+    }
 }

@@ -14,18 +14,20 @@ use crate::errors::HttpError;
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct DiskQuery {
-    /// The absolute path of its folder on the node's machine, and perhaps `=` and the most bytes of files, such as
-    /// `/mnt/disk4=4TB`.
+    /// The absolute path of its folder on the node's machine, and perhaps `=` and the most bytes of
+    /// files, such as `/mnt/disk4=4TB`.
     disk: String,
-    /// With `true`, a new disk may replace an offline one or delete the unknown files of another node, and a disk is
-    /// removed without moving its files.
+    /// With `true`, a new disk may replace an offline one or delete the unknown files of another
+    /// node, and a disk is removed without moving its files.
     #[serde(default)]
     force: bool,
 }
 
 impl DiskQuery {
     fn disk(&self) -> Result<DiskArgument, Error> {
-        self.disk.parse().map_err(|why| Error::Invalid("bad-query", format!("{why}.")))
+        self.disk
+            .parse()
+            .map_err(|why| Error::Invalid("bad-query", format!("{why}.")))
     }
 }
 
@@ -50,7 +52,8 @@ pub(crate) async fn add_disk(
     Ok(answer(&service))
 }
 
-/// Moves the files of a disk to the other disks of this node. Repeat the request until the disk is no longer listed.
+/// Moves the files of a disk to the other disks of this node. Repeat the request until the disk is
+/// no longer listed.
 #[utoipa::path(tag = "node", params(DiskQuery),
     responses((status = 200, description = "The disk is being emptied, or is removed", body = DisksResponse),
               (status = 409, description = "The disk is unknown or offline, or the others lack room", content_type = "application/problem+json")))]
@@ -65,5 +68,7 @@ pub(crate) async fn remove_disk(
 }
 
 fn answer(service: &Service) -> HttpResponse {
-    HttpResponse::Ok().insert_header(NO_STORE).json(service.disks())
+    HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(service.disks())
 }

@@ -17,11 +17,19 @@ use crate::{NO_STORE, errors};
 /// Lists the domains of the name servers, and probes which nodes can be named.
 #[utoipa::path(tag = "sites", responses((status = 200, description = "The domains and the nodes", body = DnsResponse)))]
 #[get("/-/dns")]
-pub(crate) async fn show_dns(_may: MayRead, dns: Data<Dns>, ready: Data<Ready>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(dns.describe(&service, &ready).await?))
+pub(crate) async fn show_dns(
+    _may: MayRead,
+    dns: Data<Dns>,
+    ready: Data<Ready>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(dns.describe(&service, &ready).await?))
 }
 
-/// Checks that the domains are delegated to the name servers, and that the names of sites lead there.
+/// Checks that the domains are delegated to the name servers, and that the names of sites lead
+/// there.
 #[utoipa::path(tag = "sites", responses((status = 200, description = "The problems", body = DelegationResponse)))]
 #[get("/-/dns/delegation")]
 pub(crate) async fn check_delegation(
@@ -30,7 +38,9 @@ pub(crate) async fn check_delegation(
     ready: Data<Ready>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(Box::pin(dns.check_delegation(&service, &ready)).await?))
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(Box::pin(dns.check_delegation(&service, &ready)).await?))
 }
 
 /// Adds or changes a domain of the name servers.
@@ -46,7 +56,9 @@ pub(crate) async fn change_domain(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     settings::change_domain(&service, &name, &change).await?;
-    note(&request, |details| details.change = serde_json::to_string(&change).ok());
+    note(&request, |details| {
+        details.change = serde_json::to_string(&change).ok()
+    });
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -55,7 +67,11 @@ pub(crate) async fn change_domain(
     responses((status = 204, description = "The domain is removed"),
         (status = 404, description = "There is no such domain", content_type = "application/problem+json")))]
 #[delete("/-/dns/domains/{name}")]
-pub(crate) async fn remove_domain(_may: MayAdmin, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn remove_domain(
+    _may: MayAdmin,
+    name: Path<String>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     settings::remove_domain(&service, &name).await?;
     Ok(HttpResponse::NoContent().finish())
 }
@@ -65,7 +81,11 @@ pub(crate) async fn remove_domain(_may: MayAdmin, name: Path<String>, service: D
     responses((status = 204, description = "The node is withheld"),
         (status = 404, description = "None of your nodes has that id", content_type = "application/problem+json")))]
 #[put("/-/dns/withheld/{id}")]
-pub(crate) async fn withhold(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn withhold(
+    _may: MayAdmin,
+    id: Path<String>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     settings::withhold(&service, id.parse().map_err(Error::from)?, true).await?;
     Ok(HttpResponse::NoContent().finish())
 }
@@ -74,15 +94,25 @@ pub(crate) async fn withhold(_may: MayAdmin, id: Path<String>, service: Data<Ser
 #[utoipa::path(tag = "sites", params(("id" = String, Path, description = "The node's id")),
     responses((status = 204, description = "The node is not withheld")))]
 #[delete("/-/dns/withheld/{id}")]
-pub(crate) async fn stop_withholding(_may: MayAdmin, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn stop_withholding(
+    _may: MayAdmin,
+    id: Path<String>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     settings::withhold(&service, id.parse().map_err(Error::from)?, false).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Answers the probe of a name server that has been admitted. Before the node stops, it waits for that name server as
-/// for a load balancer.
+/// Answers the probe of a name server that has been admitted. Before the node stops, it waits for
+/// that name server as for a load balancer.
 pub async fn on_probe(request: &HttpRequest) -> Result<HttpResponse, Problem> {
-    let (dns, ready, service) = <(Data<Dns>, Data<Ready>, Data<Service>)>::extract(request).await.map_err(Problem::internal)?;
+    let (dns, ready, service) = <(Data<Dns>, Data<Ready>, Data<Service>)>::extract(request)
+        .await
+        .map_err(Problem::internal)?;
     service.shutdown.on_probe();
-    Ok(HttpResponse::Ok().json(dns.profile(&service, &ready).await.map_err(|error| errors::problem(&error))?))
+    Ok(HttpResponse::Ok().json(
+        dns.profile(&service, &ready)
+            .await
+            .map_err(|error| errors::problem(&error))?,
+    ))
 }

@@ -1,5 +1,5 @@
-//! `GET /-/events`, which streams this node's changes as server-sent events. The stream is meant for live views and is
-//! not a complete log.
+//! `GET /-/events`, which streams this node's changes as server-sent events. The stream is meant
+//! for live views and is not a complete log.
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
@@ -14,7 +14,8 @@ use crate::errors::HttpError;
 
 /// Streams this node's changes as server-sent events, starting now.
 ///
-/// A key that is limited to some buckets receives only the `record` events for uploads to these buckets.
+/// A key that is limited to some buckets receives only the `record` events for uploads to these
+/// buckets.
 #[utoipa::path(tag = "node", responses((status = 200, body = EventData, content_type = "text/event-stream",
     description = "Server-sent events of the types `record`, `holder`, `member` and `exchange`, with JSON data. A `holder` event \
         may arrive before the `record` event of its blob. A client that falls 4096 events behind or reads nothing for ten seconds \
@@ -26,8 +27,13 @@ pub(crate) async fn events(
     service: Data<Service>,
     state: Data<State>,
 ) -> Result<HttpResponse, HttpError> {
-    let changes = service.clone().into_inner().follow_changes(principal, event)?;
-    Ok(state.streams.open(Watched::new(changes, &request, &service)?))
+    let changes = service
+        .clone()
+        .into_inner()
+        .follow_changes(principal, event)?;
+    Ok(state
+        .streams
+        .open(Watched::new(changes, &request, &service)?))
 }
 
 fn event(data: &EventData) -> Event {
@@ -37,5 +43,9 @@ fn event(data: &EventData) -> Event {
         EventData::Member { .. } => "member",
         EventData::Exchange { .. } => "exchange",
     };
-    Event { id: None, name, data: serde_json::to_string(data).unwrap_or_default() }
+    Event {
+        id: None,
+        name,
+        data: serde_json::to_string(data).unwrap_or_default(),
+    }
 }

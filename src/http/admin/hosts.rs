@@ -12,17 +12,23 @@ use crate::auth::may::MayAdmin;
 use crate::body::JsonBody;
 use crate::errors::HttpError;
 
-/// Lists the host names of the API as this node knows them, and the undeclared names that clients have used.
+/// Lists the host names of the API as this node knows them, and the undeclared names that clients
+/// have used.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The names", body = HostsResponse)))]
 #[get("/-/hosts")]
-pub(crate) async fn list_hosts(_may: MayAdmin, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn list_hosts(
+    _may: MayAdmin,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     let hosts = service.api_hosts()?;
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(HostsResponse {
-        declared: hosts.declared.into_keys().collect(),
-        configured: service.settings.own_names.clone(),
-        used: hosts.used,
-        restricted: service.sites.has_hosted(),
-    }))
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(HostsResponse {
+            declared: hosts.declared.into_keys().collect(),
+            configured: service.settings.own_names.clone(),
+            used: hosts.used,
+            restricted: service.sites.has_hosted(),
+        }))
 }
 
 /// Declares or gives up host names of the API, for all nodes.
@@ -41,12 +47,16 @@ pub(crate) async fn change_hosts(
 ) -> Result<HttpResponse, HttpError> {
     note_own_host(&request, &service).await;
     Box::pin(service.change_api_hosts(&change)).await?;
-    note(&request, |details| details.change = serde_json::to_string(&change).ok());
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(sites.roll_out(&service, &Rollout::default()).await))
+    note(&request, |details| {
+        details.change = serde_json::to_string(&change).ok()
+    });
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(sites.roll_out(&service, &Rollout::default()).await))
 }
 
-/// Notes the host name of a request before it changes any names, so that the change does not cut its own client off.
-/// The names of other requests are noted when they have been handled.
+/// Notes the host name of a request before it changes any names, so that the change does not cut
+/// its own client off. The names of other requests are noted when they have been handled.
 pub(super) async fn note_own_host(request: &HttpRequest, service: &Service) {
     if let Some(name) = service.sites.api_names.unreserved_name(request.head())
         && let Some(key) = key_of(request)

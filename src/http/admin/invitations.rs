@@ -1,5 +1,5 @@
-//! Routes that control who belongs to a closed network: they create invitations, expel nodes and guests (invited
-//! owners), and tell the network secret.
+//! Routes that control who belongs to a closed network: they create invitations, expel nodes and
+//! guests (invited owners), and tell the network secret.
 //!
 //! These routes work only on a node that has its owner's key.
 
@@ -22,8 +22,8 @@ pub(crate) struct InvitationQuery {
     nodes: Option<u32>,
     /// How long the invitation is valid, in seconds. The default is one day.
     seconds: Option<u64>,
-    /// Invites a guest (another party that runs its own nodes) under this name. The guest's first node joins with the
-    /// invitation, and can then invite more nodes.
+    /// Invites a guest (another party that runs its own nodes) under this name. The guest's first
+    /// node joins with the invitation, and can then invite more nodes.
     owner: Option<String>,
     /// Whether the guest's nodes may vote in consensus on the message log. The default is false.
     #[serde(default)]
@@ -32,7 +32,8 @@ pub(crate) struct InvitationQuery {
 
 /// Creates an invitation to this closed network.
 ///
-/// The invited node gets all data and keys. So this needs the admin key itself, and not a session of it.
+/// The invited node gets all data and keys. So this needs the admin key itself, and not a session
+/// of it.
 #[utoipa::path(tag = "node", params(InvitationQuery), responses(
     (status = 201, description = "The invitation", body = InvitationResponse),
     (status = 400, description = "The number of nodes is 0, or the validity period is out of range", content_type = "application/problem+json"),
@@ -44,9 +45,23 @@ pub(crate) async fn invite(
     query: Query<InvitationQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let InvitationQuery { nodes, seconds, owner, vote } = query.into_inner();
-    let invitation = service.invite(InvitationRequest { nodes, seconds, guest: owner, votes: vote }).await?;
-    Ok(HttpResponse::Created().insert_header(NO_STORE).json(invitation))
+    let InvitationQuery {
+        nodes,
+        seconds,
+        owner,
+        vote,
+    } = query.into_inner();
+    let invitation = service
+        .invite(InvitationRequest {
+            nodes,
+            seconds,
+            guest: owner,
+            votes: vote,
+        })
+        .await?;
+    Ok(HttpResponse::Created()
+        .insert_header(NO_STORE)
+        .json(invitation))
 }
 
 /// Permanently expels a node from this closed network.
@@ -57,7 +72,11 @@ pub(crate) async fn invite(
     (status = 404, description = "This node does not know any member with that id", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key, or was asked to expel itself", content_type = "application/problem+json")))]
 #[post("/-/members/{id}/expel")]
-pub(crate) async fn expel(_may: MayAdmin<Membership>, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn expel(
+    _may: MayAdmin<Membership>,
+    id: Path<String>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     service.expel_node(id.parse()?).await?;
     Ok(HttpResponse::NoContent().finish())
 }
@@ -71,16 +90,26 @@ pub(crate) async fn expel(_may: MayAdmin<Membership>, id: Path<String>, service:
     (status = 403, description = "This node does not belong to the founder (the network's creator)", content_type = "application/problem+json"),
     (status = 409, description = "This node does not have its owner's key", content_type = "application/problem+json")))]
 #[post("/-/owners/{name}/expel")]
-pub(crate) async fn expel_owner(_may: MayAdmin<Membership>, name: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn expel_owner(
+    _may: MayAdmin<Membership>,
+    name: Path<String>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     service.expel_guest(&name).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Returns the settings that all nodes of this node's owner need: the network secret, the peers and the root key.
+/// Returns the settings that all nodes of this node's owner need: the network secret, the peers and
+/// the root key.
 #[utoipa::path(tag = "node", responses(
     (status = 200, description = "The settings", body = NetworkSettings),
     (status = 409, description = "This node is open, or was invited and does not have the secret", content_type = "application/problem+json")))]
 #[post("/-/secret")]
-pub(crate) async fn secret(_may: MayAdmin<OwnerKeyExport>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(service.network_settings().await?))
+pub(crate) async fn secret(
+    _may: MayAdmin<OwnerKeyExport>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(service.network_settings().await?))
 }

@@ -1,4 +1,5 @@
-//! Membership routes: list the known nodes, connect to a new node, or remove a node that is gone for good.
+//! Membership routes: list the known nodes, connect to a new node, or remove a node that is gone
+//! for good.
 
 use actix_web::http::header;
 use actix_web::web::{Data, Path};
@@ -15,9 +16,14 @@ use crate::errors::HttpError;
 /// Lists the members that this node knows, including itself.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The members", body = Members)))]
 #[get("/-/members")]
-pub(crate) async fn members(_may: MayRead, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn members(
+    _may: MayRead,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     let members = service.members().await?;
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(Members { members }))
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(Members { members }))
 }
 
 /// Connects this node to another node, given its address.
@@ -34,9 +40,9 @@ pub(crate) async fn introduce(
 ) -> Result<HttpResponse, HttpError> {
     match service.introduce(&introduction.0.address).await? {
         Introduced::Member(member) => Ok(HttpResponse::Ok().json(member)),
-        Introduced::Pending(address) => {
-            Ok(HttpResponse::Accepted().insert_header((header::RETRY_AFTER, "5")).json(serde_json::json!({ "address": address })))
-        }
+        Introduced::Pending(address) => Ok(HttpResponse::Accepted()
+            .insert_header((header::RETRY_AFTER, "5"))
+            .json(serde_json::json!({ "address": address }))),
     }
 }
 
@@ -49,7 +55,11 @@ pub(crate) async fn introduce(
     (status = 404, description = "This node does not know any member with that id", content_type = "application/problem+json"),
     (status = 409, description = "The member may still be running (its state is `alive` or `suspect`), or is this node itself", content_type = "application/problem+json")))]
 #[delete("/-/members/{id}")]
-pub(crate) async fn forget(_may: MayAdmin<Membership>, id: Path<String>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn forget(
+    _may: MayAdmin<Membership>,
+    id: Path<String>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     service.forget(id.parse()?).await?;
     Ok(HttpResponse::NoContent().finish())
 }

@@ -1,10 +1,11 @@
 //! `GET /metrics`, which exports Prometheus metrics.
 //!
-//! Client traffic is counted as it happens. All other values are read from the protocol core and the store at each
-//! scrape.
+//! Client traffic is counted as it happens. All other values are read from the protocol core and
+//! the store at each scrape.
 //!
-//! A key may have the right to read metrics and nothing else. So labels show only this node's identity, its disks, and
-//! the names of its owner's buckets and sites: never an object's key, an access key, a client or another node.
+//! A key may have the right to read metrics and nothing else. So labels show only this node's
+//! identity, its disks, and the names of its owner's buckets and sites: never an object's key, an
+//! access key, a client or another node.
 
 mod counters;
 
@@ -37,7 +38,8 @@ use crate::State;
 use crate::auth::may::MayReadMetrics;
 use crate::errors::HttpError;
 
-/// Returns metrics in the Prometheus text format, or in the OpenMetrics format if the client requests it.
+/// Returns metrics in the Prometheus text format, or in the OpenMetrics format if the client
+/// requests it.
 #[utoipa::path(tag = "service", responses((status = 200, description = "Metrics", content((String = "text/plain"), (String = "application/openmetrics-text")))))]
 #[get("/metrics")]
 pub(crate) async fn metrics(
@@ -50,11 +52,23 @@ pub(crate) async fn metrics(
     (dns, traffic): (Data<Dns>, Data<Traffic>),
 ) -> Result<HttpResponse, HttpError> {
     let snapshot = service.snapshot().await?;
-    let NodeSnapshot { status, placement, store, .. } = &snapshot;
+    let NodeSnapshot {
+        status,
+        placement,
+        store,
+        ..
+    } = &snapshot;
     let mut registry = Registry::with_prefix("gossip_cdn");
     identity(&mut registry, &service, &state, status.id, placement);
     let is_ready = matches!(service.obstacle(&ready).await, Ok(None));
-    register_gauges(&mut registry, &[("ready", "1 while /readyz reports that this node can serve requests", is_ready.into())]);
+    register_gauges(
+        &mut registry,
+        &[(
+            "ready",
+            "1 while /readyz reports that this node can serve requests",
+            is_ready.into(),
+        )],
+    );
     state.requests.register(&mut registry);
     dns.register(&mut registry);
     traffic.register(&mut registry);
@@ -75,16 +89,45 @@ pub(crate) async fn metrics(
 }
 
 /// Which node and which build this is, and when its certificate expires.
-fn identity(registry: &mut Registry, service: &Service, state: &State, id: NodeId, placement: &PlacementStatus) {
+fn identity(
+    registry: &mut Registry,
+    service: &Service,
+    state: &State,
+    id: NodeId,
+    placement: &PlacementStatus,
+) {
     let info = |labels| Samples::Gauges([(labels, 1)].into());
-    let build = vec![("version", env!("CARGO_PKG_VERSION").to_owned()), ("protocol", wire::VERSION.to_string())];
-    registry.register("build_info", "Always 1; the labels show the software version and the protocol version", info(build));
+    let build = vec![
+        ("version", env!("CARGO_PKG_VERSION").to_owned()),
+        ("protocol", wire::VERSION.to_string()),
+    ];
+    registry.register(
+        "build_info",
+        "Always 1; the labels show the software version and the protocol version",
+        info(build),
+    );
     let zone = placement.zone_of(id).unwrap_or_default().to_owned();
-    let node = vec![("id", id.to_string()), ("name", service.settings.name.clone()), ("zone", zone)];
-    registry.register("node_info", "Always 1; the labels show the id, the name and the zone of this node", info(node));
+    let node = vec![
+        ("id", id.to_string()),
+        ("name", service.settings.name.clone()),
+        ("zone", zone),
+    ];
+    registry.register(
+        "node_info",
+        "Always 1; the labels show the id, the name and the zone of this node",
+        info(node),
+    );
     if let Some(expiry) = (state.certificate_expiry)() {
-        let help = "Unix time at which the TLS certificate for clients expires; 0 until one has been obtained";
-        register_gauges(registry, &[("certificate_expiry_timestamp_seconds", help, expiry.0 / 1000)]);
+        let help = "Unix time at which the TLS certificate for clients expires; 0 until one has \
+                    been obtained";
+        register_gauges(
+            registry,
+            &[(
+                "certificate_expiry_timestamp_seconds",
+                help,
+                expiry.0 / 1000,
+            )],
+        );
     }
 }
 
@@ -97,21 +140,56 @@ fn buckets(registry: &mut Registry, service: &Service) -> Result<(), Error> {
         objects.insert(labels.clone(), usage.objects);
         bytes.insert(labels, usage.bytes);
     }
-    registry.register("bucket_objects", "Objects in each bucket", Samples::Gauges(objects));
-    registry.register("bucket_size_bytes", "Size of each bucket as its quota counts it, without further copies", Samples::Gauges(bytes));
+    registry.register(
+        "bucket_objects",
+        "Objects in each bucket",
+        Samples::Gauges(objects),
+    );
+    registry.register(
+        "bucket_size_bytes",
+        "Size of each bucket as its quota counts it, without further copies",
+        Samples::Gauges(bytes),
+    );
     Ok(())
 }
 
-/// The file system of the data folder. If it cannot be queried, the other metrics are still exported.
+/// The file system of the data folder. If it cannot be queried, the other metrics are still
+/// exported.
 fn disk(registry: &mut Registry, store: &StoreSnapshot) {
     let Some(disk) = store.disk else { return };
-    let cached = store.usage.disks.values().fold(store.usage.cached_bytes, |rest, disk| rest.saturating_sub(disk.cached_bytes));
+    let cached = store
+        .usage
+        .disks
+        .values()
+        .fold(store.usage.cached_bytes, |rest, disk| {
+            rest.saturating_sub(disk.cached_bytes)
+        });
     let gauges = [
-        ("disk_size_bytes", "Size of the file system that holds the data folder", disk.size),
-        ("disk_free_bytes", "Free space on that file system, including the reserve", disk.free),
-        ("disk_cache_bytes", "Bytes of cached payloads in the data folder, which may be evicted", cached),
-        ("disk_reserve_bytes", "Space that the node keeps free, even of metadata", disk.reserve),
-        ("disk_headroom_bytes", "Space above the reserve that metadata may use, but uploads may not", disk.headroom),
+        (
+            "disk_size_bytes",
+            "Size of the file system that holds the data folder",
+            disk.size,
+        ),
+        (
+            "disk_free_bytes",
+            "Free space on that file system, including the reserve",
+            disk.free,
+        ),
+        (
+            "disk_cache_bytes",
+            "Bytes of cached payloads in the data folder, which may be evicted",
+            cached,
+        ),
+        (
+            "disk_reserve_bytes",
+            "Space that the node keeps free, even of metadata",
+            disk.reserve,
+        ),
+        (
+            "disk_headroom_bytes",
+            "Space above the reserve that metadata may use, but uploads may not",
+            disk.headroom,
+        ),
     ];
     register_gauges(registry, &gauges);
 }
@@ -119,23 +197,69 @@ fn disk(registry: &mut Registry, store: &StoreSnapshot) {
 /// The disks besides the data folder.
 fn further_disks(registry: &mut Registry, DisksResponse(disks): &DisksResponse) {
     let by_path = |value: fn(&DiskResponse) -> u64| {
-        Samples::Gauges(disks.iter().map(|(path, disk)| (vec![("path", path.clone())], value(disk))).collect())
+        Samples::Gauges(
+            disks
+                .iter()
+                .map(|(path, disk)| (vec![("path", path.clone())], value(disk)))
+                .collect(),
+        )
     };
-    registry.register("payload_disk_used_bytes", "Bytes of payloads on each further disk, including cache", by_path(|disk| disk.used));
-    registry.register("payload_disk_free_bytes", "Bytes that each further disk can still take", by_path(|disk| disk.free));
+    registry.register(
+        "payload_disk_used_bytes",
+        "Bytes of payloads on each further disk, including cache",
+        by_path(|disk| disk.used),
+    );
+    registry.register(
+        "payload_disk_free_bytes",
+        "Bytes that each further disk can still take",
+        by_path(|disk| disk.free),
+    );
     let states = disks.iter().flat_map(|(path, disk)| {
-        DiskState::ALL.map(|state| (vec![("path", path.clone()), ("state", state.name().to_owned())], u64::from(disk.state == state)))
+        DiskState::ALL.map(|state| {
+            (
+                vec![("path", path.clone()), ("state", state.name().to_owned())],
+                u64::from(disk.state == state),
+            )
+        })
     });
-    let unusable =
-        disks.values().filter(|disk| matches!(disk.state, DiskState::ReadOnly | DiskState::Offline | DiskState::Unmarked)).count();
-    register_gauges(registry, &[("payload_disks_unusable", "Further disks that are read-only, offline or unmarked", unusable as u64)]);
-    registry.register("payload_disk_state", "1 for the present state of each further disk", Samples::Gauges(states.collect()));
+    let unusable = disks
+        .values()
+        .filter(|disk| {
+            matches!(
+                disk.state,
+                DiskState::ReadOnly | DiskState::Offline | DiskState::Unmarked
+            )
+        })
+        .count();
+    register_gauges(
+        registry,
+        &[(
+            "payload_disks_unusable",
+            "Further disks that are read-only, offline or unmarked",
+            unusable as u64,
+        )],
+    );
+    registry.register(
+        "payload_disk_state",
+        "1 for the present state of each further disk",
+        Samples::Gauges(states.collect()),
+    );
 }
 
 /// The members and the voters, as this node sees them.
 fn members(registry: &mut Registry, status: &Status, members: &[MemberView]) {
-    let count = |state: MemberState| members.iter().filter(|view| view.member.shown_state() == state.name()).count() as u64;
-    let states = [MemberState::Alive, MemberState::Suspect, MemberState::Dead, MemberState::Left];
+    let count = |state: MemberState| {
+        members
+            .iter()
+            .filter(|view| view.member.shown_state() == state.name())
+            .count() as u64
+    };
+    let states = [
+        MemberState::Alive,
+        MemberState::Suspect,
+        MemberState::Dead,
+        MemberState::Left,
+    ];
     let by_state = states.map(|state| (vec![("state", state.name().to_owned())], count(state)));
     registry.register(
         "members",
@@ -143,118 +267,387 @@ fn members(registry: &mut Registry, status: &Status, members: &[MemberView]) {
         Samples::Gauges(by_state.into()),
     );
     let voters = &status.log.epoch.voters;
-    let relays = members.iter().find(|view| view.is_self).map_or(0, |view| view.member.relays().len());
-    let live = members.iter().filter(|view| is_answering(view) && voters.contains(&view.member.id)).count();
+    let relays = members
+        .iter()
+        .find(|view| view.is_self)
+        .map_or(0, |view| view.member.relays().len());
+    let live = members
+        .iter()
+        .filter(|view| is_answering(view) && voters.contains(&view.member.id))
+        .count();
     let gauges = [
-        ("voters_live", "Voters that are alive; strong buckets need more than half of all voters", live as u64),
-        ("relays", "Relays through which members connect to this node; 0 if it needs none", relays as u64),
-        ("is_voter", "1 while this node is a voter", voters.contains(&status.id).into()),
-        ("is_coordinator", "1 while this node is the leader that orders writes", (status.log.coordinator == Some(status.id)).into()),
+        (
+            "voters_live",
+            "Voters that are alive; strong buckets need more than half of all voters",
+            live as u64,
+        ),
+        (
+            "relays",
+            "Relays through which members connect to this node; 0 if it needs none",
+            relays as u64,
+        ),
+        (
+            "is_voter",
+            "1 while this node is a voter",
+            voters.contains(&status.id).into(),
+        ),
+        (
+            "is_coordinator",
+            "1 while this node is the leader that orders writes",
+            (status.log.coordinator == Some(status.id)).into(),
+        ),
     ];
     register_gauges(registry, &gauges);
 }
 
 /// The traffic between clients and this node.
 fn clients(registry: &mut Registry, service: &Service, state: &State) {
-    let Counts { admitted, uploads, uploaded_bytes, downloads, downloads_missed, downloaded_bytes, expired, expiry_reads } =
-        &*service.blobs.counts;
-    registry.register("uploads_admitted", "Uploads and parts that clients have begun, including those that failed", admitted.clone());
+    let Counts {
+        admitted,
+        uploads,
+        uploaded_bytes,
+        downloads,
+        downloads_missed,
+        downloaded_bytes,
+        expired,
+        expiry_reads,
+    } = &*service.blobs.counts;
+    registry.register(
+        "uploads_admitted",
+        "Uploads and parts that clients have begun, including those that failed",
+        admitted.clone(),
+    );
     registry.register("uploads", "Uploads by clients", uploads.clone());
-    registry.register_with_unit("uploaded", "Bytes of blob content uploaded by clients", Unit::Bytes, uploaded_bytes.clone());
-    registry.register("bodies_stalled", "Uploads and messages aborted because they arrived too slowly", state.bodies_stalled.clone());
-    registry.register("downloads", "Downloads by clients, including range requests", downloads.clone());
-    registry.register("downloads_missed", "Downloads that were cache misses", downloads_missed.clone());
-    registry.register("expired", "Blobs and versions that this node has deleted because they expired", expired.clone());
-    registry.register("expiry_reads", "Blobs and versions that this node has examined for expiry", expiry_reads.clone());
-    registry.register_with_unit("downloaded", "Bytes of blob content sent to clients", Unit::Bytes, downloaded_bytes.clone());
+    registry.register_with_unit(
+        "uploaded",
+        "Bytes of blob content uploaded by clients",
+        Unit::Bytes,
+        uploaded_bytes.clone(),
+    );
+    registry.register(
+        "bodies_stalled",
+        "Uploads and messages aborted because they arrived too slowly",
+        state.bodies_stalled.clone(),
+    );
+    registry.register(
+        "downloads",
+        "Downloads by clients, including range requests",
+        downloads.clone(),
+    );
+    registry.register(
+        "downloads_missed",
+        "Downloads that were cache misses",
+        downloads_missed.clone(),
+    );
+    registry.register(
+        "expired",
+        "Blobs and versions that this node has deleted because they expired",
+        expired.clone(),
+    );
+    registry.register(
+        "expiry_reads",
+        "Blobs and versions that this node has examined for expiry",
+        expiry_reads.clone(),
+    );
+    registry.register_with_unit(
+        "downloaded",
+        "Bytes of blob content sent to clients",
+        Unit::Bytes,
+        downloaded_bytes.clone(),
+    );
 }
 
 /// The limited resources that clients share, and the limit on failed logins.
 fn pools(registry: &mut Registry, service: &Service, state: &State) {
     type Label = [(&'static str, &'static str); 1];
-    let (used, refusals) = (Family::<Label, Gauge<u64, AtomicU64>>::default(), Family::<Label, Counter>::default());
-    for (name, pool) in service.all_pools().into_iter().chain([("relay_connections", &state.relay.connections)]) {
-        used.get_or_create(&[("pool", name)]).set(pool.used() as u64);
-        refusals.get_or_create(&[("pool", name)]).inc_by(pool.refusals());
+    let (used, refusals) = (
+        Family::<Label, Gauge<u64, AtomicU64>>::default(),
+        Family::<Label, Counter>::default(),
+    );
+    for (name, pool) in service
+        .all_pools()
+        .into_iter()
+        .chain([("relay_connections", &state.relay.connections)])
+    {
+        used.get_or_create(&[("pool", name)])
+            .set(pool.used() as u64);
+        refusals
+            .get_or_create(&[("pool", name)])
+            .inc_by(pool.refusals());
     }
-    registry.register("pool_used", "How much of a limited resource is in use, by pool", used);
-    registry.register("pool_refusals", "Requests refused because the client's share of a pool was used up", refusals);
+    registry.register(
+        "pool_used",
+        "How much of a limited resource is in use, by pool",
+        used,
+    );
+    registry.register(
+        "pool_refusals",
+        "Requests refused because the client's share of a pool was used up",
+        refusals,
+    );
     let failed_logins = service.auth.throttle.failed_logins.clone();
-    registry.register("failed_logins", "Requests with a wrong secret or signature, an unknown key id or a forged link", failed_logins);
+    registry.register(
+        "failed_logins",
+        "Requests with a wrong secret or signature, an unknown key id or a forged link",
+        failed_logins,
+    );
 }
 
 fn gauges(registry: &mut Registry, service: &Service, state: &State, snapshot: &NodeSnapshot) {
-    let NodeSnapshot { status, placement, store, .. } = snapshot;
+    let NodeSnapshot {
+        status,
+        placement,
+        store,
+        ..
+    } = snapshot;
     let usage = &store.usage;
     let scrub = state.scrub.state();
     let shown = [
-        ("blobs", "Blobs that exist, excluding deleted ones", usage.live_blobs),
+        (
+            "blobs",
+            "Blobs that exist, excluding deleted ones",
+            usage.live_blobs,
+        ),
         ("tombstones", "Deleted blobs", usage.tombstones),
-        ("blobs_in_conflict", "Blobs with concurrent versions", usage.conflicts),
-        ("payloads", "Payloads (blob contents) stored on this node", usage.payloads),
-        ("payload_bytes", "Total size of the payloads stored on this node, in bytes", usage.payload_bytes),
-        ("cache_bytes", "Bytes of cached payloads, which may be evicted", usage.cached_bytes),
-        ("shards", "Shards of erasure-coded blocks among the payloads of this node", usage.shards),
-        ("space_bytes", "Storage capacity of this node, in bytes", store.space),
-        ("object_store_unsent_bytes", "Bytes waiting to be uploaded to the object store", usage.remote.unwrap_or_default().unsent_bytes),
-        ("object_store_failing", "1 while requests to the object store are failing", store.is_remote_tier_failing.into()),
-        ("payloads_short", "Under-replicated payloads that this node stores or should store", placement.short as u64),
-        ("payloads_open", "Payloads in the repair queue, waiting for a transfer or a replica check", placement.open as u64),
-        ("payloads_suspect", "Copies and shards that are kept, but do not count until they verify again", usage.suspects),
-        ("payloads_damaged", "Payloads whose local copy was damaged and has not been replaced yet", usage.damaged),
-        ("scrub_running", "1 while a scrub (integrity check of stored data) is running", u64::from(scrub.running)),
-        ("scrub_payloads", "Payloads checked by the current or last scrub", scrub.payloads),
-        ("scrub_bytes", "Bytes checked by the current or last scrub", scrub.bytes),
-        ("scrub_bad", "Damaged payloads found by the current or last scrub", scrub.bad),
-        ("scrub_records_bad", "Damaged records found by the last scrub", scrub.records_bad),
+        (
+            "blobs_in_conflict",
+            "Blobs with concurrent versions",
+            usage.conflicts,
+        ),
+        (
+            "payloads",
+            "Payloads (blob contents) stored on this node",
+            usage.payloads,
+        ),
+        (
+            "payload_bytes",
+            "Total size of the payloads stored on this node, in bytes",
+            usage.payload_bytes,
+        ),
+        (
+            "cache_bytes",
+            "Bytes of cached payloads, which may be evicted",
+            usage.cached_bytes,
+        ),
+        (
+            "shards",
+            "Shards of erasure-coded blocks among the payloads of this node",
+            usage.shards,
+        ),
+        (
+            "space_bytes",
+            "Storage capacity of this node, in bytes",
+            store.space,
+        ),
+        (
+            "object_store_unsent_bytes",
+            "Bytes waiting to be uploaded to the object store",
+            usage.remote.unwrap_or_default().unsent_bytes,
+        ),
+        (
+            "object_store_failing",
+            "1 while requests to the object store are failing",
+            store.is_remote_tier_failing.into(),
+        ),
+        (
+            "payloads_short",
+            "Under-replicated payloads that this node stores or should store",
+            placement.short as u64,
+        ),
+        (
+            "payloads_open",
+            "Payloads in the repair queue, waiting for a transfer or a replica check",
+            placement.open as u64,
+        ),
+        (
+            "payloads_suspect",
+            "Copies and shards that are kept, but do not count until they verify again",
+            usage.suspects,
+        ),
+        (
+            "payloads_damaged",
+            "Payloads whose local copy was damaged and has not been replaced yet",
+            usage.damaged,
+        ),
+        (
+            "scrub_running",
+            "1 while a scrub (integrity check of stored data) is running",
+            u64::from(scrub.running),
+        ),
+        (
+            "scrub_payloads",
+            "Payloads checked by the current or last scrub",
+            scrub.payloads,
+        ),
+        (
+            "scrub_bytes",
+            "Bytes checked by the current or last scrub",
+            scrub.bytes,
+        ),
+        (
+            "scrub_bad",
+            "Damaged payloads found by the current or last scrub",
+            scrub.bad,
+        ),
+        (
+            "scrub_records_bad",
+            "Damaged records found by the last scrub",
+            scrub.records_bad,
+        ),
         (
             "scrub_finished_timestamp_seconds",
             "Unix time at which the last scrub finished; 0 if none has finished",
             scrub.finished.unwrap_or_default() / 1000,
         ),
-        ("payloads_wanted", "Payloads that this node needs and does not have yet", status.wanted as u64),
-        ("members_live", "Live members that have responded to this node, plus the node itself", status.live_members as u64),
-        ("local_health", "Multiplier for failure detection timeouts, from 1 (healthy) to 8 (overloaded)", u64::from(status.local_health)),
-        ("uploads_running", "Uploads in progress", service.blobs.uploads_running() as u64),
-        ("incarnation", "Incarnation number of this node in the membership protocol", status.incarnation),
-        ("store_ailing", "1 while the store cannot be written", u64::from(store.is_degraded)),
-        ("uptime_seconds", "Seconds since the node started", service.uptime().as_secs()),
+        (
+            "payloads_wanted",
+            "Payloads that this node needs and does not have yet",
+            status.wanted as u64,
+        ),
+        (
+            "members_live",
+            "Live members that have responded to this node, plus the node itself",
+            status.live_members as u64,
+        ),
+        (
+            "local_health",
+            "Multiplier for failure detection timeouts, from 1 (healthy) to 8 (overloaded)",
+            u64::from(status.local_health),
+        ),
+        (
+            "uploads_running",
+            "Uploads in progress",
+            service.blobs.uploads_running() as u64,
+        ),
+        (
+            "incarnation",
+            "Incarnation number of this node in the membership protocol",
+            status.incarnation,
+        ),
+        (
+            "store_ailing",
+            "1 while the store cannot be written",
+            u64::from(store.is_degraded),
+        ),
+        (
+            "uptime_seconds",
+            "Seconds since the node started",
+            service.uptime().as_secs(),
+        ),
     ];
     register_gauges(registry, &shown);
     if let Some(bytes) = capacity::usable_space(placement.settings, &placement.candidates) {
-        register_gauges(registry, &[("usable_space_bytes", "Bytes of large files that the whole network can hold", bytes)]);
+        register_gauges(
+            registry,
+            &[(
+                "usable_space_bytes",
+                "Bytes of large files that the whole network can hold",
+                bytes,
+            )],
+        );
     }
 }
 
 /// The state of the log that orders writes and messages.
 fn log(registry: &mut Registry, log: &LogStatus) {
     let shown = [
-        ("voters", "Nodes that vote on the order of writes and messages; 0 without a history", log.epoch.voters.len() as u64),
-        ("log_slot", "Last position of the log that this node knows to be decided", log.slot),
-        ("log_tail_bytes", "Approximate size of the recent writes that this node keeps in its log, in bytes", log.tail_bytes),
-        ("log_full", "1 while the disk is too full to apply the log", u64::from(!log.has_room)),
-        ("catching_up", "1 while this node's records may lack writes to strong buckets", log.lacks_records.into()),
-        ("history_superseded", "1 while other nodes use another history that takes precedence", log.is_superseded.into()),
-        ("payloads_pinned", "Payloads kept for writes that are not decided yet", log.pins as u64),
+        (
+            "voters",
+            "Nodes that vote on the order of writes and messages; 0 without a history",
+            log.epoch.voters.len() as u64,
+        ),
+        (
+            "log_slot",
+            "Last position of the log that this node knows to be decided",
+            log.slot,
+        ),
+        (
+            "log_tail_bytes",
+            "Approximate size of the recent writes that this node keeps in its log, in bytes",
+            log.tail_bytes,
+        ),
+        (
+            "log_full",
+            "1 while the disk is too full to apply the log",
+            u64::from(!log.has_room),
+        ),
+        (
+            "catching_up",
+            "1 while this node's records may lack writes to strong buckets",
+            log.lacks_records.into(),
+        ),
+        (
+            "history_superseded",
+            "1 while other nodes use another history that takes precedence",
+            log.is_superseded.into(),
+        ),
+        (
+            "payloads_pinned",
+            "Payloads kept for writes that are not decided yet",
+            log.pins as u64,
+        ),
     ];
     register_gauges(registry, &shown);
 }
 
 /// The counters of the core and the store.
 fn counters(registry: &mut Registry, state: &State, status: &Status, store: &StoreSnapshot) {
-    let DamageCounts { payloads, replaced, records, corrected_bits, .. } = store.damage;
+    let DamageCounts {
+        payloads,
+        replaced,
+        records,
+        corrected_bits,
+        ..
+    } = store.damage;
     let of_store = [
-        ("commits", "Commits to disk, each with an fsync", store.commits),
-        ("store_faults", "Store failures caused by disk errors", store.failures),
-        ("store_reopenings", "Times that the store was reopened after a failure", store.reopenings),
-        ("payloads_found_damaged", "Damaged payloads detected on this node", payloads),
-        ("payloads_replaced", "Damaged payloads replaced with an intact copy from another node", replaced),
-        ("records_found_damaged", "Records found damaged at startup", records),
-        ("database_corrections", "Flipped bits that were corrected in the database", corrected_bits),
+        (
+            "commits",
+            "Commits to disk, each with an fsync",
+            store.commits,
+        ),
+        (
+            "store_faults",
+            "Store failures caused by disk errors",
+            store.failures,
+        ),
+        (
+            "store_reopenings",
+            "Times that the store was reopened after a failure",
+            store.reopenings,
+        ),
+        (
+            "payloads_found_damaged",
+            "Damaged payloads detected on this node",
+            payloads,
+        ),
+        (
+            "payloads_replaced",
+            "Damaged payloads replaced with an intact copy from another node",
+            replaced,
+        ),
+        (
+            "records_found_damaged",
+            "Records found damaged at startup",
+            records,
+        ),
+        (
+            "database_corrections",
+            "Flipped bits that were corrected in the database",
+            corrected_bits,
+        ),
     ];
-    let relayed = ("relayed_bytes", "Bytes that this node has relayed between other members", state.relay.bytes());
+    let relayed = (
+        "relayed_bytes",
+        "Bytes that this node has relayed between other members",
+        state.relay.bytes(),
+    );
     let of_core = counters::of_core(status.counters);
-    for (name, help, value) in of_store.into_iter().chain([relayed]).chain(of_core).chain(admin::transfer_counters(&store.traffic)) {
+    for (name, help, value) in of_store
+        .into_iter()
+        .chain([relayed])
+        .chain(of_core)
+        .chain(admin::transfer_counters(&store.traffic))
+    {
         let counter: Counter = Counter::default();
         counter.inner().store(value, Ordering::Relaxed);
         registry.register(name, help, counter);
@@ -266,8 +659,16 @@ fn misbehaviour(registry: &mut Registry, state: &State, status: &Status) {
     let family = Family::<[(&'static str, &'static str); 1], Counter>::default();
     let all = admin::misbehaviour(&state.strangers, status);
     for kind in Misbehaviour::ALL.iter().map(|kind| kind.name()) {
-        let count = all.iter().filter(|misbehaved| misbehaved.kind == kind).map(|misbehaved| misbehaved.count).sum();
+        let count = all
+            .iter()
+            .filter(|misbehaved| misbehaved.kind == kind)
+            .map(|misbehaved| misbehaved.count)
+            .sum();
         family.get_or_create(&[("kind", kind)]).inc_by(count);
     }
-    registry.register("misbehaviour", "Protocol violations by peers, by kind", family);
+    registry.register(
+        "misbehaviour",
+        "Protocol violations by peers, by kind",
+        family,
+    );
 }

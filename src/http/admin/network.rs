@@ -1,5 +1,5 @@
-//! `GET /-/network`, which returns the data for the network map: the members, the status that each one reports, and this
-//! node's recent gossip exchanges.
+//! `GET /-/network`, which returns the data for the network map: the members, the status that each
+//! one reports, and this node's recent gossip exchanges.
 
 use actix_web::web::Data;
 use actix_web::{HttpResponse, get};
@@ -13,10 +13,17 @@ use crate::errors::HttpError;
 
 /// Lists the members and the status that each one last reported.
 ///
-/// This node requests `/-/status` from at most 32 live members every two seconds, starting with those it has not asked
-/// for the longest time. The field `reported` shows when each member responded.
+/// This node requests `/-/status` from at most 32 live members every two seconds, starting with
+/// those it has not asked for the longest time. The field `reported` shows when each member
+/// responded.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The members, and this node's gossip exchanges in the last minute", body = Map)))]
 #[get("/-/network")]
-pub(crate) async fn network(_may: MayRead, service: Data<Service>, ready: Data<Ready>) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(service.network_map(&ready).await?))
+pub(crate) async fn network(
+    _may: MayRead,
+    service: Data<Service>,
+    ready: Data<Ready>,
+) -> Result<HttpResponse, HttpError> {
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(service.network_map(&ready).await?))
 }

@@ -1,5 +1,5 @@
-//! Routes for replica placement: they show each node's capacity, change the replication settings, and drain this node
-//! (move its data to other nodes).
+//! Routes for replica placement: they show each node's capacity, change the replication settings,
+//! and drain this node (move its data to other nodes).
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpResponse, get, post};
@@ -16,21 +16,25 @@ use crate::errors::HttpError;
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct PlacementQuery {
-    /// The replication factor, which is the number of nodes that store each blob: 1 to 255, or `all`.
+    /// The replication factor, which is the number of nodes that store each blob: 1 to 255, or
+    /// `all`.
     copies: Option<String>,
     /// How long a node may be offline, in seconds, before its data is replicated to other nodes.
     away: Option<u32>,
     /// The erasure code for large blocks, such as `4+2`, or `off`.
     code: Option<String>,
-    /// `true` starts moving this node's data to other nodes, and `false` cancels that. Cannot be combined with the
-    /// settings.
+    /// `true` starts moving this node's data to other nodes, and `false` cancels that. Cannot be
+    /// combined with the settings.
     drain: Option<bool>,
 }
 
 /// Returns the replication settings, the capacity of each node, and this node's storage usage.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The replication settings and storage usage", body = PlacementResponse)))]
 #[get("/-/placement")]
-pub(crate) async fn placement(_may: MayRead, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn placement(
+    _may: MayRead,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     Ok(answer(&service).await?)
 }
 
@@ -48,17 +52,37 @@ pub(crate) async fn change_placement(
 ) -> Result<HttpResponse, HttpError> {
     let copies = query.copies.as_deref().map(str::parse).transpose()?;
     // A plus sign that was not escaped arrives as a space.
-    let code = query.code.as_ref().map(|code| (code != "off").then(|| code.replace(' ', "+").parse()).transpose()).transpose()?;
-    let settings = SettingsChange { copies, away: query.away, code };
+    let code = query
+        .code
+        .as_ref()
+        .map(|code| {
+            (code != "off")
+                .then(|| code.replace(' ', "+").parse())
+                .transpose()
+        })
+        .transpose()?;
+    let settings = SettingsChange {
+        copies,
+        away: query.away,
+        code,
+    };
     let change = match (settings != SettingsChange::default(), query.drain) {
         (true, None) => LayoutChange::Settings(settings),
         (false, Some(draining)) => LayoutChange::Drain(draining),
-        _ => return Err(Error::Invalid("bad-query", "Specify any of `copies`, `code` and `away`, or `drain` alone.".to_owned()).into()),
+        _ => {
+            return Err(Error::Invalid(
+                "bad-query",
+                "Specify any of `copies`, `code` and `away`, or `drain` alone.".to_owned(),
+            )
+            .into());
+        }
     };
     service.change_layout(change).await?;
     Ok(answer(&service).await?)
 }
 
 async fn answer(service: &Service) -> Result<HttpResponse, Error> {
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(service.placement().await?))
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(service.placement().await?))
 }

@@ -1,7 +1,7 @@
 //! `GET /readyz`, which tells a load balancer whether to send requests to this node.
 //!
-//! The plain check needs no majority of the voters, so that public sites stay up without one. Anybody may ask, so the
-//! reasons name no other node.
+//! The plain check needs no majority of the voters, so that public sites stay up without one.
+//! Anybody may ask, so the reasons name no other node.
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get};
@@ -24,8 +24,9 @@ pub(crate) struct ReadinessQuery {
 
 /// Readiness check: reports whether this node should get requests.
 ///
-/// It fails while the node catches up with the others, is not admitted to its network, cannot write to its disk, is
-/// drained, or is about to stop. A node that nobody answers is ready ten seconds after its start.
+/// It fails while the node catches up with the others, is not admitted to its network, cannot write
+/// to its disk, is drained, or is about to stop. A node that nobody answers is ready ten seconds
+/// after its start.
 #[utoipa::path(tag = "service", params(ReadinessQuery), responses(
     (status = 200, description = "The node can serve requests", body = String, content_type = "text/plain"),
     (status = 503, description = "The node cannot serve requests; `detail` gives the reason", content_type = "application/problem+json"),
@@ -38,13 +39,20 @@ pub(crate) async fn readyz(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let is_strong = query.strong.as_deref().is_some_and(is_set);
-    let obstacle = if is_strong { service.obstacle_to_strong_buckets(&ready).await? } else { service.obstacle(&ready).await? };
+    let obstacle = if is_strong {
+        service.obstacle_to_strong_buckets(&ready).await?
+    } else {
+        service.obstacle(&ready).await?
+    };
     match obstacle {
         None => {}
         Some((Unreadiness::Stopping, _)) => return Err(Error::Stopped.into()),
         Some((state, why)) => return Err(HttpError(endpoints::not_ready(state.code(), why))),
     }
-    if let Some(client) = request.peer_addr().filter(|_| gossip::caller_of(&request).is_none()) {
+    if let Some(client) = request
+        .peer_addr()
+        .filter(|_| gossip::caller_of(&request).is_none())
+    {
         service.shutdown.on_ready(client.ip());
     }
     Ok(endpoints::ready_response())

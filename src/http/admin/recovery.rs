@@ -1,4 +1,5 @@
-//! `POST /-/recover`, which lets the surviving nodes go on after a majority of the voters is lost for good.
+//! `POST /-/recover`, which lets the surviving nodes go on after a majority of the voters is lost
+//! for good.
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpResponse, post};
@@ -14,15 +15,17 @@ use crate::errors::HttpError;
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct RecoveryQuery {
-    /// Set to `true` to recover. Otherwise the node only checks that it may, and lists the absent voters.
+    /// Set to `true` to recover. Otherwise the node only checks that it may, and lists the absent
+    /// voters.
     #[serde(default)]
     confirm: bool,
 }
 
-/// Recovers from the loss of a majority of the voting nodes: the live nodes merge their records and become the voters.
+/// Recovers from the loss of a majority of the voting nodes: the live nodes merge their records and
+/// become the voters.
 ///
-/// Writes that only the absent voters know may be lost. An absent voter that still runs may go on answering requests
-/// until it hears of the recovery.
+/// Writes that only the absent voters know may be lost. An absent voter that still runs may go on
+/// answering requests until it hears of the recovery.
 #[utoipa::path(tag = "node", params(RecoveryQuery), responses(
     (status = 200, description = "The node has recovered; without `confirm`, it may", body = RecoveryResponse),
     (status = 403, description = "Only nodes of the founder (the network's creator) can recover", content_type = "application/problem+json"),
@@ -34,5 +37,7 @@ pub(crate) async fn recover(
     query: Query<RecoveryQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(service.recover(query.confirm).await?))
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(service.recover(query.confirm).await?))
 }

@@ -1,6 +1,7 @@
 //! `POST /-/salvage/{id}`, which replaces a lost file with an older version, and `GET /-/dropped`.
 //!
-//! It needs the admin right, because it shows content that a writer has replaced, perhaps on purpose.
+//! It needs the admin right, because it shows content that a writer has replaced, perhaps on
+//! purpose.
 
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, get, post};
@@ -46,9 +47,22 @@ pub(crate) async fn salvage(
     query: Query<SalvageQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let (blob, base_url) = (id.parse::<BlobId>()?, base_url_of(&request, &service.settings));
-    let survivor = if query.dropped { service.find_dropped(blob)? } else { service.find_survivor(blob).await? };
-    let older = BlobResponse::new(&base_url, blob, survivor.version, Some(&survivor.payload), service.now());
+    let (blob, base_url) = (
+        id.parse::<BlobId>()?,
+        base_url_of(&request, &service.settings),
+    );
+    let survivor = if query.dropped {
+        service.find_dropped(blob)?
+    } else {
+        service.find_survivor(blob).await?
+    };
+    let older = BlobResponse::new(
+        &base_url,
+        blob,
+        survivor.version,
+        Some(&survivor.payload),
+        service.now(),
+    );
     if query.confirm {
         Box::pin(service.salvage(principal(&request), client_of(&request), survivor)).await?;
     }
@@ -62,11 +76,22 @@ pub(crate) struct DroppedQuery {
     after: Option<String>,
 }
 
-/// Lists the objects that this node has dropped within the last day, because they were deleted while it was away.
+/// Lists the objects that this node has dropped within the last day, because they were deleted
+/// while it was away.
 #[utoipa::path(tag = "node", params(DroppedQuery), responses(
     (status = 200, description = "The next ids; empty after the last one", body = Vec<String>)))]
 #[get("/-/dropped")]
-pub(crate) async fn list_dropped(_may: MayAdmin, query: Query<DroppedQuery>, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    let after = query.after.as_deref().map(str::parse::<BlobId>).transpose()?;
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(service.dropped(after)?))
+pub(crate) async fn list_dropped(
+    _may: MayAdmin,
+    query: Query<DroppedQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let after = query
+        .after
+        .as_deref()
+        .map(str::parse::<BlobId>)
+        .transpose()?;
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(service.dropped(after)?))
 }

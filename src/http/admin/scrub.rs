@@ -1,4 +1,5 @@
-//! `POST /-/scrub`, which starts a scrub: a background check of all stored data against its checksums.
+//! `POST /-/scrub`, which starts a scrub: a background check of all stored data against its
+//! checksums.
 
 use actix_web::web::Data;
 use actix_web::{HttpResponse, post};
@@ -13,9 +14,26 @@ use crate::{NO_STORE, State};
 
 /// The progress of a scrub, for clients.
 pub(crate) fn describe(state: ScrubState) -> ScrubResponse {
-    let ScrubState { running, behind: _, begun, finished, payloads, bytes, bad, records_bad } = state;
+    let ScrubState {
+        running,
+        behind: _,
+        begun,
+        finished,
+        payloads,
+        bytes,
+        bad,
+        records_bad,
+    } = state;
     let time = |millis| rfc3339(WallTime(millis));
-    ScrubResponse { running, payloads, bytes, bad, records_bad, begun: time(begun), finished: finished.map(time) }
+    ScrubResponse {
+        running,
+        payloads,
+        bytes,
+        bad,
+        records_bad,
+        begun: time(begun),
+        finished: finished.map(time),
+    }
 }
 
 /// Starts a scrub (an integrity check of all stored data), unless one is already running.
@@ -24,5 +42,7 @@ pub(crate) fn describe(state: ScrubState) -> ScrubResponse {
 #[post("/-/scrub")]
 pub(crate) async fn scrub(_may: MayAdmin, state: Data<State>) -> Result<HttpResponse, HttpError> {
     state.scrub.start();
-    Ok(HttpResponse::Accepted().insert_header(NO_STORE).json(describe(state.scrub.state())))
+    Ok(HttpResponse::Accepted()
+        .insert_header(NO_STORE)
+        .json(describe(state.scrub.state())))
 }

@@ -18,7 +18,8 @@ use crate::errors::HttpError;
 #[into_params(parameter_in = Query)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct ApplyQuery {
-    /// Also remove the keys, sites, webhooks and settings that the setup leaves out. No bucket is ever removed.
+    /// Also remove the keys, sites, webhooks and settings that the setup leaves out. No bucket is
+    /// ever removed.
     prune: bool,
     /// Only show the difference, and change nothing.
     dry_run: bool,
@@ -27,11 +28,17 @@ pub(crate) struct ApplyQuery {
 /// Describes the buckets, keys, sites and webhooks, without secrets.
 #[utoipa::path(tag = "node", responses((status = 200, description = "The present state", body = Setup)))]
 #[get("/-/setup")]
-pub(crate) async fn export(_may: MayAdmin, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(gossip_cdn_setup::export(&service).await?))
+pub(crate) async fn export(
+    _may: MayAdmin,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(gossip_cdn_setup::export(&service).await?))
 }
 
-/// Makes the network match a setup. After an error of the server, some changes may have been made: repeat the request.
+/// Makes the network match a setup. After an error of the server, some changes may have been made:
+/// repeat the request.
 #[utoipa::path(tag = "node", params(ApplyQuery), request_body = Setup,
     responses((status = 200, description = "The changes", body = AppliedResponse),
     (status = 400, description = "An entry is wrong, and nothing was changed", content_type = "application/problem+json")))]
@@ -44,8 +51,22 @@ pub(crate) async fn apply(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     super::hosts::note_own_host(&request, &service).await;
-    let plan = Box::pin(Plan::new(&service, &crate::auth::principal(&request), setup, query.prune)).await?;
-    let changes = if query.dry_run { plan.changes() } else { Box::pin(plan.apply()).await? };
-    note(&request, |details| details.change = (!query.dry_run).then(|| changes.join("; ")));
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(AppliedResponse { changes }))
+    let plan = Box::pin(Plan::new(
+        &service,
+        &crate::auth::principal(&request),
+        setup,
+        query.prune,
+    ))
+    .await?;
+    let changes = if query.dry_run {
+        plan.changes()
+    } else {
+        Box::pin(plan.apply()).await?
+    };
+    note(&request, |details| {
+        details.change = (!query.dry_run).then(|| changes.join("; "))
+    });
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(AppliedResponse { changes }))
 }

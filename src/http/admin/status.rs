@@ -33,7 +33,9 @@ pub(crate) async fn status(
     }
     // Other members may read the status too. They authenticate with their node keys.
     match (may_read, gossip::caller_of(&request)) {
-        (Err(_), Some(node)) if service.trusts(node).await?.is_some() => auth::allow(&request, Exposure::Private),
+        (Err(_), Some(node)) if service.trusts(node).await?.is_some() => {
+            auth::allow(&request, Exposure::Private)
+        }
         (Err(denied), _) => return Err(denied),
         (Ok(_), _) => {}
     }
@@ -44,6 +46,8 @@ pub(crate) async fn status(
         scrub: super::scrub::describe(state.scrub.state()),
         jobs: state.jobs.all(),
     };
-    let answer = service.status(&ready, &state.strangers, surroundings).await?;
+    let answer = service
+        .status(&ready, &state.strangers, surroundings)
+        .await?;
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(answer))
 }

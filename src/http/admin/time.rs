@@ -31,7 +31,14 @@ pub(crate) async fn confirm_time(
     query: Query<TimeQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let malformed = || Error::Invalid("bad-query", "`now` must be a time in UTC, such as 2026-05-01T12:00:00Z.".to_owned());
+    let malformed = || {
+        Error::Invalid(
+            "bad-query",
+            "`now` must be a time in UTC, such as 2026-05-01T12:00:00Z.".to_owned(),
+        )
+    };
     let stated = parse_rfc3339(&query.now).ok_or_else(malformed)?;
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(service.confirm_time(stated).await?))
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(service.confirm_time(stated).await?))
 }

@@ -1,4 +1,5 @@
-//! The routes of the statistics, the tails and the access logs. They show visitors' addresses, so they need the admin right.
+//! The routes of the statistics, the tails and the access logs. They show visitors' addresses, so
+//! they need the admin right.
 
 use std::time::Duration;
 
@@ -38,9 +39,17 @@ pub(crate) struct TrafficQuery {
 /// Returns the traffic of all sites, buckets and blobs at all your nodes.
 #[utoipa::path(tag = "sites", params(TrafficQuery), responses((status = 200, description = "The traffic", body = TrafficResponse)))]
 #[get("/-/traffic")]
-pub(crate) async fn all_traffic(_may: MayAdmin, request: HttpRequest, query: Query<TrafficQuery>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn all_traffic(
+    _may: MayAdmin,
+    request: HttpRequest,
+    query: Query<TrafficQuery>,
+) -> Result<HttpResponse, HttpError> {
     if query.bucket {
-        return Err(Error::Invalid("bad-query", "Name the bucket in the path: /-/traffic/NAME.".to_owned()).into());
+        return Err(Error::Invalid(
+            "bad-query",
+            "Name the bucket in the path: /-/traffic/NAME.".to_owned(),
+        )
+        .into());
     }
     Ok(report(&request, Subject::All, &query).await?)
 }
@@ -55,10 +64,16 @@ pub(crate) async fn traffic_of(
     request: HttpRequest,
     query: Query<TrafficQuery>,
 ) -> Result<HttpResponse, HttpError> {
-    Ok(report(&request, subject_of(&request, name, query.bucket).await?, &query).await?)
+    Ok(report(
+        &request,
+        subject_of(&request, name, query.bucket).await?,
+        &query,
+    )
+    .await?)
 }
 
-/// Returns the requests for a site or a bucket that all your nodes have answered since the previous call.
+/// Returns the requests for a site or a bucket that all your nodes have answered since the previous
+/// call.
 #[utoipa::path(tag = "sites", params(("bucket" = String, Path, description = "The name of the site or the bucket"), TailQuery),
     responses((status = 200, description = "The requests", body = TailResponse),
         (status = 404, description = "There is no such site or bucket", content_type = "application/problem+json")))]
@@ -70,17 +85,27 @@ pub(crate) async fn tail(
 ) -> Result<HttpResponse, HttpError> {
     let (traffic, service, _) = state_of(&request).await?;
     let subject = subject_of(&request, name, query.bucket).await?;
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(traffic.tail(&service, subject, query.into_inner()).await?))
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(traffic.tail(&service, subject, query.into_inner()).await?))
 }
 
 /// Lists the access logs.
 #[utoipa::path(tag = "sites", responses((status = 200, description = "The access logs", body = AccessLogsResponse)))]
 #[get("/-/access-logs")]
-pub(crate) async fn list_access_logs(_may: MayAdmin, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(AccessLogsResponse { access_logs: service.owner_settings()?.access_logs }))
+pub(crate) async fn list_access_logs(
+    _may: MayAdmin,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(AccessLogsResponse {
+            access_logs: service.owner_settings()?.access_logs,
+        }))
 }
 
-/// Starts or changes the access log of a site or a bucket. The body has `to`, and perhaps `format` and `days`.
+/// Starts or changes the access log of a site or a bucket. The body has `to`, and perhaps `format`
+/// and `days`.
 #[utoipa::path(tag = "sites", params(("bucket" = String, Path, description = "The name of the site or the bucket")), request_body = Object,
     responses((status = 204, description = "The log is on"),
         (status = 409, description = "The target is public or a site", content_type = "application/problem+json")))]
@@ -94,7 +119,9 @@ pub(crate) async fn put_access_log(
     let (traffic, service, _) = state_of(&request).await?;
     Box::pin(service.set_access_log(&auth::principal(&request), &name, &log)).await?;
     traffic.refresh_logs(&service);
-    note(&request, |details| details.change = serde_json::to_string(&log).ok());
+    note(&request, |details| {
+        details.change = serde_json::to_string(&log).ok()
+    });
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -114,35 +141,69 @@ pub(crate) async fn remove_access_log(
 /// Gives this node's statistics to another node that has been admitted.
 pub async fn on_traffic(request: &HttpRequest, body: Payload) -> Result<HttpResponse, Problem> {
     let (traffic, service, sites) = state_of(request).await.map_err(|error| problem(&error))?;
-    let answer = traffic.own_report(&service, &sites.describe_cache(), &read_question(body).await?).await;
+    let answer = traffic
+        .own_report(
+            &service,
+            &sites.describe_cache(),
+            &read_question(body).await?,
+        )
+        .await;
     Ok(HttpResponse::Ok().json(answer.map_err(|error| problem(&error))?))
 }
 
 /// The same for its latest requests.
 pub async fn on_tail(request: &HttpRequest, body: Payload) -> Result<HttpResponse, Problem> {
     let (traffic, service, _) = state_of(request).await.map_err(|error| problem(&error))?;
-    Ok(HttpResponse::Ok().json(traffic.own_tail(&service, &read_question(body).await?).map_err(|error| problem(&error))?))
+    Ok(HttpResponse::Ok().json(
+        traffic
+            .own_tail(&service, &read_question(body).await?)
+            .map_err(|error| problem(&error))?,
+    ))
 }
 
-async fn report(request: &HttpRequest, subject: Subject, query: &TrafficQuery) -> Result<HttpResponse, Error> {
+async fn report(
+    request: &HttpRequest,
+    subject: Subject,
+    query: &TrafficQuery,
+) -> Result<HttpResponse, Error> {
     let (traffic, service, sites) = state_of(request).await?;
-    let since = query.since.as_deref().map_or(Ok(Span(Duration::from_hours(1))), str::parse);
+    let since = query
+        .since
+        .as_deref()
+        .map_or(Ok(Span(Duration::from_hours(1))), str::parse);
     let Span(length) = since.map_err(|why| Error::Invalid("bad-query", format!("{why}.")))?;
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(traffic.report(&service, &sites.describe_cache(), subject, length).await?))
+    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(
+        traffic
+            .report(&service, &sites.describe_cache(), subject, length)
+            .await?,
+    ))
 }
 
-async fn subject_of(request: &HttpRequest, name: String, wants_bucket: bool) -> Result<Subject, Error> {
-    match auth::service_of(request)?.buckets.find(&auth::freshness(request), &name).await {
+async fn subject_of(
+    request: &HttpRequest,
+    name: String,
+    wants_bucket: bool,
+) -> Result<Subject, Error> {
+    match auth::service_of(request)?
+        .buckets
+        .find(&auth::freshness(request), &name)
+        .await
+    {
         Ok(bucket) if bucket.config.site.is_some() && !wants_bucket => Ok(Subject::Site(name)),
         Ok(_) => Ok(Subject::Bucket(name)),
         Err(Error::UnknownBucket) => Err(Error::NotFound(
             "no-site",
-            format!("There is no site or bucket {name}. `gossip-cdn site ls` shows the site of each host name."),
+            format!(
+                "There is no site or bucket {name}. `gossip-cdn site ls` shows the site of each \
+                 host name."
+            ),
         )),
         Err(error) => Err(error),
     }
 }
 
-async fn state_of(request: &HttpRequest) -> Result<(Data<Traffic>, Data<Service>, Data<Sites>), Error> {
+async fn state_of(
+    request: &HttpRequest,
+) -> Result<(Data<Traffic>, Data<Service>, Data<Sites>), Error> {
     <(_, _, _)>::extract(request).await.map_err(Error::internal)
 }

@@ -1,8 +1,8 @@
 //! The extractors with which a route declares who may call it.
 //!
-//! For example, the argument `May(blob): MayDelete<BlobId>` checks the delete right on the blob in the path, and gives
-//! the route that blob. The route never parses the name itself, so it cannot act on another resource than the one that
-//! was checked.
+//! For example, the argument `May(blob): MayDelete<BlobId>` checks the delete right on the blob in
+//! the path, and gives the route that blob. The route never parses the name itself, so it cannot
+//! act on another resource than the one that was checked.
 
 use std::future::{Ready, ready};
 
@@ -26,7 +26,8 @@ pub(crate) type MayDelete<T = WholeNode> = May<{ Right::Delete as usize }, T>;
 pub(crate) type MayAdmin<T = WholeNode> = May<{ Right::Admin as usize }, T>;
 pub(crate) type MayReadMetrics = May<{ Right::Metrics as usize }, WholeNode>;
 
-/// Proves that the client has a key of any scope. The route must check each thing that it shows or changes.
+/// Proves that the client has a key of any scope. The route must check each thing that it shows or
+/// changes.
 pub(crate) struct AnyKey(pub(crate) Principal);
 
 /// Declares that a route needs no right.
@@ -85,7 +86,11 @@ fn bucket_in(request: &HttpRequest) -> Result<String, Error> {
 }
 
 fn parsed<T: Clone + 'static>(request: &HttpRequest) -> Result<T, Error> {
-    request.extensions().get().cloned().ok_or(Error::UnknownPath)
+    request
+        .extensions()
+        .get()
+        .cloned()
+        .ok_or(Error::UnknownPath)
 }
 
 impl<const RIGHT: usize, T: Target + 'static> FromRequest for May<RIGHT, T> {
@@ -94,7 +99,11 @@ impl<const RIGHT: usize, T: Target + 'static> FromRequest for May<RIGHT, T> {
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
         let request = request.clone();
-        Box::pin(async move { Self::prove(&request).await.map_err(|error| crate::errors::of_request(&request, error)) })
+        Box::pin(async move {
+            Self::prove(&request)
+                .await
+                .map_err(|error| crate::errors::of_request(&request, error))
+        })
     }
 }
 
@@ -117,8 +126,18 @@ impl FromRequest for AnyKey {
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
         let principal = principal(request);
-        let exposure = if matches!(principal, Principal::Everybody) { Exposure::Public } else { Exposure::Private };
-        ready(principal.require_key().inspect(|()| allow(request, exposure)).map(|()| Self(principal)).map_err(HttpError::from))
+        let exposure = if matches!(principal, Principal::Everybody) {
+            Exposure::Public
+        } else {
+            Exposure::Private
+        };
+        ready(
+            principal
+                .require_key()
+                .inspect(|()| allow(request, exposure))
+                .map(|()| Self(principal))
+                .map_err(HttpError::from),
+        )
     }
 }
 

@@ -1,5 +1,5 @@
-//! Routes that delete blobs. A delete writes a tombstone (a deletion marker), which replaces all versions that this
-//! node has seen. In a strong bucket it replaces all earlier writes.
+//! Routes that delete blobs. A delete writes a tombstone (a deletion marker), which replaces all
+//! versions that this node has seen. In a strong bucket it replaces all earlier writes.
 
 use actix_web::web::{Data, Path};
 use actix_web::{HttpRequest, HttpResponse, delete};
@@ -21,7 +21,11 @@ use crate::errors::{HttpError, other_name};
         (status = 504, description = "The write timed out waiting for consensus; it may still take effect", content_type = "application/problem+json"),
         (status = 412, description = "A precondition failed", content_type = "application/problem+json")))]
 #[delete("/blobs/{id}")]
-pub(crate) async fn delete(May(blob): MayDelete<BlobId>, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn delete(
+    May(blob): MayDelete<BlobId>,
+    request: HttpRequest,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     Ok(remove(&request, &service, blob, None).await?)
 }
 
@@ -42,13 +46,24 @@ pub(crate) async fn delete_named(
 }
 
 /// Deletes a blob or an object by its GUID, if it has that file name.
-async fn remove(request: &HttpRequest, service: &Service, blob: BlobId, name: Option<&str>) -> Result<HttpResponse, Error> {
+async fn remove(
+    request: &HttpRequest,
+    service: &Service,
+    blob: BlobId,
+    name: Option<&str>,
+) -> Result<HttpResponse, Error> {
     let record = service.blobs.record(blob).await?.unwrap_or_default();
     let payload = record.winner().and_then(|winner| winner.content.payload());
-    if payload.zip(name).is_some_and(|(payload, name)| payload.file_name() != Some(name)) {
+    if payload
+        .zip(name)
+        .is_some_and(|(payload, name)| payload.file_name() != Some(name))
+    {
         return Err(other_name());
     }
-    let bucket = record.place().map(|(bucket, _)| bucket).filter(|_| !service.is_foreign_object(blob));
+    let bucket = record
+        .place()
+        .map(|(bucket, _)| bucket)
+        .filter(|_| !service.is_foreign_object(blob));
     remove_from(request, service, bucket, blob).await
 }
 
@@ -59,13 +74,27 @@ pub(crate) async fn remove_from(
     bucket: Option<&str>,
     blob: BlobId,
 ) -> Result<HttpResponse, Error> {
-    let (author, options) = (principal(request), upload::options(request.headers(), None)?);
+    let (author, options) = (
+        principal(request),
+        upload::options(request.headers(), None)?,
+    );
     let written = match bucket {
-        Some(bucket) => service.buckets.delete(&author, bucket, blob, &options).await?,
+        Some(bucket) => {
+            service
+                .buckets
+                .delete(&author, bucket, blob, &options)
+                .await?
+        }
         None => service.blobs.delete(&author, blob, &options).await?,
     };
-    if request.query_string().split('&').any(|pair| pair.split('=').next() == Some("visible")) {
+    if request
+        .query_string()
+        .split('&')
+        .any(|pair| pair.split('=').next() == Some("visible"))
+    {
         service.blobs.make_visible(blob).await;
     }
-    Ok(HttpResponse::NoContent().insert_header(("Version", written.version.to_string())).finish())
+    Ok(HttpResponse::NoContent()
+        .insert_header(("Version", written.version.to_string()))
+        .finish())
 }

@@ -21,11 +21,11 @@ const MAX_LIMIT: usize = 1000;
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ListParams {
-    /// The sort order: `newest`, `name` or `id`. The default is `name` if the `name` parameter is set, and `newest`
-    /// otherwise.
+    /// The sort order: `newest`, `name` or `id`. The default is `name` if the `name` parameter is
+    /// set, and `newest` otherwise.
     order: Option<String>,
-    /// Lists only blobs whose file name contains a word that starts with this text, ignoring case. File names that
-    /// start with the text are listed first.
+    /// Lists only blobs whose file name contains a word that starts with this text, ignoring case.
+    /// File names that start with the text are listed first.
     name: Option<String>,
     /// The pagination cursor: the value of `next` in the previous page.
     after: Option<String>,
@@ -54,15 +54,27 @@ pub(crate) async fn list(
     let page = service.list_blobs(&query)?;
     let base_url = base_url_of(&request, &service.settings);
     let now = service.now();
-    let mut blobs: Vec<_> =
-        page.entries.iter().filter_map(|(blob, record)| BlobResponse::of_record(&base_url, *blob, record, now)).collect();
+    let mut blobs: Vec<_> = page
+        .entries
+        .iter()
+        .filter_map(|(blob, record)| BlobResponse::of_record(&base_url, *blob, record, now))
+        .collect();
     if is_counted {
         let counts = service.count_copies(&page).await?;
-        for (blob, count) in blobs.iter_mut().filter(|blob| blob.size.is_some()).zip(counts) {
+        for (blob, count) in blobs
+            .iter_mut()
+            .filter(|blob| blob.size.is_some())
+            .zip(counts)
+        {
             blob.copies = Some(count);
         }
     }
-    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-cache")).json(Page { blobs, next: page.next }))
+    Ok(HttpResponse::Ok()
+        .insert_header(("Cache-Control", "no-cache"))
+        .json(Page {
+            blobs,
+            next: page.next,
+        }))
 }
 
 fn query(params: ListParams) -> Result<ListQuery, Error> {
@@ -72,7 +84,12 @@ fn query(params: ListParams) -> Result<ListQuery, Error> {
         (false, false) => Which::Live,
         (true, false) => Which::Deleted,
         (false, true) => Which::Conflicts,
-        (true, true) => return bad("`deleted` and `conflicts` cannot be combined; the list of conflicts already includes deleted blobs."),
+        (true, true) => {
+            return bad(
+                "`deleted` and `conflicts` cannot be combined; the list of conflicts already \
+                 includes deleted blobs.",
+            );
+        }
     };
     let order = match params.order.as_deref() {
         None if params.name.is_some() => Order::Name,
@@ -87,13 +104,22 @@ fn query(params: ListParams) -> Result<ListQuery, Error> {
     if which != Which::Live && order != Order::Newest {
         return bad("Deleted blobs and conflicts can only be listed newest first.");
     }
-    Ok(ListQuery { order, name: params.name, which, after: params.after, limit: page_limit(params.limit)? })
+    Ok(ListQuery {
+        order,
+        name: params.name,
+        which,
+        after: params.after,
+        limit: page_limit(params.limit)?,
+    })
 }
 
 /// How many entries a page has if the client asks for so many.
 pub(crate) fn page_limit(limit: Option<usize>) -> Result<usize, Error> {
     match limit.unwrap_or(LIMIT) {
-        0 => Err(Error::Invalid("bad-query", "`limit` must be at least 1.".to_owned())),
+        0 => Err(Error::Invalid(
+            "bad-query",
+            "`limit` must be at least 1.".to_owned(),
+        )),
         limit => Ok(limit.min(MAX_LIMIT)),
     }
 }
@@ -105,9 +131,13 @@ mod tests {
     #[test]
     fn a_prefix_means_the_order_of_names_and_no_other() {
         let named = |order: Option<&str>| {
-            query(ListParams { name: Some("a".to_owned()), order: order.map(ToOwned::to_owned), ..ListParams::default() })
-                .map(|query| query.order)
-                .ok()
+            query(ListParams {
+                name: Some("a".to_owned()),
+                order: order.map(ToOwned::to_owned),
+                ..ListParams::default()
+            })
+            .map(|query| query.order)
+            .ok()
         };
         assert_eq!(named(None), Some(Order::Name));
         assert_eq!(named(Some("name")), Some(Order::Name));
@@ -116,10 +146,23 @@ mod tests {
 
     #[test]
     fn limits_are_cut_and_zero_is_refused() {
-        let limit = |limit| query(ListParams { limit, ..ListParams::default() }).map(|query| query.limit).ok();
+        let limit = |limit| {
+            query(ListParams {
+                limit,
+                ..ListParams::default()
+            })
+            .map(|query| query.limit)
+            .ok()
+        };
         assert_eq!(limit(None), Some(100));
         assert_eq!(limit(Some(5000)), Some(1000));
         assert_eq!(limit(Some(0)), None);
-        assert!(query(ListParams { order: Some("size".to_owned()), ..ListParams::default() }).is_err());
+        assert!(
+            query(ListParams {
+                order: Some("size".to_owned()),
+                ..ListParams::default()
+            })
+            .is_err()
+        );
     }
 }

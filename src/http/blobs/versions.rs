@@ -1,4 +1,5 @@
-//! `GET /blobs/{id}/versions`, which lists a blob's concurrent versions and explains which one won the conflict.
+//! `GET /blobs/{id}/versions`, which lists a blob's concurrent versions and explains which one won
+//! the conflict.
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
@@ -28,19 +29,38 @@ pub(crate) async fn versions(
 ) -> Result<HttpResponse, HttpError> {
     let record = service.blobs.record(blob).await?.unwrap_or_default();
     let winner = record.winner().ok_or(Error::UnknownBlob)?;
-    let named = winner.content.payload().filter(|_| !service.is_foreign_object(blob));
+    let named = winner
+        .content
+        .payload()
+        .filter(|_| !service.is_foreign_object(blob));
     let now = service.now();
-    // The names and addresses of the nodes are not for the readers of a public file or a shared link.
-    let label = |node: NodeId| if may_see_members.is_some() { service.label_of(node) } else { node.to_string() };
+    // The names and addresses of the nodes are not for the readers of a public file or a shared
+    // link.
+    let label = |node: NodeId| {
+        if may_see_members.is_some() {
+            service.label_of(node)
+        } else {
+            node.to_string()
+        }
+    };
     let answer = Versions {
         id: blob.to_string(),
         url: link_of(&base_url_of(&request, &service.settings), blob, named),
         winner: winner.id().to_string(),
         reason: explain(&record, label),
         names: names_in(&record, label),
-        public: !service.settings.is_locked || service.allows(&Principal::Anonymous, Right::Read, Resource::Blob(blob)),
-        acl: named.and_then(|payload| payload.object()?.acl).map(|acl| acl.name().to_owned()),
-        versions: record.versions().iter().map(|version| LiveVersion::new(blob, version, now)).collect(),
+        public: !service.settings.is_locked
+            || service.allows(&Principal::Anonymous, Right::Read, Resource::Blob(blob)),
+        acl: named
+            .and_then(|payload| payload.object()?.acl)
+            .map(|acl| acl.name().to_owned()),
+        versions: record
+            .versions()
+            .iter()
+            .map(|version| LiveVersion::new(blob, version, now))
+            .collect(),
     };
-    Ok(HttpResponse::Ok().insert_header(("Cache-Control", "no-cache")).json(answer))
+    Ok(HttpResponse::Ok()
+        .insert_header(("Cache-Control", "no-cache"))
+        .json(answer))
 }

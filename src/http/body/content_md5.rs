@@ -1,7 +1,7 @@
 //! Verifies a body against its `Content-MD5` (RFC 1864).
 //!
-//! The check is part of the body's stream: a body with another digest ends with an error, like one that was cut off.
-//! So it holds for every route that reads a body.
+//! The check is part of the body's stream: a body with another digest ends with an error, like one
+//! that was cut off. So it holds for every route that reads a body.
 
 use std::io;
 
@@ -32,15 +32,24 @@ pub(crate) fn guard(request: &mut ServiceRequest) -> Result<(), Error> {
 /// The digest in the `Content-MD5` of a request, or of a part of a form.
 pub(crate) fn expected(headers: &HeaderMap) -> Result<Option<[u8; 16]>, Error> {
     let mut values = headers.get_all("content-md5");
-    let Some(value) = values.next() else { return Ok(None) };
-    let digest = STANDARD.decode(value.as_bytes()).ok().and_then(|bytes| bytes.try_into().ok());
+    let Some(value) = values.next() else {
+        return Ok(None);
+    };
+    let digest = STANDARD
+        .decode(value.as_bytes())
+        .ok()
+        .and_then(|bytes| bytes.try_into().ok());
     if digest.is_none() || values.next().is_some() {
-        return Err(Error::Invalid("bad-digest", "Content-MD5 must be sent once, as 16 bytes in base64.".to_owned()));
+        return Err(Error::Invalid(
+            "bad-digest",
+            "Content-MD5 must be sent once, as 16 bytes in base64.".to_owned(),
+        ));
     }
     Ok(digest)
 }
 
-/// Passes on the chunks of a body, and adds an error at the end if they do not have the `expected` digest.
+/// Passes on the chunks of a body, and adds an error at the end if they do not have the `expected`
+/// digest.
 pub(crate) fn verified<E: From<PayloadError>>(
     mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin,
     expected: Option<[u8; 16]>,
@@ -50,7 +59,8 @@ pub(crate) fn verified<E: From<PayloadError>>(
         chunks.poll_next_unpin(context).map(|next| {
             let Some(chunk) = next else {
                 let found: [u8; 16] = hasher.take()?.finalize().into();
-                return (Some(found) != expected).then(|| Err(PayloadError::Io(io::Error::other(Mismatch)).into()));
+                return (Some(found) != expected)
+                    .then(|| Err(PayloadError::Io(io::Error::other(Mismatch)).into()));
             };
             if let (Ok(bytes), Some(hasher)) = (&chunk, &mut hasher) {
                 hasher.update(bytes);

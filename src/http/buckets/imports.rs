@@ -38,13 +38,27 @@ pub(crate) async fn list_imports(
     request: HttpRequest,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let mut buckets = service.buckets_of(&principal, &auth::freshness(&request), ("", "", usize::MAX)).await?;
-    buckets.retain(|bucket| service.allows(&principal, Right::Admin, Resource::Bucket(&bucket.name)));
-    let mut response = ImportsResponse { imports: BTreeMap::new(), buckets: BTreeMap::new() };
+    let mut buckets = service
+        .buckets_of(&principal, &auth::freshness(&request), ("", "", usize::MAX))
+        .await?;
+    buckets
+        .retain(|bucket| service.allows(&principal, Right::Admin, Resource::Bucket(&bucket.name)));
+    let mut response = ImportsResponse {
+        imports: BTreeMap::new(),
+        buckets: BTreeMap::new(),
+    };
     for Bucket { name, config, .. } in buckets {
         let is_served = !config.public.is_empty() || config.site.is_some();
-        response.buckets.insert(name.clone(), ExistingBucket { is_served, ignores_acls: config.ignores_acls });
-        response.imports.extend(config.import.map(|state| (name, state)));
+        response.buckets.insert(
+            name.clone(),
+            ExistingBucket {
+                is_served,
+                ignores_acls: config.ignores_acls,
+            },
+        );
+        response
+            .imports
+            .extend(config.import.map(|state| (name, state)));
     }
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(response))
 }
@@ -72,6 +86,12 @@ pub(crate) async fn compare(
     query: Query<PageQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let page = service.compared_versions(&name, query.after.as_deref().unwrap_or_default(), query.version).await?;
+    let page = service
+        .compared_versions(
+            &name,
+            query.after.as_deref().unwrap_or_default(),
+            query.version,
+        )
+        .await?;
     Ok(HttpResponse::Ok().insert_header(NO_STORE).json(page))
 }

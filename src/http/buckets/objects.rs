@@ -1,5 +1,5 @@
-//! Routes that upload, download and delete the objects in a bucket (`/BUCKET/KEY`). Objects are stored as blobs, so
-//! these routes reuse the blob handlers.
+//! Routes that upload, download and delete the objects in a bucket (`/BUCKET/KEY`). Objects are
+//! stored as blobs, so these routes reuse the blob handlers.
 
 use std::sync::Arc;
 
@@ -26,7 +26,10 @@ pub(crate) const KEYED: &str = "/{bucket}/{key}";
 /// The parts of that path.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
-#[expect(dead_code, reason = "it only describes the path, which `KeyPath` reads")]
+#[expect(
+    dead_code,
+    reason = "it only describes the path, which `KeyPath` reads"
+)]
 struct KeyParams {
     /// The bucket's name. Use `-/buckets/NAME` for a bucket named `blobs`, `gossip` or `minio`. Use
     /// `~OWNER/NAME` for another owner's public bucket.
@@ -46,18 +49,36 @@ fn names_a_key(request: &GuardContext<'_>) -> bool {
         (status = 404, description = "The object does not exist. The body is the bucket's 404.html, if there is one"),
         (status = 503, description = "The nodes that store the content are not responding, or the bucket is strong and too few voting nodes are reachable", content_type = "application/problem+json"),
         (status = 410, description = "The object has been deleted", content_type = "application/problem+json")))]
-#[route("/{bucket}/{key:.*}", method = "GET", method = "HEAD", guard = "names_a_key")]
-pub(crate) async fn read_object(may: MayRead<KeyPath>, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
+#[route(
+    "/{bucket}/{key:.*}",
+    method = "GET",
+    method = "HEAD",
+    guard = "names_a_key"
+)]
+pub(crate) async fn read_object(
+    may: MayRead<KeyPath>,
+    request: HttpRequest,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
     read(may, request, service).await
 }
 
 /// The same for `/BUCKET` without a slash.
 pub(crate) fn read_bucket() -> Route {
-    web::route().guard(guard::Any(guard::Get()).or(guard::Head())).guard(guard::fn_guard(names_a_key)).to(read)
+    web::route()
+        .guard(guard::Any(guard::Get()).or(guard::Head()))
+        .guard(guard::fn_guard(names_a_key))
+        .to(read)
 }
 
-async fn read(May(path): MayRead<KeyPath>, request: HttpRequest, service: Data<Service>) -> Result<HttpResponse, HttpError> {
-    site::answer(&request, &service, &path, ContentPolicy::Sandbox).await.map_err(errors::shared)
+async fn read(
+    May(path): MayRead<KeyPath>,
+    request: HttpRequest,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    site::answer(&request, &service, &path, ContentPolicy::Sandbox)
+        .await
+        .map_err(errors::shared)
 }
 
 /// Handles the CORS preflight request, which allows cross-origin conditional and range requests.
@@ -70,13 +91,15 @@ pub(crate) async fn preflight_object(_may: Anybody) -> HttpResponse {
 
 /// Creates or replaces an object. The bucket is created if it does not exist.
 ///
-/// The headers Cache-Control, Content-Disposition, Content-Encoding, Content-Language and Expires are stored with the
-/// object and returned with downloads.
+/// The headers Cache-Control, Content-Disposition, Content-Encoding, Content-Language and Expires
+/// are stored with the object and returned with downloads.
 ///
-/// The response waits until a second node has the bytes. If no other node would keep them, it has the header
-/// `Durable-Copies: 1`. In a strong bucket, all requests with the same Idempotency-Key and body write at most once.
+/// The response waits until a second node has the bytes. If no other node would keep them, it has
+/// the header `Durable-Copies: 1`. In a strong bucket, all requests with the same Idempotency-Key
+/// and body write at most once.
 ///
-/// With `?share=` and the token of a link that takes uploads, it needs no key, replaces nothing, and returns a file name.
+/// With `?share=` and the token of a link that takes uploads, it needs no key, replaces nothing,
+/// and returns a file name.
 #[utoipa::path(tag = "buckets", params(KeyParams, UploadQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     responses((status = 201, description = "The object was created", body = BlobResponse),
@@ -89,7 +112,15 @@ pub(crate) async fn preflight_object(_may: Anybody) -> HttpResponse {
 #[put("/{bucket}/{key:.*}", guard = "names_a_key")]
 pub(crate) async fn put_object(May(path): MayCreate<KeyPath>, upload: Upload) -> HttpResponse {
     match object(&path, upload.request.headers()) {
-        Ok(object) => upload.store(Target { blob: Some(path.id()), name: None, object: Some(Arc::new(object)) }).await,
+        Ok(object) => {
+            upload
+                .store(Target {
+                    blob: Some(path.id()),
+                    name: None,
+                    object: Some(Arc::new(object)),
+                })
+                .await
+        }
         Err(error) => upload.refuse(error),
     }
 }
@@ -109,20 +140,43 @@ pub(crate) async fn delete_object(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     if path.key.is_empty() {
-        return Err(Error::Invalid("no-key", format!("Missing key. To remove the bucket, use DELETE /-/buckets/{}.", path.bucket)).into());
+        return Err(Error::Invalid(
+            "no-key",
+            format!(
+                "Missing key. To remove the bucket, use DELETE /-/buckets/{}.",
+                path.bucket
+            ),
+        )
+        .into());
     }
     if !service.barriers.is_strong(path.resource())? {
         // The record of a new object may be on its way.
         service.blobs.record(path.id()).await?;
     }
-    let answer = crate::blobs::delete::remove_from(&request, &service, Some(&path.bucket), path.id()).await;
-    answer.map_err(|error| HttpError::from(if matches!(error, Error::UnknownBlob) { Error::UnknownKey } else { error }))
+    let answer =
+        crate::blobs::delete::remove_from(&request, &service, Some(&path.bucket), path.id()).await;
+    answer.map_err(|error| {
+        HttpError::from(if matches!(error, Error::UnknownBlob) {
+            Error::UnknownKey
+        } else {
+            error
+        })
+    })
 }
 
 /// The object that an upload describes.
 pub(crate) fn object(path: &KeyPath, headers: &HeaderMap) -> Result<Object, Error> {
     if is_folder(&path.key) {
-        return Err(Error::Invalid("no-key", "The path refers to a folder. Add a file name to the end of the path.".to_owned()));
+        return Err(Error::Invalid(
+            "no-key",
+            "The path refers to a folder. Add a file name to the end of the path.".to_owned(),
+        ));
     }
-    objects::describe(&path.bucket, &path.key, headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())))
+    objects::describe(
+        &path.bucket,
+        &path.key,
+        headers
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_bytes())),
+    )
 }

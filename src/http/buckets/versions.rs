@@ -57,18 +57,77 @@ pub(crate) async fn list_versions(
     query: Query<VersionsQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let (VersionsQuery { prefix, after, after_version, limit }, freshness) = (&*query, auth::freshness(&request));
-    service.authorize_private(&principal, Right::List, Resource::Listing(service.buckets.owner, &name, prefix))?;
+    let (
+        VersionsQuery {
+            prefix,
+            after,
+            after_version,
+            limit,
+        },
+        freshness,
+    ) = (&*query, auth::freshness(&request));
+    service.authorize_private(
+        &principal,
+        Right::List,
+        Resource::Listing(service.buckets.owner, &name, prefix),
+    )?;
     service.buckets.find(&freshness, &name).await?;
-    let query = KeyQuery { prefix, delimiter: "", after, limit: page_limit(*limit)? };
-    let page = service.buckets.versions(&freshness, &name, query, after_version.as_deref().map(version_id).transpose()?).await?;
-    let describe = |(ListedObject { key, date, size, id, is_marker, .. }, latest)| {
-        let blob = service.buckets.version(&name, &key, id)?.filter(|_| !is_marker).map(|(blob, _)| blob.to_string());
-        Ok(ObjectVersionResponse { id: blob, key, version: id.to_string(), latest, size, created: written(date.time, service.now()) })
+    let query = KeyQuery {
+        prefix,
+        delimiter: "",
+        after,
+        limit: page_limit(*limit)?,
     };
-    let versions = page.versions.into_iter().map(describe).collect::<Result<_, Error>>()?;
-    let (next, next_version) = page.next.map(|(key, id)| (key, id.map(|id| id.to_string()))).unzip();
-    Ok(HttpResponse::Ok().insert_header(NO_STORE).json(ObjectVersionsResponse { versions, next, next_version: next_version.flatten() }))
+    let page = service
+        .buckets
+        .versions(
+            &freshness,
+            &name,
+            query,
+            after_version.as_deref().map(version_id).transpose()?,
+        )
+        .await?;
+    let describe = |(
+        ListedObject {
+            key,
+            date,
+            size,
+            id,
+            is_marker,
+            ..
+        },
+        latest,
+    )| {
+        let blob = service
+            .buckets
+            .version(&name, &key, id)?
+            .filter(|_| !is_marker)
+            .map(|(blob, _)| blob.to_string());
+        Ok(ObjectVersionResponse {
+            id: blob,
+            key,
+            version: id.to_string(),
+            latest,
+            size,
+            created: written(date.time, service.now()),
+        })
+    };
+    let versions = page
+        .versions
+        .into_iter()
+        .map(describe)
+        .collect::<Result<_, Error>>()?;
+    let (next, next_version) = page
+        .next
+        .map(|(key, id)| (key, id.map(|id| id.to_string())))
+        .unzip();
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .json(ObjectVersionsResponse {
+            versions,
+            next,
+            next_version: next_version.flatten(),
+        }))
 }
 
 /// Makes an earlier version of an object the current one again. All versions stay.
@@ -86,14 +145,30 @@ pub(crate) async fn restore_version(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     if query.key.is_empty() || query.key.contains('\0') {
-        return Err(Error::Invalid("bad-query", "`key` cannot be empty, or contain a zero byte.".to_owned()).into());
+        return Err(Error::Invalid(
+            "bad-query",
+            "`key` cannot be empty, or contain a zero byte.".to_owned(),
+        )
+        .into());
     }
-    service.restore_version(&auth::principal(&request), &name, &query.key, version_id(&query.version)?).await?;
+    service
+        .restore_version(
+            &auth::principal(&request),
+            &name,
+            &query.key,
+            version_id(&query.version)?,
+        )
+        .await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
 fn version_id(text: &str) -> Result<ObjectVersionId, Error> {
-    text.parse().map_err(|_| Error::Invalid("bad-query", "This is not the id of a version. Take it from the list of versions.".to_owned()))
+    text.parse().map_err(|_| {
+        Error::Invalid(
+            "bad-query",
+            "This is not the id of a version. Take it from the list of versions.".to_owned(),
+        )
+    })
 }
 
 /// What to restore.
@@ -116,8 +191,8 @@ pub(crate) struct RestoreQuery {
 
 /// Gives objects the content that they had at an earlier time, in a bucket that keeps versions.
 ///
-/// Objects that did not exist then are deleted, and all versions stay. One request handles a few thousand versions.
-/// It needs the read, write and delete rights on the prefix.
+/// Objects that did not exist then are deleted, and all versions stay. One request handles a few
+/// thousand versions. It needs the read, write and delete rights on the prefix.
 #[utoipa::path(tag = "buckets",
     params(("bucket" = String, Path, description = "The bucket's name"), RestoreQuery),
     responses((status = 200, description = "One step is done", body = RestoreResponse),
@@ -129,11 +204,33 @@ pub(crate) async fn restore_folder(
     query: Query<RestoreQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let bad = || Error::Invalid("bad-query", "`at` must be a time in the past, such as 2026-12-24T17:00:00Z.".to_owned());
-    let at = parse_rfc3339(&query.at).filter(|at| *at <= service.now()).ok_or_else(bad)?;
-    let Reverted { restored, deleted, next } =
-        service.revert(&auth::principal(&request), &name, (&query.prefix, &query.after), at, query.dry_run).await?;
-    Ok(HttpResponse::Ok().json(RestoreResponse { restored, deleted, next }))
+    let bad = || {
+        Error::Invalid(
+            "bad-query",
+            "`at` must be a time in the past, such as 2026-12-24T17:00:00Z.".to_owned(),
+        )
+    };
+    let at = parse_rfc3339(&query.at)
+        .filter(|at| *at <= service.now())
+        .ok_or_else(bad)?;
+    let Reverted {
+        restored,
+        deleted,
+        next,
+    } = service
+        .revert(
+            &auth::principal(&request),
+            &name,
+            (&query.prefix, &query.after),
+            at,
+            query.dry_run,
+        )
+        .await?;
+    Ok(HttpResponse::Ok().json(RestoreResponse {
+        restored,
+        deleted,
+        next,
+    }))
 }
 
 /// Applies the setting `keep_versions`: versioning, and the lifecycle rule that goes with it.
@@ -144,7 +241,10 @@ pub(super) fn keep(config: &mut BucketConfig, text: &str) -> Result<(), Error> {
     }
     let days = days_in(text).map(Into::into);
     if days.is_none() && text != "forever" {
-        return Err(Error::Invalid("bad-settings", "keep_versions must be a number of days such as 30d, forever, or off.".to_owned()));
+        return Err(Error::Invalid(
+            "bad-settings",
+            "keep_versions must be a number of days such as 30d, forever, or off.".to_owned(),
+        ));
     }
     config.lifecycle.keep_versions(days);
     config.versioning = Some(Versioning::Enabled);
@@ -165,11 +265,17 @@ pub(super) fn max_retention(text: &str) -> Result<Option<u16>, Error> {
     match days_in(text) {
         Some(days) => Ok(Some(days)),
         None if text == "none" => Ok(None),
-        None => Err(Error::Invalid("bad-settings", "max_retention must be a number of days such as 90d, or none.".to_owned())),
+        None => Err(Error::Invalid(
+            "bad-settings",
+            "max_retention must be a number of days such as 90d, or none.".to_owned(),
+        )),
     }
 }
 
 /// Parses a period such as `30d`, of at most a hundred years.
 fn days_in(text: &str) -> Option<u16> {
-    text.strip_suffix('d')?.parse().ok().filter(|days| (1..=36_500).contains(days))
+    text.strip_suffix('d')?
+        .parse()
+        .ok()
+        .filter(|days| (1..=36_500).contains(days))
 }

@@ -1,11 +1,14 @@
-//! `GET /-/messages/stream`, which sends a server-sent event for each message that this node delivers.
+//! `GET /-/messages/stream`, which sends a server-sent event for each message that this node
+//! delivers.
 //!
-//! 1. No message is skipped or repeated. An event's id is the message's cursor (its position in this node's delivery
-//!    order). A client that reconnects with `Last-Event-ID` continues after that position.
-//! 2. Messages are read from the store only as fast as the client consumes them, a few at a time. A client that
-//!    consumes nothing for ten seconds is disconnected. It first receives an event with the reason and the cursor from
-//!    which to continue ([`gossip_cdn_server::events`]). If the client does not read that event either, its connection
-//!    times out like that of any stalled client ([`crate::on_connect`]).
+//! 1. No message is skipped or repeated. An event's id is the message's cursor (its position in
+//!    this node's delivery order). A client that reconnects with `Last-Event-ID` continues after
+//!    that position.
+//! 2. Messages are read from the store only as fast as the client consumes them, a few at a time. A
+//!    client that consumes nothing for ten seconds is disconnected. It first receives an event with
+//!    the reason and the cursor from which to continue ([`gossip_cdn_server::events`]). If the
+//!    client does not read that event either, its connection times out like that of any stalled
+//!    client ([`crate::on_connect`]).
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get};
@@ -23,8 +26,8 @@ use crate::errors::HttpError;
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct Start {
-    /// The cursor after which the stream starts, or `0` for all messages. By default, only new messages are sent. The
-    /// `Last-Event-ID` header overrides this parameter.
+    /// The cursor after which the stream starts, or `0` for all messages. By default, only new
+    /// messages are sent. The `Last-Event-ID` header overrides this parameter.
     after: Option<String>,
 }
 
@@ -43,9 +46,16 @@ pub(crate) async fn follow(
     service: Data<Service>,
     state: Data<State>,
 ) -> Result<HttpResponse, HttpError> {
-    let seen = request.headers().get("last-event-id").and_then(|value| value.to_str().ok());
-    let follower = service.follow_messages(seen.or(start.after.as_deref())).await?;
-    Ok(state.streams.open(Watched::new(MessageEvents(follower), &request, &service)?))
+    let seen = request
+        .headers()
+        .get("last-event-id")
+        .and_then(|value| value.to_str().ok());
+    let follower = service
+        .follow_messages(seen.or(start.after.as_deref()))
+        .await?;
+    Ok(state
+        .streams
+        .open(Watched::new(MessageEvents(follower), &request, &service)?))
 }
 
 /// An event for each message.
@@ -53,8 +63,14 @@ struct MessageEvents(Follower);
 
 impl Source for MessageEvents {
     async fn next(&mut self) -> Next {
-        let Some(message) = self.0.next_message().await else { return Next::Over };
+        let Some(message) = self.0.next_message().await else {
+            return Next::Over;
+        };
         let data = serde_json::to_string(&message).unwrap_or_default();
-        Next::Event(Event { id: message.cursor, name: "message", data })
+        Next::Event(Event {
+            id: message.cursor,
+            name: "message",
+            data,
+        })
     }
 }

@@ -1,7 +1,8 @@
-//! Content negotiation: chooses the format of an upload response from the `Accept` header (RFC 9110 section 12.5.1).
+//! Content negotiation: chooses the format of an upload response from the `Accept` header (RFC 9110
+//! section 12.5.1).
 //!
-//! A client that states no preference, such as curl, gets the blob's URL as plain text. Programs can request
-//! `application/json`, and browsers that submit a form get `text/html`.
+//! A client that states no preference, such as curl, gets the blob's URL as plain text. Programs
+//! can request `application/json`, and browsers that submit a form get `text/html`.
 
 use actix_web::http::header::{self, HeaderMap};
 
@@ -19,16 +20,26 @@ pub(crate) enum Form {
 /// The form that the client names and prefers; the link if it names none.
 pub(crate) fn form(headers: &HeaderMap) -> Form {
     let mut best = (0, Form::Link);
-    let named = headers.get_all(header::ACCEPT).filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
+    let named = headers
+        .get_all(header::ACCEPT)
+        .filter_map(|line| line.to_str().ok())
+        .flat_map(|line| line.split(','));
     for element in named {
         let mut parts = element.split(';').map(str::trim);
-        let form = match parts.next().unwrap_or_default().to_ascii_lowercase().as_str() {
+        let form = match parts
+            .next()
+            .unwrap_or_default()
+            .to_ascii_lowercase()
+            .as_str()
+        {
             "application/json" => Form::Json,
             "text/html" => Form::Html,
             "text/plain" => Form::Link,
             _ => continue,
         };
-        let quality = parts.find_map(|part| part.strip_prefix("q=").or_else(|| part.strip_prefix("Q="))).map_or(1000, thousandths);
+        let quality = parts
+            .find_map(|part| part.strip_prefix("q=").or_else(|| part.strip_prefix("Q=")))
+            .map_or(1000, thousandths);
         if quality > 0 {
             best = best.max((quality, form));
         }
@@ -71,11 +82,25 @@ mod tests {
     fn programs_get_json_and_browsers_a_page() {
         assert_eq!(chosen("application/json"), Form::Json);
         assert_eq!(chosen("application/json, text/plain, */*"), Form::Json);
-        assert_eq!(chosen("application/json;q=0.5, */*"), Form::Json, "named is named");
-        assert_eq!(chosen("text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"), Form::Html);
+        assert_eq!(
+            chosen("application/json;q=0.5, */*"),
+            Form::Json,
+            "named is named"
+        );
+        assert_eq!(
+            chosen("text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"),
+            Form::Html
+        );
         assert_eq!(chosen("text/html, application/json"), Form::Json);
-        assert_eq!(chosen("text/html;q=0.9, application/json;q=0.8"), Form::Html);
-        assert_eq!(chosen("application/json;q=0"), Form::Link, "refused is not named");
+        assert_eq!(
+            chosen("text/html;q=0.9, application/json;q=0.8"),
+            Form::Html
+        );
+        assert_eq!(
+            chosen("application/json;q=0"),
+            Form::Link,
+            "refused is not named"
+        );
         assert_eq!(chosen("Application/JSON; Q=1.0"), Form::Json);
     }
 }

@@ -1,7 +1,8 @@
-//! Builds the `multipart/byteranges` response to a request for several byte ranges (RFC 9110 section 14.6).
+//! Builds the `multipart/byteranges` response to a request for several byte ranges (RFC 9110
+//! section 14.6).
 //!
-//! The multipart boundary is derived from the content's hash, so it is infeasible to craft a file that contains its own
-//! boundary.
+//! The multipart boundary is derived from the content's hash, so it is infeasible to craft a file
+//! that contains its own boundary.
 
 use std::io;
 use std::ops::Range;
@@ -24,11 +25,22 @@ impl Framing {
         let boundary: String = payload.hash.to_string().chars().take(32).collect();
         let head = |part: &Range<u64>| {
             let (first, last) = (part.start, part.end.saturating_sub(1));
-            format!("\r\n--{boundary}\r\nContent-Type: {media_type}\r\nContent-Range: bytes {first}-{last}/{}\r\n\r\n", payload.size)
+            format!(
+                "\r\n--{boundary}\r\nContent-Type: {media_type}\r\nContent-Range: bytes \
+                 {first}-{last}/{}\r\n\r\n",
+                payload.size
+            )
         };
-        let parts = parts.into_iter().map(|part| (Bytes::from(head(&part)), part)).collect();
+        let parts = parts
+            .into_iter()
+            .map(|part| (Bytes::from(head(&part)), part))
+            .collect();
         let end = Bytes::from(format!("\r\n--{boundary}--\r\n"));
-        Self { boundary, parts, end }
+        Self {
+            boundary,
+            parts,
+            end,
+        }
     }
 
     /// The answer's media type.
@@ -38,17 +50,25 @@ impl Framing {
 
     /// The answer's length in bytes.
     pub(crate) fn length(&self) -> u64 {
-        let parts = self.parts.iter().map(|(head, part)| head.len() as u64 + (part.end - part.start));
+        let parts = self
+            .parts
+            .iter()
+            .map(|(head, part)| head.len() as u64 + (part.end - part.start));
         parts.sum::<u64>() + self.end.len() as u64
     }
 
     /// The answer's body. `open` streams one part, and is called once the parts before it are sent.
-    pub(crate) fn body<S>(self, open: impl Fn(Range<u64>) -> S + 'static) -> impl Stream<Item = io::Result<Bytes>>
+    pub(crate) fn body<S>(
+        self,
+        open: impl Fn(Range<u64>) -> S + 'static,
+    ) -> impl Stream<Item = io::Result<Bytes>>
     where
         S: Stream<Item = io::Result<Bytes>>,
     {
         let once = |bytes| stream::iter([Ok(bytes)]);
-        stream::iter(self.parts).flat_map(move |(head, part)| once(head).chain(open(part))).chain(once(self.end))
+        stream::iter(self.parts)
+            .flat_map(move |(head, part)| once(head).chain(open(part)))
+            .chain(once(self.end))
     }
 }
 
@@ -80,7 +100,19 @@ mod tests {
         let body: Vec<Bytes> = framing.body(slice).try_collect().await.unwrap();
         let text = String::from_utf8(body.concat()).unwrap();
         assert_eq!(text.len() as u64, length);
-        let part = |range, body| format!("\r\n--{boundary}\r\nContent-Type: text/plain\r\nContent-Range: bytes {range}/10\r\n\r\n{body}");
-        assert_eq!(text, format!("{}{}\r\n--{boundary}--\r\n", part("0-1", "01"), part("9-9", "9")));
+        let part = |range, body| {
+            format!(
+                "\r\n--{boundary}\r\nContent-Type: text/plain\r\nContent-Range: bytes \
+                 {range}/10\r\n\r\n{body}"
+            )
+        };
+        assert_eq!(
+            text,
+            format!(
+                "{}{}\r\n--{boundary}--\r\n",
+                part("0-1", "01"),
+                part("9-9", "9")
+            )
+        );
     }
 }

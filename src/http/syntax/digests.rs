@@ -1,6 +1,7 @@
 //! Parses and formats the checksum headers `Content-Digest` and `Repr-Digest` (RFC 9530).
 //!
-//! For an upload, both headers are checked against the request body. Algorithms other than `sha-256` are ignored.
+//! For an upload, both headers are checked against the request body. Algorithms other than
+//! `sha-256` are ignored.
 
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use base64::Engine as _;
@@ -33,12 +34,17 @@ impl Expected {
 /// Reads both fields.
 pub(crate) fn expected(headers: &HeaderMap) -> Result<Expected, MalformedDigest> {
     let mut digests = Vec::new();
-    for (name, shown) in [(CONTENT_DIGEST, "Content-Digest"), (REPR_DIGEST, "Repr-Digest")] {
+    for (name, shown) in [
+        (CONTENT_DIGEST, "Content-Digest"),
+        (REPR_DIGEST, "Repr-Digest"),
+    ] {
         let mut last = None;
         for line in headers.get_all(&name) {
             let line = line.to_str().map_err(|_| MalformedDigest(shown))?;
             // If a key comes twice, the last value counts (RFC 9651 section 3.2).
-            last = sha256_of(line).map_err(|()| MalformedDigest(shown))?.or(last);
+            last = sha256_of(line)
+                .map_err(|()| MalformedDigest(shown))?
+                .or(last);
         }
         digests.extend(last);
     }
@@ -54,7 +60,10 @@ fn sha256_of(line: &str) -> Result<Option<Sha256Digest>, ()> {
             continue;
         }
         let item = value.split(';').next().unwrap_or_default().trim();
-        let encoded = item.strip_prefix(':').and_then(|item| item.strip_suffix(':')).ok_or(())?;
+        let encoded = item
+            .strip_prefix(':')
+            .and_then(|item| item.strip_suffix(':'))
+            .ok_or(())?;
         let bytes = STANDARD.decode(encoded).map_err(|_| ())?;
         found = Some(Sha256Digest(bytes.try_into().map_err(|_| ())?));
     }
@@ -63,13 +72,15 @@ fn sha256_of(line: &str) -> Result<Option<Sha256Digest>, ()> {
 
 /// The value of `Repr-Digest` for a payload.
 pub(crate) fn value(digest: &Sha256Digest) -> HeaderValue {
-    HeaderValue::try_from(format!("sha-256=:{}:", STANDARD.encode(digest.0))).unwrap_or(HeaderValue::from_static(""))
+    HeaderValue::try_from(format!("sha-256=:{}:", STANDARD.encode(digest.0)))
+        .unwrap_or(HeaderValue::from_static(""))
 }
 
-/// The value of `Digest` for a payload: the predecessor of `Repr-Digest` (RFC 3230). aria2 asks for it and verifies the
-/// payload with it.
+/// The value of `Digest` for a payload: the predecessor of `Repr-Digest` (RFC 3230). aria2 asks for
+/// it and verifies the payload with it.
 pub(crate) fn older(digest: &Sha256Digest) -> HeaderValue {
-    HeaderValue::try_from(format!("SHA-256={}", STANDARD.encode(digest.0))).unwrap_or(HeaderValue::from_static(""))
+    HeaderValue::try_from(format!("SHA-256={}", STANDARD.encode(digest.0)))
+        .unwrap_or(HeaderValue::from_static(""))
 }
 
 #[cfg(test)]
@@ -89,18 +100,38 @@ mod tests {
         let digest = Sha256Digest([7; 32]);
         let sent = value(&digest);
         let sent = sent.to_str().unwrap();
-        assert!(sent.starts_with("sha-256=:Bw") && sent.ends_with("=:"), "{sent}");
+        assert!(
+            sent.starts_with("sha-256=:Bw") && sent.ends_with("=:"),
+            "{sent}"
+        );
         assert_eq!(read(&[sent]), Ok(Expected(vec![digest])));
-        assert_eq!(read(&[&format!("sha-512=:AAAA:, {sent};q=1")]), Ok(Expected(vec![digest])));
+        assert_eq!(
+            read(&[&format!("sha-512=:AAAA:, {sent};q=1")]),
+            Ok(Expected(vec![digest]))
+        );
         assert_eq!(read(&["md5=:AAAA:", sent]), Ok(Expected(vec![digest])));
     }
 
     #[test]
     fn unknown_algorithms_are_ignored_and_a_malformed_one_is_refused() {
         assert_eq!(read(&[]), Ok(Expected::default()));
-        assert_eq!(read(&["sha-512=:AAAA:, unixsum=3, crc32c"]), Ok(Expected::default()));
-        for malformed in ["sha-256", "sha-256=abc", "sha-256=:AAAA:", "sha-256=:!:", "sha-256=\"x\"", "sha-256=::"] {
-            assert_eq!(read(&[malformed]), Err(MalformedDigest("Content-Digest")), "{malformed}");
+        assert_eq!(
+            read(&["sha-512=:AAAA:, unixsum=3, crc32c"]),
+            Ok(Expected::default())
+        );
+        for malformed in [
+            "sha-256",
+            "sha-256=abc",
+            "sha-256=:AAAA:",
+            "sha-256=:!:",
+            "sha-256=\"x\"",
+            "sha-256=::",
+        ] {
+            assert_eq!(
+                read(&[malformed]),
+                Err(MalformedDigest("Content-Digest")),
+                "{malformed}"
+            );
         }
     }
 

@@ -1,16 +1,21 @@
-//! Decides when nodes that share a secret and a list of peers found a network. No node leads, and none is special.
+//! Decides when nodes that share a secret and a list of peers found a network. No node leads, and
+//! none is special.
 //!
-//! A node without a network is a [`Newcomer`]. It asks all listed peers in rounds, and answers them with its own state.
-//! From a round that all of them have answered it computes a [`Plan`], which depends only on who has answered.
+//! A node without a network is a [`Newcomer`]. It asks all listed peers in rounds, and answers them
+//! with its own state. From a round that all of them have answered it computes a [`Plan`], which
+//! depends only on who has answered.
 //!
 //! 1. A newcomer that finds a member joins that member's network, and founds nothing.
-//! 2. It stores a plan if a peer has stored it, or if all peers, itself included, have proposed it in one round. It
-//!    changes its proposal only between its rounds, and never replaces a plan that it has stored.
-//! 3. It starts when all peers have stored its plan. So every listed disk would have to be lost for a second founding.
+//! 2. It stores a plan if a peer has stored it, or if all peers, itself included, have proposed it
+//!    in one round. It changes its proposal only between its rounds, and never replaces a plan that
+//!    it has stored.
+//! 3. It starts when all peers have stored its plan. So every listed disk would have to be lost for
+//!    a second founding.
 //! 4. A newcomer that is not in its own list, or is the only node there, takes part in no founding.
 //!
-//! Two nodes that are in each other's lists cannot store different plans by agreement. Each would have read the other's
-//! proposal in its last round, at a time before the other's last round began. So each round would have begun first.
+//! Two nodes that are in each other's lists cannot store different plans by agreement. Each would
+//! have read the other's proposal in its last round, at a time before the other's last round began.
+//! So each round would have begun first.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +33,8 @@ const FIRST_VOTERS: usize = 3;
 pub struct Plan {
     /// The id of the network.
     pub network: NetworkId,
-    /// The nodes that vote from the beginning; none if the node that has this plan is not among the founders.
+    /// The nodes that vote from the beginning; none if the node that has this plan is not among the
+    /// founders.
     pub voters: Vec<NodeId>,
 }
 
@@ -89,9 +95,13 @@ impl Newcomer {
     pub fn on_round(&mut self, round: &Round) -> Step {
         if let Some(&network) = round.networks.iter().min() {
             let own = self.stored.clone().filter(|plan| plan.network == network);
-            return Step::Start(own.unwrap_or(Plan { network, voters: Vec::new() }));
+            return Step::Start(own.unwrap_or(Plan {
+                network,
+                voters: Vec::new(),
+            }));
         }
-        let peers: BTreeMap<NodeId, &Self> = round.newcomers.iter().map(|peer| (peer.id, peer)).collect();
+        let peers: BTreeMap<NodeId, &Self> =
+            round.newcomers.iter().map(|peer| (peer.id, peer)).collect();
         if !round.is_complete && !is_planted(Bug::FoundedWithoutAll) {
             return Step::Wait(Obstacle::Silent);
         }
@@ -102,15 +112,21 @@ impl Newcomer {
             return Step::Wait(Obstacle::Alone);
         }
         if let Some(plan) = &self.stored {
-            let is_everywhere = peers.values().all(|peer| peer.stored == self.stored) || is_planted(Bug::StartedBeforeStored);
-            return if is_everywhere { Step::Start(plan.clone()) } else { Step::Wait(Obstacle::Founding) };
+            let is_everywhere = peers.values().all(|peer| peer.stored == self.stored)
+                || is_planted(Bug::StartedBeforeStored);
+            return if is_everywhere {
+                Step::Start(plan.clone())
+            } else {
+                Step::Wait(Obstacle::Founding)
+            };
         }
         if let Some(plan) = peers.values().filter_map(|peer| peer.stored.as_ref()).min() {
             return Step::Store(plan.clone());
         }
         let plan = Plan::of(&peers);
         let before = self.proposal.replace(plan.clone());
-        let is_agreed = before == self.proposal && peers.values().all(|peer| peer.proposal == self.proposal);
+        let is_agreed =
+            before == self.proposal && peers.values().all(|peer| peer.proposal == self.proposal);
         if is_agreed || is_planted(Bug::FoundedWithoutAgreement) {
             Step::Store(plan)
         } else if before == self.proposal {
@@ -122,9 +138,11 @@ impl Newcomer {
 }
 
 impl Plan {
-    /// The founding of these nodes, of which there is at least one. Their ids are random, so the network's id is too.
+    /// The founding of these nodes, of which there is at least one. Their ids are random, so the
+    /// network's id is too.
     fn of(peers: &BTreeMap<NodeId, &Newcomer>) -> Self {
-        let mut hasher = blake3::Hasher::new_derive_key("gossip-cdn 2026 these nodes found a network");
+        let mut hasher =
+            blake3::Hasher::new_derive_key("gossip-cdn 2026 these nodes found a network");
         for id in peers.keys() {
             hasher.update(id.0.as_bytes());
         }
@@ -134,7 +152,10 @@ impl Plan {
         let network = NetworkId::new(times[times.len() / 2].0, hasher.finalize().into());
         let willing = || peers.values().filter(|peer| peer.max_voters > 0);
         let voters = match willing().map(|peer| peer.max_voters).min() {
-            Some(most) => willing().take(most.min(FIRST_VOTERS)).map(|peer| peer.id).collect(),
+            Some(most) => willing()
+                .take(most.min(FIRST_VOTERS))
+                .map(|peer| peer.id)
+                .collect(),
             // Somebody must vote.
             None => peers.keys().take(1).copied().collect(),
         };
@@ -161,7 +182,11 @@ mod tests {
     /// The plan with which the first of these nodes starts, if all of them list each other.
     fn founded(mut nodes: Vec<Newcomer>) -> Plan {
         for turn in (0..nodes.len()).cycle().take(100) {
-            let round = Round { newcomers: nodes.clone(), networks: vec![], is_complete: true };
+            let round = Round {
+                newcomers: nodes.clone(),
+                networks: vec![],
+                is_complete: true,
+            };
             match nodes[turn].on_round(&round) {
                 Step::Wait(_) => {}
                 Step::Store(plan) => nodes[turn].stored = Some(plan),
@@ -173,8 +198,18 @@ mod tests {
 
     #[test]
     fn up_to_three_of_the_nodes_that_want_a_vote_are_the_first_voters() {
-        for (max_voters, expected) in [(&[7, 7][..], 2), (&[7; 5], 3), (&[7, 1, 7], 1), (&[0, 7, 7], 2), (&[0, 0], 1)] {
-            assert_eq!(founded(newcomers(max_voters)).voters.len(), expected, "{max_voters:?}");
+        for (max_voters, expected) in [
+            (&[7, 7][..], 2),
+            (&[7; 5], 3),
+            (&[7, 1, 7], 1),
+            (&[0, 7, 7], 2),
+            (&[0, 0], 1),
+        ] {
+            assert_eq!(
+                founded(newcomers(max_voters)).voters.len(),
+                expected,
+                "{max_voters:?}"
+            );
         }
         assert_eq!(founded(newcomers(&[0, 7, 0])).voters, [node(1)]);
     }
@@ -189,8 +224,15 @@ mod tests {
     #[test]
     fn a_node_that_is_alone_in_its_list_or_missing_from_it_says_so() {
         let mut nodes = newcomers(&[7; 3]);
-        for (listed, obstacle) in [(vec![0, 0], Obstacle::Alone), (vec![1, 2], Obstacle::NotListed)] {
-            let round = Round { newcomers: listed.into_iter().map(|at| nodes[at].clone()).collect(), networks: vec![], is_complete: true };
+        for (listed, obstacle) in [
+            (vec![0, 0], Obstacle::Alone),
+            (vec![1, 2], Obstacle::NotListed),
+        ] {
+            let round = Round {
+                newcomers: listed.into_iter().map(|at| nodes[at].clone()).collect(),
+                networks: vec![],
+                is_complete: true,
+            };
             assert_eq!(nodes[0].on_round(&round), Step::Wait(obstacle));
         }
     }

@@ -1,6 +1,7 @@
 //! Invitations, and their encoding as text that a user can copy.
 //!
-//! An invitation admits either more nodes of an existing owner, or a new owner (a guest). The format has these parts:
+//! An invitation admits either more nodes of an existing owner, or a new owner (a guest). The
+//! format has these parts:
 //!
 //! - The *charter* is the certificate for a guest's key.
 //! - The *terms* are the invitation's expiry time and number of uses, with a signature.
@@ -50,7 +51,8 @@ pub struct Invitation {
     pub(super) invited: Box<Invited>,
 }
 
-/// A member that an invitation names. The new node takes it for a member although its own invitation ended long ago.
+/// A member that an invitation names. The new node takes it for a member although its own
+/// invitation ended long ago.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entrance {
     /// Its base URL.
@@ -62,7 +64,10 @@ pub struct Entrance {
 impl Entrance {
     /// That node at that base URL.
     pub fn new(node: NodeId, address: String) -> Self {
-        Self { address, node: node.0.as_u64_pair().0 }
+        Self {
+            address,
+            node: node.0.as_u64_pair().0,
+        }
     }
 
     /// Whether it names that node.
@@ -83,14 +88,18 @@ pub(super) enum Invited {
 
 /// A text that is no invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the invitation is invalid or incomplete: copy the whole line that `gossip-cdn invite` prints")]
+#[error(
+    "the invitation is invalid or incomplete: copy the whole line that `gossip-cdn invite` prints"
+)]
 pub struct InvitationError;
 
 impl Invitation {
     /// The owner of the nodes that come with it.
     pub fn owner(&self) -> OwnerId {
         match &*self.invited {
-            Invited::Node(charter, _) => charter.as_ref().map_or(OwnerId::FOUNDER, |charter| charter.guest.id),
+            Invited::Node(charter, _) => charter
+                .as_ref()
+                .map_or(OwnerId::FOUNDER, |charter| charter.guest.id),
             Invited::Guest(guest, _) => guest.id,
         }
     }
@@ -107,12 +116,28 @@ impl Invitation {
 impl fmt::Display for Invitation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let invited = match &*self.invited {
-            Invited::Node(charter, terms) => [vec![0], charter_bytes(charter.as_ref()), terms_bytes(terms)].concat(),
-            Invited::Guest(guest, terms) => [vec![1], guest_bytes(guest), terms_bytes(terms)].concat(),
+            Invited::Node(charter, terms) => {
+                [vec![0], charter_bytes(charter.as_ref()), terms_bytes(terms)].concat()
+            }
+            Invited::Guest(guest, terms) => {
+                [vec![1], guest_bytes(guest), terms_bytes(terms)].concat()
+            }
         };
-        let mut bytes = [&network_bytes(self.network)[..], &self.secret.to_bytes(), &invited].concat();
+        let mut bytes = [
+            &network_bytes(self.network)[..],
+            &self.secret.to_bytes(),
+            &invited,
+        ]
+        .concat();
         for Entrance { address, node } in &self.entrances {
-            bytes.extend([&node.to_be_bytes()[..], address.trim_start_matches("http://").as_bytes(), b"\n"].concat());
+            bytes.extend(
+                [
+                    &node.to_be_bytes()[..],
+                    address.trim_start_matches("http://").as_bytes(),
+                    b"\n",
+                ]
+                .concat(),
+            );
         }
         bytes.extend(checksum(&bytes));
         write!(f, "{FORMAT}{}", URL_SAFE_NO_PAD.encode(bytes))
@@ -123,9 +148,17 @@ impl FromStr for Invitation {
     type Err = InvitationError;
 
     fn from_str(text: &str) -> Result<Self, InvitationError> {
-        let bytes = text.trim().strip_prefix(FORMAT).and_then(|text| URL_SAFE_NO_PAD.decode(text).ok()).ok_or(InvitationError)?;
-        let whole = bytes.split_last_chunk().filter(|(bytes, sum)| checksum(bytes) == **sum);
-        whole.and_then(|(bytes, _)| Unread(bytes).invitation()).ok_or(InvitationError)
+        let bytes = text
+            .trim()
+            .strip_prefix(FORMAT)
+            .and_then(|text| URL_SAFE_NO_PAD.decode(text).ok())
+            .ok_or(InvitationError)?;
+        let whole = bytes
+            .split_last_chunk()
+            .filter(|(bytes, sum)| checksum(bytes) == **sum);
+        whole
+            .and_then(|(bytes, _)| Unread(bytes).invitation())
+            .ok_or(InvitationError)
     }
 }
 
@@ -139,20 +172,47 @@ pub(super) fn network_bytes(network: Network) -> Vec<u8> {
 }
 
 fn terms_bytes(terms: &Terms) -> Vec<u8> {
-    [&terms.until.0.to_be_bytes()[..], &terms.uses.to_be_bytes(), &terms.signature.0].concat()
+    [
+        &terms.until.0.to_be_bytes()[..],
+        &terms.uses.to_be_bytes(),
+        &terms.signature.0,
+    ]
+    .concat()
 }
 
 pub(super) fn guest_bytes(guest: &Guest) -> Vec<u8> {
     let length = u8::try_from(guest.name.len()).unwrap_or(u8::MAX);
-    [&guest.id.0.to_be_bytes()[..], &[u8::from(guest.votes), length], guest.name.as_bytes()].concat()
+    [
+        &guest.id.0.to_be_bytes()[..],
+        &[u8::from(guest.votes), length],
+        guest.name.as_bytes(),
+    ]
+    .concat()
 }
 
 pub(super) fn charter_bytes(charter: Option<&Charter>) -> Vec<u8> {
-    let Some(Charter { guest, key, terms, accepted }) = charter else { return vec![0] };
-    [&[1][..], &terms.key.0, &terms_bytes(terms), &guest_bytes(guest), &key.0, &accepted.0].concat()
+    let Some(Charter {
+        guest,
+        key,
+        terms,
+        accepted,
+    }) = charter
+    else {
+        return vec![0];
+    };
+    [
+        &[1][..],
+        &terms.key.0,
+        &terms_bytes(terms),
+        &guest_bytes(guest),
+        &key.0,
+        &accepted.0,
+    ]
+    .concat()
 }
 
-/// The bytes of an invitation that are still to be read. Each method returns `None` if they end early.
+/// The bytes of an invitation that are still to be read. Each method returns `None` if they end
+/// early.
 pub(super) struct Unread<'a>(pub(super) &'a [u8]);
 
 impl Unread<'_> {
@@ -164,19 +224,35 @@ impl Unread<'_> {
             _ => return None,
         });
         let entrances: Vec<Entrance> = std::iter::from_fn(|| self.entrance()).collect();
-        (1..=MAX_ENTRANCES).contains(&entrances.len()).then_some(Invitation { network, entrances, secret, invited })
+        (1..=MAX_ENTRANCES)
+            .contains(&entrances.len())
+            .then_some(Invitation {
+                network,
+                entrances,
+                secret,
+                invited,
+            })
     }
 
     fn entrance(&mut self) -> Option<Entrance> {
         let node = u64::from_be_bytes(self.array()?);
         let end = self.0.iter().position(|byte| *byte == b'\n')?;
-        let text = std::str::from_utf8(self.0.split_off(..=end)?).ok()?.trim_end();
-        let address = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
+        let text = std::str::from_utf8(self.0.split_off(..=end)?)
+            .ok()?
+            .trim_end();
+        let address = if text.contains("://") {
+            text.to_owned()
+        } else {
+            format!("http://{text}")
+        };
         is_base_url(&address).then_some(Entrance { address, node })
     }
 
     pub(super) fn network(&mut self) -> Option<Network> {
-        Some(Network { id: NetworkId(uuid::Uuid::from_bytes(self.array()?)), key: PublicKey(self.array()?) })
+        Some(Network {
+            id: NetworkId(uuid::Uuid::from_bytes(self.array()?)),
+            key: PublicKey(self.array()?),
+        })
     }
 
     pub(super) fn charter(&mut self) -> Option<Option<Charter>> {
@@ -185,18 +261,37 @@ impl Unread<'_> {
         }
         let invitation = PublicKey(self.array()?);
         let (terms, guest) = (self.terms(invitation)?, self.guest()?);
-        Some(Some(Charter { terms, guest, key: PublicKey(self.array()?), accepted: Signature(self.array()?) }))
+        Some(Some(Charter {
+            terms,
+            guest,
+            key: PublicKey(self.array()?),
+            accepted: Signature(self.array()?),
+        }))
     }
 
     fn terms(&mut self, key: PublicKey) -> Option<Terms> {
-        let (until, uses) = (WallTime(u64::from_be_bytes(self.array()?)), u32::from_be_bytes(self.array()?));
-        Some(Terms { key, until, uses, signature: Signature(self.array()?) })
+        let (until, uses) = (
+            WallTime(u64::from_be_bytes(self.array()?)),
+            u32::from_be_bytes(self.array()?),
+        );
+        Some(Terms {
+            key,
+            until,
+            uses,
+            signature: Signature(self.array()?),
+        })
     }
 
     fn guest(&mut self) -> Option<Guest> {
         let (id, [votes, length]) = (OwnerId(u32::from_be_bytes(self.array()?)), self.array()?);
-        let name = std::str::from_utf8(self.0.split_off(..usize::from(length))?).ok()?.to_owned();
-        Some(Guest { id, name, votes: votes != 0 })
+        let name = std::str::from_utf8(self.0.split_off(..usize::from(length))?)
+            .ok()?
+            .to_owned();
+        Some(Guest {
+            id,
+            name,
+            votes: votes != 0,
+        })
     }
 
     pub(super) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {

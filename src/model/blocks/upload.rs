@@ -1,13 +1,15 @@
 //! Unfinished uploads, as hidden records (proposal 0061).
 //!
-//! A write brings at most one block. A longer upload is written as **parts**: records that no client sees, and that
-//! keep its blocks on two disks while the rest arrives. Its last write takes these blocks over, and the parts are
-//! removed. A multipart upload of S3 also has a record of its own, the [`Upload`].
+//! A write brings at most one block. A longer upload is written as **parts**: records that no
+//! client sees, and that keep its blocks on two disks while the rest arrives. Its last write takes
+//! these blocks over, and the parts are removed. A multipart upload of S3 also has a record of its
+//! own, the [`Upload`].
 //!
 //! 1. The parts of an **ordered** upload are written and removed through the log, by any node.
-//! 2. Those of a **plain** upload are written and removed only by the node where it began, unless that is
-//!    forgotten. Whatever covers such a part names an [`Heir`].
-//! 3. The GUID of a hidden record tells that it is one, and whether it is ordered. So its tombstone is hidden too.
+//! 2. Those of a **plain** upload are written and removed only by the node where it began, unless
+//!    that is forgotten. Whatever covers such a part names an [`Heir`].
+//! 3. The GUID of a hidden record tells that it is one, and whether it is ordered. So its tombstone
+//!    is hidden too.
 
 use std::fmt;
 use std::str::FromStr;
@@ -31,7 +33,8 @@ const HIDDEN: u8 = 0b1100_0000;
 /// The name of an upload: `<GUID>.<node>`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UploadId {
-    /// A UUID of version 7, so that uploads sort by their beginning. Its last bit is set if the upload is ordered.
+    /// A UUID of version 7, so that uploads sort by their beginning. Its last bit is set if the
+    /// upload is ordered.
     pub uuid: Uuid,
     /// The node where it began.
     pub node: NodeId,
@@ -100,8 +103,8 @@ pub struct Digests {
     pub checksum: Option<Checksum>,
 }
 
-/// The record that may have taken over the blocks of a plain part. A node merges the part's tombstone only when it has
-/// that record, or else it would delete these blocks.
+/// The record that may have taken over the blocks of a plain part. A node merges the part's
+/// tombstone only when it has that record, or else it would delete these blocks.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Heir {
@@ -115,7 +118,10 @@ impl UploadId {
     /// The name of an upload that begins now at that node.
     pub fn new(node: NodeId, is_ordered: bool, now: WallTime, mut random: [u8; 10]) -> Self {
         random[9] = random[9] & !1 | u8::from(is_ordered);
-        Self { uuid: uuid::Builder::from_unix_timestamp_millis(now.0, &random).into_uuid(), node }
+        Self {
+            uuid: uuid::Builder::from_unix_timestamp_millis(now.0, &random).into_uuid(),
+            node,
+        }
     }
 
     /// Whether the log orders its records.
@@ -145,7 +151,12 @@ impl FromStr for UploadId {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let id = text.split_once('.').and_then(|(uuid, node)| Some(Self { uuid: uuid.parse().ok()?, node: node.parse().ok()? }));
+        let id = text.split_once('.').and_then(|(uuid, node)| {
+            Some(Self {
+                uuid: uuid.parse().ok()?,
+                node: node.parse().ok()?,
+            })
+        });
         id.ok_or_else(|| NameError::new(text, "the id of an upload"))
     }
 }
@@ -155,9 +166,14 @@ text_serde!(UploadId);
 impl UploadPart {
     /// Checks all fields.
     pub fn validate(&self) -> Result<(), ObjectError> {
-        let is_sound =
-            |ClientPart { bucket, digests }: &ClientPart| is_bucket_name(bucket) && digests.checksum.iter().all(Checksum::is_whole);
-        if self.number > 0 && self.multipart.iter().all(is_sound) { Ok(()) } else { Err(ObjectError::Inconsistent) }
+        let is_sound = |ClientPart { bucket, digests }: &ClientPart| {
+            is_bucket_name(bucket) && digests.checksum.iter().all(Checksum::is_whole)
+        };
+        if self.number > 0 && self.multipart.iter().all(is_sound) {
+            Ok(())
+        } else {
+            Err(ObjectError::Inconsistent)
+        }
     }
 }
 
@@ -166,7 +182,11 @@ impl BlobId {
     pub(crate) fn hidden(owner: OwnerId, name: &str, is_ordered: bool) -> Self {
         // No bucket has the empty name.
         let of_key = Self::of_key(owner, "", name).0.into_bytes();
-        let mut bytes = if is_ordered { of_key } else { Self::random(owner, of_key).0.into_bytes() };
+        let mut bytes = if is_ordered {
+            of_key
+        } else {
+            Self::random(owner, of_key).0.into_bytes()
+        };
         bytes[8] |= HIDDEN;
         Self(Uuid::from_bytes(bytes))
     }
@@ -192,11 +212,20 @@ mod tests {
         let owner = OwnerId(7);
         for (is_ordered, random) in [(true, 0), (true, 0xff), (false, 0), (false, 0xff)] {
             let upload = UploadId::new(node(1), is_ordered, WallTime(5), [random; 10]);
-            assert_eq!((upload.is_ordered(), upload.to_string().parse()), (is_ordered, Ok(upload)));
+            assert_eq!(
+                (upload.is_ordered(), upload.to_string().parse()),
+                (is_ordered, Ok(upload))
+            );
             for blob in [upload.record(owner), upload.part(owner, 1)] {
-                assert_eq!((blob.is_hidden(), blob.is_of_plain_upload(), blob.owner()), (true, !is_ordered, Some(owner)));
+                assert_eq!(
+                    (blob.is_hidden(), blob.is_of_plain_upload(), blob.owner()),
+                    (true, !is_ordered, Some(owner))
+                );
             }
-            assert!(!BlobId::random(owner, [random; 16]).is_hidden() && !BlobId::of_key(owner, "abc", &random.to_string()).is_hidden());
+            assert!(
+                !BlobId::random(owner, [random; 16]).is_hidden()
+                    && !BlobId::of_key(owner, "abc", &random.to_string()).is_hidden()
+            );
         }
     }
 }

@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 /// S3's public access block.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(deny_unknown_fields)]
 pub struct PublicAccessBlock {
     /// Refuses to make an object, a prefix or the bucket public.

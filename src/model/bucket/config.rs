@@ -20,7 +20,8 @@ use crate::record::json::is_default;
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BucketConfig {
-    /// The key prefixes under which everybody may read objects. The empty prefix covers the whole bucket.
+    /// The key prefixes under which everybody may read objects. The empty prefix covers the whole
+    /// bucket.
     #[serde(skip_serializing_if = "is_default")]
     pub public: BTreeSet<String>,
     /// Whether everybody may also list the public objects, and download them as a zip archive.
@@ -29,7 +30,8 @@ pub struct BucketConfig {
     /// Whether whoever may upload an object may also make it public.
     #[serde(skip_serializing_if = "is_default")]
     pub allows_public_uploads: bool,
-    /// Whether the ACLs that S3 clients send are accepted and not stored, as at MinIO. Stored ACLs still apply.
+    /// Whether the ACLs that S3 clients send are accepted and not stored, as at MinIO. Stored ACLs
+    /// still apply.
     #[serde(skip_serializing_if = "is_default")]
     pub ignores_acls: bool,
     /// The policy as it was set. See [`Self::policy_in_force`].
@@ -50,7 +52,8 @@ pub struct BucketConfig {
     /// The most objects that the bucket may hold.
     #[serde(skip_serializing_if = "is_default")]
     pub max_objects: Option<u64>,
-    /// Whether each node reads and writes the objects on its own, instead of in the order of the log.
+    /// Whether each node reads and writes the objects on its own, instead of in the order of the
+    /// log.
     #[serde(skip_serializing_if = "is_default")]
     pub is_eventual: bool,
     /// Whether the bucket keeps versions; `None` if it never has.
@@ -65,7 +68,8 @@ pub struct BucketConfig {
     /// The lifecycle rules.
     #[serde(skip_serializing_if = "is_default")]
     pub lifecycle: Lifecycle,
-    /// What a client has sent with these rules as `x-amz-transition-default-minimum-object-size`, and expects back.
+    /// What a client has sent with these rules as `x-amz-transition-default-minimum-object-size`,
+    /// and expects back.
     #[serde(skip_serializing_if = "is_default")]
     pub transition_minimum: Option<String>,
     /// Whether a client has asked for encryption by default. The disks provide it, for all buckets.
@@ -86,10 +90,14 @@ pub struct BucketConfig {
 }
 
 impl BucketConfig {
-    /// Whether everybody may read the object `key`, and so every object whose key starts with `key`.
+    /// Whether everybody may read the object `key`, and so every object whose key starts with
+    /// `key`.
     pub fn is_public(&self, key: &str) -> bool {
         self.has_public_prefix(key) && !self.access_block().ignore_acls
-            || self.policy_in_force().prefixes().any(|prefix| key.starts_with(prefix))
+            || self
+                .policy_in_force()
+                .prefixes()
+                .any(|prefix| key.starts_with(prefix))
     }
 
     /// Whether everybody may read the object with exactly that key.
@@ -115,14 +123,30 @@ impl BucketConfig {
 
     /// The prefixes under which everybody may read, by the settings or by the policy.
     pub fn public_prefixes(&self) -> BTreeSet<String> {
-        let prefixes = self.public.iter().map(String::as_str).chain(self.policy_in_force().prefixes());
-        prefixes.filter(|prefix| self.is_public(prefix)).map(str::to_owned).collect()
+        let prefixes = self
+            .public
+            .iter()
+            .map(String::as_str)
+            .chain(self.policy_in_force().prefixes());
+        prefixes
+            .filter(|prefix| self.is_public(prefix))
+            .map(str::to_owned)
+            .collect()
     }
 
-    /// The policy in force. It is empty if there is none, or if the public access block suspends it.
+    /// The policy in force. It is empty if there is none, or if the public access block suspends
+    /// it.
     pub fn policy_in_force(&self) -> &Policy {
-        static EMPTY: Policy = Policy { text: String::new(), read: Vec::new(), list: Vec::new(), read_versions: Vec::new() };
-        self.policy.as_ref().filter(|_| !self.access_block().ignore_policy).unwrap_or(&EMPTY)
+        static EMPTY: Policy = Policy {
+            text: String::new(),
+            read: Vec::new(),
+            list: Vec::new(),
+            read_versions: Vec::new(),
+        };
+        self.policy
+            .as_ref()
+            .filter(|_| !self.access_block().ignore_policy)
+            .unwrap_or(&EMPTY)
     }
 
     /// The public access block in force. By default it blocks nothing.
@@ -132,7 +156,9 @@ impl BucketConfig {
 
     /// Whether it is a site that serves releases.
     pub fn has_releases(&self) -> bool {
-        self.site.as_ref().is_some_and(|site| site.files == FileSource::Releases)
+        self.site
+            .as_ref()
+            .is_some_and(|site| site.files == FileSource::Releases)
     }
 
     /// Whether its settings show any of it to everybody, or would without the public access block.
@@ -160,7 +186,8 @@ impl BucketConfig {
         self.max_bytes.is_some() || self.max_objects.is_some()
     }
 
-    /// Makes everything under a prefix public or private. A wider prefix that is public stays public.
+    /// Makes everything under a prefix public or private. A wider prefix that is public stays
+    /// public.
     pub fn set_public(&mut self, prefix: &str, is_public: bool) {
         self.public.retain(|held| !held.starts_with(prefix));
         if is_public && !self.has_public_prefix(prefix) {
@@ -170,22 +197,44 @@ impl BucketConfig {
         self.is_listable &= !self.public.is_empty();
     }
 
-    /// Resolves concurrent changes. What opens the bucket needs both, and what protects it needs only one. The other
-    /// settings are those of `self`.
+    /// Resolves concurrent changes. What opens the bucket needs both, and what protects it needs
+    /// only one. The other settings are those of `self`.
     pub(super) fn restricted_by(self, other: &Self) -> Self {
-        let is_in_both = |prefix: &&String| self.has_public_prefix(prefix) && other.has_public_prefix(prefix);
-        let public = self.public.union(&other.public).filter(is_in_both).cloned().collect();
-        let lock = self.lock.into_iter().chain(other.lock).max_by_key(LockSettings::strictness);
+        let is_in_both =
+            |prefix: &&String| self.has_public_prefix(prefix) && other.has_public_prefix(prefix);
+        let public = self
+            .public
+            .union(&other.public)
+            .filter(is_in_both)
+            .cloned()
+            .collect();
+        let lock = self
+            .lock
+            .into_iter()
+            .chain(other.lock)
+            .max_by_key(LockSettings::strictness);
         // The longest retention must allow the default one.
-        let default_days = lock.and_then(|lock| lock.default_retention).map_or(0, |retention| retention.period.days());
-        let longest = self.max_retention_days.into_iter().chain(other.max_retention_days).min();
+        let default_days = lock
+            .and_then(|lock| lock.default_retention)
+            .map_or(0, |retention| retention.period.days());
+        let longest = self
+            .max_retention_days
+            .into_iter()
+            .chain(other.max_retention_days)
+            .min();
         Self {
             public,
             is_listable: self.is_listable && other.is_listable,
             allows_public_uploads: self.allows_public_uploads && other.allows_public_uploads,
             ignores_acls: self.ignores_acls || other.ignores_acls,
-            policy: self.policy.filter(|policy| other.policy.as_ref() == Some(policy)),
-            public_access_block: self.public_access_block.into_iter().chain(other.public_access_block).reduce(PublicAccessBlock::or),
+            policy: self
+                .policy
+                .filter(|policy| other.policy.as_ref() == Some(policy)),
+            public_access_block: self
+                .public_access_block
+                .into_iter()
+                .chain(other.public_access_block)
+                .reduce(PublicAccessBlock::or),
             cors: self.cors,
             site: self.site.filter(|site| other.site.as_ref() == Some(site)),
             max_bytes: self.max_bytes.into_iter().chain(other.max_bytes).min(),
@@ -193,7 +242,8 @@ impl BucketConfig {
             is_eventual: self.is_eventual && other.is_eventual,
             versioning: self.versioning.max(other.versioning),
             lock,
-            max_retention_days: longest.map(|days| days.max(u16::try_from(default_days).unwrap_or(u16::MAX))),
+            max_retention_days: longest
+                .map(|days| days.max(u16::try_from(default_days).unwrap_or(u16::MAX))),
             lifecycle: self.lifecycle,
             transition_minimum: self.transition_minimum,
             wants_encryption: self.wants_encryption || other.wants_encryption,
@@ -217,19 +267,36 @@ mod tests {
 
     #[test]
     fn a_concurrent_change_of_the_quota_does_not_make_a_private_bucket_public_again() {
-        let limited = BucketConfig { max_bytes: Some(9), is_listable: true, ..public("") };
+        let limited = BucketConfig {
+            max_bytes: Some(9),
+            is_listable: true,
+            ..public("")
+        };
         for narrowed in [BucketConfig::default(), public("img/")] {
-            let expected = BucketConfig { max_bytes: Some(9), ..narrowed.clone() };
+            let expected = BucketConfig {
+                max_bytes: Some(9),
+                ..narrowed.clone()
+            };
             assert_eq!(limited.clone().restricted_by(&narrowed), expected);
             assert_eq!(narrowed.restricted_by(&limited), expected);
         }
-        assert_eq!(BucketConfig { max_bytes: Some(100), ..limited.clone() }.restricted_by(&limited), limited);
+        assert_eq!(
+            BucketConfig {
+                max_bytes: Some(100),
+                ..limited.clone()
+            }
+            .restricted_by(&limited),
+            limited
+        );
     }
 
     #[test]
     fn a_concurrent_change_removes_no_access_block_versioning_or_lock() {
         let protected = BucketConfig {
-            public_access_block: Some(PublicAccessBlock { ignore_acls: true, ..PublicAccessBlock::default() }),
+            public_access_block: Some(PublicAccessBlock {
+                ignore_acls: true,
+                ..PublicAccessBlock::default()
+            }),
             versioning: Some(Versioning::Enabled),
             lock: Some(LockSettings::default()),
             ..BucketConfig::default()
@@ -249,14 +316,20 @@ mod tests {
     #[test]
     fn a_public_prefix_opens_only_the_keys_under_it() {
         let config = public("img/");
-        assert_eq!(["img/a", "img/", "img", "", "a/img/"].map(|key| config.is_public(key)), [true, true, false, false, false]);
+        assert_eq!(
+            ["img/a", "img/", "img", "", "a/img/"].map(|key| config.is_public(key)),
+            [true, true, false, false, false]
+        );
     }
 
     #[test]
     fn the_stricter_of_two_concurrent_default_retentions_applies() {
         use crate::object::lock::{DefaultRetention, LockMode, Period};
 
-        let locked = |default_retention| BucketConfig { lock: Some(LockSettings { default_retention }), ..BucketConfig::default() };
+        let locked = |default_retention| BucketConfig {
+            lock: Some(LockSettings { default_retention }),
+            ..BucketConfig::default()
+        };
         let retaining = |mode, period| locked(Some(DefaultRetention { mode, period }));
         let ascending = [
             BucketConfig::default(),
@@ -269,7 +342,13 @@ mod tests {
             assert_eq!(&weaker.clone().restricted_by(stricter), stricter);
             assert_eq!(&stricter.clone().restricted_by(weaker), stricter);
         }
-        let limited = BucketConfig { max_retention_days: Some(30), ..locked(None) };
-        assert_eq!(limited.restricted_by(&ascending[4]).max_retention_days, Some(400));
+        let limited = BucketConfig {
+            max_retention_days: Some(30),
+            ..locked(None)
+        };
+        assert_eq!(
+            limited.restricted_by(&ascending[4]).max_retention_days,
+            Some(400)
+        );
     }
 }

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CorsRules(pub Vec<CorsRule>);
 
-/// Which requests the pages of which origins may send. A pattern has at most one `*`, which matches any text.
+/// Which requests the pages of which origins may send. A pattern has at most one `*`, which matches
+/// any text.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CorsRule {
@@ -30,22 +31,43 @@ impl CorsRules {
     /// Checks the methods and the patterns. The error is a sentence.
     pub fn check(&self) -> Result<(), &'static str> {
         let is_valid = |rule: &CorsRule| {
-            rule.methods.iter().all(|method| ["GET", "HEAD", "PUT", "POST", "DELETE"].contains(&method.as_str()))
-                && rule.origins.iter().chain(rule.headers.iter().flatten()).all(|pattern| pattern.matches('*').count() <= 1)
+            rule.methods
+                .iter()
+                .all(|method| ["GET", "HEAD", "PUT", "POST", "DELETE"].contains(&method.as_str()))
+                && rule
+                    .origins
+                    .iter()
+                    .chain(rule.headers.iter().flatten())
+                    .all(|pattern| pattern.matches('*').count() <= 1)
         };
-        let why = "A rule may allow GET, HEAD, PUT, POST and DELETE, and an origin or header may have one *.";
-        if self.0.iter().all(is_valid) { Ok(()) } else { Err(why) }
+        let why = "A rule may allow GET, HEAD, PUT, POST and DELETE, and an origin or header may \
+                   have one *.";
+        if self.0.iter().all(is_valid) {
+            Ok(())
+        } else {
+            Err(why)
+        }
     }
 
     /// The rule that allows a request. `headers` has the names of its headers, separated by commas.
     pub fn find(&self, origin: &str, method: &str, headers: &str) -> Option<&CorsRule> {
         let origin = origin.to_ascii_lowercase();
         let headers = headers.to_ascii_lowercase();
-        let names = BTreeSet::from_iter(headers.split(',').map(str::trim).filter(|name| !name.is_empty()));
+        let names = BTreeSet::from_iter(
+            headers
+                .split(',')
+                .map(str::trim)
+                .filter(|name| !name.is_empty()),
+        );
         self.0.iter().find(|rule| {
             rule.origins.iter().any(|pattern| matches(pattern, &origin))
                 && rule.methods.iter().any(|allowed| allowed == method)
-                && names.iter().all(|name| rule.headers.iter().flatten().any(|pattern| matches(pattern, name)))
+                && names.iter().all(|name| {
+                    rule.headers
+                        .iter()
+                        .flatten()
+                        .any(|pattern| matches(pattern, name))
+                })
         })
     }
 }
@@ -53,5 +75,10 @@ impl CorsRules {
 /// `text` is in lowercase.
 fn matches(pattern: &str, text: &str) -> bool {
     let pattern = pattern.to_ascii_lowercase();
-    pattern.split_once('*').map_or(pattern == text, |(start, end)| text.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)))
+    pattern
+        .split_once('*')
+        .map_or(pattern == text, |(start, end)| {
+            text.strip_prefix(start)
+                .is_some_and(|rest| rest.ends_with(end))
+        })
 }

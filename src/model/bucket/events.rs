@@ -1,4 +1,5 @@
-//! Bucket events: what can happen to an object, and the rules that send it to a webhook (proposal 0064).
+//! Bucket events: what can happen to an object, and the rules that send it to a webhook (proposal
+//! 0064).
 
 use serde::{Deserialize, Serialize};
 
@@ -69,7 +70,8 @@ pub struct BucketEvent {
     /// The id of the rule.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rule: String,
-    /// Whether that rule has MinIO's form of an ARN. Its receiver then expects MinIO's spelling of names and keys.
+    /// Whether that rule has MinIO's form of an ARN. Its receiver then expects MinIO's spelling of
+    /// names and keys.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_minio_style: bool,
     /// The name of the bucket.
@@ -86,7 +88,10 @@ pub struct BucketEvent {
 
 /// Whether a webhook may have this name.
 pub fn is_webhook_name(name: &str) -> bool {
-    (1..=MAX_WEBHOOK_NAME).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    (1..=MAX_WEBHOOK_NAME).contains(&name.len())
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
 /// The ARN by which S3 clients name a webhook.
@@ -132,7 +137,8 @@ impl EventKind {
     }
 
     fn is_among(self, pattern: &str) -> bool {
-        pattern == self.name() || pattern.strip_suffix(":*") == self.name().rsplit_once(':').map(|(group, _)| group)
+        pattern == self.name()
+            || pattern.strip_suffix(":*") == self.name().rsplit_once(':').map(|(group, _)| group)
     }
 }
 
@@ -155,13 +161,28 @@ impl EventRule {
     /// Checks the rules of a bucket. The error is a sentence.
     pub fn check_all(rules: &[Self]) -> Result<(), String> {
         if rules.len() > MAX_EVENT_RULES || rules.iter().any(|rule| rule.on.is_empty()) {
-            Err(format!("A bucket can have {MAX_EVENT_RULES} rules for events, and each must name an event."))
-        } else if let Some(rule) = rules.iter().find(|rule| !is_webhook_name(rule.webhook_name())) {
-            Err(format!("{:?} names no webhook. Use arn:minio:sqs::NAME:webhook or {}.", rule.webhook, arn_of("NAME")))
-        } else if let Some(name) = rules.iter().flat_map(|rule| &rule.on).find(|name| !EventKind::is_supported(name)) {
             Err(format!(
-                "The event {name:?} is not supported. Use s3:ObjectCreated:*, s3:ObjectRemoved:*, s3:LifecycleExpiration:*, \
-                 s3:ObjectTagging:* or s3:ObjectAcl:Put. With mc, add --event put,delete."
+                "A bucket can have {MAX_EVENT_RULES} rules for events, and each must name an \
+                 event."
+            ))
+        } else if let Some(rule) = rules
+            .iter()
+            .find(|rule| !is_webhook_name(rule.webhook_name()))
+        {
+            Err(format!(
+                "{:?} names no webhook. Use arn:minio:sqs::NAME:webhook or {}.",
+                rule.webhook,
+                arn_of("NAME")
+            ))
+        } else if let Some(name) = rules
+            .iter()
+            .flat_map(|rule| &rule.on)
+            .find(|name| !EventKind::is_supported(name))
+        {
+            Err(format!(
+                "The event {name:?} is not supported. Use s3:ObjectCreated:*, s3:ObjectRemoved:*, \
+                 s3:LifecycleExpiration:*, s3:ObjectTagging:* or s3:ObjectAcl:Put. With mc, add \
+                 --event put,delete."
             ))
         } else {
             Ok(())

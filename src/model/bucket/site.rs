@@ -1,8 +1,9 @@
 //! A site: host names, the sources behind them, and rules (proposal 0059).
 //!
-//! It is part of the settings of the bucket of its name, so every node has it, and changes of it are ordered. A site
-//! file has the same fields in TOML. Patterns, durations and addresses stay as the operator has written them; a node
-//! checks them before it stores a site, and again before it serves one.
+//! It is part of the settings of the bucket of its name, so every node has it, and changes of it
+//! are ordered. A site file has the same fields in TOML. Patterns, durations and addresses stay as
+//! the operator has written them; a node checks them before it stores a site, and again before it
+//! serves one.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,8 @@ pub const RELEASE_PREFIX: &str = "-/";
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SiteSettings {
-    /// Its host names at all nodes of the owner. `*.example.org` stands for the names of its previews.
+    /// Its host names at all nodes of the owner. `*.example.org` stands for the names of its
+    /// previews.
     pub domains: Vec<String>,
     /// Further host names, which redirect to the first of `domains`.
     #[serde(skip_serializing_if = "is_default")]
@@ -34,13 +36,16 @@ pub struct SiteSettings {
     /// The web servers behind it, by the names that rules use.
     #[serde(skip_serializing_if = "is_default")]
     pub origins: BTreeMap<String, OriginSettings>,
-    /// All rules that match a request apply. A later one overrides single settings of an earlier one.
+    /// All rules that match a request apply. A later one overrides single settings of an earlier
+    /// one.
     #[serde(skip_serializing_if = "is_default")]
     pub rules: Vec<SiteRule>,
 }
 
 /// How a site serves its bucket.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum FileSource {
     /// By its releases, to everybody.
@@ -119,8 +124,8 @@ pub struct SiteRule {
     /// Whether the requests go past the cache.
     #[serde(default, skip_serializing_if = "is_default")]
     pub bypass: Option<bool>,
-    /// The patterns of the cookies with which a request goes past the cache. All others are removed from shared
-    /// requests.
+    /// The patterns of the cookies with which a request goes past the cache. All others are removed
+    /// from shared requests.
     #[serde(default, skip_serializing_if = "is_default")]
     pub private_cookies: Option<Vec<String>>,
     /// The patterns of the query parameters that are removed from shared requests.
@@ -149,18 +154,36 @@ impl SiteSettings {
 
     /// A site that sends all requests to the first healthy one of these servers.
     pub fn in_front_of(urls: Vec<String>) -> Self {
-        let origin = OriginSettings { urls, ..OriginSettings::default() };
-        let rule = SiteRule { path: "/*".to_owned(), origin: Some(Self::ONLY_ORIGIN.to_owned()), ..SiteRule::default() };
-        Self { origins: [(Self::ONLY_ORIGIN.to_owned(), origin)].into(), rules: vec![rule], ..Self::default() }
+        let origin = OriginSettings {
+            urls,
+            ..OriginSettings::default()
+        };
+        let rule = SiteRule {
+            path: "/*".to_owned(),
+            origin: Some(Self::ONLY_ORIGIN.to_owned()),
+            ..SiteRule::default()
+        };
+        Self {
+            origins: [(Self::ONLY_ORIGIN.to_owned(), origin)].into(),
+            rules: vec![rule],
+            ..Self::default()
+        }
     }
 
     /// Whether its rules send every request to an origin, so that none gets its files.
     pub fn has_only_origins(&self) -> bool {
-        let routes = self.rules.iter().rev().filter_map(|rule| Some((rule, rule.origin.as_ref()?)));
-        routes.take_while(|(_, origin)| self.origins.contains_key(*origin)).any(|(rule, _)| rule.path == "/*" && rule.host.is_none())
+        let routes = self
+            .rules
+            .iter()
+            .rev()
+            .filter_map(|rule| Some((rule, rule.origin.as_ref()?)));
+        routes
+            .take_while(|(_, origin)| self.origins.contains_key(*origin))
+            .any(|(rule, _)| rule.path == "/*" && rule.host.is_none())
     }
 
-    /// Whether some requests go to its releases. The passwords of the live release then apply to all its paths.
+    /// Whether some requests go to its releases. The passwords of the live release then apply to
+    /// all its paths.
     pub fn uses_releases(&self) -> bool {
         self.files == FileSource::Releases && !self.has_only_origins()
     }
@@ -172,6 +195,9 @@ impl SiteSettings {
 
     /// The first domain that is not for previews.
     pub fn main_domain(&self) -> Option<&str> {
-        self.domains.iter().map(String::as_str).find(|name| !name.starts_with('*'))
+        self.domains
+            .iter()
+            .map(String::as_str)
+            .find(|name| !name.starts_with('*'))
     }
 }

@@ -1,16 +1,18 @@
-//! The ledger: the replicated list of one owner's access keys, and of the keys and shared links that were revoked.
+//! The ledger: the replicated list of one owner's access keys, and of the keys and shared links
+//! that were revoked.
 //!
-//! 1. The ledger is a CRDT, so merges give the same result in any order. A revocation is permanent, and each node's
-//!    count of uploaded bytes only grows.
+//! 1. The ledger is a CRDT, so merges give the same result in any order. A revocation is permanent,
+//!    and each node's count of uploaded bytes only grows.
 //! 2. Revoking a key deletes it, including its secret. Only its id and expiry time remain.
-//! 3. Both lists have a maximum length. When a list is full, the entries that expire first are dropped. This rule does
-//!    not use the current time, so a wrong clock loses nothing.
-//! 4. Dropping a revocation never makes a key or link valid again. Once the list of revocations is full, everything
-//!    that expires before all listed revocations counts as revoked.
-//! 5. The [`KeyId`] of a key with a chosen id is a hash of that id, and of how many keys have had it before. So nodes
-//!    that issue it at the same time issue one key, and a node that has missed a revocation does not undo it.
-//! 6. A chosen secret that was revoked or replaced may have leaked, so no new key gets it, under any id. The ledger
-//!    keeps a hash of it.
+//! 3. Both lists have a maximum length. When a list is full, the entries that expire first are
+//!    dropped. This rule does not use the current time, so a wrong clock loses nothing.
+//! 4. Dropping a revocation never makes a key or link valid again. Once the list of revocations is
+//!    full, everything that expires before all listed revocations counts as revoked.
+//! 5. The [`KeyId`] of a key with a chosen id is a hash of that id, and of how many keys have had
+//!    it before. So nodes that issue it at the same time issue one key, and a node that has missed
+//!    a revocation does not undo it.
+//! 6. A chosen secret that was revoked or replaced may have leaked, so no new key gets it, under
+//!    any id. The ledger keeps a hash of it.
 
 use std::collections::BTreeMap;
 
@@ -25,20 +27,25 @@ use crate::time::WallTime;
 
 /// The maximum number of unexpired keys that a node will issue.
 pub const MAX_CURRENT: usize = 1000;
-/// The maximum number of keys kept. The margin over [`MAX_CURRENT`] is for keys that nodes issue concurrently.
+/// The maximum number of keys kept. The margin over [`MAX_CURRENT`] is for keys that nodes issue
+/// concurrently.
 pub const MAX_KEPT: usize = 1024;
 /// The maximum number of revocations kept.
 pub const MAX_REVOKED: usize = 4096;
-/// With this many unexpired revocations, a node issues no more keys. There is still room to revoke every existing key.
+/// With this many unexpired revocations, a node issues no more keys. There is still room to revoke
+/// every existing key.
 pub const MAX_REVOKED_TO_ISSUE: usize = 3000;
-/// With this many unexpired revocations of links, a node revokes no more links. So links cannot fill the list.
+/// With this many unexpired revocations of links, a node revokes no more links. So links cannot
+/// fill the list.
 pub const MAX_REVOKED_LINKS: usize = 1000;
-/// The maximum number of one key's links that can be revoked without the admin right. That right is also required once
-/// half of [`MAX_REVOKED_LINKS`] is reached.
+/// The maximum number of one key's links that can be revoked without the admin right. That right is
+/// also required once half of [`MAX_REVOKED_LINKS`] is reached.
 pub const MAX_REVOKED_BY_CREATOR: usize = 100;
-/// The maximum number of chosen secrets whose end is remembered. The largest ledger must fit into one message.
+/// The maximum number of chosen secrets whose end is remembered. The largest ledger must fit into
+/// one message.
 pub const MAX_ENDED_SECRETS: usize = 2048;
-/// The maximum number of nodes that count bytes for one key. The largest ledger must fit into one message.
+/// The maximum number of nodes that count bytes for one key. The largest ledger must fit into one
+/// message.
 pub const MAX_COUNTING: usize = 44;
 /// No well-formed ledger takes more bytes as JSON. It must fit into one call between nodes.
 pub const MAX_SIZE: usize = (4 << 20) - 1024;
@@ -48,7 +55,8 @@ pub const MAX_SIZE: usize = (4 << 20) - 1024;
 pub struct LedgerEntry {
     /// The key.
     pub key: IssuedKey,
-    /// The bytes that each node has accepted, if the key has an upload limit; at most [`MAX_COUNTING`] nodes.
+    /// The bytes that each node has accepted, if the key has an upload limit; at most
+    /// [`MAX_COUNTING`] nodes.
     pub used: BTreeMap<NodeId, u64>,
 }
 
@@ -59,7 +67,8 @@ pub enum LedgerChange {
     Issue(Box<IssuedKey>),
     /// Revoke a key.
     RevokeKey(KeyId),
-    /// Revoke the alias of a replaced admin key or root key, and so all its links. This is never refused.
+    /// Revoke the alias of a replaced admin key or root key, and so all its links. This is never
+    /// refused.
     RevokeAlias(KeyId),
     /// Revoke a shared link.
     RevokeLink {
@@ -100,7 +109,8 @@ pub struct Ledger {
     keys: BTreeMap<KeyId, LedgerEntry>,
     /// At most [`MAX_REVOKED`] ids of keys and links, each with its expiry time.
     revoked: BTreeMap<KeyId, WallTime>,
-    /// The hashes of the last [`MAX_ENDED_SECRETS`] chosen secrets that were revoked or replaced, each with that time.
+    /// The hashes of the last [`MAX_ENDED_SECRETS`] chosen secrets that were revoked or replaced,
+    /// each with that time.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     ended_secrets: BTreeMap<KeyId, WallTime>,
 }
@@ -117,7 +127,8 @@ impl LedgerEntry {
     }
 
     fn merge(&mut self, other: Self) {
-        // Two keys have the same id only if a node misbehaves. All nodes must still choose the same one.
+        // Two keys have the same id only if a node misbehaves. All nodes must still choose the same
+        // one.
         if other.key > self.key {
             self.key = other.key;
         }
@@ -139,40 +150,75 @@ impl Ledger {
 
     /// The entry of a key, whether or not the key has expired.
     pub fn entry(&self, id: KeyId) -> Result<&LedgerEntry, Invalid> {
-        self.keys.get(&id).ok_or_else(|| if self.revoked.contains_key(&id) { Invalid::Revoked } else { Invalid::Unknown })
+        self.keys.get(&id).ok_or_else(|| {
+            if self.revoked.contains_key(&id) {
+                Invalid::Revoked
+            } else {
+                Invalid::Unknown
+            }
+        })
     }
 
     /// The same by the id that clients send.
     pub fn find(&self, public_id: &str) -> Result<&LedgerEntry, Invalid> {
         if let Ok(id) = public_id.parse() {
-            return self.entry(id).and_then(|entry| if entry.key.chosen_id.is_none() { Ok(entry) } else { Err(Invalid::Unknown) });
+            return self.entry(id).and_then(|entry| {
+                if entry.key.chosen_id.is_none() {
+                    Ok(entry)
+                } else {
+                    Err(Invalid::Unknown)
+                }
+            });
         }
-        let found = self.entries().find(|entry| entry.key.chosen_id.as_deref() == Some(public_id));
-        found.ok_or_else(|| if self.revoked.contains_key(&derived_id(public_id, 0)) { Invalid::Revoked } else { Invalid::Unknown })
+        let found = self
+            .entries()
+            .find(|entry| entry.key.chosen_id.as_deref() == Some(public_id));
+        found.ok_or_else(|| {
+            if self.revoked.contains_key(&derived_id(public_id, 0)) {
+                Invalid::Revoked
+            } else {
+                Invalid::Unknown
+            }
+        })
     }
 
     /// The [`KeyId`] for the next key with that chosen id.
     pub fn next_id(&self, chosen_id: &str) -> KeyId {
         let mut ids = (0..=u64::MAX).map(|predecessors| derived_id(chosen_id, predecessors));
-        ids.find(|id| self.entry(*id) == Err(Invalid::Unknown)).expect("a ledger has few ids")
+        ids.find(|id| self.entry(*id) == Err(Invalid::Unknown))
+            .expect("a ledger has few ids")
     }
 
     /// Whether the key or link with this id and expiry time is revoked.
     pub fn is_revoked(&self, id: KeyId, until: WallTime) -> bool {
-        let may_be_dropped = || self.revoked.len() == MAX_REVOKED && self.revoked.iter().all(|(other, end)| (*end, *other) > (until, id));
+        let may_be_dropped = || {
+            self.revoked.len() == MAX_REVOKED
+                && self
+                    .revoked
+                    .iter()
+                    .all(|(other, end)| (*end, *other) > (until, id))
+        };
         self.revoked.contains_key(&id) || may_be_dropped()
     }
 
-    /// Checks that the next key with that chosen id may have this secret. A key may always keep its present secret.
+    /// Checks that the next key with that chosen id may have this secret. A key may always keep its
+    /// present secret.
     pub fn check_secret(&self, chosen_id: &str, secret: &Secret) -> Result<(), LedgerError> {
-        let is_kept = self.find(chosen_id).is_ok_and(|held| held.key.secret == *secret);
-        if !is_kept && self.ended_secrets.contains_key(&hash_of(secret)) { Err(LedgerError::EndedSecret) } else { Ok(()) }
+        let is_kept = self
+            .find(chosen_id)
+            .is_ok_and(|held| held.key.secret == *secret);
+        if !is_kept && self.ended_secrets.contains_key(&hash_of(secret)) {
+            Err(LedgerError::EndedSecret)
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether a ledger from another node is within all limits.
     pub fn is_well_formed(&self) -> bool {
-        let is_valid =
-            |(id, entry): (&KeyId, &LedgerEntry)| *id == entry.key.id && entry.key.is_well_formed() && entry.used.len() <= MAX_COUNTING;
+        let is_valid = |(id, entry): (&KeyId, &LedgerEntry)| {
+            *id == entry.key.id && entry.key.is_well_formed() && entry.used.len() <= MAX_COUNTING
+        };
         self.keys.len() <= MAX_KEPT
             && self.revoked.len() <= MAX_REVOKED
             && self.ended_secrets.len() <= MAX_ENDED_SECRETS
@@ -181,7 +227,9 @@ impl Ledger {
 
     /// A number that is equal for equal ledgers; `None` for an empty ledger.
     pub fn fingerprint(&self) -> Option<u64> {
-        let json = (*self != Self::default()).then(|| serde_json::to_vec(self).expect("the keys of both maps serialise as strings"))?;
+        let json = (*self != Self::default()).then(|| {
+            serde_json::to_vec(self).expect("the keys of both maps serialise as strings")
+        })?;
         Some(first_eight(&blake3::hash(&json)))
     }
 
@@ -201,24 +249,40 @@ impl Ledger {
             *held = ended.max(*held);
         }
         for (id, entry) in other.keys {
-            self.keys.entry(id).or_insert_with(|| entry.clone()).merge(entry);
+            self.keys
+                .entry(id)
+                .or_insert_with(|| entry.clone())
+                .merge(entry);
         }
         self.trim();
     }
 
     /// Makes a change on the node `me`. An error leaves the ledger unchanged.
-    pub fn apply(&mut self, change: LedgerChange, me: NodeId, now: WallTime) -> Result<(), LedgerError> {
+    pub fn apply(
+        &mut self,
+        change: LedgerChange,
+        me: NodeId,
+        now: WallTime,
+    ) -> Result<(), LedgerError> {
         let revoked = || self.revoked.iter().filter(|(_, until)| **until > now);
         match change {
             LedgerChange::Issue(key) => {
-                if self.entries().filter(|entry| entry.key.until > now).count() >= MAX_CURRENT || revoked().count() >= MAX_REVOKED_TO_ISSUE
+                if self.entries().filter(|entry| entry.key.until > now).count() >= MAX_CURRENT
+                    || revoked().count() >= MAX_REVOKED_TO_ISSUE
                 {
                     return Err(LedgerError::TooManyKeys);
                 }
                 self.revoke_predecessor(&key, now)?;
-                self.keys.insert(key.id, LedgerEntry { key: *key, used: BTreeMap::new() });
+                self.keys.insert(
+                    key.id,
+                    LedgerEntry {
+                        key: *key,
+                        used: BTreeMap::new(),
+                    },
+                );
             }
-            LedgerChange::RevokeKey(id) | LedgerChange::RevokeLink { id, .. } if self.revoked.contains_key(&id) => {}
+            LedgerChange::RevokeKey(id) | LedgerChange::RevokeLink { id, .. }
+                if self.revoked.contains_key(&id) => {}
             LedgerChange::RevokeKey(id) => {
                 let key = &self.keys.get(&id).ok_or(LedgerError::Unknown)?.key;
                 self.revoked.insert(id, key.until);
@@ -226,10 +290,17 @@ impl Ledger {
                     self.ended_secrets.insert(hash_of(&key.secret), now);
                 }
             }
-            LedgerChange::RevokeLink { id, until, is_admin } => {
+            LedgerChange::RevokeLink {
+                id,
+                until,
+                is_admin,
+            } => {
                 let links = || revoked().filter(|(other, _)| other.0 & LINK_BIT != 0);
-                let of_creator = links().filter(|(other, _)| (other.0 ^ id.0) & CREATOR_BITS == 0).count();
-                let is_over_share = links().count() >= MAX_REVOKED_LINKS / 2 || of_creator >= MAX_REVOKED_BY_CREATOR;
+                let of_creator = links()
+                    .filter(|(other, _)| (other.0 ^ id.0) & CREATOR_BITS == 0)
+                    .count();
+                let is_over_share = links().count() >= MAX_REVOKED_LINKS / 2
+                    || of_creator >= MAX_REVOKED_BY_CREATOR;
                 if links().count() >= MAX_REVOKED_LINKS || is_over_share && !is_admin {
                     return Err(LedgerError::TooManyLinks);
                 }
@@ -244,9 +315,12 @@ impl Ledger {
         Ok(())
     }
 
-    /// Revokes the key that has the chosen id of `key`, if there is one. Fails unless `key` may have its secret.
+    /// Revokes the key that has the chosen id of `key`, if there is one. Fails unless `key` may
+    /// have its secret.
     fn revoke_predecessor(&mut self, key: &IssuedKey, now: WallTime) -> Result<(), LedgerError> {
-        let Some(chosen_id) = &key.chosen_id else { return Ok(()) };
+        let Some(chosen_id) = &key.chosen_id else {
+            return Ok(());
+        };
         self.check_secret(chosen_id, &key.secret)?;
         if let Ok(replaced) = self.find(chosen_id).map(|held| held.key.clone())
             && replaced.id != key.id
@@ -284,16 +358,25 @@ impl Ledger {
 }
 
 fn derived_id(chosen_id: &str, predecessors: u64) -> KeyId {
-    KeyId(first_eight(&blake3::hash(format!("{predecessors} {chosen_id}").as_bytes())) & !LINK_BIT)
+    KeyId(
+        first_eight(&blake3::hash(
+            format!("{predecessors} {chosen_id}").as_bytes(),
+        )) & !LINK_BIT,
+    )
 }
 
 fn hash_of(secret: &Secret) -> KeyId {
-    KeyId(first_eight(&blake3::derive_key("gossip-cdn ended secret 1", secret.reveal().as_bytes()).into()))
+    KeyId(first_eight(
+        &blake3::derive_key("gossip-cdn ended secret 1", secret.reveal().as_bytes()).into(),
+    ))
 }
 
 /// Keeps the `most` entries that expire last.
 fn keep_latest<T>(entries: &mut BTreeMap<KeyId, T>, most: usize, until: impl Fn(&T) -> WallTime) {
-    let mut ranks: Vec<_> = entries.iter().map(|(id, entry)| (until(entry), *id)).collect();
+    let mut ranks: Vec<_> = entries
+        .iter()
+        .map(|(id, entry)| (until(entry), *id))
+        .collect();
     ranks.sort_unstable();
     for (_, id) in ranks.iter().rev().skip(most) {
         entries.remove(id);
@@ -317,29 +400,65 @@ mod tests {
     }
 
     fn of_keys(keys: impl IntoIterator<Item = IssuedKey>) -> Ledger {
-        Ledger { keys: keys.into_iter().map(|key| (key.id, LedgerEntry { key, used: BTreeMap::new() })).collect(), ..Ledger::default() }
+        Ledger {
+            keys: keys
+                .into_iter()
+                .map(|key| {
+                    (
+                        key.id,
+                        LedgerEntry {
+                            key,
+                            used: BTreeMap::new(),
+                        },
+                    )
+                })
+                .collect(),
+            ..Ledger::default()
+        }
     }
 
     fn of_revocations(ids: std::ops::Range<usize>, until: u64) -> Ledger {
-        Ledger { revoked: ids.map(|id| (KeyId(id as u64), WallTime(until))).collect(), ..Ledger::default() }
+        Ledger {
+            revoked: ids.map(|id| (KeyId(id as u64), WallTime(until))).collect(),
+            ..Ledger::default()
+        }
     }
 
     fn merged<const N: usize>(ledgers: [&Ledger; N]) -> Ledger {
         let mut sum = Ledger::default();
-        ledgers.into_iter().for_each(|ledger| sum.merge(ledger.clone()));
+        ledgers
+            .into_iter()
+            .for_each(|ledger| sum.merge(ledger.clone()));
         sum
     }
 
     fn ledger() -> impl Strategy<Value = Ledger> {
-        let used = prop::collection::btree_map((0..2 * MAX_COUNTING).prop_map(node), 0..9_u64, 0..MAX_COUNTING);
-        let entry =
-            (0..4_u64, "a?", used).prop_map(|(id, name, used)| (KeyId(id), LedgerEntry { key: IssuedKey { name, ..key(id, 9) }, used }));
-        let revoked = prop::collection::btree_map((0..4_u64).prop_map(KeyId), (0..9_u64).prop_map(WallTime), 0..2);
-        (prop::collection::vec(entry, 0..4), revoked.clone(), revoked).prop_map(|(keys, revoked, ended_secrets)| Ledger {
-            keys: keys.into_iter().collect(),
-            revoked,
-            ended_secrets,
-        })
+        let used = prop::collection::btree_map(
+            (0..2 * MAX_COUNTING).prop_map(node),
+            0..9_u64,
+            0..MAX_COUNTING,
+        );
+        let entry = (0..4_u64, "a?", used).prop_map(|(id, name, used)| {
+            (
+                KeyId(id),
+                LedgerEntry {
+                    key: IssuedKey { name, ..key(id, 9) },
+                    used,
+                },
+            )
+        });
+        let revoked = prop::collection::btree_map(
+            (0..4_u64).prop_map(KeyId),
+            (0..9_u64).prop_map(WallTime),
+            0..2,
+        );
+        (prop::collection::vec(entry, 0..4), revoked.clone(), revoked).prop_map(
+            |(keys, revoked, ended_secrets)| Ledger {
+                keys: keys.into_iter().collect(),
+                revoked,
+                ended_secrets,
+            },
+        )
     }
 
     proptest! {
@@ -353,66 +472,128 @@ mod tests {
     fn a_revoked_key_stays_revoked_even_after_its_revocation_is_dropped() {
         let stale = of_keys([key(0, 5)]);
         let mut ledger = stale.clone();
-        assert_eq!(ledger.apply(LedgerChange::RevokeKey(KeyId(0)), node(0), NOW), Ok(()));
-        assert_eq!(merged([&ledger, &stale]).entry(KeyId(0)), Err(Invalid::Revoked));
+        assert_eq!(
+            ledger.apply(LedgerChange::RevokeKey(KeyId(0)), node(0), NOW),
+            Ok(())
+        );
+        assert_eq!(
+            merged([&ledger, &stale]).entry(KeyId(0)),
+            Err(Invalid::Revoked)
+        );
         ledger.merge(of_revocations(1..MAX_REVOKED + 1, 9));
-        assert_eq!(merged([&ledger, &stale]).entry(KeyId(0)), Err(Invalid::Unknown));
-        assert!(ledger.is_revoked(KeyId(0), WallTime(5)) && !ledger.is_revoked(KeyId(0), WallTime(10)));
+        assert_eq!(
+            merged([&ledger, &stale]).entry(KeyId(0)),
+            Err(Invalid::Unknown)
+        );
+        assert!(
+            ledger.is_revoked(KeyId(0), WallTime(5)) && !ledger.is_revoked(KeyId(0), WallTime(10))
+        );
     }
 
     #[test]
     fn a_full_ledger_issues_a_key_once_another_has_expired_or_was_revoked() {
         let full = of_keys((0..MAX_CURRENT as u64).map(|id| key(id, 9)));
-        let issue = |mut ledger: Ledger, now| ledger.apply(LedgerChange::Issue(Box::new(key(5000, 20))), node(0), WallTime(now));
-        assert_eq!((issue(full.clone(), 0), issue(full.clone(), 9)), (Err(LedgerError::TooManyKeys), Ok(())));
+        let issue = |mut ledger: Ledger, now| {
+            ledger.apply(
+                LedgerChange::Issue(Box::new(key(5000, 20))),
+                node(0),
+                WallTime(now),
+            )
+        };
+        assert_eq!(
+            (issue(full.clone(), 0), issue(full.clone(), 9)),
+            (Err(LedgerError::TooManyKeys), Ok(()))
+        );
         assert_eq!(issue(merged([&full, &of_revocations(0..1, 9)]), 0), Ok(()));
-        assert_eq!(issue(of_revocations(0..MAX_REVOKED_TO_ISSUE, 9), 0), Err(LedgerError::TooManyKeys));
+        assert_eq!(
+            issue(of_revocations(0..MAX_REVOKED_TO_ISSUE, 9), 0),
+            Err(LedgerError::TooManyKeys)
+        );
     }
 
     #[test]
     fn revoked_links_leave_room_to_issue_and_revoke_keys() {
         let mut ledger = Ledger::default();
         let mut apply = |change| ledger.apply(change, node(0), NOW);
-        let link = |id: usize| LedgerChange::RevokeLink { id: KeyId(id as u64 | LINK_BIT), until: NEVER, is_admin: true };
+        let link = |id: usize| LedgerChange::RevokeLink {
+            id: KeyId(id as u64 | LINK_BIT),
+            until: NEVER,
+            is_admin: true,
+        };
         assert!((0..MAX_REVOKED_LINKS).all(|id| apply(link(id)).is_ok()));
-        assert_eq!(apply(link(MAX_REVOKED_LINKS)), Err(LedgerError::TooManyLinks));
+        assert_eq!(
+            apply(link(MAX_REVOKED_LINKS)),
+            Err(LedgerError::TooManyLinks)
+        );
         assert_eq!(apply(LedgerChange::RevokeAlias(KeyId(u64::MAX))), Ok(()));
-        assert_eq!((apply(LedgerChange::Issue(Box::new(key(1, 9)))), apply(LedgerChange::RevokeKey(KeyId(1)))), (Ok(()), Ok(())));
+        assert_eq!(
+            (
+                apply(LedgerChange::Issue(Box::new(key(1, 9)))),
+                apply(LedgerChange::RevokeKey(KeyId(1)))
+            ),
+            (Ok(()), Ok(()))
+        );
     }
 
     #[test]
     fn one_key_cannot_use_up_the_revocations_of_other_keys_or_of_an_admin() {
         let mut ledger = Ledger::default();
         let mut revoked = |creator: u64, is_admin| {
-            let link = |n| LedgerChange::RevokeLink { id: KeyId(LINK_BIT | creator << 47 | n), until: NEVER, is_admin };
-            (0..150).take_while(|n| ledger.apply(link(*n), node(0), NOW).is_ok()).count()
+            let link = |n| LedgerChange::RevokeLink {
+                id: KeyId(LINK_BIT | creator << 47 | n),
+                until: NEVER,
+                is_admin,
+            };
+            (0..150)
+                .take_while(|n| ledger.apply(link(*n), node(0), NOW).is_ok())
+                .count()
         };
-        assert_eq!([1, 2, 3, 4, 5, 6].map(|creator| revoked(creator, false)), [100, 100, 100, 100, 100, 0]);
+        assert_eq!(
+            [1, 2, 3, 4, 5, 6].map(|creator| revoked(creator, false)),
+            [100, 100, 100, 100, 100, 0]
+        );
         assert_eq!(revoked(1, true), 150);
     }
 
     #[test]
     fn the_bytes_of_all_nodes_add_up_to_the_limit() {
         let mut ledger = of_keys([key(1, 9)]);
-        let mut charge = |at, bytes| ledger.apply(LedgerChange::Charge(KeyId(1), bytes), node(at), NOW);
+        let mut charge =
+            |at, bytes| ledger.apply(LedgerChange::Charge(KeyId(1), bytes), node(at), NOW);
         assert!((0..MAX_COUNTING).all(|at| charge(at, 2).is_ok()));
         assert_eq!(charge(MAX_COUNTING, 1), Err(LedgerError::TooManyNodes));
-        assert_eq!((charge(0, 13), charge(0, 12)), (Err(LedgerError::Spent(12)), Ok(())));
+        assert_eq!(
+            (charge(0, 13), charge(0, 12)),
+            (Err(LedgerError::Spent(12)), Ok(()))
+        );
     }
 
     #[test]
     fn a_node_that_has_missed_the_replacement_of_a_chosen_key_does_not_bring_the_old_one_back() {
         let issue = |ledger: &mut Ledger, secret: &str| {
-            let key =
-                IssuedKey { id: ledger.next_id("app"), chosen_id: Some("app".into()), secret: Secret::new(secret), ..key(0, u64::MAX) };
-            ledger.apply(LedgerChange::Issue(Box::new(key)), node(0), NOW).unwrap();
+            let key = IssuedKey {
+                id: ledger.next_id("app"),
+                chosen_id: Some("app".into()),
+                secret: Secret::new(secret),
+                ..key(0, u64::MAX)
+            };
+            ledger
+                .apply(LedgerChange::Issue(Box::new(key)), node(0), NOW)
+                .unwrap();
         };
         let [mut current, mut behind] = [Ledger::default(), Ledger::default()];
         issue(&mut current, "old");
         issue(&mut current, "new");
         issue(&mut behind, "old");
         behind.merge(current.clone());
-        assert_eq!((&behind, behind.entries().count(), behind.find("app").unwrap().key.secret.reveal()), (&current, 1, "new"));
+        assert_eq!(
+            (
+                &behind,
+                behind.entries().count(),
+                behind.find("app").unwrap().key.secret.reveal()
+            ),
+            (&current, 1, "new")
+        );
     }
 
     #[test]
@@ -427,8 +608,13 @@ mod tests {
             expulsions: usize::MAX,
             ..key(0, u64::MAX)
         };
-        let mut ledger = of_keys((0..MAX_KEPT as u64).map(|id| IssuedKey { id: KeyId(id), ..largest.clone() }));
-        ledger.keys.values_mut().for_each(|entry| entry.used = (0..MAX_COUNTING).map(|at| (node(at), u64::MAX)).collect());
+        let mut ledger = of_keys((0..MAX_KEPT as u64).map(|id| IssuedKey {
+            id: KeyId(id),
+            ..largest.clone()
+        }));
+        ledger.keys.values_mut().for_each(|entry| {
+            entry.used = (0..MAX_COUNTING).map(|at| (node(at), u64::MAX)).collect()
+        });
         ledger.revoked = of_revocations(0..MAX_REVOKED, u64::MAX).revoked;
         ledger.ended_secrets = of_revocations(0..MAX_ENDED_SECRETS, u64::MAX).revoked;
         assert!(ledger.is_well_formed());

@@ -1,8 +1,9 @@
 //! Shared links: URLs that open one blob or folder without a key until they expire. People get
-//! [stored links](super::stored_link). The **signed links** here cost no write, like the presigned URLs of S3.
+//! [stored links](super::stored_link). The **signed links** here cost no write, like the presigned
+//! URLs of S3.
 //!
-//! 1. A link carries a token that a node has signed. No node stores the token. All nodes of the same owner can verify
-//!    it, so a new link works on all of them immediately.
+//! 1. A link carries a token that a node has signed. No node stores the token. All nodes of the
+//!    same owner can verify it, so a new link works on all of them immediately.
 //! 2. The token identifies the shared blob or folder, which must match the rest of the URL.
 //! 3. The token names the key that created the link. The link stops working when that key does.
 //! 4. Each link also has an id, by which it can be revoked on its own.
@@ -24,18 +25,22 @@ use crate::time::WallTime;
 
 /// The query parameter that carries the token.
 pub const PARAMETER: &str = "share";
-/// The bit that is clear in the id of an issued key. It is set in the id of a link, an admin key or a root key.
+/// The bit that is clear in the id of an issued key. It is set in the id of a link, an admin key or
+/// a root key.
 pub const LINK_BIT: u64 = 1 << 63;
-/// The bits that the ids of all links from one key share, so that the ledger can count the revocations of each key.
+/// The bits that the ids of all links from one key share, so that the ledger can count the
+/// revocations of each key.
 pub const CREATOR_BITS: u64 = 0xffff << 47;
 
 /// The key that created a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Creator {
-    /// The admin key of the node that signed the link. The node revokes this id when the key is replaced.
+    /// The admin key of the node that signed the link. The node revokes this id when the key is
+    /// replaced.
     AdminKey(KeyId),
-    /// The root key of the node that signed the link. The node revokes this id when the key is changed or removed.
+    /// The root key of the node that signed the link. The node revokes this id when the key is
+    /// changed or removed.
     RootKey(KeyId),
     /// An issued key.
     Issued(KeyId),
@@ -44,7 +49,8 @@ pub enum Creator {
 /// The signed contents of a link's token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LinkClaims {
-    /// The GUID of the shared blob. For an object or a folder, a hash of its GUID and its bucket's incarnation.
+    /// The GUID of the shared blob. For an object or a folder, a hash of its GUID and its bucket's
+    /// incarnation.
     pub target: BlobId,
     /// When the link expires.
     pub until: WallTime,
@@ -80,7 +86,9 @@ impl FromStr for LinkCredential {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
-        text.parse().map(Self::Stored).or_else(|_| text.parse().map(Self::Signed))
+        text.parse()
+            .map(Self::Stored)
+            .or_else(|_| text.parse().map(Self::Signed))
     }
 }
 
@@ -95,7 +103,10 @@ impl Creator {
 impl LinkClaims {
     /// Signs the link. `key` is the signer's.
     pub fn sign(self, key: &SecretKey) -> SignedLink {
-        SignedLink { claims: self, signature: key.sign(&self.signed_bytes()) }
+        SignedLink {
+            claims: self,
+            signature: key.sign(&self.signed_bytes()),
+        }
     }
 
     /// The bytes that the signature covers.
@@ -109,14 +120,29 @@ impl LinkClaims {
             Creator::RootKey(_) => 1,
             Creator::Issued(_) => 2,
         };
-        let (creator, guids) = (self.creator.id().0, [self.signer.0.into_bytes(), self.target.0.into_bytes()]);
-        let (nonce, folder) = (self.nonce.to_be_bytes(), self.folder.unwrap_or(u16::MAX).to_be_bytes());
-        [&nonce[..], &self.until.0.to_be_bytes(), &[kind], &creator.to_be_bytes(), guids.as_flattened(), &folder].concat()
+        let (creator, guids) = (
+            self.creator.id().0,
+            [self.signer.0.into_bytes(), self.target.0.into_bytes()],
+        );
+        let (nonce, folder) = (
+            self.nonce.to_be_bytes(),
+            self.folder.unwrap_or(u16::MAX).to_be_bytes(),
+        );
+        [
+            &nonce[..],
+            &self.until.0.to_be_bytes(),
+            &[kind],
+            &creator.to_be_bytes(),
+            guids.as_flattened(),
+            &folder,
+        ]
+        .concat()
     }
 }
 
 impl SignedLink {
-    /// The id by which the link is revoked. Its [`CREATOR_BITS`] come from the creator, and the rest is a hash.
+    /// The id by which the link is revoked. Its [`CREATOR_BITS`] come from the creator, and the
+    /// rest is a hash.
     pub fn id(&self) -> KeyId {
         let hash = first_eight(&blake3::hash(&self.encode()));
         KeyId(LINK_BIT | self.claims.creator.id().0 & CREATOR_BITS | hash & !CREATOR_BITS)
@@ -147,7 +173,10 @@ impl SignedLink {
             folder: Some(u16::from_be_bytes(*folder)).filter(|length| *length != u16::MAX),
             nonce: u32::from_be_bytes(*nonce),
         };
-        Some(Self { claims, signature: Signature(signature.try_into().ok()?) })
+        Some(Self {
+            claims,
+            signature: Signature(signature.try_into().ok()?),
+        })
     }
 }
 
@@ -156,7 +185,11 @@ impl FromStr for SignedLink {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
-        URL_SAFE_NO_PAD.decode(text).ok().and_then(|bytes| Self::decode(&bytes)).ok_or(Invalid::Unknown)
+        URL_SAFE_NO_PAD
+            .decode(text)
+            .ok()
+            .and_then(|bytes| Self::decode(&bytes))
+            .ok_or(Invalid::Unknown)
     }
 }
 
@@ -175,11 +208,20 @@ mod tests {
         let key = SecretKey::from([1; 32]);
         let verified = |text: &str| {
             let token = text.parse::<SignedLink>().ok()?;
-            key.public().has_signed(&token.claims.signed_bytes(), token.signature).then_some(token.claims)
+            key.public()
+                .has_signed(&token.claims.signed_bytes(), token.signature)
+                .then_some(token.claims)
         };
         for creator in [Creator::AdminKey(KeyId(6)), Creator::Issued(KeyId(7))] {
             let (target, signer) = (BlobId(Uuid::nil()), NodeId(Uuid::max()));
-            let claims = LinkClaims { target, until: WallTime(2), creator, signer, folder: Some(3), nonce: 4 };
+            let claims = LinkClaims {
+                target,
+                until: WallTime(2),
+                creator,
+                signer,
+                folder: Some(3),
+                nonce: 4,
+            };
             let text = claims.sign(&key).to_string();
             assert_eq!(verified(&text), Some(claims));
             for at in 0..text.len() {

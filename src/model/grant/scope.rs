@@ -1,6 +1,7 @@
 //! The scope of an access key: which rights the key has, and in which buckets.
 //!
-//! A scope is a list of permissions. A request is allowed if any permission allows it; there are no deny rules.
+//! A scope is a list of permissions. A request is allowed if any permission allows it; there are no
+//! deny rules.
 //!
 //! | permission | meaning |
 //! |---|---|
@@ -22,15 +23,18 @@ use crate::text_serde;
 
 /// The maximum number of permissions in a scope.
 pub const MAX_PERMISSIONS: usize = 16;
-/// The maximum total length of a scope's permissions, in bytes. A full ledger must fit into one message.
+/// The maximum total length of a scope's permissions, in bytes. A full ledger must fit into one
+/// message.
 pub const MAX_SCOPE: usize = 512;
 
 /// A kind of action that a key may be allowed to perform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Right {
-    /// Download, list and share. Includes [`Self::Get`], [`Self::GetTags`], [`Self::List`] and [`Self::Metrics`].
+    /// Download, list and share. Includes [`Self::Get`], [`Self::GetTags`], [`Self::List`] and
+    /// [`Self::Metrics`].
     Read,
-    /// Upload, replace, change tags and ACLs, and continue or abort the uploads of others. Includes [`Self::Put`].
+    /// Upload, replace, change tags and ACLs, and continue or abort the uploads of others. Includes
+    /// [`Self::Put`].
     Write,
     /// Upload, but not replace.
     Create,
@@ -40,7 +44,8 @@ pub enum Right {
     Metrics,
     /// Change settings, and manage members and keys. Includes all other rights.
     Admin,
-    /// Remove versions for good, in a bucket with versioning, and, with [`Self::Lock`], end legal holds.
+    /// Remove versions for good, in a bucket with versioning, and, with [`Self::Lock`], end legal
+    /// holds.
     Destroy,
     /// Set retentions and legal holds.
     Lock,
@@ -124,7 +129,9 @@ impl Right {
 
 impl Place {
     fn has_bucket(&self, name: &str) -> bool {
-        self.bucket.strip_suffix('*').map_or(self.bucket == name, |start| name.starts_with(start))
+        self.bucket
+            .strip_suffix('*')
+            .map_or(self.bucket == name, |start| name.starts_with(start))
     }
 
     fn prefix(&self) -> &str {
@@ -134,10 +141,20 @@ impl Place {
     /// What is wrong with it as the place of these rights, said as what was expected.
     fn flaw(&self, rights: u16) -> Option<&'static str> {
         let is_start = |start| is_bucket_name(start) || is_bucket_name(&format!("{start}aaa"));
-        if !self.bucket.strip_suffix('*').map_or(is_bucket_name(&self.bucket), is_start) {
+        if !self
+            .bucket
+            .strip_suffix('*')
+            .map_or(is_bucket_name(&self.bucket), is_start)
+        {
             Some("a permission with a valid bucket name, such as read,write:photos")
-        } else if self.prefix().contains(|letter: char| letter.is_control() || matches!(letter, '"' | '\\' | '*')) {
-            Some("a permission with a literal prefix: inner wildcards, quotes, backslashes and control characters are not allowed")
+        } else if self
+            .prefix()
+            .contains(|letter: char| letter.is_control() || matches!(letter, '"' | '\\' | '*'))
+        {
+            Some(
+                "a permission with a literal prefix: inner wildcards, quotes, backslashes and \
+                 control characters are not allowed",
+            )
         } else if !self.keys.is_empty() && !self.keys.ends_with(['/', '*']) {
             // Otherwise `images` would also cover `images-private/` by surprise.
             Some("a permission whose prefix ends in a slash, such as read:shop/images/")
@@ -157,7 +174,9 @@ impl Permission {
             Right::Create => Some(Right::Put),
             Right::Put => Some(Right::Write),
             Right::Metrics | Right::Get | Right::GetTags | Right::List => Some(Right::Read),
-            Right::Read | Right::Write | Right::Delete | Right::Destroy | Right::Lock => Some(Right::Admin),
+            Right::Read | Right::Write | Right::Delete | Right::Destroy | Right::Lock => {
+                Some(Right::Admin)
+            }
             Right::Admin => None,
         };
         self.rights & right.bit() != 0 || wider.is_some_and(|wider| self.includes(wider))
@@ -166,8 +185,14 @@ impl Permission {
 
 impl KeyScope {
     /// Parses a list of permissions.
-    pub fn parse<T: AsRef<str>>(permissions: impl IntoIterator<Item = T>) -> Result<Self, NameError> {
-        permissions.into_iter().map(|text| text.as_ref().parse()).collect::<Result<Vec<Permission>, _>>()?.try_into()
+    pub fn parse<T: AsRef<str>>(
+        permissions: impl IntoIterator<Item = T>,
+    ) -> Result<Self, NameError> {
+        permissions
+            .into_iter()
+            .map(|text| text.as_ref().parse())
+            .collect::<Result<Vec<Permission>, _>>()?
+            .try_into()
     }
 
     /// The permissions.
@@ -177,7 +202,10 @@ impl KeyScope {
 
     /// The buckets that the permissions name. A name may end in `*`.
     pub fn buckets(&self) -> BTreeSet<&str> {
-        self.0.iter().filter_map(|permission| Some(permission.within.as_ref()?.bucket.as_str())).collect()
+        self.0
+            .iter()
+            .filter_map(|permission| Some(permission.within.as_ref()?.bucket.as_str()))
+            .collect()
     }
 
     /// Whether the scope has the right on everything.
@@ -185,24 +213,32 @@ impl KeyScope {
         self.places(right).any(|place| place.is_none())
     }
 
-    /// Whether the scope has the right on the object `key`, and so on every object whose key starts with `key`.
+    /// Whether the scope has the right on the object `key`, and so on every object whose key starts
+    /// with `key`.
     pub fn allows(&self, right: Right, bucket: &str, key: &str) -> bool {
-        self.places(right).any(|place| place.is_none_or(|place| place.has_bucket(bucket) && key.starts_with(place.prefix())))
+        self.places(right).any(|place| {
+            place.is_none_or(|place| place.has_bucket(bucket) && key.starts_with(place.prefix()))
+        })
     }
 
     /// Whether the scope has the right on at least a part of the bucket.
     pub fn allows_part_of(&self, right: Right, bucket: &str) -> bool {
-        self.places(right).any(|place| place.is_none_or(|place| place.has_bucket(bucket)))
+        self.places(right)
+            .any(|place| place.is_none_or(|place| place.has_bucket(bucket)))
     }
 
     /// Whether the scope has the right on a whole bucket, with its settings.
     pub fn allows_bucket(&self, right: Right, bucket: &str) -> bool {
-        self.places(right).any(|place| place.is_none_or(|place| place.has_bucket(bucket) && place.keys.is_empty()))
+        self.places(right).any(|place| {
+            place.is_none_or(|place| place.has_bucket(bucket) && place.keys.is_empty())
+        })
     }
 
     /// Whether the scope allows creating the bucket.
     pub fn allows_making(&self, bucket: &str) -> bool {
-        self.places(Right::Create).any(|place| place.is_none_or(|place| place.has_bucket(bucket) && !place.keys.ends_with('*')))
+        self.places(Right::Create).any(|place| {
+            place.is_none_or(|place| place.has_bucket(bucket) && !place.keys.ends_with('*'))
+        })
     }
 
     /// Whether the scope has the right in at least one place.
@@ -211,7 +247,10 @@ impl KeyScope {
     }
 
     fn places(&self, right: Right) -> impl Iterator<Item = Option<&Place>> {
-        self.0.iter().filter(move |permission| permission.includes(right)).map(|permission| permission.within.as_ref())
+        self.0
+            .iter()
+            .filter(move |permission| permission.includes(right))
+            .map(|permission| permission.within.as_ref())
     }
 }
 
@@ -220,10 +259,15 @@ impl TryFrom<Vec<Permission>> for KeyScope {
 
     fn try_from(permissions: Vec<Permission>) -> Result<Self, NameError> {
         let texts: Vec<_> = permissions.iter().map(Permission::to_string).collect();
-        if (1..=MAX_PERMISSIONS).contains(&texts.len()) && texts.iter().map(String::len).sum::<usize>() <= MAX_SCOPE {
+        if (1..=MAX_PERMISSIONS).contains(&texts.len())
+            && texts.iter().map(String::len).sum::<usize>() <= MAX_SCOPE
+        {
             return Ok(Self(permissions));
         }
-        Err(NameError::new(&texts.join(" "), "a list of 1 to 16 permissions with at most 512 bytes in total"))
+        Err(NameError::new(
+            &texts.join(" "),
+            "a list of 1 to 16 permissions with at most 512 bytes in total",
+        ))
     }
 }
 
@@ -231,26 +275,49 @@ impl FromStr for Permission {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let (names, place) = text.split_once(':').map_or((text, None), |(names, place)| (names, Some(place)));
+        let (names, place) = text
+            .split_once(':')
+            .map_or((text, None), |(names, place)| (names, Some(place)));
         let rights = names.split(',').try_fold(0, |rights, name| {
-            let right = Right::ALL.into_iter().find(|right| right.name() == name.trim());
+            let right = Right::ALL
+                .into_iter()
+                .find(|right| right.name() == name.trim());
             right.map(|right| rights | right.bit()).ok_or_else(|| {
-                NameError::new(name, "a right: read, get, get-tags, list, write, put, create, delete, destroy, lock, metrics or admin")
+                NameError::new(
+                    name,
+                    "a right: read, get, get-tags, list, write, put, create, delete, destroy, \
+                     lock, metrics or admin",
+                )
             })
         })?;
-        let Some(place) = place else { return Ok(Self { rights, within: None }) };
+        let Some(place) = place else {
+            return Ok(Self {
+                rights,
+                within: None,
+            });
+        };
         let (bucket, keys) = place.split_once('/').unwrap_or((place, ""));
-        let place = Place { bucket: bucket.to_owned(), keys: keys.to_owned() };
+        let place = Place {
+            bucket: bucket.to_owned(),
+            keys: keys.to_owned(),
+        };
         match place.flaw(rights) {
             Some(expected) => Err(NameError::new(text, expected)),
-            None => Ok(Self { rights, within: Some(place) }),
+            None => Ok(Self {
+                rights,
+                within: Some(place),
+            }),
         }
     }
 }
 
 impl fmt::Display for Permission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names: Vec<_> = Right::ALL.into_iter().filter(|right| self.rights & right.bit() != 0).map(Right::name).collect();
+        let names: Vec<_> = Right::ALL
+            .into_iter()
+            .filter(|right| self.rights & right.bit() != 0)
+            .map(Right::name)
+            .collect();
         f.write_str(&names.join(","))?;
         match &self.within {
             None => Ok(()),
@@ -270,13 +337,28 @@ mod tests {
     fn a_right_includes_only_the_narrower_rights() {
         let allowed = |text| {
             let scope = KeyScope::parse([text]).unwrap();
-            Vec::from_iter(Right::ALL.into_iter().filter(|right| scope.allows_everywhere(*right)).map(Right::name)).join(",")
+            Vec::from_iter(
+                Right::ALL
+                    .into_iter()
+                    .filter(|right| scope.allows_everywhere(*right))
+                    .map(Right::name),
+            )
+            .join(",")
         };
         assert_eq!(
             ["read", "write", "create", "delete", "metrics"].map(allowed),
-            ["read,metrics,get,list,get-tags", "write,create,put", "create", "delete", "metrics"]
+            [
+                "read,metrics,get,list,get-tags",
+                "write,create,put",
+                "create",
+                "delete",
+                "metrics"
+            ]
         );
-        assert_eq!(allowed("admin"), "read,write,create,delete,metrics,admin,destroy,lock,get,list,put,get-tags");
+        assert_eq!(
+            allowed("admin"),
+            "read,write,create,delete,metrics,admin,destroy,lock,get,list,put,get-tags"
+        );
         assert_eq!(["get", "put"].map(allowed), ["get", "create,put"]);
         assert_eq!(allowed("admin:photos"), "");
     }
@@ -284,19 +366,41 @@ mod tests {
     #[test]
     fn each_permission_applies_only_in_its_own_bucket_and_prefix() {
         let scope = KeyScope::parse(["read,create:backups", "delete:backups/locks/"]).unwrap();
-        assert!(scope.allows(Right::Create, "backups", "data/1") && scope.allows(Right::Delete, "backups", "locks/1"));
-        for (bucket, key) in [("backups", "data/1"), ("backups", "locks"), ("backups", ""), ("backups-2", "locks/1")] {
+        assert!(
+            scope.allows(Right::Create, "backups", "data/1")
+                && scope.allows(Right::Delete, "backups", "locks/1")
+        );
+        for (bucket, key) in [
+            ("backups", "data/1"),
+            ("backups", "locks"),
+            ("backups", ""),
+            ("backups-2", "locks/1"),
+        ] {
             assert!(!scope.allows(Right::Delete, bucket, key), "{bucket}/{key}");
         }
-        assert!(scope.allows_part_of(Right::Delete, "backups") && !scope.allows_part_of(Right::Read, "backup"));
+        assert!(
+            scope.allows_part_of(Right::Delete, "backups")
+                && !scope.allows_part_of(Right::Read, "backup")
+        );
     }
 
     #[test]
     fn a_star_covers_several_buckets_or_only_objects_but_never_the_node() {
         let scope = KeyScope::parse(["admin:logs-*", "write,delete:*/img*"]).unwrap();
-        assert!(scope.allows_bucket(Right::Admin, "logs-a") && scope.allows_making("logs-a") && !scope.allows_everywhere(Right::Read));
-        assert!(scope.allows(Right::Write, "shop", "img1") && !scope.allows(Right::Write, "shop", "im"));
-        assert!(!scope.allows_making("shop") && !KeyScope::parse(["delete:shop/*"]).unwrap().allows_bucket(Right::Delete, "shop"));
+        assert!(
+            scope.allows_bucket(Right::Admin, "logs-a")
+                && scope.allows_making("logs-a")
+                && !scope.allows_everywhere(Right::Read)
+        );
+        assert!(
+            scope.allows(Right::Write, "shop", "img1") && !scope.allows(Right::Write, "shop", "im")
+        );
+        assert!(
+            !scope.allows_making("shop")
+                && !KeyScope::parse(["delete:shop/*"])
+                    .unwrap()
+                    .allows_bucket(Right::Delete, "shop")
+        );
     }
 
     #[test]
@@ -304,12 +408,23 @@ mod tests {
         for text in ["admin", "read,write:photos", "delete:backups/a b:c/"] {
             assert_eq!(text.parse::<Permission>().unwrap().to_string(), text);
         }
-        for text in
-            ["", "read,fly", "read:", "read:/a", "read:Photos", "read:photos/*/a/", "metrics:photos", "admin:photos/a/", "read:photos/a"]
-        {
+        for text in [
+            "",
+            "read,fly",
+            "read:",
+            "read:/a",
+            "read:Photos",
+            "read:photos/*/a/",
+            "metrics:photos",
+            "admin:photos/a/",
+            "read:photos/a",
+        ] {
             assert!(text.parse::<Permission>().is_err(), "{text}");
         }
-        assert!(KeyScope::parse([""; 0]).is_err() && KeyScope::parse(["read"; MAX_PERMISSIONS + 1]).is_err());
+        assert!(
+            KeyScope::parse([""; 0]).is_err()
+                && KeyScope::parse(["read"; MAX_PERMISSIONS + 1]).is_err()
+        );
         assert!(KeyScope::parse([format!("read:photos/{}/", "a".repeat(MAX_SCOPE))]).is_err());
     }
 }

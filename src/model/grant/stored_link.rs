@@ -1,5 +1,5 @@
-//! Stored links: shared links that are records, so that they can be listed and have a password and a quota
-//! (proposal 0072).
+//! Stored links: shared links that are records, so that they can be listed and have a password and
+//! a quota (proposal 0072).
 //!
 //! Records reach the nodes of guests too. So a record has only the hash of its link's secret.
 
@@ -19,11 +19,13 @@ use crate::owner::system::SystemRecord;
 use crate::record::Record;
 use crate::time::WallTime;
 
-/// The token of a stored link: 128 bits, written as 22 characters. It has no `Debug`, so that it is never logged.
+/// The token of a stored link: 128 bits, written as 22 characters. It has no `Debug`, so that it is
+/// never logged.
 #[derive(Clone, Copy)]
 pub struct LinkSecret(pub [u8; 16]);
 
-/// The name of a stored link in lists and logs: 16 hexadecimal digits from its digest. It is not secret.
+/// The name of a stored link in lists and logs: 16 hexadecimal digits from its digest. It is not
+/// secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LinkId(u64);
 
@@ -33,7 +35,8 @@ pub struct LinkId(u64);
 pub struct StoredLink {
     /// The hash of the link's secret.
     pub digest: ContentHash,
-    /// The random bytes from which a node with the network secret can derive the link's secret again.
+    /// The random bytes from which a node with the network secret can derive the link's secret
+    /// again.
     pub seed: ContentHash,
     /// What it opens: see [`super::link::LinkClaims::target`].
     pub target: BlobId,
@@ -45,7 +48,8 @@ pub struct StoredLink {
     pub name: String,
     /// The key that created it. The link ends with that key.
     pub creator: Creator,
-    /// The fingerprint of the owner's key, and the number of expulsions, at its creation. It ends as an access key does.
+    /// The fingerprint of the owner's key, and the number of expulsions, at its creation. It ends
+    /// as an access key does.
     pub generation: (u32, usize),
     /// When it was created.
     pub created: WallTime,
@@ -85,13 +89,21 @@ impl LinkId {
 }
 
 impl StoredLink {
-    /// The link in a record. If a recovery has left concurrent versions, a revocation counts, or else the greatest use.
+    /// The link in a record. If a recovery has left concurrent versions, a revocation counts, or
+    /// else the greatest use.
     pub fn of(record: &Record) -> Result<&Self, Invalid> {
-        let links = record.versions().iter().map(|version| match version.content.system() {
-            Some(SystemRecord::Link(link)) => Ok(link),
-            _ => Err(Invalid::Revoked),
-        });
-        links.collect::<Result<Vec<_>, _>>()?.into_iter().max_by_key(|link| link.used).ok_or(Invalid::Unknown)
+        let links = record
+            .versions()
+            .iter()
+            .map(|version| match version.content.system() {
+                Some(SystemRecord::Link(link)) => Ok(link),
+                _ => Err(Invalid::Revoked),
+            });
+        links
+            .collect::<Result<Vec<_>, _>>()?
+            .into_iter()
+            .max_by_key(|link| link.used)
+            .ok_or(Invalid::Unknown)
     }
 
     /// Its id.
@@ -109,7 +121,12 @@ impl FromStr for LinkSecret {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
-        URL_SAFE_NO_PAD.decode(text).ok().and_then(|bytes| bytes.try_into().ok()).map(Self).ok_or(Invalid::Unknown)
+        URL_SAFE_NO_PAD
+            .decode(text)
+            .ok()
+            .and_then(|bytes| bytes.try_into().ok())
+            .map(Self)
+            .ok_or(Invalid::Unknown)
     }
 }
 
@@ -123,7 +140,10 @@ impl FromStr for LinkId {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let id = u64::from_str_radix(text, 16).ok().map(Self).filter(|id| id.to_string() == text);
+        let id = u64::from_str_radix(text, 16)
+            .ok()
+            .map(Self)
+            .filter(|id| id.to_string() == text);
         id.ok_or_else(|| NameError::new(text, "the id of a link, such as 5f0a9fa17c1c8d6e"))
     }
 }

@@ -9,7 +9,8 @@ use crate::owner::OwnerId;
 use crate::text_serde;
 use crate::version::Payload;
 
-/// A block is coded only if each shard gets at least so many of its bytes. So a shard is always a file.
+/// A block is coded only if each shard gets at least so many of its bytes. So a shard is always a
+/// file.
 const MIN_SHARD: u64 = 64 << 10;
 /// No code applies to a smaller block, in bytes.
 pub const MIN_CODED: u64 = 2 * MIN_SHARD;
@@ -29,7 +30,9 @@ pub struct Shard {
 }
 
 /// What a node can keep of a block.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum Piece {
     /// All its bytes.
@@ -101,13 +104,22 @@ impl Shard {
 impl Piece {
     /// The shard, if it is one.
     pub fn shard(self) -> Option<Shard> {
-        if let Self::Shard(shard) = self { Some(shard) } else { None }
+        if let Self::Shard(shard) = self {
+            Some(shard)
+        } else {
+            None
+        }
     }
 }
 
-/// Whether a record with these payloads lets its blocks be coded: it is the founder's, and no part of a release.
+/// Whether a record with these payloads lets its blocks be coded: it is the founder's, and no part
+/// of a release.
 pub fn allows_coding<'a>(blob: BlobId, payloads: impl IntoIterator<Item = &'a Payload>) -> bool {
-    blob.owner() == Some(OwnerId::FOUNDER) && !payloads.into_iter().filter_map(Payload::object).any(Object::is_of_release)
+    blob.owner() == Some(OwnerId::FOUNDER)
+        && !payloads
+            .into_iter()
+            .filter_map(Payload::object)
+            .any(Object::is_of_release)
 }
 
 impl fmt::Display for Code {
@@ -120,8 +132,15 @@ impl FromStr for Code {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let code = text.split_once('+').and_then(|(data, parity)| Self::new(data.parse().ok()?, parity.parse().ok()?));
-        code.ok_or_else(|| NameError::new(text, "a code such as 4+2, with 2 to 16 data shards and 1 to 4 parity shards"))
+        let code = text
+            .split_once('+')
+            .and_then(|(data, parity)| Self::new(data.parse().ok()?, parity.parse().ok()?));
+        code.ok_or_else(|| {
+            NameError::new(
+                text,
+                "a code such as 4+2, with 2 to 16 data shards and 1 to 4 parity shards",
+            )
+        })
     }
 }
 
@@ -135,7 +154,9 @@ impl FromStr for Shard {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let shard = text.split_once('/').and_then(|(code, index)| code.parse::<Code>().ok()?.shards().nth(index.parse().ok()?));
+        let shard = text
+            .split_once('/')
+            .and_then(|(code, index)| code.parse::<Code>().ok()?.shards().nth(index.parse().ok()?));
         shard.ok_or_else(|| NameError::new(text, "a shard such as 4+2/0"))
     }
 }
@@ -150,9 +171,23 @@ mod tests {
     #[test]
     fn only_shards_within_a_supported_code_can_be_named() {
         for text in ["2+1/0", "16+4/19"] {
-            assert_eq!(Shard::from_bytes(text.parse::<Shard>().unwrap().to_bytes()).unwrap().to_string(), text);
+            assert_eq!(
+                Shard::from_bytes(text.parse::<Shard>().unwrap().to_bytes())
+                    .unwrap()
+                    .to_string(),
+                text
+            );
         }
-        for text in ["4+2/6", "1+2/0", "17+2/0", "4+0/0", "4+5/0", "255+255/0", "4+2", "4/0"] {
+        for text in [
+            "4+2/6",
+            "1+2/0",
+            "17+2/0",
+            "4+0/0",
+            "4+5/0",
+            "255+255/0",
+            "4+2",
+            "4/0",
+        ] {
             assert!(text.parse::<Shard>().is_err(), "{text}");
         }
     }

@@ -1,7 +1,8 @@
 //! Which nodes keep which pieces of one block, and what follows from that (proposal 0063).
 //!
-//! A lost node takes all its pieces with it, and two shards with one index are no better than one. So shards are
-//! counted as a maximum matching of nodes and indexes (Kuhn's algorithm). A whole copy stands for any index.
+//! A lost node takes all its pieces with it, and two shards with one index are no better than one.
+//! So shards are counted as a maximum matching of nodes and indexes (Kuhn's algorithm). A whole
+//! copy stands for any index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,12 +23,17 @@ impl Holdings {
 
     /// The pieces of one node.
     pub fn at(&self, node: NodeId) -> impl Iterator<Item = Piece> {
-        self.0.range((node, Piece::Whole)..).take_while(move |(holder, _)| *holder == node).map(|(_, piece)| *piece)
+        self.0
+            .range((node, Piece::Whole)..)
+            .take_while(move |(holder, _)| *holder == node)
+            .map(|(_, piece)| *piece)
     }
 
     /// The shards of one code at one node.
     pub fn shards_at(&self, node: NodeId, code: Code) -> impl Iterator<Item = Shard> {
-        self.at(node).filter_map(Piece::shard).filter(move |shard| shard.code() == code || is_planted(Bug::CodesMixed))
+        self.at(node)
+            .filter_map(Piece::shard)
+            .filter(move |shard| shard.code() == code || is_planted(Bug::CodesMixed))
     }
 
     /// The nodes that have any piece.
@@ -37,12 +43,18 @@ impl Holdings {
 
     /// The nodes that have a whole copy.
     pub fn wholes(&self) -> impl Iterator<Item = NodeId> {
-        self.0.iter().filter(|(_, piece)| *piece == Piece::Whole).map(|(node, _)| *node)
+        self.0
+            .iter()
+            .filter(|(_, piece)| *piece == Piece::Whole)
+            .map(|(node, _)| *node)
     }
 
     /// The shards that any node has.
     pub fn shards(&self) -> BTreeSet<Shard> {
-        self.0.iter().filter_map(|(_, piece)| piece.shard()).collect()
+        self.0
+            .iter()
+            .filter_map(|(_, piece)| piece.shard())
+            .collect()
     }
 
     /// The codes of those shards.
@@ -53,23 +65,52 @@ impl Holdings {
     /// Of the codes whose shards suffice to read the block, the one with the most to spare.
     pub fn readable_code(&self) -> Option<Code> {
         let shards = self.shards();
-        let spare = |code: Code| Some((code.shards().filter(|shard| shards.contains(shard)).count().checked_sub(code.data())?, code));
-        self.codes().into_iter().filter_map(spare).max().map(|(_, code)| code)
+        let spare = |code: Code| {
+            Some((
+                code.shards()
+                    .filter(|shard| shards.contains(shard))
+                    .count()
+                    .checked_sub(code.data())?,
+                code,
+            ))
+        };
+        self.codes()
+            .into_iter()
+            .filter_map(spare)
+            .max()
+            .map(|(_, code)| code)
     }
 
-    /// How many whole copies the pieces are worth at least: one more than the nodes that may be lost. It is 0 exactly if
-    /// the block cannot be read.
+    /// How many whole copies the pieces are worth at least: one more than the nodes that may be
+    /// lost. It is 0 exactly if the block cannot be read.
     pub fn copies(&self) -> usize {
-        let of_codes = self.codes().into_iter().map(|code| (self.matched(code, self.nodes()) + 1).saturating_sub(code.data()));
-        of_codes.fold(self.wholes().count(), usize::max).max(self.readable_code().is_some().into())
+        let of_codes = self
+            .codes()
+            .into_iter()
+            .map(|code| (self.matched(code, self.nodes()) + 1).saturating_sub(code.data()));
+        of_codes
+            .fold(self.wholes().count(), usize::max)
+            .max(self.readable_code().is_some().into())
     }
 
-    /// The rule of the handoff for a coded block: whether these pieces survive the loss of any `code.parity()` nodes.
+    /// The rule of the handoff for a coded block: whether these pieces survive the loss of any
+    /// `code.parity()` nodes.
     pub fn suffice_for(&self, code: Code, candidates: &[Candidate]) -> bool {
-        let wholes = candidates.iter().filter(|candidate| self.has(candidate.id, Piece::Whole)).map(|candidate| candidate.owner);
-        let counts = |candidate: &&Candidate| self.has(candidate.id, Piece::Whole) || self.shards_at(candidate.id, code).next().is_some();
-        suffice(wholes, code.parity() + usize::from(!is_planted(Bug::WholesTooFew)))
-            || self.matched(code, within_zones(code, candidates, candidates.iter().filter(counts))) >= code.width()
+        let wholes = candidates
+            .iter()
+            .filter(|candidate| self.has(candidate.id, Piece::Whole))
+            .map(|candidate| candidate.owner);
+        let counts = |candidate: &&Candidate| {
+            self.has(candidate.id, Piece::Whole)
+                || self.shards_at(candidate.id, code).next().is_some()
+        };
+        suffice(
+            wholes,
+            code.parity() + usize::from(!is_planted(Bug::WholesTooFew)),
+        ) || self.matched(
+            code,
+            within_zones(code, candidates, candidates.iter().filter(counts)),
+        ) >= code.width()
     }
 
     /// How many of these nodes have a whole copy, or a shard of that code with an index of its own.
@@ -80,16 +121,33 @@ impl Holdings {
             if is_planted(Bug::IndexTwice) {
                 matching.clear();
             }
-            count += usize::from(self.has(node, Piece::Whole) || self.augment(code, node, &mut matching, &mut BTreeSet::new()));
-            count += usize::from(is_planted(Bug::NodeTwice) && self.augment(code, node, &mut matching, &mut BTreeSet::new()));
+            count += usize::from(
+                self.has(node, Piece::Whole)
+                    || self.augment(code, node, &mut matching, &mut BTreeSet::new()),
+            );
+            count += usize::from(
+                is_planted(Bug::NodeTwice)
+                    && self.augment(code, node, &mut matching, &mut BTreeSet::new()),
+            );
         }
         count
     }
 
     /// Finds a shard for a node, moving other nodes to other shards of theirs if necessary.
-    fn augment(&self, code: Code, node: NodeId, matching: &mut BTreeMap<Shard, NodeId>, seen: &mut BTreeSet<Shard>) -> bool {
+    fn augment(
+        &self,
+        code: Code,
+        node: NodeId,
+        matching: &mut BTreeMap<Shard, NodeId>,
+        seen: &mut BTreeSet<Shard>,
+    ) -> bool {
         for shard in self.shards_at(node, code) {
-            if seen.insert(shard) && matching.get(&shard).copied().is_none_or(|other| self.augment(code, other, matching, seen)) {
+            if seen.insert(shard)
+                && matching
+                    .get(&shard)
+                    .copied()
+                    .is_none_or(|other| self.augment(code, other, matching, seen))
+            {
                 matching.insert(shard, node);
                 return true;
             }
@@ -99,14 +157,18 @@ impl Holdings {
 
     /// The shard that each keeper should have. `keepers` are in the order of their ranking.
     ///
-    /// A keeper stays with a shard that it has, unless an earlier keeper stays with the same. The others take the free
-    /// indexes in order. So a new keeper moves only the shard of the node that it replaces.
+    /// A keeper stays with a shard that it has, unless an earlier keeper stays with the same. The
+    /// others take the free indexes in order. So a new keeper moves only the shard of the node that
+    /// it replaces.
     pub fn assign(&self, code: Code, keepers: &[NodeId]) -> BTreeMap<NodeId, Shard> {
         let mut free = BTreeSet::from_iter(code.shards());
         let mut assigned = BTreeMap::new();
         let mut others = Vec::new();
         for &keeper in keepers {
-            match self.shards_at(keeper, code).find(|shard| free.remove(shard)) {
+            match self
+                .shards_at(keeper, code)
+                .find(|shard| free.remove(shard))
+            {
                 Some(shard) => _ = assigned.insert(keeper, shard),
                 None => others.push(keeper),
             }
@@ -134,38 +196,74 @@ mod tests {
 
     /// Each word has the pieces of one node: `w` for a whole copy, and digits for shards of 2+2.
     fn holdings(text: &str) -> Holdings {
-        let piece = |letter: u8| code().shards().nth((letter - b'0').into()).map_or(Piece::Whole, Piece::Shard);
-        Holdings(text.split(' ').enumerate().flat_map(|(at, word)| word.bytes().map(move |letter| (node(at), piece(letter)))).collect())
+        let piece = |letter: u8| {
+            code()
+                .shards()
+                .nth((letter - b'0').into())
+                .map_or(Piece::Whole, Piece::Shard)
+        };
+        Holdings(
+            text.split(' ')
+                .enumerate()
+                .flat_map(|(at, word)| word.bytes().map(move |letter| (node(at), piece(letter))))
+                .collect(),
+        )
     }
 
     /// Each letter is the zone of a node. The node with `g` is a guest's.
     fn candidates(zones: &str) -> Vec<Candidate> {
         let candidate = |(at, zone): (usize, char)| Candidate {
             id: node(at),
-            owner: if zone == 'g' { OwnerId(7) } else { OwnerId::FOUNDER },
+            owner: if zone == 'g' {
+                OwnerId(7)
+            } else {
+                OwnerId::FOUNDER
+            },
             is_live: true,
-            offer: Offer { space: 1, zone: Some(zone.into()), ..Offer::default() },
+            offer: Offer {
+                space: 1,
+                zone: Some(zone.into()),
+                ..Offer::default()
+            },
         };
         zones.chars().enumerate().map(candidate).collect()
     }
 
     #[test]
     fn each_node_and_each_index_counts_once() {
-        for (text, copies) in [("0 1 2 3", 3), ("01 0 2 3", 3), ("w 1 2 3", 3), ("0 0 2 3", 2), ("01 2 3", 2), ("01", 1), ("0 0", 0)] {
+        for (text, copies) in [
+            ("0 1 2 3", 3),
+            ("01 0 2 3", 3),
+            ("w 1 2 3", 3),
+            ("0 0 2 3", 2),
+            ("01 2 3", 2),
+            ("01", 1),
+            ("0 0", 0),
+        ] {
             assert_eq!(holdings(text).copies(), copies, "{text}");
-            assert_eq!(holdings(text).suffice_for(code(), &candidates("aaaa")), copies == 3, "{text}");
+            assert_eq!(
+                holdings(text).suffice_for(code(), &candidates("aaaa")),
+                copies == 3,
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn shards_count_neither_at_a_guest_nor_beyond_the_parity_in_one_of_several_zones() {
         let suffices = |zones| holdings("0 1 2 3").suffice_for(code(), &candidates(zones));
-        assert_eq!(["aabb", "aaaag", "aaab", "aaaab", "abcg"].map(suffices), [true, true, false, false, false]);
+        assert_eq!(
+            ["aabb", "aaaag", "aaab", "aaaab", "abcg"].map(suffices),
+            [true, true, false, false, false]
+        );
     }
 
     #[test]
-    fn a_new_keeper_takes_the_index_of_the_node_that_leaves_and_the_later_of_two_equal_keepers_changes() {
-        let indexes = |text, keepers: [usize; 4]| keepers.map(|at| holdings(text).assign(code(), &keepers.map(node))[&node(at)].index());
+    fn a_new_keeper_takes_the_index_of_the_node_that_leaves_and_the_later_of_two_equal_keepers_changes()
+     {
+        let indexes = |text, keepers: [usize; 4]| {
+            keepers.map(|at| holdings(text).assign(code(), &keepers.map(node))[&node(at)].index())
+        };
         assert_eq!(indexes("0 1 2 3", [4, 0, 1, 3]), [2, 0, 1, 3]);
         assert_eq!(indexes("0 0 2 3", [1, 0, 2, 3]), [0, 1, 2, 3]);
     }

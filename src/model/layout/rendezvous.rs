@@ -1,13 +1,17 @@
-//! Weighted rendezvous hashing: selects a payload's keepers, which are the nodes that store its replicas.
+//! Weighted rendezvous hashing: selects a payload's keepers, which are the nodes that store its
+//! replicas.
 //!
-//! Each node gets a pseudo-random distance to the payload, weighted by its capacity, and the nearest nodes are the
-//! keepers (Schindelhauer, Schomaker, "Weighted Distributed Hash Tables", SPAA 2005). As with consistent hashing,
-//! adding or removing a node moves few payloads.
+//! Each node gets a pseudo-random distance to the payload, weighted by its capacity, and the
+//! nearest nodes are the keepers (Schindelhauer, Schomaker, "Weighted Distributed Hash Tables",
+//! SPAA 2005). As with consistent hashing, adding or removing a node moves few payloads.
 //!
-//! 1. The first keeper is a node of the founder (the owner who created the network). As far as possible, no two keepers
-//!    are in the same zone (failure domain) or belong to the same guest (an owner other than the founder).
-//! 2. A node without room for a payload is skipped, unless it already stores a replica of that payload.
-//! 3. Only the founder's nodes keep shards. If they are in several zones, a zone gets no more shards than may be lost.
+//! 1. The first keeper is a node of the founder (the owner who created the network). As far as
+//!    possible, no two keepers are in the same zone (failure domain) or belong to the same guest
+//!    (an owner other than the founder).
+//! 2. A node without room for a payload is skipped, unless it already stores a replica of that
+//!    payload.
+//! 3. Only the founder's nodes keep shards. If they are in several zones, a zone gets no more
+//!    shards than may be lost.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +34,8 @@ pub struct Candidate {
 }
 
 impl Candidate {
-    /// The least distance to a payload comes first. It is exponentially distributed, with the space as its rate.
+    /// The least distance to a payload comes first. It is exponentially distributed, with the space
+    /// as its rate.
     fn distance(&self, hash: ContentHash) -> f64 {
         let drawn = blake3::keyed_hash(&hash.0, self.id.0.as_bytes());
         let bits = u64::from_be_bytes(std::array::from_fn(|n| drawn.as_bytes()[n])) >> 11;
@@ -58,21 +63,37 @@ pub struct Ranking<'candidates>(Vec<&'candidates Candidate>);
 impl<'candidates> Ranking<'candidates> {
     /// Ranks the candidates for a payload.
     pub fn new(hash: ContentHash, candidates: &'candidates [Candidate]) -> Self {
-        let mut ranked: Vec<_> =
-            candidates.iter().filter(|candidate| candidate.offer.gives()).map(|candidate| (candidate.distance(hash), candidate)).collect();
+        let mut ranked: Vec<_> = candidates
+            .iter()
+            .filter(|candidate| candidate.offer.gives())
+            .map(|candidate| (candidate.distance(hash), candidate))
+            .collect();
         ranked.sort_by(|one, other| one.0.total_cmp(&other.0));
         Self(ranked.into_iter().map(|(_, candidate)| candidate).collect())
     }
 
     /// At most `copies` keepers among the candidates that are able to keep the payload.
     pub fn keepers(&self, copies: usize, is_able: impl Fn(&Candidate) -> bool) -> Vec<NodeId> {
-        let able = || self.0.iter().copied().filter(|candidate| is_able(candidate));
-        let mut chosen = Vec::from_iter(able().find(|candidate| candidate.owner == OwnerId::FOUNDER));
-        let clashes: [fn(&Candidate, &Candidate) -> bool; 3] =
-            [|one, other| one.shares_guest(other) || one.shares_zone(other), Candidate::shares_guest, |_, _| false];
+        let able = || {
+            self.0
+                .iter()
+                .copied()
+                .filter(|candidate| is_able(candidate))
+        };
+        let mut chosen =
+            Vec::from_iter(able().find(|candidate| candidate.owner == OwnerId::FOUNDER));
+        let clashes: [fn(&Candidate, &Candidate) -> bool; 3] = [
+            |one, other| one.shares_guest(other) || one.shares_zone(other),
+            Candidate::shares_guest,
+            |_, _| false,
+        ];
         for clash in clashes {
             for candidate in able() {
-                if chosen.len() < copies && !chosen.iter().any(|other| other.id == candidate.id || clash(candidate, other)) {
+                if chosen.len() < copies
+                    && !chosen
+                        .iter()
+                        .any(|other| other.id == candidate.id || clash(candidate, other))
+                {
                     chosen.push(candidate);
                 }
             }
@@ -80,31 +101,61 @@ impl<'candidates> Ranking<'candidates> {
         chosen.into_iter().map(|candidate| candidate.id).collect()
     }
 
-    /// At most `code.width()` keepers of shards among the able candidates, and whether they can hold the code. If their
-    /// zones cannot, they are filled up regardless, so that lost shards are still rebuilt.
-    pub fn shard_keepers(&self, code: Code, is_able: impl Fn(&Candidate) -> bool) -> (Vec<NodeId>, bool) {
-        let able = || self.0.iter().copied().filter(|candidate| candidate.takes_shards() && is_able(candidate));
+    /// At most `code.width()` keepers of shards among the able candidates, and whether they can
+    /// hold the code. If their zones cannot, they are filled up regardless, so that lost shards are
+    /// still rebuilt.
+    pub fn shard_keepers(
+        &self,
+        code: Code,
+        is_able: impl Fn(&Candidate) -> bool,
+    ) -> (Vec<NodeId>, bool) {
+        let able = || {
+            self.0
+                .iter()
+                .copied()
+                .filter(|candidate| candidate.takes_shards() && is_able(candidate))
+        };
         let mut keepers = within_zones(code, self.0.iter().copied(), able());
         let hold_code = keepers.len() >= code.width();
-        let others = Vec::from_iter(able().map(|candidate| candidate.id).filter(|id| !keepers.contains(id)));
+        let others = Vec::from_iter(
+            able()
+                .map(|candidate| candidate.id)
+                .filter(|id| !keepers.contains(id)),
+        );
         keepers.extend(others);
         keepers.truncate(code.width());
         (keepers, hold_code)
     }
 
-    /// The nodes that may be keepers of a payload of that size, depending on what the full ones keep already.
+    /// The nodes that may be keepers of a payload of that size, depending on what the full ones
+    /// keep already.
     pub fn possible_keepers(&self, copies: usize, size: u64) -> Vec<NodeId> {
-        let (first, roomy) = (self.keepers(copies, |_| true), self.keepers(copies, |candidate| candidate.offer.fits(size)));
-        let last =
-            self.0.iter().rposition(|candidate| roomy.contains(&candidate.id)).filter(|_| roomy.len() == copies).unwrap_or(usize::MAX);
+        let (first, roomy) = (
+            self.keepers(copies, |_| true),
+            self.keepers(copies, |candidate| candidate.offer.fits(size)),
+        );
+        let last = self
+            .0
+            .iter()
+            .rposition(|candidate| roomy.contains(&candidate.id))
+            .filter(|_| roomy.len() == copies)
+            .unwrap_or(usize::MAX);
         let may_keep = |rank, candidate: &Candidate| {
-            first.contains(&candidate.id) || roomy.contains(&candidate.id) || rank < last && !candidate.offer.fits(size)
+            first.contains(&candidate.id)
+                || roomy.contains(&candidate.id)
+                || rank < last && !candidate.offer.fits(size)
         };
-        self.0.iter().enumerate().filter(|(rank, candidate)| may_keep(*rank, candidate)).map(|(_, candidate)| candidate.id).collect()
+        self.0
+            .iter()
+            .enumerate()
+            .filter(|(rank, candidate)| may_keep(*rank, candidate))
+            .map(|(_, candidate)| candidate.id)
+            .collect()
     }
 }
 
-/// Those of `nodes` whose shards count in a network of `all` candidates, by rule 3. Within a zone the first ones do.
+/// Those of `nodes` whose shards count in a network of `all` candidates, by rule 3. Within a zone
+/// the first ones do.
 pub fn within_zones<'a>(
     code: Code,
     all: impl IntoIterator<Item = &'a Candidate>,
@@ -113,7 +164,12 @@ pub fn within_zones<'a>(
     let most = most_in_a_zone(code, all);
     let mut counted: Vec<&Candidate> = Vec::new();
     for node in nodes.filter(|node| node.owner == OwnerId::FOUNDER) {
-        if counted.iter().filter(|other| other.shares_zone(node)).count() < most {
+        if counted
+            .iter()
+            .filter(|other| other.shares_zone(node))
+            .count()
+            < most
+        {
             counted.push(node);
         }
     }
@@ -121,15 +177,27 @@ pub fn within_zones<'a>(
 }
 
 /// How many shards of a block one zone may have.
-pub(super) fn most_in_a_zone<'a>(code: Code, candidates: impl IntoIterator<Item = &'a Candidate>) -> usize {
-    let zones = candidates.into_iter().filter(|candidate| candidate.takes_shards()).filter_map(|candidate| candidate.offer.zone.as_ref());
-    if BTreeSet::from_iter(zones).len() > 1 { code.parity() } else { usize::MAX }
+pub(super) fn most_in_a_zone<'a>(
+    code: Code,
+    candidates: impl IntoIterator<Item = &'a Candidate>,
+) -> usize {
+    let zones = candidates
+        .into_iter()
+        .filter(|candidate| candidate.takes_shards())
+        .filter_map(|candidate| candidate.offer.zone.as_ref());
+    if BTreeSet::from_iter(zones).len() > 1 {
+        code.parity()
+    } else {
+        usize::MAX
+    }
 }
 
-/// Whether the word of nodes with these owners stands for so many copies. All nodes of a guest count once, and guests
-/// alone never suffice: a guest may lie.
+/// Whether the word of nodes with these owners stands for so many copies. All nodes of a guest
+/// count once, and guests alone never suffice: a guest may lie.
 pub fn suffice(owners: impl IntoIterator<Item = OwnerId>, copies: usize) -> bool {
-    let (founders, guests): (Vec<_>, Vec<_>) = owners.into_iter().partition(|owner| *owner == OwnerId::FOUNDER);
+    let (founders, guests): (Vec<_>, Vec<_>) = owners
+        .into_iter()
+        .partition(|owner| *owner == OwnerId::FOUNDER);
     !founders.is_empty() && founders.len() + BTreeSet::from_iter(guests).len() >= copies
 }
 
@@ -139,22 +207,42 @@ mod tests {
 
     fn candidates(spaces: &[u64]) -> Vec<Candidate> {
         let candidate = |(n, &space)| {
-            let offer = Offer { space, room: space, ..Offer::default() };
-            Candidate { id: NodeId(uuid::Uuid::from_u128(n)), owner: OwnerId::FOUNDER, is_live: true, offer }
+            let offer = Offer {
+                space,
+                room: space,
+                ..Offer::default()
+            };
+            Candidate {
+                id: NodeId(uuid::Uuid::from_u128(n)),
+                owner: OwnerId::FOUNDER,
+                is_live: true,
+                offer,
+            }
         };
         (0..).zip(spaces).map(candidate).collect()
     }
 
     /// The keepers of 2,000 payloads, by their numbers.
     fn placed(candidates: &[Candidate], copies: usize) -> Vec<Vec<u128>> {
-        let keepers = |n: u32| Ranking::new(ContentHash::of(&n.to_be_bytes()), candidates).keepers(copies, |_| true);
-        (0..2000).map(|n| keepers(n).iter().map(|id| id.0.as_u128()).collect()).collect()
+        let keepers = |n: u32| {
+            Ranking::new(ContentHash::of(&n.to_be_bytes()), candidates).keepers(copies, |_| true)
+        };
+        (0..2000)
+            .map(|n| keepers(n).iter().map(|id| id.0.as_u128()).collect())
+            .collect()
     }
 
     #[test]
     fn only_a_newcomer_gets_copies_and_it_gets_its_share() {
-        let (before, after) = (placed(&candidates(&[9; 10]), 3), placed(&candidates(&[9; 11]), 3));
-        let moved: Vec<_> = before.iter().zip(&after).flat_map(|(old, new)| new.iter().filter(|node| !old.contains(node))).collect();
+        let (before, after) = (
+            placed(&candidates(&[9; 10]), 3),
+            placed(&candidates(&[9; 11]), 3),
+        );
+        let moved: Vec<_> = before
+            .iter()
+            .zip(&after)
+            .flat_map(|(old, new)| new.iter().filter(|node| !old.contains(node)))
+            .collect();
         assert!(moved.iter().all(|node| **node == 10));
         assert!((490..600).contains(&moved.len()), "{} of 6000", moved.len());
     }
@@ -169,17 +257,33 @@ mod tests {
     #[test]
     fn every_zone_gets_a_copy_before_one_gets_two() {
         let mut candidates = candidates(&[100, 100, 100, 1]);
-        candidates.iter_mut().zip(["a", "a", "a", "b"]).for_each(|(candidate, zone)| candidate.offer.zone = Some(zone.into()));
-        assert!(placed(&candidates, 3).iter().all(|keepers| keepers.len() == 3 && keepers.contains(&3)));
+        candidates
+            .iter_mut()
+            .zip(["a", "a", "a", "b"])
+            .for_each(|(candidate, zone)| candidate.offer.zone = Some(zone.into()));
+        assert!(
+            placed(&candidates, 3)
+                .iter()
+                .all(|keepers| keepers.len() == 3 && keepers.contains(&3))
+        );
     }
 
     #[test]
     fn a_guest_gets_one_copy_however_much_it_offers_and_never_the_only_one() {
         let mut candidates = candidates(&[1, 1, u64::MAX, u64::MAX]);
-        candidates[2..].iter_mut().for_each(|candidate| candidate.owner = OwnerId(7));
-        assert!(placed(&candidates, 3).iter().all(|keepers| keepers.contains(&0) && keepers.contains(&1)));
+        candidates[2..]
+            .iter_mut()
+            .for_each(|candidate| candidate.owner = OwnerId(7));
+        assert!(
+            placed(&candidates, 3)
+                .iter()
+                .all(|keepers| keepers.contains(&0) && keepers.contains(&1))
+        );
         assert!(placed(&candidates, 1).concat().iter().all(|node| *node < 2));
         let owners = [[0, 0, 7], [0, 7, 8], [0, 7, 7], [7, 8, 9]];
-        assert_eq!(owners.map(|owners| suffice(owners.map(OwnerId), 3)), [true, true, false, false]);
+        assert_eq!(
+            owners.map(|owners| suffice(owners.map(OwnerId), 3)),
+            [true, true, false, false]
+        );
     }
 }

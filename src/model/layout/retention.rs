@@ -1,20 +1,25 @@
-//! The rules of retention: which payloads (file contents) a store must keep, and which it may evict or delete. The real
-//! store and the simulator's disk both decide with the functions of this module, and differ in their bookkeeping.
+//! The rules of retention: which payloads (file contents) a store must keep, and which it may evict
+//! or delete. The real store and the simulator's disk both decide with the functions of this
+//! module, and differ in their bookkeeping.
 //!
 //! To a store, each block of a file is a payload of its own ([`crate::blocks`]).
 //!
 //! A copy is either **kept** (a replica that counts towards the replication factor) or **cache**.
 //!
-//! 1. A record **claims** the payloads of its live versions. It also claims the payload of a version that it has lost
-//!    ([`removed_versions`]) for as long as that version has to [`wait`].
-//! 2. A store deletes a payload when nothing refers to it any more ([`References::is_garbage`]). It may evict a cached
-//!    copy at any time, unless a write in progress uses it.
-//! 3. An uploaded payload is kept, and one that was fetched for a reader is cache ([`arrives_as_cache`]).
-//! 4. A cached copy becomes kept in the commit that stores a new version with that payload ([`newly_kept`]), or the pin
-//!    of an undecided write.
-//! 5. Only [`KeepingChange::HandOff`] turns a claimed copy into cache ([`References::allow_handoff`]).
-//! 6. A payload whose collection is **deferred** stays as if it were pinned ([`KeepingChange::Defer`]).
-//! 7. Whatever refers to a block also keeps its **shards**. A shard is never cache: its handoff deletes it.
+//! 1. A record **claims** the payloads of its live versions. It also claims the payload of a
+//!    version that it has lost ([`removed_versions`]) for as long as that version has to [`wait`].
+//! 2. A store deletes a payload when nothing refers to it any more ([`References::is_garbage`]). It
+//!    may evict a cached copy at any time, unless a write in progress uses it.
+//! 3. An uploaded payload is kept, and one that was fetched for a reader is cache
+//!    ([`arrives_as_cache`]).
+//! 4. A cached copy becomes kept in the commit that stores a new version with that payload
+//!    ([`newly_kept`]), or the pin of an undecided write.
+//! 5. Only [`KeepingChange::HandOff`] turns a claimed copy into cache
+//!    ([`References::allow_handoff`]).
+//! 6. A payload whose collection is **deferred** stays as if it were pinned
+//!    ([`KeepingChange::Defer`]).
+//! 7. Whatever refers to a block also keeps its **shards**. A shard is never cache: its handoff
+//!    deletes it.
 
 use std::collections::BTreeSet;
 
@@ -57,7 +62,13 @@ impl Names {
     /// Adds a record to those `before`. Records come in the order of their keys.
     pub fn and(before: Option<Self>, key: RecordKey, state: StateHash) -> Self {
         let mut hasher = blake3::Hasher::new_keyed(&before.map_or([0; 32], |names| names.0.0));
-        Self(ContentHash(hasher.update(key.blob.0.as_bytes()).update(&state.0.to_be_bytes()).finalize().into()))
+        Self(ContentHash(
+            hasher
+                .update(key.blob.0.as_bytes())
+                .update(&state.0.to_be_bytes())
+                .finalize()
+                .into(),
+        ))
     }
 }
 
@@ -69,11 +80,12 @@ pub enum KeepingChange {
     /// A whole copy becomes cache, and a shard is deleted. Nothing happens unless
     /// [`References::allow_handoff`] still holds for these names.
     HandOff(Piece, Names),
-    /// Other nodes keep the payload, so it will not come. Its damage is forgotten, and the bytes of the versions that
-    /// it covers go.
+    /// Other nodes keep the payload, so it will not come. Its damage is forgotten, and the bytes of
+    /// the versions that it covers go.
     Waive,
-    /// The payload loses a claim or a pin in this commit, but a version that has yet to arrive may have taken it over.
-    /// If it is here, it is neither collected nor handed off until [`Self::Collect`].
+    /// The payload loses a claim or a pin in this commit, but a version that has yet to arrive may
+    /// have taken it over. If it is here, it is neither collected nor handed off until
+    /// [`Self::Collect`].
     Defer,
     /// Ends the deferral. The payload is collected unless something else refers to it.
     Collect,
@@ -84,13 +96,15 @@ pub enum KeepingChange {
 pub struct Space {
     /// Bytes that the node gives to payloads.
     pub given: u64,
-    /// Bytes that it can still keep. Cache counts as room, and so does what a remote tier is about to take.
+    /// Bytes that it can still keep. Cache counts as room, and so does what a remote tier is about
+    /// to take.
     pub room: u64,
     /// Whether any copy is cache.
     pub has_cache: bool,
     /// Whether it knows of any shard of its own, intact or not.
     pub has_shards: bool,
-    /// How many suspects have come back since it was opened, after the repair had finished without them. They may be surplus.
+    /// How many suspects have come back since it was opened, after the repair had finished without
+    /// them. They may be surplus.
     pub late_returns: u64,
 }
 
@@ -118,22 +132,25 @@ impl References {
         !self.are_durable() && !self.is_in_use
     }
 
-    /// Whether a piece may be handed off. The keepers have `confirmed` their pieces for those names, and the
-    /// payload has the `current` ones here.
+    /// Whether a piece may be handed off. The keepers have `confirmed` their pieces for those
+    /// names, and the payload has the `current` ones here.
     pub fn allow_handoff(self, piece: Piece, confirmed: Names, current: Option<Names>) -> bool {
         let is_needed_whole = piece == Piece::Whole && (self.is_pinned || self.is_in_use);
         !is_needed_whole && !self.is_deferred && current == Some(confirmed)
     }
 }
 
-/// Whether a payload that was fetched only for a reader becomes cache. `before` is the copy that was here already.
+/// Whether a payload that was fetched only for a reader becomes cache. `before` is the copy that
+/// was here already.
 pub fn arrives_as_cache(before: Option<LocalCopy>, is_pinned: bool) -> bool {
     !is_pinned && !before.is_some_and(|copy| copy.is_kept)
 }
 
 /// The payloads whose cached copies become kept when a record changes from `old` to `new`.
 pub fn newly_kept<'a>(old: &'a Record, new: &'a Record) -> impl Iterator<Item = ContentHash> {
-    versions_only_in(new, old).flat_map(|version| version.content.blocks()).map(|block| block.hash)
+    versions_only_in(new, old)
+        .flat_map(|version| version.content.blocks())
+        .map(|block| block.hash)
 }
 
 /// The versions with a payload that a record loses when it changes from `old` to `new`.
@@ -141,8 +158,13 @@ pub fn removed_versions<'a>(old: &'a Record, new: &'a Record) -> impl Iterator<I
     versions_only_in(old, new)
 }
 
-fn versions_only_in<'a>(record: &'a Record, other: &'a Record) -> impl Iterator<Item = &'a Version> {
-    record.versions().iter().filter(|version| version.content.payload().is_some() && !other.versions().contains(version))
+fn versions_only_in<'a>(
+    record: &'a Record,
+    other: &'a Record,
+) -> impl Iterator<Item = &'a Version> {
+    record.versions().iter().filter(|version| {
+        version.content.payload().is_some() && !other.versions().contains(version)
+    })
 }
 
 /// What must arrive in a store before it releases the payload of a covered version.
@@ -154,12 +176,13 @@ pub enum Wait {
     Payload(ContentHash),
 }
 
-/// What a store waits for before it releases the payload of `covered`, which `record` of `blob` no longer has. `None`:
-/// it may release the payload now.
+/// What a store waits for before it releases the payload of `covered`, which `record` of `blob` no
+/// longer has. `None`: it may release the payload now.
 ///
-/// In a bucket with versioning it waits for the archived record. It also waits until it has the payload of any version
-/// that covers this one, so that an overwrite never leaves a node without readable bytes. A delete has no payload to
-/// wait for. Of several blocks it waits for the last new one, because a node need not keep all of them.
+/// In a bucket with versioning it waits for the archived record. It also waits until it has the
+/// payload of any version that covers this one, so that an overwrite never leaves a node without
+/// readable bytes. A delete has no payload to wait for. Of several blocks it waits for the last new
+/// one, because a node need not keep all of them.
 ///
 /// `record_of` and `has_payload` look into the store, and their errors are passed on.
 pub fn wait<E>(
@@ -169,7 +192,8 @@ pub fn wait<E>(
     record_of: impl Fn(BlobId) -> Result<Option<Record>, E>,
     has_payload: impl Fn(ContentHash) -> Result<bool, E>,
 ) -> Result<Option<Wait>, E> {
-    let has_arrived = |archived| Ok(record_of(archived)?.is_some_and(|stored| has_caught_up(&stored, covered)));
+    let has_arrived =
+        |archived| Ok(record_of(archived)?.is_some_and(|stored| has_caught_up(&stored, covered)));
     if let Some(archived) = archived_as(blob, covered, record)
         && !has_arrived(archived)?
         && !archived_as_loser(blob, covered).map_or(Ok(false), has_arrived)?
@@ -177,50 +201,88 @@ pub fn wait<E>(
         return Ok(Some(Wait::Archive(archived)));
     }
     let mut first_absent = None;
-    for successor in record.versions().iter().filter(|version| version.dominates(covered)) {
+    for successor in record
+        .versions()
+        .iter()
+        .filter(|version| version.dominates(covered))
+    {
         match awaited_block(successor, covered) {
-            Some(last) if !has_payload(last.hash)? => first_absent = first_absent.or(Some(last.hash)),
+            Some(last) if !has_payload(last.hash)? => {
+                first_absent = first_absent.or(Some(last.hash))
+            }
             Some(_) | None => return Ok(None),
         }
     }
     Ok(first_absent.map(Wait::Payload))
 }
 
-/// The block of `successor` that must arrive before the payload of `covered` can go: the last one that `covered` lacks,
-/// or else the very last. `None` for a delete.
+/// The block of `successor` that must arrive before the payload of `covered` can go: the last one
+/// that `covered` lacks, or else the very last. `None` for a delete.
 pub fn awaited_block(successor: &Version, covered: &Version) -> Option<Block> {
-    let (payload, old) = (successor.content.payload()?, BTreeSet::from_iter(covered.content.blocks()));
-    payload.blocks().rfind(|block| !old.contains(block)).or_else(|| payload.blocks().next_back())
+    let (payload, old) = (
+        successor.content.payload()?,
+        BTreeSet::from_iter(covered.content.blocks()),
+    );
+    payload
+        .blocks()
+        .rfind(|block| !old.contains(block))
+        .or_else(|| payload.blocks().next_back())
 }
 
-/// The GUID under which `covered` was archived when the record of `key` became `new`; `None` if it was not archived.
+/// The GUID under which `covered` was archived when the record of `key` became `new`; `None` if it
+/// was not archived.
 fn archived_as(key: BlobId, covered: &Version, new: &Record) -> Option<BlobId> {
     let object = covered.object()?;
     let winner = new.winner()?;
     let since = winner.archived_since()?;
-    let is_replaced = since <= covered.written() && winner.written() != covered.written() && !is_planted(Bug::ArchiveNotAwaited);
-    is_replaced.then_some(BlobId::of_archived(key.owner()?, &object.bucket, &object.key, object.version_id()))
+    let is_replaced = since <= covered.written()
+        && winner.written() != covered.written()
+        && !is_planted(Bug::ArchiveNotAwaited);
+    is_replaced.then_some(BlobId::of_archived(
+        key.owner()?,
+        &object.bucket,
+        &object.key,
+        object.version_id(),
+    ))
 }
 
-/// The archived record for which `covered`, a version of `key`, stops waiting at the end of a catch-up. If it is not
-/// here then, it was destroyed, and its tombstone is collected.
+/// The archived record for which `covered`, a version of `key`, stops waiting at the end of a
+/// catch-up. If it is not here then, it was destroyed, and its tombstone is collected.
 pub fn awaited_until_caught_up(key: BlobId, covered: &Version, floors: &Floors) -> Option<BlobId> {
-    let object = covered.object().filter(|_| covered.stamp <= floors.clock().greatest())?;
-    Some(BlobId::of_archived(key.owner()?, &object.bucket, &object.key, object.version_id()))
+    let object = covered
+        .object()
+        .filter(|_| covered.stamp <= floors.clock().greatest())?;
+    Some(BlobId::of_archived(
+        key.owner()?,
+        &object.bucket,
+        &object.key,
+        object.version_id(),
+    ))
 }
 
-/// The GUID under which a null version is archived if it has lost a conflict; `None` for other versions. `blob` is any
-/// GUID of its owner. A store cannot tell whether a version has lost, so this record ends its wait for the null version.
+/// The GUID under which a null version is archived if it has lost a conflict; `None` for other
+/// versions. `blob` is any GUID of its owner. A store cannot tell whether a version has lost, so
+/// this record ends its wait for the null version.
 pub fn archived_as_loser(blob: BlobId, covered: &Version) -> Option<BlobId> {
-    let object = covered.object().filter(|object| object.version_id() == ObjectVersionId::Null)?;
-    Some(BlobId::of_archived(blob.owner()?, &object.bucket, &object.key, ObjectVersionId::Stamp(covered.written())))
+    let object = covered
+        .object()
+        .filter(|object| object.version_id() == ObjectVersionId::Null)?;
+    Some(BlobId::of_archived(
+        blob.owner()?,
+        &object.bucket,
+        &object.key,
+        ObjectVersionId::Stamp(covered.written()),
+    ))
 }
 
-/// Whether the payload of `covered`, which waits for an archived record, must go on waiting although that record has
-/// changed. The record of the null version is used again and again, so a state from before the overwrite may arrive.
+/// Whether the payload of `covered`, which waits for an archived record, must go on waiting
+/// although that record has changed. The record of the null version is used again and again, so a
+/// state from before the overwrite may arrive.
 pub fn still_waits(covered: &Version, blob: BlobId, archived: &Record) -> bool {
     let is_own = |object: &Object| {
-        blob.owner().map(|owner| BlobId::of_archived(owner, &object.bucket, &object.key, object.version_id())) == Some(blob)
+        blob.owner().map(|owner| {
+            BlobId::of_archived(owner, &object.bucket, &object.key, object.version_id())
+        }) == Some(blob)
     };
     covered.object().is_some_and(is_own) && !has_caught_up(archived, covered)
 }
@@ -252,21 +314,41 @@ mod tests {
 
     /// The record after concurrent writes over [`first`].
     fn overwritten(contents: Vec<Content>) -> Record {
-        Record::from((2..).zip(contents).map(|(n, content)| write(&first(), node(n), 2, content)).collect::<Vec<_>>())
+        Record::from(
+            (2..)
+                .zip(contents)
+                .map(|(n, content)| write(&first(), node(n), 2, content))
+                .collect::<Vec<_>>(),
+        )
     }
 
     fn wait_of_first(record: &Record, here: &[ContentHash]) -> Option<Wait> {
-        let Ok(found) = wait::<Infallible>(BLOB, &first().versions()[0], record, |_| Ok(None), |hash| Ok(here.contains(&hash)));
+        let Ok(found) = wait::<Infallible>(
+            BLOB,
+            &first().versions()[0],
+            record,
+            |_| Ok(None),
+            |hash| Ok(here.contains(&hash)),
+        );
         found
     }
 
     #[test]
     fn a_covered_version_waits_until_any_of_its_successors_is_readable() {
-        assert_eq!(wait_of_first(&overwritten(vec![payload(2)]), &[]), Some(Wait::Payload(hash(2))));
+        assert_eq!(
+            wait_of_first(&overwritten(vec![payload(2)]), &[]),
+            Some(Wait::Payload(hash(2)))
+        );
         for here in [hash(2), hash(3)] {
-            assert_eq!(wait_of_first(&overwritten(vec![payload(2), payload(3)]), &[here]), None);
+            assert_eq!(
+                wait_of_first(&overwritten(vec![payload(2), payload(3)]), &[here]),
+                None
+            );
         }
-        assert_eq!(wait_of_first(&overwritten(vec![payload(2), Content::Tombstone]), &[]), None);
+        assert_eq!(
+            wait_of_first(&overwritten(vec![payload(2), Content::Tombstone]), &[]),
+            None
+        );
     }
 
     #[test]
@@ -277,19 +359,53 @@ mod tests {
         new.insert(sibling);
         assert_eq!(Vec::from_iter(newly_kept(&old, &new)), [hash(2)]);
         assert_eq!(
-            Vec::from_iter(removed_versions(&old, &new).flat_map(|version| version.content.blocks()).map(|block| block.hash)),
+            Vec::from_iter(
+                removed_versions(&old, &new)
+                    .flat_map(|version| version.content.blocks())
+                    .map(|block| block.hash)
+            ),
             [hash(1)]
         );
     }
 
     #[test]
     fn a_pin_a_use_or_another_name_prevents_a_handoff() {
-        let names = |state| Names::and(None, RecordKey { hash: KeyHash(1), blob: BLOB }, StateHash(state));
-        let claimed = References { is_claimed: true, ..References::default() };
+        let names = |state| {
+            Names::and(
+                None,
+                RecordKey {
+                    hash: KeyHash(1),
+                    blob: BLOB,
+                },
+                StateHash(state),
+            )
+        };
+        let claimed = References {
+            is_claimed: true,
+            ..References::default()
+        };
         assert!(claimed.allow_handoff(Piece::Whole, names(1), Some(names(1))));
         assert!(!claimed.allow_handoff(Piece::Whole, names(1), Some(names(2))));
-        assert!(!References { is_pinned: true, ..claimed }.allow_handoff(Piece::Whole, names(1), Some(names(1))));
-        assert!(!References { is_deferred: true, ..claimed }.allow_handoff(Piece::Whole, names(1), Some(names(1))));
-        assert!(!References { is_in_use: true, ..claimed }.allow_handoff(Piece::Whole, names(1), Some(names(1))));
+        assert!(
+            !References {
+                is_pinned: true,
+                ..claimed
+            }
+            .allow_handoff(Piece::Whole, names(1), Some(names(1)))
+        );
+        assert!(
+            !References {
+                is_deferred: true,
+                ..claimed
+            }
+            .allow_handoff(Piece::Whole, names(1), Some(names(1)))
+        );
+        assert!(
+            !References {
+                is_in_use: true,
+                ..claimed
+            }
+            .allow_handoff(Piece::Whole, names(1), Some(names(1)))
+        );
     }
 }

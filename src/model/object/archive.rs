@@ -1,14 +1,16 @@
 //! Object versioning: how the earlier versions of a key are stored (proposal 0048).
 //!
-//! The record of a key has its current version. Every other version, and every delete marker, is an **archived**
-//! object: an ordinary record whose GUID is a hash of the key and the version's id. So placement, repair and quotas
-//! treat it like any object.
+//! The record of a key has its current version. Every other version, and every delete marker, is an
+//! **archived** object: an ordinary record whose GUID is a hash of the key and the version's id. So
+//! placement, repair and quotas treat it like any object.
 //!
 //! 1. The write that replaces a current version archives it in the same slot of the log.
-//! 2. A key whose latest version is a delete marker has a tombstone, so reads and lists need no rule for markers.
+//! 2. A key whose latest version is a delete marker has a tombstone, so reads and lists need no
+//!    rule for markers.
 //! 3. A version that becomes current again stays in the archive too. Readers ignore that duplicate.
-//! 4. Anti-entropy may bring a node the two records of such a write in either order. So a store keeps the bytes of a
-//!    replaced version until it has the archived record ([`crate::layout::retention::wait`]).
+//! 4. Anti-entropy may bring a node the two records of such a write in either order. So a store
+//!    keeps the bytes of a replaced version until it has the archived record
+//!    ([`crate::layout::retention::wait`]).
 
 use std::fmt;
 use std::str::FromStr;
@@ -25,8 +27,8 @@ use crate::stamp::Stamp;
 use crate::text_serde;
 use crate::version::{Content, Payload, Version};
 
-/// Whether a bucket keeps versions. A bucket that has once done so can only be suspended, as in S3. The state that
-/// keeps more is the greater one.
+/// Whether a bucket keeps versions. A bucket that has once done so can only be suspended, as in S3.
+/// The state that keeps more is the greater one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Versioning {
@@ -53,11 +55,13 @@ pub struct DeleteMarker {
     pub imported: Option<Imported>,
 }
 
-/// Connects the record of a key and its archived records, so that a store knows when it may release bytes.
+/// Connects the record of a key and its archived records, so that a store knows when it may release
+/// bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum ArchiveLink {
-    /// In the record of a key: every version that was written since this stamp is archived when it is replaced.
+    /// In the record of a key: every version that was written since this stamp is archived when it
+    /// is replaced.
     Since(Stamp),
     /// In an archived record.
     Of {
@@ -90,7 +94,9 @@ impl Versioning {
 
     /// The state of that name.
     pub fn named(name: &str) -> Option<Self> {
-        [Self::Enabled, Self::Suspended].into_iter().find(|state| state.name() == name)
+        [Self::Enabled, Self::Suspended]
+            .into_iter()
+            .find(|state| state.name() == name)
     }
 }
 
@@ -108,8 +114,16 @@ impl FromStr for ObjectVersionId {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let foreign = |_| ForeignId::new(text).map(Self::Foreign).ok_or_else(|| NameError::new(text, "a version id"));
-        if text == "null" { Ok(Self::Null) } else { text.parse().map(Self::Stamp).or_else(foreign) }
+        let foreign = |_| {
+            ForeignId::new(text)
+                .map(Self::Foreign)
+                .ok_or_else(|| NameError::new(text, "a version id"))
+        };
+        if text == "null" {
+            Ok(Self::Null)
+        } else {
+            text.parse().map(Self::Stamp).or_else(foreign)
+        }
     }
 }
 
@@ -117,8 +131,11 @@ text_serde!(ObjectVersionId);
 
 /// An imported null version that loses a conflict gets its stamp as id, like any other.
 fn id_of(imported: Option<Imported>, stamp: Option<Stamp>) -> ObjectVersionId {
-    let kept = imported.map(|imported| imported.id).filter(|id| *id != ObjectVersionId::Null);
-    kept.or(stamp.map(ObjectVersionId::Stamp)).unwrap_or(ObjectVersionId::Null)
+    let kept = imported
+        .map(|imported| imported.id)
+        .filter(|id| *id != ObjectVersionId::Null);
+    kept.or(stamp.map(ObjectVersionId::Stamp))
+        .unwrap_or(ObjectVersionId::Null)
 }
 
 impl Object {
@@ -144,7 +161,8 @@ impl DeleteMarker {
 }
 
 impl Payload {
-    /// The payload of a new version with the same content. It has neither the id nor the locks of this one.
+    /// The payload of a new version with the same content. It has neither the id nor the locks of
+    /// this one.
     #[must_use]
     pub fn as_new_version(&self) -> Self {
         let mut payload = self.clone();
@@ -158,39 +176,60 @@ impl Payload {
 }
 
 impl Version {
-    /// The stamp with which its content was uploaded. A change of an object's tags or lock does not count.
+    /// The stamp with which its content was uploaded. A change of an object's tags or lock does not
+    /// count.
     pub fn written(&self) -> Stamp {
         if let Content::DeleteMarker(marker) = &self.content {
             return marker.written;
         }
-        self.object().and_then(|object| object.written).unwrap_or(self.stamp)
+        self.object()
+            .and_then(|object| object.written)
+            .unwrap_or(self.stamp)
     }
 
     /// See [`ArchiveLink::Since`].
     pub fn archived_since(&self) -> Option<Stamp> {
-        if let Some(ArchiveLink::Since(stamp)) = self.archive { Some(stamp) } else { None }
+        if let Some(ArchiveLink::Since(stamp)) = self.archive {
+            Some(stamp)
+        } else {
+            None
+        }
     }
 }
 
 impl BlobId {
-    /// The GUID of an archived version of a key. No key contains a zero byte, so this is the GUID of no key.
+    /// The GUID of an archived version of a key. No key contains a zero byte, so this is the GUID
+    /// of no key.
     pub fn of_archived(owner: OwnerId, bucket: &str, key: &str, id: ObjectVersionId) -> Self {
         Self::of_key(owner, bucket, &format!("{key}\0{id}"))
     }
 }
 
-/// The first version that has lost to a concurrent write and is an object, or the delete of a key that has one.
+/// The first version that has lost to a concurrent write and is an object, or the delete of a key
+/// that has one.
 pub fn loser(record: &Record) -> Option<&Version> {
     let (winner, others) = record.versions().split_first()?;
-    others.iter().find(|version| version.object().is_some() || version.archived_since().is_some() && winner.object().is_some())
+    others.iter().find(|version| {
+        version.object().is_some()
+            || version.archived_since().is_some() && winner.object().is_some()
+    })
 }
 
 /// Whether a record has a [`loser`], and was written while its bucket had versioning.
 pub fn needs_resolution(record: &Record) -> bool {
-    loser(record).is_some() && record.versions().iter().any(|version| version.archive.is_some())
+    loser(record).is_some()
+        && record
+            .versions()
+            .iter()
+            .any(|version| version.archive.is_some())
 }
 
-/// The key of an archived record, and the stamp of the key's record when the archived one was written.
+/// The key of an archived record, and the stamp of the key's record when the archived one was
+/// written.
 pub fn key_of(archived: &Record) -> Option<(BlobId, Stamp)> {
-    if let Some(ArchiveLink::Of { key, stamp }) = archived.winner()?.archive { Some((key, stamp)) } else { None }
+    if let Some(ArchiveLink::Of { key, stamp }) = archived.winner()?.archive {
+        Some((key, stamp))
+    } else {
+        None
+    }
 }

@@ -1,4 +1,5 @@
-//! The checksums that S3 clients send with an object or a part, and ask for again when they download it.
+//! The checksums that S3 clients send with an object or a part, and ask for again when they
+//! download it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -81,7 +82,9 @@ impl Algorithm {
 
     /// Its name in S3.
     pub fn name(self) -> String {
-        self.header().trim_start_matches("x-amz-checksum-").to_ascii_uppercase()
+        self.header()
+            .trim_start_matches("x-amz-checksum-")
+            .to_ascii_uppercase()
     }
 
     /// The name of its header in S3.
@@ -126,7 +129,11 @@ impl ChecksumType {
 impl Checksum {
     /// The checksum of all bytes of an object or a part.
     pub fn new(algorithm: Algorithm, digest: Digest) -> Self {
-        Self { algorithm, digest, part_count: None }
+        Self {
+            algorithm,
+            digest,
+            part_count: None,
+        }
     }
 
     /// Whether its digest has the length of its algorithm.
@@ -136,7 +143,11 @@ impl Checksum {
 
     /// What it is computed from.
     pub fn kind(&self) -> ChecksumType {
-        if self.part_count.is_some() { ChecksumType::Composite } else { ChecksumType::FullObject }
+        if self.part_count.is_some() {
+            ChecksumType::Composite
+        } else {
+            ChecksumType::FullObject
+        }
     }
 }
 
@@ -159,7 +170,10 @@ impl FromStr for Digest {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        STANDARD.decode(text).map(Self).map_err(|_| NameError::new(text, "a checksum in base64"))
+        STANDARD
+            .decode(text)
+            .map(Self)
+            .map_err(|_| NameError::new(text, "a checksum in base64"))
     }
 }
 

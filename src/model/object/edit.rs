@@ -1,4 +1,5 @@
-//! Edits: the writes of an object that bring no bytes, and whose result depends on the versions of its key.
+//! Edits: the writes of an object that bring no bytes, and whose result depends on the versions of
+//! its key.
 
 use serde::{Deserialize, Serialize};
 
@@ -44,8 +45,9 @@ pub enum Action {
         /// The field and its new value.
         annotation: Annotation,
     },
-    /// Waits until the coordinator has archived the losers ([`super::archive::loser`]) in the record of the key, or in
-    /// the archived record with that id. Then it fails with [`Rejection::NoSuchVersion`], because none is left.
+    /// Waits until the coordinator has archived the losers ([`super::archive::loser`]) in the
+    /// record of the key, or in the archived record with that id. Then it fails with
+    /// [`Rejection::NoSuchVersion`], because none is left.
     Resolve(Option<ObjectVersionId>),
 }
 
@@ -66,14 +68,24 @@ pub enum Annotation {
 impl Edit {
     /// The payload of `version` after this edit, which must be an annotation.
     pub fn annotated(&self, version: &Version) -> Result<Payload, Rejection> {
-        let Action::Annotate { annotation, .. } = &self.action else { return Err(Rejection::NoSuchVersion) };
-        let mut payload = version.content.payload().ok_or(Rejection::NoSuchVersion)?.clone();
+        let Action::Annotate { annotation, .. } = &self.action else {
+            return Err(Rejection::NoSuchVersion);
+        };
+        let mut payload = version
+            .content
+            .payload()
+            .ok_or(Rejection::NoSuchVersion)?
+            .clone();
         let object = payload.object_mut().ok_or(Rejection::NoSuchVersion)?;
         match annotation {
             Annotation::Acl(acl) => object.acl = Some(*acl),
             Annotation::Tags(tags) => object.tags = tags.clone(),
             Annotation::Retention(new) => {
-                if object.retention.is_some_and(|old| !old.may_become(*new, self.clearance)) && !is_planted(Bug::LockIgnored) {
+                if object
+                    .retention
+                    .is_some_and(|old| !old.may_become(*new, self.clearance))
+                    && !is_planted(Bug::LockIgnored)
+                {
                     return Err(Rejection::Locked);
                 }
                 object.retention = *new;

@@ -47,23 +47,28 @@ pub struct ImportState {
     pub source: String,
     /// Whether it has not ended. Until then nothing expires, and there are no events.
     pub is_running: bool,
-    /// Whether the bucket had events when the import began. Its clients' writes then go on having them. The node sets this.
+    /// Whether the bucket had events when the import began. Its clients' writes then go on having
+    /// them. The node sets this.
     #[serde(default)]
     pub had_events: bool,
-    /// A hash of each setting as the import has left it. If a setting has another one, a client has changed it.
+    /// A hash of each setting as the import has left it. If a setting has another one, a client has
+    /// changed it.
     pub settings: BTreeMap<String, String>,
     /// A hash of each setting as the source had it when the import copied it.
     #[serde(default)]
     pub source_settings: BTreeMap<String, String>,
-    /// Whether the import has made the bucket ignore ACLs. It does so only once, so that an admin can undo it.
+    /// Whether the import has made the bucket ignore ACLs. It does so only once, so that an admin
+    /// can undo it.
     #[serde(default)]
     pub has_disabled_acls: bool,
 }
 
 impl Insertion {
-    /// So many stamps, which make one millisecond, stay free below a version that an import adds as the latest.
+    /// So many stamps, which make one millisecond, stay free below a version that an import adds as
+    /// the latest.
     pub const ROOM: u64 = 1 << 16;
-    /// The widest distance between the stamps of two inserted versions. It leaves room for those that a listing missed.
+    /// The widest distance between the stamps of two inserted versions. It leaves room for those
+    /// that a listing missed.
     const MAX_STEP: u64 = 256;
 
     /// The stamp that sorts the version between its neighbours; `None` if there is no room.
@@ -78,8 +83,11 @@ impl Insertion {
 impl ForeignId {
     pub(super) fn new(text: &str) -> Option<Self> {
         let mut bytes = [0; MAX_ID];
-        bytes.get_mut(..text.len())?.copy_from_slice(text.as_bytes());
-        (!text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())).then_some(Self(bytes))
+        bytes
+            .get_mut(..text.len())?
+            .copy_from_slice(text.as_bytes());
+        (!text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic()))
+            .then_some(Self(bytes))
     }
 }
 
@@ -92,12 +100,17 @@ impl fmt::Display for ForeignId {
 impl Content {
     /// Its identity at another server, if it was imported.
     pub fn imported(&self) -> Option<Imported> {
-        if let Self::DeleteMarker(marker) = self { marker.imported } else { self.object()?.imported }
+        if let Self::DeleteMarker(marker) = self {
+            marker.imported
+        } else {
+            self.object()?.imported
+        }
     }
 }
 
 impl Version {
-    /// Whether an import has written it. A client's change of an imported object makes a version without this mark.
+    /// Whether an import has written it. A client's change of an imported object makes a version
+    /// without this mark.
     pub fn is_by_import(&self) -> bool {
         self.more.contains_key(BY_IMPORT)
     }
@@ -105,6 +118,7 @@ impl Version {
     /// Sets or removes that mark. Call it before the version is signed.
     pub fn set_by_import(&mut self, is_by_import: bool) {
         self.more.remove(BY_IMPORT);
-        self.more.extend(is_by_import.then(|| (BY_IMPORT.to_owned(), String::new())));
+        self.more
+            .extend(is_by_import.then(|| (BY_IMPORT.to_owned(), String::new())));
     }
 }

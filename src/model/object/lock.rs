@@ -1,7 +1,8 @@
-//! Object lock: retention periods and legal holds, which forbid the removal of a version (proposal 0048).
+//! Object lock: retention periods and legal holds, which forbid the removal of a version (proposal
+//! 0048).
 //!
-//! A lock is stored with its version, and the coordinator checks it in one step with the removal. No right lifts a
-//! retention in compliance mode.
+//! A lock is stored with its version, and the coordinator checks it in one step with the removal.
+//! No right lifts a retention in compliance mode.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +33,9 @@ pub struct Retention {
 }
 
 /// The settings of a bucket that allows locks.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(deny_unknown_fields)]
 pub struct LockSettings {
     /// The retention that new versions get, unless they bring their own.
@@ -62,7 +65,8 @@ pub enum Period {
 /// What a client brings against a lock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Clearance {
-    /// The network's time ([`crate::NetworkTime::reached`]). With the default, no retention has ended.
+    /// The network's time ([`crate::NetworkTime::reached`]). With the default, no retention has
+    /// ended.
     pub now: WallTime,
     /// Whether the client overrides governance mode.
     pub bypasses_governance: bool,
@@ -79,18 +83,22 @@ impl LockMode {
 
     /// The mode of that name.
     pub fn named(name: &str) -> Option<Self> {
-        [Self::Governance, Self::Compliance].into_iter().find(|mode| mode.name() == name)
+        [Self::Governance, Self::Compliance]
+            .into_iter()
+            .find(|mode| mode.name() == name)
     }
 }
 
 impl Retention {
     fn binds(self, clearance: Clearance) -> bool {
-        clearance.now < self.until && !(self.mode == LockMode::Governance && clearance.bypasses_governance)
+        clearance.now < self.until
+            && !(self.mode == LockMode::Governance && clearance.bypasses_governance)
     }
 
     /// Whether it may be replaced by `new`, or removed. It may always be extended in the same mode.
     pub(crate) fn may_become(self, new: Option<Self>, clearance: Clearance) -> bool {
-        !self.binds(clearance) || new.is_some_and(|new| new.mode == self.mode && new.until >= self.until)
+        !self.binds(clearance)
+            || new.is_some_and(|new| new.mode == self.mode && new.until >= self.until)
     }
 }
 
@@ -107,27 +115,38 @@ impl Period {
 impl LockSettings {
     /// Ranks settings by their default retention: first by its mode, and then by its length.
     pub(crate) fn strictness(&self) -> Option<(LockMode, u64)> {
-        self.default_retention.map(|retention| (retention.mode, retention.period.days()))
+        self.default_retention
+            .map(|retention| (retention.mode, retention.period.days()))
     }
 
     /// The default retention of a version that is written at that time.
     pub fn retention(self, written: WallTime) -> Option<Retention> {
         let DefaultRetention { mode, period } = self.default_retention?;
-        Some(Retention { mode, until: WallTime(written.0.saturating_add(period.days() * DAY)) })
+        Some(Retention {
+            mode,
+            until: WallTime(written.0.saturating_add(period.days() * DAY)),
+        })
     }
 }
 
 impl Object {
     /// Whether a lock forbids its removal.
     pub fn is_locked(&self, clearance: Clearance) -> bool {
-        self.legal_hold == Some(true) || self.retention.is_some_and(|retention| retention.binds(clearance))
+        self.legal_hold == Some(true)
+            || self
+                .retention
+                .is_some_and(|retention| retention.binds(clearance))
     }
 
-    /// Makes its locks at least as strict as those of `other`: the later end, the stricter mode, and any legal hold.
+    /// Makes its locks at least as strict as those of `other`: the later end, the stricter mode,
+    /// and any legal hold.
     pub fn add_locks(&mut self, other: &Self) {
         self.legal_hold = self.legal_hold.max(other.legal_hold);
         let both = self.retention.into_iter().chain(other.retention);
-        self.retention = both.reduce(|one, other| Retention { mode: one.mode.max(other.mode), until: one.until.max(other.until) });
+        self.retention = both.reduce(|one, other| Retention {
+            mode: one.mode.max(other.mode),
+            until: one.until.max(other.until),
+        });
     }
 }
 
@@ -137,19 +156,44 @@ mod tests {
 
     #[test]
     fn a_retention_is_only_extended_until_it_ends_or_governance_is_bypassed() {
-        let of = |mode, until| Retention { mode, until: WallTime(until) };
-        let at = |now, bypasses_governance| Clearance { now: WallTime(now), bypasses_governance };
+        let of = |mode, until| Retention {
+            mode,
+            until: WallTime(until),
+        };
+        let at = |now, bypasses_governance| Clearance {
+            now: WallTime(now),
+            bypasses_governance,
+        };
         let (governance, compliance) = (of(LockMode::Governance, 10), of(LockMode::Compliance, 10));
         for (old, new, clearance, is_allowed) in [
-            (compliance, Some(of(LockMode::Compliance, 11)), at(0, false), true),
-            (compliance, Some(of(LockMode::Compliance, 9)), at(0, true), false),
-            (compliance, Some(of(LockMode::Governance, 11)), at(0, true), false),
+            (
+                compliance,
+                Some(of(LockMode::Compliance, 11)),
+                at(0, false),
+                true,
+            ),
+            (
+                compliance,
+                Some(of(LockMode::Compliance, 9)),
+                at(0, true),
+                false,
+            ),
+            (
+                compliance,
+                Some(of(LockMode::Governance, 11)),
+                at(0, true),
+                false,
+            ),
             (compliance, None, at(9, true), false),
             (compliance, None, at(10, false), true),
             (governance, None, at(0, false), false),
             (governance, None, at(0, true), true),
         ] {
-            assert_eq!(old.may_become(new, clearance), is_allowed, "{old:?} to {new:?} with {clearance:?}");
+            assert_eq!(
+                old.may_become(new, clearance),
+                is_allowed,
+                "{old:?} to {new:?} with {clearance:?}"
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The settings of a DNS zone that the nodes of an owner serve. It is called a *domain*, because a zone is a group of nodes.
+//! The settings of a DNS zone that the nodes of an owner serve. It is called a *domain*, because a
+//! zone is a group of nodes.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,8 @@ pub struct DomainSettings {
     /// Its fixed records, each as `NAME TYPE VALUE`.
     #[serde(skip_serializing_if = "is_default")]
     pub records: Vec<String>,
-    /// For ranges of client addresses, such as `10.1.0.0/16`, the zones that serve them, the nearest first.
+    /// For ranges of client addresses, such as `10.1.0.0/16`, the zones that serve them, the
+    /// nearest first.
     #[serde(skip_serializing_if = "is_default")]
     pub networks: BTreeMap<String, Vec<String>>,
 }

@@ -8,7 +8,8 @@ use crate::time::WallTime;
 
 /// The most names in each list of [`ApiHosts`]; a guess. They are part of one record.
 pub const MAX_HOSTS: usize = 128;
-/// The most undeclared names that are noted for one key, so that it cannot crowd out those of other keys.
+/// The most undeclared names that are noted for one key, so that it cannot crowd out those of other
+/// keys.
 const MAX_USED_BY_KEY: usize = 16;
 
 /// The declared names of the API, and those that clients use without a declaration.
@@ -17,7 +18,8 @@ const MAX_USED_BY_KEY: usize = 16;
 pub struct ApiHosts {
     /// The names that an admin has declared, each with the time of that.
     pub declared: BTreeMap<String, WallTime>,
-    /// The other names under which a request had a valid key, each with the id of the first such key.
+    /// The other names under which a request had a valid key, each with the id of the first such
+    /// key.
     pub used: BTreeMap<String, String>,
 }
 
@@ -25,7 +27,9 @@ impl ApiHosts {
     /// Whether [`Self::note_use`] would add the name.
     pub fn would_note(&self, name: &str, key: &str) -> bool {
         let is_known = self.used.contains_key(name) || self.declared.contains_key(name);
-        !is_known && self.used.len() < MAX_HOSTS && self.used.values().filter(|user| *user == key).count() < MAX_USED_BY_KEY
+        !is_known
+            && self.used.len() < MAX_HOSTS
+            && self.used.values().filter(|user| *user == key).count() < MAX_USED_BY_KEY
     }
 
     /// Notes that a key has used a name, unless the name is known or there is no room.
@@ -38,7 +42,8 @@ impl ApiHosts {
     /// Adds the names of `other`.
     pub fn merge(&mut self, other: &Self) {
         self.declared.extend(other.declared.clone());
-        self.used.retain(|name, _| !other.declared.contains_key(name));
+        self.used
+            .retain(|name, _| !other.declared.contains_key(name));
         for (name, key) in &other.used {
             self.note_use(name, key);
         }

@@ -1,4 +1,5 @@
-//! System records: hidden records that the nodes of an owner keep for themselves. The log orders all their writes.
+//! System records: hidden records that the nodes of an owner keep for themselves. The log orders
+//! all their writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,7 +65,8 @@ pub struct Webhook {
     pub bearer: Option<Secret>,
     /// How many events may wait. Beyond that, the oldest are dropped.
     pub max_waiting: u64,
-    /// How many were dropped since the operator last reset this number. It may be too high, but never too low.
+    /// How many were dropped since the operator last reset this number. It may be too high, but
+    /// never too low.
     pub dropped: u64,
     /// Why the last delivery has failed, if it has.
     pub error: Option<String>,
@@ -110,7 +112,8 @@ impl OwnerSettings {
         BlobId::hidden(owner, "settings", true)
     }
 
-    /// The settings in that record. Of concurrent versions, the winner counts, with what only the others have.
+    /// The settings in that record. Of concurrent versions, the winner counts, with what only the
+    /// others have.
     pub fn of(record: &Record) -> Self {
         let mut merged = Self::default();
         for version in record.versions().iter().rev() {
@@ -120,7 +123,9 @@ impl OwnerSettings {
                 merged.domains.extend(settings.domains.clone());
                 merged.withheld.extend(&settings.withheld);
                 merged.access_logs.extend(settings.access_logs.clone());
-                merged.applied.retain(|file| !settings.applied.contains(file));
+                merged
+                    .applied
+                    .retain(|file| !settings.applied.contains(file));
                 merged.applied.extend(&settings.applied);
             }
         }
@@ -136,10 +141,15 @@ impl EventBatch {
 
     /// The batch in a record, unless it was deleted.
     pub fn of(record: &Record) -> Option<&Self> {
-        if let SystemRecord::Events(batch) = record.winner()?.content.system()? { Some(batch) } else { None }
+        if let SystemRecord::Events(batch) = record.winner()?.content.system()? {
+            Some(batch)
+        } else {
+            None
+        }
     }
 
-    /// S3's `sequencer` of the event with that index: hexadecimal digits that are greater for each later write.
+    /// S3's `sequencer` of the event with that index: hexadecimal digits that are greater for each
+    /// later write.
     pub fn sequencer(&self, index: usize) -> String {
         let (timeline, slot) = self.position;
         format!("{timeline:04X}{slot:016X}{index:04X}")

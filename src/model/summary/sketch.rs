@@ -1,33 +1,35 @@
-//! A rateless invertible Bloom lookup table (IBLT), here called a sketch. Two nodes compare sketches to find the
-//! difference between their sets, at a cost proportional to that difference.
+//! A rateless invertible Bloom lookup table (IBLT), here called a sketch. Two nodes compare
+//! sketches to find the difference between their sets, at a cost proportional to that difference.
 //!
-//! A sketch is a sequence of cells (the paper's coded symbols). The items of the set are 16-byte digests of records.
+//! A sketch is a sequence of cells (the paper's coded symbols). The items of the set are 16-byte
+//! digests of records.
 //!
-//! The construction is from Yang, Gilad, Alizadeh, "Practical Rateless Set Reconciliation" (SIGCOMM 2024). An item
-//! belongs to cell `i` with probability 1 / (1 + i/2) (section 4.2, alpha = 0.5), so it is in about 2 ln n of the first
-//! n cells. Cells are sums, so subtracting the cells of one set from those of another leaves only the items that
-//! differ. Decoding is by peeling: a cell with one remaining item reveals that item, and removing it from its other
-//! cells reveals more. Large differences need about 1.35 cells per item, and a prefix that is too short can be
-//! extended.
+//! The construction is from Yang, Gilad, Alizadeh, "Practical Rateless Set Reconciliation" (SIGCOMM
+//! 2024). An item belongs to cell `i` with probability 1 / (1 + i/2) (section 4.2, alpha = 0.5), so
+//! it is in about 2 ln n of the first n cells. Cells are sums, so subtracting the cells of one set
+//! from those of another leaves only the items that differ. Decoding is by peeling: a cell with one
+//! remaining item reveals that item, and removing it from its other cells reveals more. Large
+//! differences need about 1.35 cells per item, and a prefix that is too short can be extended.
 //!
-//! A node maintains the first [`MAX_CELLS`] cells incrementally. They take 128 KiB for a set of any size, and adding or
-//! removing an item updates about 16 of them.
+//! A node maintains the first [`MAX_CELLS`] cells incrementally. They take 128 KiB for a set of any
+//! size, and adding or removing an item updates about 16 of them.
 //!
 //! 1. A sketch depends only on the set, not on the order of insertions and removals.
-//! 2. If each side's cells describe its set at one point in time, and [`Decoder`] reports that decoding is complete,
-//!    the result is exactly the difference, unless 64-bit checksums collide.
-//! 3. Even for malicious input, decoding yields at most as many items as there are cells, and uses memory proportional
-//!    to the number of cells.
+//! 2. If each side's cells describe its set at one point in time, and [`Decoder`] reports that
+//!    decoding is complete, the result is exactly the difference, unless 64-bit checksums collide.
+//! 3. Even for malicious input, decoding yields at most as many items as there are cells, and uses
+//!    memory proportional to the number of cells.
 //! 4. Only integer arithmetic is used, so every platform maps an item to the same cells.
 //!
-//! An item's checksum and cells come from one BLAKE3 hash, keyed by the cluster name. The paper uses SipHash with a
-//! secret key. Our key is not secret, so we need a hash for which collisions can only be found by brute force.
-//! Measured: the hash takes 100 ns of the 190 ns of an insert, so a million items take 0.2 s.
+//! An item's checksum and cells come from one BLAKE3 hash, keyed by the cluster name. The paper
+//! uses SipHash with a secret key. Our key is not secret, so we need a hash for which collisions
+//! can only be found by brute force. Measured: the hash takes 100 ns of the 190 ns of an insert, so
+//! a million items take 0.2 s.
 
 use std::collections::BTreeSet;
 
-/// Cells of a sketch. They reveal differences of up to about 2800 items. A guess at what is worth keeping in memory for
-/// ever.
+/// Cells of a sketch. They reveal differences of up to about 2800 items. A guess at what is worth
+/// keeping in memory for ever.
 pub const MAX_CELLS: usize = 4096;
 
 /// The checksum of an item, and where its cells are.
@@ -46,14 +48,30 @@ pub struct SketchHasher {
 impl SketchHasher {
     /// The hasher of the cluster with that name.
     pub fn new(cluster: &str) -> Self {
-        Self { key: blake3::derive_key("gossip-cdn v1 sketch: checksum and cells of an item", cluster.as_bytes()) }
+        Self {
+            key: blake3::derive_key(
+                "gossip-cdn v1 sketch: checksum and cells of an item",
+                cluster.as_bytes(),
+            ),
+        }
     }
 
     fn tag(&self, item: u128) -> Tag {
         let hash = blake3::keyed_hash(&self.key, &item.to_be_bytes());
         let (check, rest) = hash.as_bytes().split_at(8);
-        let number = |bytes: &[u8]| bytes.iter().take(8).fold(0, |bits, byte| bits << 8 | u64::from(*byte));
-        Tag { check: number(check), places: Places { state: number(rest), next: 0 } }
+        let number = |bytes: &[u8]| {
+            bytes
+                .iter()
+                .take(8)
+                .fold(0, |bits, byte| bits << 8 | u64::from(*byte))
+        };
+        Tag {
+            check: number(check),
+            places: Places {
+                state: number(rest),
+                next: 0,
+            },
+        }
     }
 }
 
@@ -67,9 +85,10 @@ struct Places {
 impl Places {
     /// The next cell below `end`.
     ///
-    /// The gap after cell `i` is, for a uniform r, ceil((i + 3/2) (1/sqrt(r) - 1)) (section 4.2 of the paper). The
-    /// larger of two uniform numbers is distributed as the square root of one, so no root is taken: with `s` that
-    /// larger one in units of 2^-32, the gap is ceil((2i + 3) (2^32 - s) / 2s).
+    /// The gap after cell `i` is, for a uniform r, ceil((i + 3/2) (1/sqrt(r) - 1)) (section 4.2 of
+    /// the paper). The larger of two uniform numbers is distributed as the square root of one, so
+    /// no root is taken: with `s` that larger one in units of 2^-32, the gap is ceil((2i + 3)
+    /// (2^32 - s) / 2s).
     fn below(&mut self, end: usize) -> Option<usize> {
         let place = self.next;
         if place >= end {
@@ -83,7 +102,9 @@ impl Places {
         mixed ^= mixed >> 31;
         let s = (mixed >> 32).max(mixed & 0xffff_ffff) + 1;
         // Below 2^14 times 2^32.
-        let gap = ((2 * place as u64 + 3) * ((1 << 32) - s)).div_ceil(2 * s).max(1);
+        let gap = ((2 * place as u64 + 3) * ((1 << 32) - s))
+            .div_ceil(2 * s)
+            .max(1);
         self.next = place.saturating_add(usize::try_from(gap).unwrap_or(usize::MAX));
         Some(place)
     }
@@ -109,7 +130,11 @@ impl Cell {
     }
 
     fn less(self, other: Self) -> Self {
-        Self { items: self.items ^ other.items, checks: self.checks ^ other.checks, count: self.count.wrapping_sub(other.count) }
+        Self {
+            items: self.items ^ other.items,
+            checks: self.checks ^ other.checks,
+            count: self.count.wrapping_sub(other.count),
+        }
     }
 }
 
@@ -122,14 +147,19 @@ pub struct Sketch {
 
 impl std::fmt::Debug for Sketch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Sketch").field("cells", &self.cells.len()).finish_non_exhaustive()
+        f.debug_struct("Sketch")
+            .field("cells", &self.cells.len())
+            .finish_non_exhaustive()
     }
 }
 
 impl Sketch {
     /// The first `length` cells of the empty set, [`MAX_CELLS`] at most.
     pub fn new(hasher: SketchHasher, length: usize) -> Self {
-        Self { hasher, cells: vec![Cell::default(); length.min(MAX_CELLS)] }
+        Self {
+            hasher,
+            cells: vec![Cell::default(); length.min(MAX_CELLS)],
+        }
     }
 
     /// The sketch that has these cells.
@@ -269,9 +299,15 @@ impl Decoder {
             if check != cell.checks {
                 continue;
             }
-            self.contradiction = self.found.len() == self.cells.len() || !self.seen.insert(cell.items);
+            self.contradiction =
+                self.found.len() == self.cells.len() || !self.seen.insert(cell.items);
             if !self.contradiction {
-                self.found.push(DecodedItems { item: cell.items, side, check, places });
+                self.found.push(DecodedItems {
+                    item: cell.items,
+                    side,
+                    check,
+                    places,
+                });
                 self.take_out(self.found.len() - 1);
             }
         }
@@ -279,7 +315,12 @@ impl Decoder {
 
     /// Takes a found item out of those of its cells that still have it.
     fn take_out(&mut self, n: usize) {
-        let DecodedItems { item, side, check, places } = &mut self.found[n];
+        let DecodedItems {
+            item,
+            side,
+            check,
+            places,
+        } = &mut self.found[n];
         let count = match side {
             Side::Theirs => u16::MAX,
             Side::Ours => 1,
@@ -307,32 +348,40 @@ impl Decoder {
 
     /// Adds what a cell says of the size of the difference.
     ///
-    /// The square of a cell's count less its mean is, on average, d rho (1 - rho) for d differences, of which each is
-    /// in the cell with probability rho; the mean is `surplus` rho. Because gaps are whole numbers, rho is exactly
-    /// 8(i + 1) / (2i + 3)^2, which the paper's 1 / (1 + i/2) approaches. In early cells of one-sided differences, the
-    /// small gap between the two would count double.
+    /// The square of a cell's count less its mean is, on average, d rho (1 - rho) for d
+    /// differences, of which each is in the cell with probability rho; the mean is `surplus` rho.
+    /// Because gaps are whole numbers, rho is exactly 8(i + 1) / (2i + 3)^2, which the paper's 1 /
+    /// (1 + i/2) approaches. In early cells of one-sided differences, the small gap between the two
+    /// would count double.
     fn estimate_from(&mut self, place: usize) {
         // All items are in the first cell, so it says nothing.
-        let Some(i) = u32::try_from(place).ok().filter(|i| *i > 0).map(i128::from) else { return };
+        let Some(i) = u32::try_from(place).ok().filter(|i| *i > 0).map(i128::from) else {
+            return;
+        };
         let (share, whole) = (8 * (i + 1), (2 * i + 3) * (2 * i + 3));
-        // Counts are modulo 2^16, so this is modulo 2^16 times the scale. The residue nearest to zero is the right one.
+        // Counts are modulo 2^16, so this is modulo 2^16 times the scale. The residue nearest to
+        // zero is the right one.
         let turn = whole << 16;
-        let raw = (whole * i128::from(self.cells[place].count) - share * self.surplus).rem_euclid(turn);
+        let raw =
+            (whole * i128::from(self.cells[place].count) - share * self.surplus).rem_euclid(turn);
         let deviation = raw.min(turn - raw);
         self.estimates += (deviation * deviation / (share * (whole - share))).unsigned_abs();
     }
 
-    /// About how large the difference is. From k cells, the estimate is within sqrt(2/k) of the truth in two of three
-    /// cases, however large the difference is.
+    /// About how large the difference is. From k cells, the estimate is within sqrt(2/k) of the
+    /// truth in two of three cases, however large the difference is.
     pub fn estimate(&self) -> usize {
         let mean = self.estimates / self.cells.len().saturating_sub(1).max(1) as u128;
-        usize::try_from(mean).unwrap_or(usize::MAX).max(usize::try_from(self.surplus.unsigned_abs()).unwrap_or(usize::MAX))
+        usize::try_from(mean)
+            .unwrap_or(usize::MAX)
+            .max(usize::try_from(self.surplus.unsigned_abs()).unwrap_or(usize::MAX))
     }
 }
 
-/// How many cells are likely to be enough for so many differences. Sets with 12 differences decode in 32 cells in 97 of
-/// 100 cases, and large numbers need 1.35 cells for each difference (section 5 of the paper). The form in between is
-/// fitted to measurements; `most_differences_decode_in_the_cells_planned` pins it.
+/// How many cells are likely to be enough for so many differences. Sets with 12 differences decode
+/// in 32 cells in 97 of 100 cases, and large numbers need 1.35 cells for each difference (section 5
+/// of the paper). The form in between is fitted to measurements;
+/// `most_differences_decode_in_the_cells_planned` pins it.
 pub fn cells_for(differences: usize) -> usize {
     differences.saturating_mul(7) / 5 + 2 * differences.isqrt() + 9
 }
@@ -355,9 +404,15 @@ mod tests {
     }
 
     /// Random items: `common` ones in both sets, and `theirs` and `ours` in one set only.
-    fn sets(rng: &mut ChaCha8Rng, common: usize, theirs: usize, ours: usize) -> (Vec<u128>, Vec<u128>) {
+    fn sets(
+        rng: &mut ChaCha8Rng,
+        common: usize,
+        theirs: usize,
+        ours: usize,
+    ) -> (Vec<u128>, Vec<u128>) {
         let shared: Vec<u128> = (0..common).map(|_| rng.random()).collect();
-        let mut side = |count: usize| [shared.clone(), (0..count).map(|_| rng.random()).collect()].concat();
+        let mut side =
+            |count: usize| [shared.clone(), (0..count).map(|_| rng.random()).collect()].concat();
         (side(theirs), side(ours))
     }
 
@@ -365,7 +420,8 @@ mod tests {
         let theirs = rng.random_range(0..=differences);
         let (theirs, ours) = sets(rng, 0, theirs, differences - theirs);
         let mut decoder = decoder(surplus(theirs.len(), ours.len()));
-        decoder.extend(sketch(cells, theirs).cells(), sketch(cells, ours).cells()) == Progress::Complete
+        decoder.extend(sketch(cells, theirs).cells(), sketch(cells, ours).cells())
+            == Progress::Complete
     }
 
     proptest! {
@@ -431,7 +487,10 @@ mod tests {
         other.insert(1);
         other.insert(2);
         let mut decoder = decoder(0);
-        assert_ne!(decoder.extend(other.cells(), sketch(32, [1, 3]).cells()), Progress::Complete);
+        assert_ne!(
+            decoder.extend(other.cells(), sketch(32, [1, 3]).cells()),
+            Progress::Complete
+        );
         assert!(decoder.found().all(|(_, side)| side == Side::Ours));
     }
 
@@ -441,13 +500,19 @@ mod tests {
         let mut caught = 0;
         for _ in 0..100 {
             let (theirs, ours) = sets(rng, 50, 30, 30);
-            let (before, mut after) = (sketch(1024, theirs), Sketch::new(SketchHasher::new("test"), 1024));
+            let (before, mut after) = (
+                sketch(1024, theirs),
+                Sketch::new(SketchHasher::new("test"), 1024),
+            );
             after.clone_from(&before);
             after.insert(rng.random());
             let ours = sketch(1024, ours);
             let mut decoder = decoder(0);
             decoder.extend(&before.cells()[..32], &ours.cells()[..32]);
-            caught += usize::from(decoder.extend(&after.cells()[32..], &ours.cells()[32..]) == Progress::Contradiction);
+            caught += usize::from(
+                decoder.extend(&after.cells()[32..], &ours.cells()[32..])
+                    == Progress::Contradiction,
+            );
         }
         assert_eq!(caught, 100);
     }
@@ -473,7 +538,10 @@ mod tests {
             // 20,000 rho, within five standard deviations.
             let expected = 40_000 / (place + 2);
             let found = usize::from(sketch.cells()[place].count);
-            assert!(found.abs_diff(expected) <= 5 * expected.isqrt(), "cell {place}: {found} instead of {expected}");
+            assert!(
+                found.abs_diff(expected) <= 5 * expected.isqrt(),
+                "cell {place}: {found} instead of {expected}"
+            );
         }
     }
 
@@ -488,8 +556,13 @@ mod tests {
     fn most_differences_decode_in_the_cells_planned() {
         let rng = &mut ChaCha8Rng::seed_from_u64(3);
         for (differences, runs) in [(20, 200), (100, 200), (200, 100), (600, 60), (2800, 20)] {
-            let decoded = (0..runs).filter(|_| decodes(rng, differences, cells_for(differences))).count();
-            assert!(decoded * 100 >= runs * 90, "{decoded} of {runs} with {differences} differences");
+            let decoded = (0..runs)
+                .filter(|_| decodes(rng, differences, cells_for(differences)))
+                .count();
+            assert!(
+                decoded * 100 >= runs * 90,
+                "{decoded} of {runs} with {differences} differences"
+            );
         }
         assert!(cells_for(2800) <= MAX_CELLS);
     }
@@ -502,7 +575,10 @@ mod tests {
             let mut decoder = decoder(surplus(theirs, ours));
             decoder.extend(sketch(256, a).cells(), sketch(256, b).cells());
             let (estimate, truth) = (decoder.estimate(), theirs + ours);
-            assert!(estimate.abs_diff(truth) * 3 < truth, "{estimate} instead of {truth}");
+            assert!(
+                estimate.abs_diff(truth) * 3 < truth,
+                "{estimate} instead of {truth}"
+            );
         }
     }
 }

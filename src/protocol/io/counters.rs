@@ -19,8 +19,8 @@ pub struct Counters {
     pub items_compared: u64,
     /// Differences found: items that one side has and the other lacks.
     pub differences_found: u64,
-    /// Sketches that proved not to be those of two sets. There are none, unless a node mixes cells of two instants or
-    /// lies.
+    /// Sketches that proved not to be those of two sets. There are none, unless a node mixes cells
+    /// of two instants or lies.
     pub decode_failures: u64,
     /// Reconciliations for which the sketch of the whole set was not enough.
     pub fallbacks: u64,
@@ -32,8 +32,8 @@ pub struct Counters {
     pub barriers: u64,
     /// Reads that passed no barrier in time.
     pub barriers_failed: u64,
-    /// Ordered versions that gossip brought before their slot. While this stays the same, the records show the state
-    /// after one slot.
+    /// Ordered versions that gossip brought before their slot. While this stays the same, the
+    /// records show the state after one slot.
     pub early_versions: u64,
     /// Times that this node caught up by comparing all its records.
     pub catch_ups: u64,
@@ -57,8 +57,8 @@ pub struct Counters {
     pub heartbeats_sent: u64,
     /// Heartbeats of other nodes heard there.
     pub heartbeats_heard: u64,
-    /// Datagrams ignored there: not a heartbeat of this cluster and version, or from a newcomer for which there was no
-    /// room.
+    /// Datagrams ignored there: not a heartbeat of this cluster and version, or from a newcomer for
+    /// which there was no room.
     pub heartbeats_ignored: u64,
     /// Members probed directly.
     pub probes: u64,

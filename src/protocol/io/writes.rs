@@ -10,27 +10,30 @@ use crate::model::layout::NoPlace;
 use crate::model::object::ObjectError;
 use crate::model::version::{Payload, VersionId};
 
-/// A write. The log orders it if its bucket is strong, if it changes a bucket's settings, or if its condition asks for
-/// that ([`Condition::needs_order`]). Otherwise this node alone judges it.
+/// A write. The log orders it if its bucket is strong, if it changes a bucket's settings, or if its
+/// condition asks for that ([`Condition::needs_order`]). Otherwise this node alone judges it.
 #[derive(Debug, Clone)]
 pub struct Write {
     /// The blob; if there is none, the core makes a new GUID.
     pub blob: Option<BlobId>,
     /// The change to the blob.
     pub change: Change,
-    /// The records whose blocks the write takes over, and others that must be live. The blocks need not be here then,
-    /// and get no pin. A write without sources brings its bytes, which must be one block.
+    /// The records whose blocks the write takes over, and others that must be live. The blocks need
+    /// not be here then, and get no pin. A write without sources brings its bytes, which must be
+    /// one block.
     ///
     /// If these are plain parts, the write must be plain too. Otherwise the log orders it.
     pub sources: Vec<BlobId>,
-    /// For the removal or replacement of a plain part, the record that may have taken over its blocks.
+    /// For the removal or replacement of a plain part, the record that may have taken over its
+    /// blocks.
     pub heir: Option<Box<Heir>>,
     /// Where it comes from, unless that is an ordinary request.
     pub cause: Option<Cause>,
     /// The preconditions.
     pub condition: Condition,
-    /// The client's name for an ordered write. All attempts with the same name, blob and bytes get one answer at any
-    /// node, even a rejection, and write at most once. To try again after a rejection, use another name.
+    /// The client's name for an ordered write. All attempts with the same name, blob and bytes get
+    /// one answer at any node, even a rejection, and write at most once. To try again after a
+    /// rejection, use another name.
     pub name: Option<String>,
     /// The blob's bucket, if the request names it and the change does not.
     pub bucket: Option<String>,
@@ -41,15 +44,29 @@ pub struct Write {
 }
 
 impl Write {
-    /// A write without a condition or a name, which waits for no more copies than its bucket demands.
+    /// A write without a condition or a name, which waits for no more copies than its bucket
+    /// demands.
     pub fn new(blob: Option<BlobId>, change: Change) -> Self {
         let (sources, condition) = Default::default();
-        Self { blob, change, sources, heir: None, cause: None, condition, name: None, bucket: None, copies: 1, timeout: Duration::ZERO }
+        Self {
+            blob,
+            change,
+            sources,
+            heir: None,
+            cause: None,
+            condition,
+            name: None,
+            bucket: None,
+            copies: 1,
+            timeout: Duration::ZERO,
+        }
     }
 
     /// Whether it takes over the blocks of plain parts.
     pub fn has_plain_sources(&self) -> bool {
-        self.sources.iter().any(|source| source.is_of_plain_upload())
+        self.sources
+            .iter()
+            .any(|source| source.is_of_plain_upload())
     }
 
     /// The name of the blob's bucket, if the write tells it.
@@ -57,7 +74,11 @@ impl Write {
         let named = match &self.change {
             Change::Put(payload) => payload.object().map(|object| object.bucket.as_str()),
             Change::Configure(settings) => Some(settings.name.as_str()),
-            Change::Begin(_) | Change::System(_) | Change::Delete | Change::Restore(_) | Change::Edit(_) => None,
+            Change::Begin(_)
+            | Change::System(_)
+            | Change::Delete
+            | Change::Restore(_)
+            | Change::Edit(_) => None,
         };
         named.or(self.bucket.as_deref())
     }
@@ -83,11 +104,11 @@ pub struct Written {
 /// Why a write failed. It has changed nothing, unless the variant says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteError {
-    /// The state of the blob or its bucket forbids the write. If the write is ordered, the log may have recorded that,
-    /// so that every later attempt of the same name gets this answer too.
+    /// The state of the blob or its bucket forbids the write. If the write is ordered, the log may
+    /// have recorded that, so that every later attempt of the same name gets this answer too.
     Rejected(Rejection),
-    /// The bytes of the version to restore are not here yet. If the node wrote the version again now, perhaps no node
-    /// would keep them.
+    /// The bytes of the version to restore are not here yet. If the node wrote the version again
+    /// now, perhaps no node would keep them.
     NotHere(ContentHash),
     /// The bucket, key or headers break a rule, or do not belong to the GUID.
     Object(ObjectError),
@@ -103,9 +124,11 @@ pub enum WriteError {
     Busy,
     /// The write could not be ordered.
     Unavailable(Unavailable),
-    /// The write was submitted for ordering, but this node has not seen it decided. It may still take effect.
+    /// The write was submitted for ordering, but this node has not seen it decided. It may still
+    /// take effect.
     Undecided,
-    /// The node is giving up its key, because another node has it too. It does not have a new one yet.
+    /// The node is giving up its key, because another node has it too. It does not have a new one
+    /// yet.
     KeyTaken,
     /// The disk failed.
     Store(StoreError),
@@ -122,10 +145,11 @@ impl From<Rejection> for WriteError {
 pub enum Barrier {
     /// A read of one key.
     Read,
-    /// A read of several keys. The caller reads them from one view of the store, and begins again if
-    /// [`super::Counters::early_versions`] has changed by then.
+    /// A read of several keys. The caller reads them from one view of the store, and begins again
+    /// if [`super::Counters::early_versions`] has changed by then.
     List,
-    /// A check that writes are possible. A majority of the voters must answer, where half of them suffice for a read.
+    /// A check that writes are possible. A majority of the voters must answer, where half of them
+    /// suffice for a read.
     Quorum,
 }
 

@@ -1,13 +1,14 @@
-//! The storage interface of the replicated log. It defines the changes that a node writes to disk, and the state that
-//! it reads back after a restart.
+//! The storage interface of the replicated log. It defines the changes that a node writes to disk,
+//! and the state that it reads back after a restart.
 //!
-//! 1. The changes in one disk write (a `Persist`) are applied atomically, and writes become durable in the order
-//!    requested.
-//! 2. Each log has its own tables, keyed by its id. When the node joins another log, the old tables remain
-//!    readable.
-//! 3. A message's index is its position (1, 2, 3, ...) in this node's delivery order. Indexes have no gaps and are
-//!    never reused.
-//! 4. Old slots of outcomes are deleted ([`super::tail`]), so the log has holes. No other slot is ever missing.
+//! 1. The changes in one disk write (a `Persist`) are applied atomically, and writes become durable
+//!    in the order requested.
+//! 2. Each log has its own tables, keyed by its id. When the node joins another log, the old tables
+//!    remain readable.
+//! 3. A message's index is its position (1, 2, 3, ...) in this node's delivery order. Indexes have
+//!    no gaps and are never reused.
+//! 4. Old slots of outcomes are deleted ([`super::tail`]), so the log has holes. No other slot is
+//!    ever missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +32,8 @@ pub struct Founding {
     pub founder: NodeId,
     /// The nodes that vote in its first epoch beside the founder.
     pub others: [Option<NodeId>; 2],
-    /// For a log that a recovery founded: the first log of its line, and its own timeline, which is at least 1.
+    /// For a log that a recovery founded: the first log of its line, and its own timeline, which is
+    /// at least 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub descent: Option<(Uuid, u16)>,
     /// Whether the founder had no records, so that the log tells everything that was written.
@@ -40,11 +42,21 @@ pub struct Founding {
 }
 
 impl Founding {
-    /// The log of a network that several nodes found together. Each of its first `voters` computes the same one.
+    /// The log of a network that several nodes found together. Each of its first `voters` computes
+    /// the same one.
     pub fn of_network(network: NetworkId, voters: &[NodeId]) -> Option<Self> {
-        let id = uuid::Builder::from_random_bytes(crate::model::ids::ContentHash::of(network.0.as_bytes()).tag()).into_uuid();
+        let id = uuid::Builder::from_random_bytes(
+            crate::model::ids::ContentHash::of(network.0.as_bytes()).tag(),
+        )
+        .into_uuid();
         let others = [voters.get(1).copied(), voters.get(2).copied()];
-        Some(Self { id, founder: *voters.first()?, others, descent: None, began_empty: true })
+        Some(Self {
+            id,
+            founder: *voters.first()?,
+            others,
+            descent: None,
+            began_empty: true,
+        })
     }
 
     /// The first log of its line. A log that no recovery founded is its own ancestor.
@@ -62,7 +74,8 @@ impl Founding {
         self.ancestor() == other.ancestor() && self.timeline() > other.timeline()
     }
 
-    /// The id under which it writes the versions that it decides. `network` is the id of a closed network.
+    /// The id under which it writes the versions that it decides. `network` is the id of a closed
+    /// network.
     pub fn writer_id(&self, network: Option<NetworkId>) -> NodeId {
         match self.descent {
             Some((ancestor, timeline)) => NodeId::of_timeline(self.id, ancestor, timeline, network),
@@ -76,12 +89,14 @@ impl Founding {
     }
 }
 
-/// The node ids under which a node has sent messages in a log: its own, and those of keys that it gave up.
+/// The node ids under which a node has sent messages in a log: its own, and those of keys that it
+/// gave up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
     /// Its present id.
     pub node: NodeId,
-    /// Its earlier ids. For each, the last messages sent under it that this disk held undelivered when the key changed.
+    /// Its earlier ids. For each, the last messages sent under it that this disk held undelivered
+    /// when the key changed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub before: BTreeMap<NodeId, Last>,
 }
@@ -96,10 +111,18 @@ pub struct Last {
 }
 
 impl Owner {
-    /// Whether this node sent a message that is on its disk. Another node may still use an earlier key, on a copy of
-    /// this disk. Its messages have numbers above the last one that is recorded here.
+    /// Whether this node sent a message that is on its disk. Another node may still use an earlier
+    /// key, on a copy of this disk. Its messages have numbers above the last one that is recorded
+    /// here.
     pub fn said(&self, id: MessageId) -> bool {
-        let before = |last: &Last| id.sequence <= if id.channel == Channel::Causal { last.causal } else { last.ordered };
+        let before = |last: &Last| {
+            id.sequence
+                <= if id.channel == Channel::Causal {
+                    last.causal
+                } else {
+                    last.ordered
+                }
+        };
         id.sender == self.node || self.before.get(&id.sender).is_some_and(before)
     }
 }
@@ -107,36 +130,43 @@ impl Owner {
 /// A change to make durable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LogChange {
-    /// This node belongs to that log from here on. Its own undelivered messages follow, with new numbers, as
-    /// [`LogChange::Keep`]. Deletes the slots of outcomes of the log that the node leaves.
+    /// This node belongs to that log from here on. Its own undelivered messages follow, with new
+    /// numbers, as [`LogChange::Keep`]. Deletes the slots of outcomes of the log that the node
+    /// leaves.
     Join(Founding),
-    /// Stores a message that is not delivered here yet: a causal one, or one of this node's own ordered ones.
+    /// Stores a message that is not delivered here yet: a causal one, or one of this node's own
+    /// ordered ones.
     Keep(Message),
-    /// Marks a stored message of this node's own as withheld: no other node gets it before [`LogChange::Release`].
+    /// Marks a stored message of this node's own as withheld: no other node gets it before
+    /// [`LogChange::Release`].
     Withhold(MessageId),
     /// The withheld messages may be sent from here on.
     Release,
-    /// Deletes a withheld message, because it is stored under another name or was delivered after all.
+    /// Deletes a withheld message, because it is stored under another name or was delivered after
+    /// all.
     Forget(MessageId),
     /// Replaces the ids under which this node has sent messages in the log.
     Own(Owner),
     /// This node votes for no older ballot from here on.
     Promise(Ballot),
-    /// This node accepts a batch for a slot, which also promises the batch's ballot. Replaces what it had accepted for
-    /// that slot.
+    /// This node accepts a batch for a slot, which also promises the batch's ballot. Replaces what
+    /// it had accepted for that slot.
     Accept(u64, Accepted),
-    /// The next slot is decided, and that epoch is in force after it. Adds its [`Link`], and deletes what was
-    /// accepted for the slot. The versions in a slot of outcomes are among the records of the same persist.
+    /// The next slot is decided, and that epoch is in force after it. Adds its [`Link`], and
+    /// deletes what was accepted for the slot. The versions in a slot of outcomes are among the
+    /// records of the same persist.
     Decide(u64, Batch, Epoch),
-    /// The slots up to that one are decided, and held outcomes that others have deleted. Adds a [`Link`] for the last
-    /// one, with the hash of the link before, and deletes what was accepted for them.
+    /// The slots up to that one are decided, and held outcomes that others have deleted. Adds a
+    /// [`Link`] for the last one, with the hash of the link before, and deletes what was accepted
+    /// for them.
     Skip(u64),
     /// Deletes the decided slots of outcomes up to that one, with their links.
     Cut(u64),
-    /// The records may lack versions of the slots up to that one; 0 stands for the founder's records from before the
-    /// first slot. Raises [`Remembered::lacks`].
+    /// The records may lack versions of the slots up to that one; 0 stands for the founder's
+    /// records from before the first slot. Raises [`Remembered::lacks`].
     Lack(u64),
-    /// The records have all versions up to that slot. Clears [`Remembered::lacks`], unless that names a later slot.
+    /// The records have all versions up to that slot. Clears [`Remembered::lacks`], unless that
+    /// names a later slot.
     CaughtUp(u64),
     /// A message is delivered here. Deletes it from the undelivered ones.
     Deliver(Place, Message),
@@ -145,8 +175,8 @@ pub enum LogChange {
 }
 
 impl LogChange {
-    /// Whether the write may be delayed. It may if no client or node waits for what follows it: a majority already has
-    /// this part of the common order on disk, or is being asked to store it.
+    /// Whether the write may be delayed. It may if no client or node waits for what follows it: a
+    /// majority already has this part of the common order on disk, or is being asked to store it.
     pub fn may_wait(&self) -> bool {
         match self {
             Self::Keep(message) => message.id.channel == Channel::Ordered,
@@ -222,13 +252,16 @@ pub trait LogStore {
     /// Everything but the delivered messages. Read once at a start, and after [`LogChange::Join`].
     fn remembered(&self) -> Result<Remembered, StoreError>;
 
-    /// At most `limit` decided slots, from slot `from` on. Slots that were cut or skipped are left out.
+    /// At most `limit` decided slots, from slot `from` on. Slots that were cut or skipped are left
+    /// out.
     fn slots(&self, from: u64, limit: usize) -> Result<Vec<(u64, Batch)>, StoreError>;
 
-    /// The numbers of all decided slots of outcomes that are here, in ascending order. Read once at a start.
+    /// The numbers of all decided slots of outcomes that are here, in ascending order. Read once at
+    /// a start.
     fn tail(&self) -> Result<Vec<u64>, StoreError>;
 
-    /// The link of a decided slot, unless the slot was cut or skipped. The last decided slot always has one.
+    /// The link of a decided slot, unless the slot was cut or skipped. The last decided slot always
+    /// has one.
     fn link(&self, slot: u64) -> Result<Option<Link>, StoreError>;
 
     /// The ballot of a decided slot, if its batch is the one that this node accepted last for it.
@@ -243,7 +276,7 @@ pub trait LogStore {
     /// A message that is delivered, decided or stored undelivered.
     fn message(&self, id: MessageId) -> Result<Option<Message>, StoreError>;
 
-    /// The index of the first delivered message of a later slot than `slot`. If there is none, the index that the next
-    /// delivered message gets.
+    /// The index of the first delivered message of a later slot than `slot`. If there is none, the
+    /// index that the next delivered message gets.
     fn first_index_after(&self, slot: u64) -> Result<u64, StoreError>;
 }

@@ -1,9 +1,10 @@
-//! Epochs: the successive configurations of voters (Paxos acceptors). A quorum is always counted within one epoch.
+//! Epochs: the successive configurations of voters (Paxos acceptors). A quorum is always counted
+//! within one epoch.
 //!
-//! 1. A quorum is a majority of all voters of the epoch, including dead ones. It does not depend on the failure
-//!    detector, so a network partition cannot cause split brain.
-//! 2. Consecutive epochs differ by one voter, so their quorums always intersect (single-server membership change:
-//!    Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 4.1).
+//! 1. A quorum is a majority of all voters of the epoch, including dead ones. It does not depend on
+//!    the failure detector, so a network partition cannot cause split brain.
+//! 2. Consecutive epochs differ by one voter, so their quorums always intersect (single-server
+//!    membership change: Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 4.1).
 
 use std::collections::BTreeSet;
 
@@ -29,12 +30,19 @@ pub struct Epoch {
 impl Epoch {
     /// The first epoch of a log.
     pub fn founding(voters: impl IntoIterator<Item = NodeId>) -> Self {
-        Self { number: 1, voters: voters.into_iter().collect() }
+        Self {
+            number: 1,
+            voters: voters.into_iter().collect(),
+        }
     }
 
     /// All voters except `me`.
     pub fn others(&self, me: NodeId) -> Vec<NodeId> {
-        self.voters.iter().copied().filter(|voter| *voter != me).collect()
+        self.voters
+            .iter()
+            .copied()
+            .filter(|voter| *voter != me)
+            .collect()
     }
 
     /// Whether that node is the only voter.
@@ -45,24 +53,36 @@ impl Epoch {
     /// Whether `nodes` holds more than half of the voters; others in it do not count.
     pub fn is_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let learners = is_planted(Bug::LearnerCounted) && !self.voters.is_empty();
-        let counted = if learners { nodes.len() } else { self.voters.intersection(nodes).count() };
+        let counted = if learners {
+            nodes.len()
+        } else {
+            self.voters.intersection(nodes).count()
+        };
         2 * counted > self.voters.len()
     }
 
     /// Whether `next` may follow this epoch.
     pub fn may_become(&self, next: &Self) -> bool {
         let changed = self.voters.symmetric_difference(&next.voters).count();
-        next.number == self.number + 1 && changed == 1 && (1..=MAX_VOTERS).contains(&next.voters.len())
+        next.number == self.number + 1
+            && changed == 1
+            && (1..=MAX_VOTERS).contains(&next.voters.len())
     }
 
     /// The next epoch, with one more voter.
     pub fn with(&self, voter: NodeId) -> Self {
-        Self { number: self.number + 1, voters: &self.voters | &BTreeSet::from([voter]) }
+        Self {
+            number: self.number + 1,
+            voters: &self.voters | &BTreeSet::from([voter]),
+        }
     }
 
     /// The next epoch, without that voter.
     pub fn without(&self, voter: NodeId) -> Self {
-        Self { number: self.number + 1, voters: &self.voters - &BTreeSet::from([voter]) }
+        Self {
+            number: self.number + 1,
+            voters: &self.voters - &BTreeSet::from([voter]),
+        }
     }
 }
 
@@ -74,7 +94,10 @@ mod tests {
     use crate::model::fixture::node;
 
     fn epoch(voters: impl IntoIterator<Item = u8>) -> Epoch {
-        Epoch { number: 3, voters: voters.into_iter().map(node).collect() }
+        Epoch {
+            number: 3,
+            voters: voters.into_iter().map(node).collect(),
+        }
     }
 
     #[test]
@@ -88,10 +111,15 @@ mod tests {
     #[test]
     fn one_voter_changes_at_a_time() {
         let three = epoch(1..=3);
-        assert!(three.may_become(&three.with(node(4))) && three.may_become(&three.without(node(1))));
+        assert!(
+            three.may_become(&three.with(node(4))) && three.may_become(&three.without(node(1)))
+        );
         assert!(!three.may_become(&three.with(node(4)).without(node(1))));
         assert!(!three.may_become(&three.with(node(1))), "no change");
-        assert!(!epoch([1]).may_become(&epoch([1]).without(node(1))), "somebody must vote");
+        assert!(
+            !epoch([1]).may_become(&epoch([1]).without(node(1))),
+            "somebody must vote"
+        );
         assert!(!epoch(1..=7).may_become(&epoch(1..=7).with(node(8))));
     }
 

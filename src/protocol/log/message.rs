@@ -1,15 +1,18 @@
 //! Messages of the log, and their ids.
 //!
-//! An id consists of the message's sender (the node that accepted it from a client), its channel (causal or ordered),
-//! and a sequence number.
+//! An id consists of the message's sender (the node that accepted it from a client), its channel
+//! (causal or ordered), and a sequence number.
 //!
-//! 1. A sender numbers its causal and its ordered messages separately, starting at 1, and never reuses an id. A node
-//!    whose disk has lost messages takes a new key, and thus becomes a new sender.
-//! 2. Causal sequence numbers have no gaps. Ordered sequence numbers can have gaps: after a restart, a node skips the
-//!    numbers of messages that it may have sent but not written to disk. If it jumps from 10 to 267, for example,
-//!    message 267 lists message 10 as a dependency, to show that the gap is intended.
-//! 3. A message's **frontier** lists its causal dependencies: what its sender had delivered or sent before it. Earlier
-//!    messages of the same sender and channel are implied by the sequence number.
+//! 1. A sender numbers its causal and its ordered messages separately, starting at 1, and never
+//!    reuses an id. A node whose disk has lost messages takes a new key, and thus becomes a new
+//!    sender.
+//! 2. Causal sequence numbers have no gaps. Ordered sequence numbers can have gaps: after a
+//!    restart, a node skips the numbers of messages that it may have sent but not written to disk.
+//!    If it jumps from 10 to 267, for example, message 267 lists message 10 as a dependency, to
+//!    show that the gap is intended.
+//! 3. A message's **frontier** lists its causal dependencies: what its sender had delivered or sent
+//!    before it. Earlier messages of the same sender and channel are implied by the sequence
+//!    number.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -26,17 +29,19 @@ use crate::model::version::MAX_TEXT;
 
 /// Largest body of a message, in bytes.
 pub const MAX_BODY: usize = 64 << 10;
-/// Most senders of one log. This version does not support networks in which more nodes send messages.
+/// Most senders of one log. This version does not support networks in which more nodes send
+/// messages.
 pub const MAX_SENDERS: usize = 10_000;
-/// Most names in a frontier: the newest message of each sender, and the sender's last ordered one. Usually there are 0
-/// to 3.
+/// Most names in a frontier: the newest message of each sender, and the sender's last ordered one.
+/// Usually there are 0 to 3.
 pub const MAX_FRONTIER: usize = MAX_SENDERS + 1;
 
 /// How a message is ordered among others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Channel {
-    /// It is delivered after everything that its sender had delivered, and after its sender's earlier causal messages.
+    /// It is delivered after everything that its sender had delivered, and after its sender's
+    /// earlier causal messages.
     Causal,
     /// It has the same number 1, 2, 3, ... on every node.
     Ordered,
@@ -64,7 +69,13 @@ pub struct MessageId {
 
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}.{}", self.channel.letter(), self.sequence, self.sender)
+        write!(
+            f,
+            "{}{}.{}",
+            self.channel.letter(),
+            self.sequence,
+            self.sender
+        )
     }
 }
 
@@ -72,7 +83,12 @@ impl FromStr for MessageId {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let bad = || NameError::new(text, "a message id of the form c<sequence>.<node id> or o<sequence>.<node id>");
+        let bad = || {
+            NameError::new(
+                text,
+                "a message id of the form c<sequence>.<node id> or o<sequence>.<node id>",
+            )
+        };
         let (head, sender) = text.split_once('.').ok_or_else(bad)?;
         let (channel, digits) = match head.strip_prefix('c') {
             Some(digits) => (Channel::Causal, digits),
@@ -83,7 +99,11 @@ impl FromStr for MessageId {
         if sequence == 0 || sequence.to_string() != digits {
             return Err(bad());
         }
-        Ok(Self { sender: sender.parse().map_err(|_| bad())?, channel, sequence })
+        Ok(Self {
+            sender: sender.parse().map_err(|_| bad())?,
+            channel,
+            sequence,
+        })
     }
 }
 
@@ -92,11 +112,12 @@ text_serde!(MessageId);
 /// What comes before a message.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Frontier {
-    /// The last slot that the sender had delivered, or may have reported to a client before a crash.
+    /// The last slot that the sender had delivered, or may have reported to a client before a
+    /// crash.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub slot: u64,
-    /// The newest causal messages delivered or sent there: those that come before no other of them. If the number of an
-    /// ordered message does not follow the one before it, that one too.
+    /// The newest causal messages delivered or sent there: those that come before no other of them.
+    /// If the number of an ordered message does not follow the one before it, that one too.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub newest: BTreeSet<MessageId>,
 }
@@ -104,7 +125,10 @@ pub struct Frontier {
 impl Frontier {
     /// The newest causal messages in it.
     pub fn causal(&self) -> impl Iterator<Item = MessageId> {
-        self.newest.iter().copied().filter(|id| id.channel == Channel::Causal)
+        self.newest
+            .iter()
+            .copied()
+            .filter(|id| id.channel == Channel::Causal)
     }
 }
 
@@ -113,7 +137,8 @@ fn is_zero(slot: &u64) -> bool {
     *slot == 0
 }
 
-/// Most bytes that a message takes in JSON without its media type, its body and the names in its frontier.
+/// Most bytes that a message takes in JSON without its media type, its body and the names in its
+/// frontier.
 const FRAME: usize = 240;
 /// Most bytes that one of these names takes.
 const NAME: usize = 64;
@@ -171,8 +196,8 @@ pub enum MessageError {
     /// The media type is longer than [`MAX_TEXT`].
     #[error("the media type of a message is longer than {MAX_TEXT} bytes")]
     MediaTypeTooLong,
-    /// The frontier names the message itself or a later one of its sender, an ordered message of another sender, or
-    /// more than [`MAX_FRONTIER`] messages.
+    /// The frontier names the message itself or a later one of its sender, an ordered message of
+    /// another sender, or more than [`MAX_FRONTIER`] messages.
     #[error("a message has too many dependencies, or depends on a message that cannot precede it")]
     InvalidFrontier,
     /// Sequence numbers begin at 1.
@@ -202,8 +227,8 @@ pub enum MessageError {
 }
 
 impl Message {
-    /// An upper bound, a little too high, for the bytes that it takes in a call to another node. Calls are filled by
-    /// it. A body of control characters takes six times its own size.
+    /// An upper bound, a little too high, for the bytes that it takes in a call to another node.
+    /// Calls are filled by it. A body of control characters takes six times its own size.
     pub fn length(&self) -> usize {
         let body = match &self.body {
             Body::Text(text) => escaped(text),
@@ -243,10 +268,15 @@ impl Message {
         }
     }
 
-    /// Whether this is its sender's next message after number `last`. It is if it has the next number, or if it is
-    /// ordered and names a message up to `last` in its frontier.
+    /// Whether this is its sender's next message after number `last`. It is if it has the next
+    /// number, or if it is ordered and names a message up to `last` in its frontier.
     pub fn follows(&self, last: u64) -> bool {
-        let names_one = || self.frontier.newest.iter().any(|id| id.channel == Channel::Ordered && id.sequence <= last);
+        let names_one = || {
+            self.frontier
+                .newest
+                .iter()
+                .any(|id| id.channel == Channel::Ordered && id.sequence <= last)
+        };
         self.id.sequence == last + 1 || self.id.sequence > last && names_one()
     }
 }
@@ -254,7 +284,9 @@ impl Message {
 /// Length of a text in JSON (RFC 8259, section 7), without its quotes.
 fn escaped(text: &str) -> usize {
     // Most texts have nothing to escape. This check handles many bytes at a time.
-    if text.bytes().fold(true, |plain, byte| plain & (byte >= 0x20) & (byte != b'"') & (byte != b'\\')) {
+    if text.bytes().fold(true, |plain, byte| {
+        plain & (byte >= 0x20) & (byte != b'"') & (byte != b'\\')
+    }) {
         return text.len();
     }
     let length = |byte: u8| match byte {
@@ -274,8 +306,12 @@ mod base64_bytes {
         serializer.serialize_str(&STANDARD.encode(bytes))
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
-        STANDARD.decode(String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Vec<u8>, D::Error> {
+        STANDARD
+            .decode(String::deserialize(deserializer)?)
+            .map_err(serde::de::Error::custom)
     }
 }
 
@@ -286,10 +322,22 @@ pub(crate) mod tests {
     use crate::model::fixture::node;
 
     /// A message of node `sender`, after `newest`.
-    pub(crate) fn message(sender: u8, channel: Channel, sequence: u64, newest: &[MessageId]) -> Message {
+    pub(crate) fn message(
+        sender: u8,
+        channel: Channel,
+        sequence: u64,
+        newest: &[MessageId],
+    ) -> Message {
         Message {
-            id: MessageId { sender: node(sender), channel, sequence },
-            frontier: Frontier { slot: 0, newest: newest.iter().copied().collect() },
+            id: MessageId {
+                sender: node(sender),
+                channel,
+                sequence,
+            },
+            frontier: Frontier {
+                slot: 0,
+                newest: newest.iter().copied().collect(),
+            },
             media_type: "text/plain".into(),
             body: Body::of(format!("{sender}/{sequence}").into_bytes()),
             sent: WallTime(0),
@@ -301,9 +349,14 @@ pub(crate) mod tests {
         let id = message(1, Channel::Causal, 12, &[]).id;
         assert_eq!(id.to_string().parse(), Ok(id));
         let sender = id.sender;
-        for bad in
-            [format!("c012.{sender}"), format!("c+1.{sender}"), format!("c0.{sender}"), format!("x1.{sender}"), "c1".into(), String::new()]
-        {
+        for bad in [
+            format!("c012.{sender}"),
+            format!("c+1.{sender}"),
+            format!("c0.{sender}"),
+            format!("x1.{sender}"),
+            "c1".into(),
+            String::new(),
+        ] {
             assert!(bad.parse::<MessageId>().is_err(), "{bad}");
         }
     }
@@ -311,23 +364,51 @@ pub(crate) mod tests {
     #[test]
     fn text_travels_as_text_and_other_bytes_in_base64() {
         for bytes in [b"hello".to_vec(), vec![0xff, 0, 1], vec![]] {
-            let message = Message { body: Body::of(bytes.clone()), ..message(1, Channel::Ordered, 1, &[]) };
+            let message = Message {
+                body: Body::of(bytes.clone()),
+                ..message(1, Channel::Ordered, 1, &[])
+            };
             let json = serde_json::to_string(&message).expect("serialises");
             let read: Message = serde_json::from_str(&json).expect("reads");
-            assert_eq!((read.validate(horizon()), read.body.bytes()), (Ok(()), &bytes[..]), "{json}");
+            assert_eq!(
+                (read.validate(horizon()), read.body.bytes()),
+                (Ok(()), &bytes[..]),
+                "{json}"
+            );
         }
-        let disguised = Message { body: Body::Base64(b"hello".to_vec()), ..message(1, Channel::Ordered, 1, &[]) };
-        assert_eq!(disguised.validate(horizon()), Err(MessageError::NotCanonical));
+        let disguised = Message {
+            body: Body::Base64(b"hello".to_vec()),
+            ..message(1, Channel::Ordered, 1, &[])
+        };
+        assert_eq!(
+            disguised.validate(horizon()),
+            Err(MessageError::NotCanonical)
+        );
     }
 
     #[test]
     fn a_message_takes_no_more_on_its_way_than_it_says() {
-        let newest: Vec<MessageId> = (2..9).map(|sender| message(sender, Channel::Causal, u64::MAX, &[]).id).collect();
+        let newest: Vec<MessageId> = (2..9)
+            .map(|sender| message(sender, Channel::Causal, u64::MAX, &[]).id)
+            .collect();
         let every: String = (0..0x100).filter_map(char::from_u32).collect();
-        for body in [vec![], vec![0; 1000], vec![0xff; 1000], vec![b'a'; 1000], every.into_bytes(), b"{\"a\":\"\\\\\"}\r\n".repeat(100)] {
-            let mut message = Message { body: Body::of(body), ..message(1, Channel::Ordered, u64::MAX, &newest) };
+        for body in [
+            vec![],
+            vec![0; 1000],
+            vec![0xff; 1000],
+            vec![b'a'; 1000],
+            every.into_bytes(),
+            b"{\"a\":\"\\\\\"}\r\n".repeat(100),
+        ] {
+            let mut message = Message {
+                body: Body::of(body),
+                ..message(1, Channel::Ordered, u64::MAX, &newest)
+            };
             (message.frontier.slot, message.sent) = (u64::MAX, WallTime(u64::MAX));
-            let (json, length) = (serde_json::to_vec(&message).expect("serialises").len(), message.length());
+            let (json, length) = (
+                serde_json::to_vec(&message).expect("serialises").len(),
+                message.length(),
+            );
             assert!(json <= length && length <= json + 100, "{json} {length}");
         }
     }
@@ -335,11 +416,23 @@ pub(crate) mod tests {
     #[test]
     fn what_cannot_come_before_a_message_is_refused() {
         let later = message(1, Channel::Causal, 3, &[]).id;
-        assert_eq!(message(1, Channel::Causal, 3, &[later]).validate(horizon()), Err(MessageError::InvalidFrontier));
-        assert_eq!(message(2, Channel::Causal, 3, &[later]).validate(horizon()), Ok(()));
+        assert_eq!(
+            message(1, Channel::Causal, 3, &[later]).validate(horizon()),
+            Err(MessageError::InvalidFrontier)
+        );
+        assert_eq!(
+            message(2, Channel::Causal, 3, &[later]).validate(horizon()),
+            Ok(())
+        );
         let ordered = message(1, Channel::Ordered, 3, &[]).id;
-        assert_eq!(message(2, Channel::Causal, 3, &[ordered]).validate(horizon()), Err(MessageError::InvalidFrontier));
-        let large = Message { body: Body::of(vec![b'a'; MAX_BODY + 1]), ..message(1, Channel::Causal, 1, &[]) };
+        assert_eq!(
+            message(2, Channel::Causal, 3, &[ordered]).validate(horizon()),
+            Err(MessageError::InvalidFrontier)
+        );
+        let large = Message {
+            body: Body::of(vec![b'a'; MAX_BODY + 1]),
+            ..message(1, Channel::Causal, 1, &[])
+        };
         assert_eq!(large.validate(horizon()), Err(MessageError::BodyTooLarge));
     }
 }

@@ -1,11 +1,12 @@
-//! Total order broadcast with Multi-Paxos (the ordered channel): nodes agree on a batch of messages for each slot
-//! (position) of the log.
+//! Total order broadcast with Multi-Paxos (the ordered channel): nodes agree on a batch of messages
+//! for each slot (position) of the log.
 //!
-//! The algorithm is from Lamport, "Paxos Made Simple" (2001). The table below maps the names of our steps to those of
-//! Paxos. The leader is called the **coordinator** and the acceptors are **voters**. An epoch is one configuration of
-//! voters. Leader election is Paxos phase 1: a voter with waiting messages starts a ballot if the leader is silent for
-//! too long ([`ELECTION_TIMEOUT`]). One election covers all remaining slots of the epoch, so the winner only runs phase
-//! 2, for one slot at a time.
+//! The algorithm is from Lamport, "Paxos Made Simple" (2001). The table below maps the names of our
+//! steps to those of Paxos. The leader is called the **coordinator** and the acceptors are
+//! **voters**. An epoch is one configuration of voters. Leader election is Paxos phase 1: a voter
+//! with waiting messages starts a ballot if the leader is silent for too long
+//! ([`ELECTION_TIMEOUT`]). One election covers all remaining slots of the epoch, so the winner only
+//! runs phase 2, for one slot at a time.
 //!
 //! | step | Paxos | | step | Paxos |
 //! |---|---|---|---|---|
@@ -13,20 +14,22 @@
 //! | Confirm | promise (1b) | | Commit | the decision, sent to the voters |
 //! | Update | accept (2a) | | Rollback | an abandoned ballot |
 //!
-//! 1. A slot is decided when a quorum has durably accepted the same batch under the same ballot (proposal number). A
-//!    quorum is a majority of the voters at that slot. Earlier slots can change the voters, so a node proposes for a
-//!    slot only when it knows all earlier slots.
-//! 2. A voter confirms a ballot or accepts a batch only if it has confirmed no higher ballot, and answers only after
-//!    its vote is on disk. A coordinator writes its ballot to disk before it sends Start, so no ballot is used twice.
-//! 3. In Confirm, voters report the batches that they have already accepted. For each slot, the coordinator proposes
-//!    the reported batch with the highest ballot, or its own batch if no batch was reported.
+//! 1. A slot is decided when a quorum has durably accepted the same batch under the same ballot
+//!    (proposal number). A quorum is a majority of the voters at that slot. Earlier slots can
+//!    change the voters, so a node proposes for a slot only when it knows all earlier slots.
+//! 2. A voter confirms a ballot or accepts a batch only if it has confirmed no higher ballot, and
+//!    answers only after its vote is on disk. A coordinator writes its ballot to disk before it
+//!    sends Start, so no ballot is used twice.
+//! 3. In Confirm, voters report the batches that they have already accepted. For each slot, the
+//!    coordinator proposes the reported batch with the highest ballot, or its own batch if no batch
+//!    was reported.
 //! 4. Each message is ordered only once, and a slot with an accepted batch is eventually decided.
 //!
-//! A coordinator may propose a message only after it has delivered the message's causal dependencies. The caller
-//! supplies that check ([`Ready`]).
+//! A coordinator may propose a message only after it has delivered the message's causal
+//! dependencies. The caller supplies that check ([`Ready`]).
 //!
-//! The caller proposes the outcomes of ordered writes itself, when the next slot is free ([`Ordered::is_open`]). If
-//! both messages and writes wait, they take turns.
+//! The caller proposes the outcomes of ordered writes itself, when the next slot is free
+//! ([`Ordered::is_open`]). If both messages and writes wait, they take turns.
 
 mod coordinating;
 mod forwarded;
@@ -56,27 +59,30 @@ use crate::planted::{Bug, is_planted};
 pub const MAX_BATCH: usize = 1024;
 /// Messages are added to a batch until it takes about this many bytes in a call.
 pub const BATCH_BUDGET: usize = 1 << 20;
-/// Most messages that wait here to be ordered: this many of this node's clients, and as many of other nodes.
+/// Most messages that wait here to be ordered: this many of this node's clients, and as many of
+/// other nodes.
 pub const MAX_WAITING: usize = 8192;
-/// A voter accepts batches for this many slots after the last one that it knows decided. If it is farther behind, it
-/// fetches the log first.
+/// A voter accepts batches for this many slots after the last one that it knows decided. If it is
+/// farther behind, it fetches the log first.
 pub const MAX_AHEAD: usize = 64;
-/// How long a voter with waiting messages hears nothing from a coordinator before it starts a ballot. This timeout has
-/// jitter and doubles with each failed ballot. It is at least twice as long as a step of the last transaction took, to
-/// suit distant nodes and slow disks. A coordinator waits twice as long for a majority before it rolls back. A message
-/// that was handed over and still waits is handed over again after this time.
+/// How long a voter with waiting messages hears nothing from a coordinator before it starts a
+/// ballot. This timeout has jitter and doubles with each failed ballot. It is at least twice as
+/// long as a step of the last transaction took, to suit distant nodes and slow disks. A coordinator
+/// waits twice as long for a majority before it rolls back. A message that was handed over and
+/// still waits is handed over again after this time.
 pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest such timeout.
 pub const MAX_ELECTION_TIMEOUT: Duration = Duration::from_secs(16);
-/// How long a Commit waits for an Update to go along with: longer than one client takes from one message to the next.
+/// How long a Commit waits for an Update to go along with: longer than one client takes from one
+/// message to the next.
 pub const COMMIT_DELAY: Duration = Duration::from_millis(5);
 /// How long a coordinator waits before it repeats a step to a voter that had to catch up first.
 const LAG_PAUSE: Duration = Duration::from_millis(100);
-/// A voter takes over as coordinator when this many consecutive slots contain only messages or writes of its own
-/// clients. This saves forwarding each of them to another node.
+/// A voter takes over as coordinator when this many consecutive slots contain only messages or
+/// writes of its own clients. This saves forwarding each of them to another node.
 pub const TAKEOVER_SLOTS: u32 = 16;
-/// If a participant hears nothing of its transaction for this long, the transaction is over for it. A rollback takes
-/// less time to arrive.
+/// If a participant hears nothing of its transaction for this long, the transaction is over for it.
+/// A rollback takes less time to arrive.
 pub const PARTICIPATION: Duration = Duration::from_secs(4);
 
 /// What the caller has to do, in this order.
@@ -88,10 +94,11 @@ pub enum OrderedEffect {
     Ask(NodeId, Step),
     /// Answer a coordinator.
     Answer(PeerCall, Vote),
-    /// The slots up to that one are decided, and this node lacks some of them. Fetch them from that node.
+    /// The slots up to that one are decided, and this node lacks some of them. Fetch them from that
+    /// node.
     Behind(NodeId, u64),
-    /// The next slot is decided, and its decision is on its way to the disk. What the slot delivers may become durable
-    /// together with it.
+    /// The next slot is decided, and its decision is on its way to the disk. What the slot delivers
+    /// may become durable together with it.
     Reached(u64, Batch),
     /// The decision of a slot is durable here. Each slot is reported once, in order.
     Decided(u64, Batch),
@@ -99,8 +106,8 @@ pub enum OrderedEffect {
     Skipping(u64),
     /// That is durable now.
     Skipped(u64),
-    /// Hand these messages over to that node, a coordinator or a voter. Report the end of the call with
-    /// [`Ordered::on_handed_over`].
+    /// Hand these messages over to that node, a coordinator or a voter. Report the end of the call
+    /// with [`Ordered::on_handed_over`].
     HandOver(NodeId, Vec<Message>),
 }
 
@@ -152,15 +159,17 @@ pub struct Ordered {
     handed: BTreeMap<MessageId, Instant>,
     /// Whether a call that hands messages over is under way.
     handing: bool,
-    /// When the status no longer shows the transaction that this node takes part in. Votes do not depend on this.
+    /// When the status no longer shows the transaction that this node takes part in. Votes do not
+    /// depend on this.
     participates_until: Option<Instant>,
-    /// What is under way, in the states of the founding table. The replica adds signals about updates that this node
-    /// asks for or sends.
+    /// What is under way, in the states of the founding table. The replica adds signals about
+    /// updates that this node asks for or sends.
     pub(super) transaction: Transaction,
-    /// For each voter: the greatest ballot of this node that it voted for, and the last slot that it accepted under
-    /// that ballot.
+    /// For each voter: the greatest ballot of this node that it voted for, and the last slot that
+    /// it accepted under that ballot.
     votes: BTreeMap<NodeId, (Ballot, u64)>,
-    /// Whether this node starts no ballot, because it does not know yet whether it remembers all its votes.
+    /// Whether this node starts no ballot, because it does not know yet whether it remembers all
+    /// its votes.
     silent: bool,
     /// How many slots in a row that this node voted on had messages or writes, all of them its own.
     own_slots: u32,
@@ -168,16 +177,24 @@ pub struct Ordered {
     has_writes: bool,
     /// Whether the last slot had no outcomes, so that waiting writes come before waiting messages.
     is_turn_of_writes: bool,
-    /// For how many slots after the last decided one this node accepts batches; at most [`MAX_AHEAD`].
+    /// For how many slots after the last decided one this node accepts batches; at most
+    /// [`MAX_AHEAD`].
     pub(super) window: u64,
     disk: VecDeque<Vec<AfterOrdered>>,
 }
 
 impl Ordered {
-    /// A node with what its disk remembers, where `ordered` names the last message of each sender in all decided slots,
-    /// delivered or not. `founding` is the first epoch of its log.
+    /// A node with what its disk remembers, where `ordered` names the last message of each sender
+    /// in all decided slots, delivered or not. `founding` is the first epoch of its log.
     pub fn new(me: NodeId, founding: Epoch, durable: Remembered, now: Instant) -> Self {
-        let Remembered { promised, accepted, decided, epoch, ordered, .. } = durable;
+        let Remembered {
+            promised,
+            accepted,
+            decided,
+            epoch,
+            ordered,
+            ..
+        } = durable;
         Self {
             me,
             epoch: epoch.unwrap_or(founding),
@@ -221,22 +238,36 @@ impl Ordered {
         !self.silent && self.epoch.voters.contains(&self.me)
     }
 
-    /// What this node has seen of another one's votes: its greatest ballot, as coordinator or voter, and the last slot
-    /// accepted under it.
+    /// What this node has seen of another one's votes: its greatest ballot, as coordinator or
+    /// voter, and the last slot accepted under it.
     pub fn votes_of(&self, node: NodeId) -> (Option<Ballot>, u64) {
-        let (voted, slot) = self.votes.get(&node).map_or((None, 0), |(ballot, slot)| (Some(*ballot), *slot));
+        let (voted, slot) = self
+            .votes
+            .get(&node)
+            .map_or((None, 0), |(ballot, slot)| (Some(*ballot), *slot));
         (voted.max(self.seen.filter(|seen| seen.node == node)), slot)
     }
 
     /// The greatest number of a sender's messages that is known here.
     pub fn last_of(&self, sender: NodeId) -> u64 {
-        let accepted = self.accepted.values().flat_map(|accepted| accepted.batch.messages()).map(|message| message.id);
-        let known = self.waiting.keys().copied().chain(accepted).filter(|id| id.sender == sender).map(|id| id.sequence).max();
+        let accepted = self
+            .accepted
+            .values()
+            .flat_map(|accepted| accepted.batch.messages())
+            .map(|message| message.id);
+        let known = self
+            .waiting
+            .keys()
+            .copied()
+            .chain(accepted)
+            .filter(|id| id.sender == sender)
+            .map(|id| id.sequence)
+            .max();
         known.max(self.ordered.get(&sender).copied()).unwrap_or(0)
     }
 
-    /// Whether this node remembers that it gave such a vote: it promised that ballot or a greater one, and it accepted
-    /// that slot or knows it decided.
+    /// Whether this node remembers that it gave such a vote: it promised that ballot or a greater
+    /// one, and it accepted that slot or knows it decided.
     pub fn has_voted(&self, ballot: Option<Ballot>, slot: u64) -> bool {
         ballot <= self.promised && (slot <= self.decided || self.accepted.contains_key(&slot))
     }
@@ -246,29 +277,43 @@ impl Ordered {
         self.decided
     }
 
-    /// The last slot whose batch was on this node's disk before it was decided here. After a crash that loses the
-    /// decision, the node still knows that the batch's messages may be in that slot.
+    /// The last slot whose batch was on this node's disk before it was decided here. After a crash
+    /// that loses the decision, the node still knows that the batch's messages may be in that slot.
     pub fn last_accepted_early(&self) -> u64 {
         self.last_accepted_early
     }
 
-    /// Whether the disk has that batch as accepted for the slot, and no other one is on its way there.
+    /// Whether the disk has that batch as accepted for the slot, and no other one is on its way
+    /// there.
     fn has_accepted_durably(&self, slot: u64, batch: &Batch) -> bool {
         let accepts = |then: &AfterOrdered| match then {
-            AfterOrdered::OwnReceived(_, of) | AfterOrdered::Answer(_, Vote::Received { slot: of, .. }) => *of == slot,
-            AfterOrdered::Answer(..) | AfterOrdered::OwnConfirm(_) | AfterOrdered::Decided(..) | AfterOrdered::Skipped(_) => false,
+            AfterOrdered::OwnReceived(_, of)
+            | AfterOrdered::Answer(_, Vote::Received { slot: of, .. }) => *of == slot,
+            AfterOrdered::Answer(..)
+            | AfterOrdered::OwnConfirm(_)
+            | AfterOrdered::Decided(..)
+            | AfterOrdered::Skipped(_) => false,
         };
-        self.accepted.get(&slot).is_some_and(|accepted| accepted.batch == *batch) && !self.disk.iter().flatten().any(accepts)
+        self.accepted
+            .get(&slot)
+            .is_some_and(|accepted| accepted.batch == *batch)
+            && !self.disk.iter().flatten().any(accepts)
     }
 
     /// Whether this node's ballot is confirmed by a majority.
     pub fn is_coordinator(&self) -> bool {
-        self.coordinator.as_ref().is_some_and(|coordinator| !matches!(coordinator.phase, Phase::Starting(_)))
+        self.coordinator
+            .as_ref()
+            .is_some_and(|coordinator| !matches!(coordinator.phase, Phase::Starting(_)))
     }
 
     /// The coordinator that this node follows: itself if it coordinates.
     pub fn coordinator(&self) -> Option<NodeId> {
-        if self.coordinator.is_some() { Some(self.me) } else { self.followed.map(|ballot| ballot.node) }
+        if self.coordinator.is_some() {
+            Some(self.me)
+        } else {
+            self.followed.map(|ballot| ballot.node)
+        }
     }
 
     /// Whether no slot is decided here and no batch accepted.
@@ -278,7 +323,9 @@ impl Ordered {
 
     /// Whether an accepted batch has a message.
     pub(super) fn has_accepted_messages(&self) -> bool {
-        self.accepted.values().any(|accepted| accepted.batch.messages().next().is_some())
+        self.accepted
+            .values()
+            .any(|accepted| accepted.batch.messages().next().is_some())
     }
 
     /// The messages that wait to be ordered.
@@ -293,7 +340,9 @@ impl Ordered {
 
     /// Whether a message has its place in the order.
     pub fn is_ordered(&self, id: MessageId) -> bool {
-        self.ordered.get(&id.sender).is_some_and(|last| id.sequence <= *last)
+        self.ordered
+            .get(&id.sender)
+            .is_some_and(|last| id.sequence <= *last)
     }
 
     /// The number of this node's last message in the order.
@@ -323,7 +372,12 @@ impl Ordered {
             return true;
         }
         // There are two messages with one name. The one that comes from its sender counts.
-        if from == message.id.sender && self.waiting.get(&message.id).is_some_and(|held| *held != message) {
+        if from == message.id.sender
+            && self
+                .waiting
+                .get(&message.id)
+                .is_some_and(|held| *held != message)
+        {
             self.drop_waiting(message.id);
         }
         let has_place = self.forwarded.on_came(from, &message, now);
@@ -336,7 +390,8 @@ impl Ordered {
     fn wait(&mut self, message: Message, now: Instant) {
         self.on_new_work(now);
         if self.waiting.insert(message.id, message).is_none() {
-            self.transaction.on_signal(Signal::IncomingMessageArrived, now);
+            self.transaction
+                .on_signal(Signal::IncomingMessageArrived, now);
             if !self.handing {
                 self.hand_over_at = Some(now);
             }
@@ -357,13 +412,20 @@ impl Ordered {
         }
     }
 
-    /// This epoch is sealed, so `next` may follow. Only a coordinator proposes it. `None` withdraws the proposal.
+    /// This epoch is sealed, so `next` may follow. Only a coordinator proposes it. `None` withdraws
+    /// the proposal.
     pub fn propose_epoch(&mut self, next: Option<Epoch>) {
         self.next_epoch = next.filter(|next| self.epoch.may_become(next));
     }
 
     /// Another node says that a slot is decided, in a page of the log or in a rumor.
-    pub fn on_decided(&mut self, now: Instant, slot: u64, batch: Batch, out: &mut Vec<OrderedEffect>) {
+    pub fn on_decided(
+        &mut self,
+        now: Instant,
+        slot: u64,
+        batch: Batch,
+        out: &mut Vec<OrderedEffect>,
+    ) {
         if slot == self.decided + 1 {
             self.decide(now, slot, batch, out);
             self.decide_committed(now, out);
@@ -382,41 +444,55 @@ impl Ordered {
 
     /// Records the batch that was decided for the next slot.
     ///
-    /// A message has one position in the order. If a later batch repeats it, every node skips the duplicate
-    /// ([`advance_if_next`]).
+    /// A message has one position in the order. If a later batch repeats it, every node skips the
+    /// duplicate ([`advance_if_next`]).
     fn record(&mut self, slot: u64, batch: Batch, out: &mut Vec<OrderedEffect>) {
         debug_assert_eq!(slot, self.decided + 1, "log slots must be decided in order");
         (self.decided, self.is_turn_of_writes) = (slot, batch.outcomes().is_none());
         if self.has_accepted_durably(slot, &batch) {
             self.last_accepted_early = slot;
         }
-        self.silence = (std::mem::take(&mut self.step) * 2).clamp(ELECTION_TIMEOUT, MAX_ELECTION_TIMEOUT);
+        self.silence =
+            (std::mem::take(&mut self.step) * 2).clamp(ELECTION_TIMEOUT, MAX_ELECTION_TIMEOUT);
         self.accepted.retain(|accepted, _| *accepted > slot);
-        for message in batch.messages().filter(|_| !is_planted(Bug::DeliveredTwice)) {
+        for message in batch
+            .messages()
+            .filter(|_| !is_planted(Bug::DeliveredTwice))
+        {
             advance_if_next(&mut self.ordered, message);
             self.forget_ordered(message.id.sender);
         }
         if let Some(next) = batch.next_epoch(&self.epoch) {
             self.epoch = next;
             self.next_epoch = None;
-            self.votes.retain(|voter, _| self.epoch.voters.contains(voter));
+            self.votes
+                .retain(|voter, _| self.epoch.voters.contains(voter));
         }
         if let Some(coordinator) = &mut self.coordinator {
             coordinator.reported.retain(|reported, _| *reported > slot);
             // The slot that this node proposes for is decided, by this node or another one.
-            if matches!(coordinator.phase, Phase::Updating { slot: proposed, .. } if proposed <= slot) {
+            if matches!(coordinator.phase, Phase::Updating { slot: proposed, .. } if proposed <= slot)
+            {
                 coordinator.phase = Phase::Steady;
             }
         }
-        self.persist(LogChange::Decide(slot, batch.clone(), self.epoch.clone()), AfterOrdered::Decided(slot, batch.clone()), out);
+        self.persist(
+            LogChange::Decide(slot, batch.clone(), self.epoch.clone()),
+            AfterOrdered::Decided(slot, batch.clone()),
+            out,
+        );
         out.push(OrderedEffect::Reached(slot, batch));
     }
 
-    /// Removes a sender's waiting messages up to its last one in the order: they are ordered, or never will be. Later
-    /// ones go on waiting.
+    /// Removes a sender's waiting messages up to its last one in the order: they are ordered, or
+    /// never will be. Later ones go on waiting.
     fn forget_ordered(&mut self, sender: NodeId) {
         let last = self.last_ordered(sender);
-        let [first, last] = [0, last].map(|sequence| MessageId { sender, channel: Channel::Ordered, sequence });
+        let [first, last] = [0, last].map(|sequence| MessageId {
+            sender,
+            channel: Channel::Ordered,
+            sequence,
+        });
         while let Some(id) = self.waiting.range(first..=last).next().map(|(id, _)| *id) {
             self.drop_waiting(id);
         }
@@ -436,47 +512,102 @@ impl Ordered {
                 AfterOrdered::Skipped(slot) => out.push(OrderedEffect::Skipped(slot)),
                 AfterOrdered::OwnConfirm(ballot) => {
                     self.ask_for_ballot(now, ballot, out);
-                    self.on_confirm(self.me, ballot, self.accepted_from(self.decided + 1), self.decided);
+                    self.on_confirm(
+                        self.me,
+                        ballot,
+                        self.accepted_from(self.decided + 1),
+                        self.decided,
+                    );
                     self.proceed(now, ready, out);
                 }
-                AfterOrdered::OwnReceived(ballot, slot) => self.on_received(now, self.me, ballot, slot, ready, out),
+                AfterOrdered::OwnReceived(ballot, slot) => {
+                    self.on_received(now, self.me, ballot, slot, ready, out)
+                }
             }
         }
     }
 
     /// When to call [`Self::on_deadline`].
     pub fn deadline(&self) -> Option<Instant> {
-        let busy = self.coordinator.as_ref().filter(|coordinator| coordinator.phase != Phase::Steady).map(|coordinator| coordinator.until);
+        let busy = self
+            .coordinator
+            .as_ref()
+            .filter(|coordinator| coordinator.phase != Phase::Steady)
+            .map(|coordinator| coordinator.until);
         let waits = self.wants() && self.coordinator.is_none();
-        let ballot = self.ballot_at.or(Some(self.heard)).filter(|_| waits && self.may_start());
-        let hand_over = self.hand_over_at.filter(|_| waits && !self.waiting.is_empty());
-        let unannounced = self.coordinator.as_ref().and_then(|coordinator| coordinator.unannounced).map(|(_, until)| until);
-        let again = self.coordinator.as_ref().and_then(|coordinator| coordinator.lagging.values().min().copied());
-        [busy, unannounced, again, ballot, hand_over, self.participates_until, self.forwarded.deadline()].into_iter().flatten().min()
+        let ballot = self
+            .ballot_at
+            .or(Some(self.heard))
+            .filter(|_| waits && self.may_start());
+        let hand_over = self
+            .hand_over_at
+            .filter(|_| waits && !self.waiting.is_empty());
+        let unannounced = self
+            .coordinator
+            .as_ref()
+            .and_then(|coordinator| coordinator.unannounced)
+            .map(|(_, until)| until);
+        let again = self
+            .coordinator
+            .as_ref()
+            .and_then(|coordinator| coordinator.lagging.values().min().copied());
+        [
+            busy,
+            unannounced,
+            again,
+            ballot,
+            hand_over,
+            self.participates_until,
+            self.forwarded.deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
-    /// The voters that seem alive are no majority. Their silence says nothing about how slow the others are, so this
-    /// node waits no longer than usual between its ballots, nor for the end of one that it has begun already.
+    /// The voters that seem alive are no majority. Their silence says nothing about how slow the
+    /// others are, so this node waits no longer than usual between its ballots, nor for the end of
+    /// one that it has begun already.
     pub fn on_minority(&mut self, now: Instant) {
         self.silence = ELECTION_TIMEOUT;
-        let deadlines = self.coordinator.iter_mut().map(|coordinator| &mut coordinator.until).chain(&mut self.ballot_at);
+        let deadlines = self
+            .coordinator
+            .iter_mut()
+            .map(|coordinator| &mut coordinator.until)
+            .chain(&mut self.ballot_at);
         deadlines.for_each(|deadline| *deadline = (now + PARTICIPATION).min(*deadline));
     }
 
-    /// Does what is due: rolls back a ballot without a majority, starts a ballot if there is no coordinator, and hands
-    /// messages over.
+    /// Does what is due: rolls back a ballot without a majority, starts a ballot if there is no
+    /// coordinator, and hands messages over.
     ///
-    /// A slot with an accepted batch is eventually decided, even if the coordinator fails and no other message is
-    /// waiting: a voter that hears nothing more about the batch starts a new ballot.
-    pub fn on_deadline(&mut self, now: Instant, rng: &mut ChaCha8Rng, out: &mut Vec<OrderedEffect>) {
-        if self.coordinator.as_ref().is_some_and(|coordinator| coordinator.phase != Phase::Steady && coordinator.until <= now) {
+    /// A slot with an accepted batch is eventually decided, even if the coordinator fails and no
+    /// other message is waiting: a voter that hears nothing more about the batch starts a new
+    /// ballot.
+    pub fn on_deadline(
+        &mut self,
+        now: Instant,
+        rng: &mut ChaCha8Rng,
+        out: &mut Vec<OrderedEffect>,
+    ) {
+        if self.coordinator.as_ref().is_some_and(|coordinator| {
+            coordinator.phase != Phase::Steady && coordinator.until <= now
+        }) {
             self.roll_back(now, out);
         }
-        if self.coordinator.as_ref().and_then(|coordinator| coordinator.unannounced).is_some_and(|(_, until)| until <= now) {
+        if self
+            .coordinator
+            .as_ref()
+            .and_then(|coordinator| coordinator.unannounced)
+            .is_some_and(|(_, until)| until <= now)
+        {
             self.send_commit(out);
         }
         self.ask_lagging_again(now, out);
-        self.forwarded.gone(now).into_iter().for_each(|id| self.drop_waiting(id));
+        self.forwarded
+            .gone(now)
+            .into_iter()
+            .for_each(|id| self.drop_waiting(id));
         if self.participates_until.is_some_and(|until| until <= now) {
             self.participates_until = None;
             self.transaction.on_timeout(Line::Participant, now);
@@ -491,9 +622,11 @@ impl Ordered {
                 _ if self.has_new() => self.silence,
                 _ => self.silence.max(PARTICIPATION),
             };
-            // The wait is one to two timeouts long, so that voters which miss the same coordinator do not start
-            // together.
-            let at = *self.ballot_at.get_or_insert_with(|| self.heard + silence * rng.random_range(1000..2000_u32) / 1000);
+            // The wait is one to two timeouts long, so that voters which miss the same coordinator
+            // do not start together.
+            let at = *self.ballot_at.get_or_insert_with(|| {
+                self.heard + silence * rng.random_range(1000..2000_u32) / 1000
+            });
             if at <= now {
                 return self.start(now, out);
             }
@@ -508,20 +641,28 @@ impl Ordered {
         self.has_new() || !self.accepted.is_empty()
     }
 
-    /// Whether there is anything to decide that no node has proposed yet, as far as this node knows.
+    /// Whether there is anything to decide that no node has proposed yet, as far as this node
+    /// knows.
     fn has_new(&self) -> bool {
         !self.waiting.is_empty() || self.next_epoch.is_some() || self.has_writes
     }
 
-    /// Hands over the messages that were not handed over lately, as many as fit. The next call waits for the answer, or
-    /// for [`ELECTION_TIMEOUT`].
+    /// Hands over the messages that were not handed over lately, as many as fit. The next call
+    /// waits for the answer, or for [`ELECTION_TIMEOUT`].
     fn hand_over(&mut self, now: Instant, rng: &mut ChaCha8Rng, out: &mut Vec<OrderedEffect>) {
         self.hand_over_at = Some(now + ELECTION_TIMEOUT);
         let others = self.epoch.others(self.me);
-        let to = self.followed.map(|ballot| ballot.node).filter(|node| *node != self.me);
-        // A node that does not know the coordinator picks any voter. That one knows the coordinator or will start a
-        // ballot.
-        let Some(to) = to.or_else(|| (!others.is_empty()).then(|| others[rng.random_range(0..others.len())])) else { return };
+        let to = self
+            .followed
+            .map(|ballot| ballot.node)
+            .filter(|node| *node != self.me);
+        // A node that does not know the coordinator picks any voter. That one knows the coordinator
+        // or will start a ballot.
+        let Some(to) =
+            to.or_else(|| (!others.is_empty()).then(|| others[rng.random_range(0..others.len())]))
+        else {
+            return;
+        };
         let mut bytes = 0;
         let fits = |message: &&Message| {
             let before = bytes;
@@ -529,20 +670,33 @@ impl Ordered {
             before <= BATCH_BUDGET
         };
         let due = |message: &&Message| {
-            self.forwarded.goes_on(message.id) && self.handed.get(&message.id).is_none_or(|at| now.since(*at) >= ELECTION_TIMEOUT)
+            self.forwarded.goes_on(message.id)
+                && self
+                    .handed
+                    .get(&message.id)
+                    .is_none_or(|at| now.since(*at) >= ELECTION_TIMEOUT)
         };
-        let messages: Vec<Message> = self.waiting.values().filter(due).take(MAX_BATCH).take_while(fits).cloned().collect();
+        let messages: Vec<Message> = self
+            .waiting
+            .values()
+            .filter(due)
+            .take(MAX_BATCH)
+            .take_while(fits)
+            .cloned()
+            .collect();
         if messages.is_empty() {
             return;
         }
-        self.handed.extend(messages.iter().map(|message| (message.id, now)));
+        self.handed
+            .extend(messages.iter().map(|message| (message.id, now)));
         self.handing = true;
         out.push(OrderedEffect::HandOver(to, messages));
     }
 
-    /// The call that handed messages over to that node was answered or failed. Messages that came meanwhile may follow.
-    /// If the node did not answer, this node no longer follows it. Otherwise no ballot would ever start if the
-    /// coordinator is gone for good and only learners have messages to be ordered.
+    /// The call that handed messages over to that node was answered or failed. Messages that came
+    /// meanwhile may follow. If the node did not answer, this node no longer follows it. Otherwise
+    /// no ballot would ever start if the coordinator is gone for good and only learners have
+    /// messages to be ordered.
     pub fn on_handed_over(&mut self, now: Instant, to: NodeId, answered: bool) {
         (self.handing, self.hand_over_at) = (false, Some(now));
         self.followed = self.followed.filter(|ballot| answered || ballot.node != to);
@@ -556,13 +710,28 @@ impl Ordered {
 
     /// Asserts what must hold at all times.
     pub fn check(&self) {
-        assert!(self.waiting.len() <= 2 * MAX_WAITING, "the number of waiting messages must stay within its limit");
-        assert!(self.handed.keys().all(|id| self.waiting.contains_key(id)), "a message forwarded to the leader must still be waiting");
+        assert!(
+            self.waiting.len() <= 2 * MAX_WAITING,
+            "the number of waiting messages must stay within its limit"
+        );
+        assert!(
+            self.handed.keys().all(|id| self.waiting.contains_key(id)),
+            "a message forwarded to the leader must still be waiting"
+        );
         self.forwarded.check(&self.waiting);
-        assert!(self.accepted.keys().all(|slot| *slot > self.decided), "accepted batches must be kept only for undecided slots");
-        assert!(self.promised <= self.seen, "the promised ballot must not exceed the highest ballot seen");
+        assert!(
+            self.accepted.keys().all(|slot| *slot > self.decided),
+            "accepted batches must be kept only for undecided slots"
+        );
+        assert!(
+            self.promised <= self.seen,
+            "the promised ballot must not exceed the highest ballot seen"
+        );
         if let Some(coordinator) = &self.coordinator {
-            assert!(self.promised >= Some(coordinator.ballot), "a leader must have promised its own ballot");
+            assert!(
+                self.promised >= Some(coordinator.ballot),
+                "a leader must have promised its own ballot"
+            );
         }
     }
 }

@@ -1,7 +1,9 @@
-//! The entries that ordered writes leave in the log: what the coordinator decided about each request.
+//! The entries that ordered writes leave in the log: what the coordinator decided about each
+//! request.
 //!
-//! A slot holds either messages or outcomes. Outcomes are not messages: they have no sequence numbers and no causal
-//! dependencies, clients never see them, and nodes delete them after a while ([`super::tail`]).
+//! A slot holds either messages or outcomes. Outcomes are not messages: they have no sequence
+//! numbers and no causal dependencies, clients never see them, and nodes delete them after a while
+//! ([`super::tail`]).
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -12,7 +14,8 @@ use crate::model::record::floors::Floor;
 use crate::model::record::version_size;
 use crate::model::version::{Version, VersionId};
 
-/// Most bytes of JSON that an outcome takes without its version. This is also about what it costs in memory.
+/// Most bytes of JSON that an outcome takes without its version. This is also about what it costs
+/// in memory.
 const FRAME: usize = 320;
 
 /// The name of a request for an ordered write. All attempts of one request have the same.
@@ -24,7 +27,8 @@ pub struct RequestId {
     pub name: Uuid,
 }
 
-/// The contents of a slot of ordered writes. It may be empty, to begin a period, raise the floor or close an open slot.
+/// The contents of a slot of ordered writes. It may be empty, to begin a period, raise the floor or
+/// close an open slot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcomes {
     /// The period of the slot. Periods count from 0, and each lasts for one or more slots.
@@ -36,7 +40,8 @@ pub struct Outcomes {
     pub floor: Option<Floor>,
 }
 
-/// What became of one request. A request that changes archived objects has a further outcome for each, with its GUID.
+/// What became of one request. A request that changes archived objects has a further outcome for
+/// each, with its GUID.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
     /// The request.
@@ -59,18 +64,21 @@ pub enum Verdict {
         /// Whether it replaced a payload.
         replaced: bool,
     },
-    /// Another outcome has the version of the request: that of an earlier attempt, or that of an archived object.
+    /// Another outcome has the version of the request: that of an earlier attempt, or that of an
+    /// archived object.
     Repeated {
         /// That version.
         version: VersionId,
         /// Whether it replaced a payload.
         replaced: bool,
     },
-    /// The request changed nothing. This is logged too, because a delayed copy of it could succeed otherwise.
+    /// The request changed nothing. This is logged too, because a delayed copy of it could succeed
+    /// otherwise.
     Rejected(Rejection),
 }
 
-/// A durable promise to keep the bytes of a request until the log shows that no version will name them.
+/// A durable promise to keep the bytes of a request until the log shows that no version will name
+/// them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pin {
     /// The bytes.
@@ -86,7 +94,8 @@ pub struct Pin {
 /// A change of a store's pins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PinChange {
-    /// Adds or replaces a pin. The payload need not be here yet. While it is pinned, it is kept and never cache.
+    /// Adds or replaces a pin. The payload need not be here yet. While it is pinned, it is kept and
+    /// never cache.
     Add(Pin),
     /// Removes a pin. The payload is collected unless a record or another pin names it.
     Remove(ContentHash, RequestId),
@@ -95,7 +104,9 @@ pub enum PinChange {
 impl Outcomes {
     /// The versions that the slot makes, each with its outcome.
     pub fn versions(&self) -> impl Iterator<Item = (&Outcome, &Version)> {
-        self.list.iter().filter_map(|outcome| Some((outcome, outcome.verdict.version()?)))
+        self.list
+            .iter()
+            .filter_map(|outcome| Some((outcome, outcome.verdict.version()?)))
     }
 
     /// About how many bytes it takes in a call; never too few.
@@ -114,14 +125,21 @@ impl Outcome {
 impl Verdict {
     /// The version that it makes.
     pub fn version(&self) -> Option<&Version> {
-        if let Self::Written { version, .. } = self { Some(version) } else { None }
+        if let Self::Written { version, .. } = self {
+            Some(version)
+        } else {
+            None
+        }
     }
 
     /// The verdict on a later attempt of the same request.
     #[must_use]
     pub fn repeated(&self) -> Self {
         if let Self::Written { version, replaced } = self {
-            Self::Repeated { version: version.id(), replaced: *replaced }
+            Self::Repeated {
+                version: version.id(),
+                replaced: *replaced,
+            }
         } else {
             self.clone()
         }

@@ -1,31 +1,35 @@
-//! Reconfiguration (membership change of the voters): decides who votes in the next epoch, and when that epoch may
-//! begin. An epoch is one configuration of voters.
+//! Reconfiguration (membership change of the voters): decides who votes in the next epoch, and when
+//! that epoch may begin. An epoch is one configuration of voters.
 //!
-//! A learner (a node without a vote) that has caught up asks to become a voter. If there is a vacancy, or a voter has
-//! been down for [`VOTER_GRACE`], a voter proposes the next epoch. First it **seals** the current epoch: it makes sure
-//! that the current voters hold the messages from earlier epochs.
+//! A learner (a node without a vote) that has caught up asks to become a voter. If there is a
+//! vacancy, or a voter has been down for [`VOTER_GRACE`], a voter proposes the next epoch. First it
+//! **seals** the current epoch: it makes sure that the current voters hold the messages from
+//! earlier epochs.
 //!
-//! A voter that has been down for that long loses its vote without a replacement too, as long as [`MIN_VOTERS`] remain.
-//! Otherwise four sleeping laptops would end the majority of three servers.
+//! A voter that has been down for that long loses its vote without a replacement too, as long as
+//! [`MIN_VOTERS`] remain. Otherwise four sleeping laptops would end the majority of three servers.
 //!
-//! A hidden node, which others call through a relay, votes only to make up [`MIN_VOTERS`]: it depends on its relays,
-//! and tends to be a machine that is switched off.
+//! A hidden node, which others call through a relay, votes only to make up [`MIN_VOTERS`]: it
+//! depends on its relays, and tends to be a machine that is switched off.
 //!
-//! If the voters and the candidates are in three or more zones, each change moves towards a set in which no zone has
-//! half of the votes ([`super::zones`]). A voter that has been down for long is replaced first, from any zone.
+//! If the voters and the candidates are in three or more zones, each change moves towards a set in
+//! which no zone has half of the votes ([`super::zones`]). A voter that has been down for long is
+//! replaced first, from any zone.
 //!
-//! If an operator removes ("forgets") a voter, the voter loses its vote after [`VOTER_GRACE`], even without a
-//! replacement. The delay lets a live voter refute a false report of its removal. There is no delay if another node
-//! has taken its place. A voter that is shutting down may resign ([`super::replica::Replica::retire`]).
+//! If an operator removes ("forgets") a voter, the voter loses its vote after [`VOTER_GRACE`], even
+//! without a replacement. The delay lets a live voter refute a false report of its removal. There
+//! is no delay if another node has taken its place. A voter that is shutting down may resign
+//! ([`super::replica::Replica::retire`]).
 //!
-//! 1. An epoch ends only after it is sealed. Sealing has two steps. First, a quorum of the epoch's voters lists the
-//!    messages that they have. Then the sealing voter waits until a quorum has every listed message. As a result, a
-//!    quorum of this epoch holds every message that was delivered in an earlier epoch. Nothing is lost as long as fewer
-//!    than half of each epoch's voters fail.
-//! 2. A sealed epoch stays sealed, although more messages may be delivered in it. Sealing the next epoch copies these
-//!    messages to a quorum of that epoch.
-//! 3. The failure detector never changes what counts as a quorum. It only determines which epoch is proposed next:
-//!    never one whose majority is known to be dead.
+//! 1. An epoch ends only after it is sealed. Sealing has two steps. First, a quorum of the epoch's
+//!    voters lists the messages that they have. Then the sealing voter waits until a quorum has
+//!    every listed message. As a result, a quorum of this epoch holds every message that was
+//!    delivered in an earlier epoch. Nothing is lost as long as fewer than half of each epoch's
+//!    voters fail.
+//! 2. A sealed epoch stays sealed, although more messages may be delivered in it. Sealing the next
+//!    epoch copies these messages to a quorum of that epoch.
+//! 3. The failure detector never changes what counts as a quorum. It only determines which epoch is
+//!    proposed next: never one whose majority is known to be dead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -90,7 +94,10 @@ pub(super) struct Reconfiguration {
 impl Reconfiguration {
     /// Allows `count` voters, but at least 1 and at most [`MAX_VOTERS`].
     pub(super) fn new(count: usize) -> Self {
-        Self { count: count.clamp(1, MAX_VOTERS), ..Self::default() }
+        Self {
+            count: count.clamp(1, MAX_VOTERS),
+            ..Self::default()
+        }
     }
 
     /// The maximum number of voters.
@@ -100,13 +107,24 @@ impl Reconfiguration {
 
     /// Whether that epoch has room for one more voter of that kind.
     pub(super) fn has_vacancy(&self, epoch: &Epoch, is_hidden: bool) -> bool {
-        epoch.voters.len() < if is_hidden { self.count.min(MIN_VOTERS) } else { self.count }
+        epoch.voters.len()
+            < if is_hidden {
+                self.count.min(MIN_VOTERS)
+            } else {
+                self.count
+            }
     }
 
     /// A learner asks to become a voter.
     pub(super) fn on_candidate(&mut self, node: NodeId, is_hidden: bool, now: Instant) {
         if self.candidates.len() < MAX_CANDIDATES || self.candidates.contains_key(&node) {
-            self.candidates.insert(node, Candidate { asked: now, is_hidden });
+            self.candidates.insert(
+                node,
+                Candidate {
+                    asked: now,
+                    is_hidden,
+                },
+            );
         }
     }
 
@@ -118,37 +136,55 @@ impl Reconfiguration {
         vacated_after: impl Fn(NodeId) -> Option<Duration>,
         now: Instant,
     ) {
-        self.candidates.retain(|node, candidate| now.since(candidate.asked) < CANDIDACY && is_live(*node) && !epoch.voters.contains(node));
-        self.gone.retain(|node, _| epoch.voters.contains(node) && !is_live(*node));
+        self.candidates.retain(|node, candidate| {
+            now.since(candidate.asked) < CANDIDACY && is_live(*node) && !epoch.voters.contains(node)
+        });
+        self.gone
+            .retain(|node, _| epoch.voters.contains(node) && !is_live(*node));
         for voter in epoch.voters.iter().filter(|voter| !is_live(**voter)) {
             self.gone.entry(*voter).or_insert(now);
         }
-        let is_vacated = |voter, since| vacated_after(voter).is_some_and(|silence| now.since(since) >= silence);
-        self.forgotten = self.gone.iter().find(|(voter, since)| is_vacated(**voter, **since)).map(|(voter, _)| *voter);
+        let is_vacated =
+            |voter, since| vacated_after(voter).is_some_and(|silence| now.since(since) >= silence);
+        self.forgotten = self
+            .gone
+            .iter()
+            .find(|(voter, since)| is_vacated(**voter, **since))
+            .map(|(voter, _)| *voter);
         self.has_sleeper = epoch.voters.len() > MIN_VOTERS && self.long_gone(now).next().is_some();
     }
 
     /// Voters that have been gone for [`VOTER_GRACE`].
     fn long_gone(&self, now: Instant) -> impl Iterator<Item = NodeId> {
-        self.gone.iter().filter(move |(_, since)| now.since(**since) >= VOTER_GRACE).map(|(voter, _)| *voter)
+        self.gone
+            .iter()
+            .filter(move |(_, since)| now.since(**since) >= VOTER_GRACE)
+            .map(|(voter, _)| *voter)
     }
 
-    /// The epoch that should follow: without a forgotten voter, with one more voter, or without a voter that has been
-    /// gone for long, if a candidate can replace it or enough others remain.
+    /// The epoch that should follow: without a forgotten voter, with one more voter, or without a
+    /// voter that has been gone for long, if a candidate can replace it or enough others remain.
     pub(super) fn wanted(&self, epoch: &Epoch, now: Instant) -> Option<Epoch> {
         if let Some(forgotten) = self.forgotten.filter(|voter| epoch.voters.contains(voter)) {
             return Some(epoch.without(forgotten));
         }
-        let candidate = self.candidates.iter().min_by_key(|(_, candidate)| candidate.is_hidden);
-        if let Some((node, _)) = candidate.filter(|(_, candidate)| self.has_vacancy(epoch, candidate.is_hidden)) {
+        let candidate = self
+            .candidates
+            .iter()
+            .min_by_key(|(_, candidate)| candidate.is_hidden);
+        if let Some((node, _)) =
+            candidate.filter(|(_, candidate)| self.has_vacancy(epoch, candidate.is_hidden))
+        {
             return Some(epoch.with(*node));
         }
         let leaver = self.long_gone(now).min_by_key(|voter| self.gone.get(voter));
-        leaver.filter(|_| candidate.is_some() || self.has_sleeper).map(|voter| epoch.without(voter))
+        leaver
+            .filter(|_| candidate.is_some() || self.has_sleeper)
+            .map(|voter| epoch.without(voter))
     }
 
-    /// Like [`Self::wanted`], but the votes follow the zones where that is possible. `me` proposes the epoch, and
-    /// stays.
+    /// Like [`Self::wanted`], but the votes follow the zones where that is possible. `me` proposes
+    /// the epoch, and stays.
     pub(super) fn wanted_in_zones<'a>(
         &self,
         epoch: &Epoch,
@@ -156,17 +192,37 @@ impl Reconfiguration {
         zone: impl Fn(NodeId) -> Option<&'a str>,
         now: Instant,
     ) -> Option<Epoch> {
-        let candidates = self.candidates.iter().filter(|(_, candidate)| !candidate.is_hidden).map(|(node, _)| *node);
-        let nodes = Vec::from_iter([me].into_iter().chain(epoch.others(me)).chain(candidates).map(|node| (node, zone(node))));
+        let candidates = self
+            .candidates
+            .iter()
+            .filter(|(_, candidate)| !candidate.is_hidden)
+            .map(|(node, _)| *node);
+        let nodes = Vec::from_iter(
+            [me].into_iter()
+                .chain(epoch.others(me))
+                .chain(candidates)
+                .map(|node| (node, zone(node))),
+        );
         let is_replacing = self.forgotten.is_some() || self.long_gone(now).next().is_some();
-        let Some(goal) = zones::balanced(&nodes, self.count.max(epoch.voters.len())).filter(|_| !is_replacing) else {
+        let Some(goal) =
+            zones::balanced(&nodes, self.count.max(epoch.voters.len())).filter(|_| !is_replacing)
+        else {
             return self.wanted(epoch, now);
         };
-        if let Some(newcomer) = goal.difference(&epoch.voters).next().filter(|_| self.has_vacancy(epoch, false)) {
+        if let Some(newcomer) = goal
+            .difference(&epoch.voters)
+            .next()
+            .filter(|_| self.has_vacancy(epoch, false))
+        {
             return Some(epoch.with(*newcomer));
         }
         // While a voter is down, every live one is needed.
-        epoch.voters.difference(&goal).next().filter(|_| self.gone.is_empty()).map(|voter| epoch.without(*voter))
+        epoch
+            .voters
+            .difference(&goal)
+            .next()
+            .filter(|_| self.gone.is_empty())
+            .map(|voter| epoch.without(*voter))
     }
 
     /// Whether that epoch is sealed.
@@ -174,7 +230,8 @@ impl Reconfiguration {
         self.sealed >= epoch.number
     }
 
-    /// Whether that epoch was sealed by a majority of the `next` one, which therefore was running a moment ago.
+    /// Whether that epoch was sealed by a majority of the `next` one, which therefore was running a
+    /// moment ago.
     pub(super) fn is_sealed_for(&self, epoch: &Epoch, next: &Epoch) -> bool {
         self.is_sealed(epoch) && next.is_majority(&self.sealers)
     }
@@ -183,7 +240,12 @@ impl Reconfiguration {
     pub(super) fn asks(&mut self, epoch: &Epoch, now: Instant) -> bool {
         let sealing = match &mut self.sealing {
             Some(sealing) if sealing.epoch == epoch.number => sealing,
-            stale => stale.insert(Sealing { epoch: epoch.number, answers: BTreeMap::new(), all: None, ask_at: now }),
+            stale => stale.insert(Sealing {
+                epoch: epoch.number,
+                answers: BTreeMap::new(),
+                all: None,
+                ask_at: now,
+            }),
         };
         let due = sealing.ask_at <= now;
         if due {
@@ -194,7 +256,13 @@ impl Reconfiguration {
 
     /// A voter, perhaps this node itself, said what it has.
     pub(super) fn on_holdings(&mut self, epoch: &Epoch, from: NodeId, holdings: Holdings) {
-        let Some(sealing) = self.sealing.as_mut().filter(|sealing| sealing.epoch == epoch.number) else { return };
+        let Some(sealing) = self
+            .sealing
+            .as_mut()
+            .filter(|sealing| sealing.epoch == epoch.number)
+        else {
+            return;
+        };
         if holdings.epoch != epoch.number || !epoch.voters.contains(&from) {
             return;
         }
@@ -204,7 +272,12 @@ impl Reconfiguration {
             sealing.all = Some(union(sealing.answers.values()));
         }
         let Some(all) = &sealing.all else { return };
-        let having = sealing.answers.iter().filter(|(_, holdings)| has_all(holdings, all)).map(|(node, _)| *node).collect();
+        let having = sealing
+            .answers
+            .iter()
+            .filter(|(_, holdings)| has_all(holdings, all))
+            .map(|(node, _)| *node)
+            .collect();
         if epoch.is_majority(&having) {
             (self.sealed, self.sealers) = (epoch.number, having);
         }
@@ -217,8 +290,16 @@ impl Reconfiguration {
 
     /// Asserts what must hold at all times.
     pub(super) fn check(&self) {
-        assert!(self.candidates.len() <= MAX_CANDIDATES, "the number of candidates must not exceed MAX_CANDIDATES");
-        assert!(self.sealing.as_ref().is_none_or(|sealing| sealing.epoch >= self.sealed), "epochs must be sealed in order");
+        assert!(
+            self.candidates.len() <= MAX_CANDIDATES,
+            "the number of candidates must not exceed MAX_CANDIDATES"
+        );
+        assert!(
+            self.sealing
+                .as_ref()
+                .is_none_or(|sealing| sealing.epoch >= self.sealed),
+            "epochs must be sealed in order"
+        );
     }
 }
 
@@ -234,7 +315,12 @@ fn union<'a>(all: impl Iterator<Item = &'a Holdings>) -> Holdings {
         }
         kept.extend(&holdings.kept);
     }
-    kept.retain(|id| union.delivered.get(&id.sender).is_none_or(|last| id.sequence > *last));
+    kept.retain(|id| {
+        union
+            .delivered
+            .get(&id.sender)
+            .is_none_or(|last| id.sequence > *last)
+    });
     union.kept = kept.into_iter().collect();
     union
 }
@@ -244,12 +330,21 @@ fn has_all(holdings: &Holdings, all: &Holdings) -> bool {
     let delivered = |sender: &NodeId| holdings.delivered.get(sender).map_or(0, |last| *last);
     let has = |id: MessageId| id.sequence <= delivered(&id.sender) || kept.contains(&id);
     let has_range = |(sender, last): (&NodeId, &u64)| {
-        // If more messages are missing than the voter has stored undelivered, it cannot have all of them.
+        // If more messages are missing than the voter has stored undelivered, it cannot have all of
+        // them.
         let missing = last.saturating_sub(delivered(sender));
         missing <= kept.len() as u64
-            && (delivered(sender) + 1..=*last).all(|sequence| has(MessageId { sender: *sender, channel: Channel::Causal, sequence }))
+            && (delivered(sender) + 1..=*last).all(|sequence| {
+                has(MessageId {
+                    sender: *sender,
+                    channel: Channel::Causal,
+                    sequence,
+                })
+            })
     };
-    holdings.slot >= all.slot && all.kept.iter().all(|id| has(*id)) && all.delivered.iter().all(has_range)
+    holdings.slot >= all.slot
+        && all.kept.iter().all(|id| has(*id))
+        && all.delivered.iter().all(has_range)
 }
 
 #[cfg(test)]
@@ -258,15 +353,25 @@ mod tests {
     use crate::model::fixture::node;
 
     fn three() -> Epoch {
-        Epoch { number: 4, voters: [1, 2, 3].map(node).into() }
+        Epoch {
+            number: 4,
+            voters: [1, 2, 3].map(node).into(),
+        }
     }
 
     fn holdings(epoch: u64, slot: u64, delivered: &[(u8, u64)], kept: &[(u8, u64)]) -> Holdings {
-        let id = |(sender, sequence): &(u8, u64)| MessageId { sender: node(*sender), channel: Channel::Causal, sequence: *sequence };
+        let id = |(sender, sequence): &(u8, u64)| MessageId {
+            sender: node(*sender),
+            channel: Channel::Causal,
+            sequence: *sequence,
+        };
         Holdings {
             epoch,
             slot,
-            delivered: delivered.iter().map(|(sender, last)| (node(*sender), *last)).collect(),
+            delivered: delivered
+                .iter()
+                .map(|(sender, last)| (node(*sender), *last))
+                .collect(),
             kept: kept.iter().map(id).collect(),
         }
     }
@@ -274,19 +379,43 @@ mod tests {
     #[test]
     fn an_epoch_is_sealed_when_a_majority_has_what_a_majority_had() {
         let (mut reconfiguration, epoch) = (Reconfiguration::new(MAX_VOTERS), three());
-        assert!(reconfiguration.asks(&epoch, Instant(0)) && !reconfiguration.asks(&epoch, Instant(1)));
+        assert!(
+            reconfiguration.asks(&epoch, Instant(0)) && !reconfiguration.asks(&epoch, Instant(1))
+        );
         reconfiguration.on_holdings(&epoch, node(1), holdings(4, 7, &[(1, 2)], &[]));
         reconfiguration.on_holdings(&epoch, node(9), holdings(4, 7, &[(1, 2)], &[]));
-        assert!(!reconfiguration.is_sealed(&epoch), "a learner's word is nothing");
+        assert!(
+            !reconfiguration.is_sealed(&epoch),
+            "a learner's word is nothing"
+        );
         reconfiguration.on_holdings(&epoch, node(2), holdings(3, 7, &[(1, 2)], &[]));
-        assert!(!reconfiguration.is_sealed(&epoch), "nor that of a voter in an older epoch");
-        reconfiguration.on_holdings(&epoch, node(2), holdings(4, 6, &[(1, 1)], &[(1, 2), (2, 1)]));
-        assert!(!reconfiguration.is_sealed(&epoch), "one lacks a slot, the other a message");
+        assert!(
+            !reconfiguration.is_sealed(&epoch),
+            "nor that of a voter in an older epoch"
+        );
+        reconfiguration.on_holdings(
+            &epoch,
+            node(2),
+            holdings(4, 6, &[(1, 1)], &[(1, 2), (2, 1)]),
+        );
+        assert!(
+            !reconfiguration.is_sealed(&epoch),
+            "one lacks a slot, the other a message"
+        );
         reconfiguration.on_holdings(&epoch, node(2), holdings(4, 7, &[(1, 1)], &[(2, 1)]));
         reconfiguration.on_holdings(&epoch, node(1), holdings(4, 8, &[(1, 2), (2, 1)], &[]));
-        assert!(!reconfiguration.is_sealed(&epoch), "the second lacks the message 2 of 1");
-        reconfiguration.on_holdings(&epoch, node(2), holdings(4, 7, &[(1, 1)], &[(1, 2), (2, 1)]));
-        assert!(reconfiguration.is_sealed(&epoch) && !reconfiguration.is_sealed(&epoch.with(node(8))));
+        assert!(
+            !reconfiguration.is_sealed(&epoch),
+            "the second lacks the message 2 of 1"
+        );
+        reconfiguration.on_holdings(
+            &epoch,
+            node(2),
+            holdings(4, 7, &[(1, 1)], &[(1, 2), (2, 1)]),
+        );
+        assert!(
+            reconfiguration.is_sealed(&epoch) && !reconfiguration.is_sealed(&epoch.with(node(8)))
+        );
     }
 
     #[test]
@@ -294,14 +423,27 @@ mod tests {
         let (mut reconfiguration, epoch) = (Reconfiguration::new(MAX_VOTERS), three());
         assert_eq!(reconfiguration.wanted(&epoch, Instant(0)), None);
         reconfiguration.on_candidate(node(4), false, Instant(0));
-        assert_eq!(reconfiguration.wanted(&epoch, Instant(0)), Some(epoch.with(node(4))));
+        assert_eq!(
+            reconfiguration.wanted(&epoch, Instant(0)),
+            Some(epoch.with(node(4)))
+        );
         reconfiguration.observe(&epoch, |_| true, |_| None, Instant(5_000_000));
-        assert_eq!(reconfiguration.wanted(&epoch, Instant(5_000_000)), None, "it asks no more");
+        assert_eq!(
+            reconfiguration.wanted(&epoch, Instant(5_000_000)),
+            None,
+            "it asks no more"
+        );
     }
 
     #[test]
     fn a_voter_that_is_gone_for_a_minute_is_removed_only_if_a_learner_replaces_it() {
-        let (mut reconfiguration, epoch) = (Reconfiguration::new(MAX_VOTERS), Epoch { number: 9, voters: (1..=7).map(node).collect() });
+        let (mut reconfiguration, epoch) = (
+            Reconfiguration::new(MAX_VOTERS),
+            Epoch {
+                number: 9,
+                voters: (1..=7).map(node).collect(),
+            },
+        );
         let second = |n: u64| Instant(n * 1_000_000);
         let gone = |id: NodeId| id != node(3);
         reconfiguration.observe(&epoch, gone, |_| None, second(0));
@@ -309,9 +451,16 @@ mod tests {
         reconfiguration.on_candidate(node(8), false, second(59));
         reconfiguration.observe(&epoch, gone, |_| None, second(59));
         assert_eq!(reconfiguration.wanted(&epoch, second(59)), None);
-        assert_eq!(reconfiguration.wanted(&epoch, second(60)), Some(epoch.without(node(3))));
+        assert_eq!(
+            reconfiguration.wanted(&epoch, second(60)),
+            Some(epoch.without(node(3)))
+        );
         reconfiguration.observe(&epoch, |_| true, |_| None, second(61));
-        assert_eq!(reconfiguration.wanted(&epoch, second(63)), None, "it is back");
+        assert_eq!(
+            reconfiguration.wanted(&epoch, second(63)),
+            None,
+            "it is back"
+        );
     }
 
     #[test]
@@ -319,31 +468,60 @@ mod tests {
         let (mut reconfiguration, epoch) = (Reconfiguration::new(MAX_VOTERS), three());
         for (second, next) in [(0, None), (59, None), (60, Some(epoch.without(node(2))))] {
             let now = Instant(second * 1_000_000);
-            reconfiguration.observe(&epoch, |id| id != node(2), |id| (id == node(2)).then_some(VOTER_GRACE), now);
-            assert_eq!((reconfiguration.is_wanted(), reconfiguration.wanted(&epoch, now)), (next.is_some(), next), "{second}");
+            reconfiguration.observe(
+                &epoch,
+                |id| id != node(2),
+                |id| (id == node(2)).then_some(VOTER_GRACE),
+                now,
+            );
+            assert_eq!(
+                (
+                    reconfiguration.is_wanted(),
+                    reconfiguration.wanted(&epoch, now)
+                ),
+                (next.is_some(), next),
+                "{second}"
+            );
         }
     }
 
     #[test]
     fn a_hidden_learner_only_makes_up_three_voters_and_comes_after_a_reachable_one() {
-        let (mut reconfiguration, two) = (Reconfiguration::new(MAX_VOTERS), three().without(node(3)));
+        let (mut reconfiguration, two) =
+            (Reconfiguration::new(MAX_VOTERS), three().without(node(3)));
         reconfiguration.on_candidate(node(4), true, Instant(0));
-        assert_eq!([&two, &three()].map(|epoch| reconfiguration.wanted(epoch, Instant(0))), [Some(two.with(node(4))), None]);
+        assert_eq!(
+            [&two, &three()].map(|epoch| reconfiguration.wanted(epoch, Instant(0))),
+            [Some(two.with(node(4))), None]
+        );
         reconfiguration.on_candidate(node(5), false, Instant(0));
-        assert_eq!(reconfiguration.wanted(&two, Instant(0)), Some(two.with(node(5))));
+        assert_eq!(
+            reconfiguration.wanted(&two, Instant(0)),
+            Some(two.with(node(5)))
+        );
     }
 
-    /// The voters when no more changes are wanted, if the other nodes keep asking. Node `n` is in the zone `zones[n]`.
+    /// The voters when no more changes are wanted, if the other nodes keep asking. Node `n` is in
+    /// the zone `zones[n]`.
     fn settled(zones: &[&'static str], voters: &[u8], count: usize) -> Epoch {
         let nodes = Vec::from_iter((0..u8::try_from(zones.len()).unwrap()).map(node));
-        let zone = |id| nodes.iter().position(|node| *node == id).map(|at| zones[at]);
+        let zone = |id| {
+            nodes
+                .iter()
+                .position(|node| *node == id)
+                .map(|at| zones[at])
+        };
         let mut epoch = Epoch::founding(voters.iter().copied().map(node));
         for _ in 0..20 {
             let mut reconfiguration = Reconfiguration::new(count);
             for learner in nodes.iter().filter(|node| !epoch.voters.contains(node)) {
                 reconfiguration.on_candidate(*learner, false, Instant(0));
             }
-            let Some(next) = reconfiguration.wanted_in_zones(&epoch, node(voters[0]), zone, Instant(0)) else { return epoch };
+            let Some(next) =
+                reconfiguration.wanted_in_zones(&epoch, node(voters[0]), zone, Instant(0))
+            else {
+                return epoch;
+            };
             assert!(epoch.may_become(&next));
             epoch = next;
         }
@@ -354,22 +532,47 @@ mod tests {
     fn the_votes_move_until_no_zone_has_half_of_them() {
         let voters = |numbers: &[u8]| BTreeSet::from_iter(numbers.iter().copied().map(node));
         for count in [3, MAX_VOTERS] {
-            assert_eq!(settled(&["a", "a", "b", "c"], &[0, 1, 2], count).voters, voters(&[0, 2, 3]));
-            assert_eq!(settled(&["a", "a", "b", "c"], &[1, 0, 2, 3], count).voters, voters(&[1, 2, 3]));
+            assert_eq!(
+                settled(&["a", "a", "b", "c"], &[0, 1, 2], count).voters,
+                voters(&[0, 2, 3])
+            );
+            assert_eq!(
+                settled(&["a", "a", "b", "c"], &[1, 0, 2, 3], count).voters,
+                voters(&[1, 2, 3])
+            );
         }
-        assert_eq!(settled(&["a", "b", "c", "a", "b"], &[0, 1, 2], MAX_VOTERS).voters.len(), 5);
-        assert_eq!(settled(&["a", "a", "b", "b"], &[0], MAX_VOTERS).voters.len(), 4, "two zones cannot be balanced");
+        assert_eq!(
+            settled(&["a", "b", "c", "a", "b"], &[0, 1, 2], MAX_VOTERS)
+                .voters
+                .len(),
+            5
+        );
+        assert_eq!(
+            settled(&["a", "a", "b", "b"], &[0], MAX_VOTERS)
+                .voters
+                .len(),
+            4,
+            "two zones cannot be balanced"
+        );
     }
 
     #[test]
     fn a_dead_voter_is_replaced_from_any_zone() {
         let (mut reconfiguration, epoch) = (Reconfiguration::new(MAX_VOTERS), three());
-        let zone = |id| [(1, "a"), (2, "b"), (3, "c"), (4, "a")].into_iter().find(|(n, _)| node(*n) == id).map(|(_, zone)| zone);
+        let zone = |id| {
+            [(1, "a"), (2, "b"), (3, "c"), (4, "a")]
+                .into_iter()
+                .find(|(n, _)| node(*n) == id)
+                .map(|(_, zone)| zone)
+        };
         for (second, next) in [(0, None), (60, Some(epoch.with(node(4))))] {
             let now = Instant(second * 1_000_000);
             reconfiguration.on_candidate(node(4), false, now);
             reconfiguration.observe(&epoch, |id| id != node(3), |_| None, now);
-            assert_eq!(reconfiguration.wanted_in_zones(&epoch, node(1), zone, now), next);
+            assert_eq!(
+                reconfiguration.wanted_in_zones(&epoch, node(1), zone, now),
+                next
+            );
         }
     }
 
@@ -379,8 +582,18 @@ mod tests {
         reconfiguration.on_candidate(node(8), false, Instant(0));
         assert_eq!(reconfiguration.wanted(&three, Instant(0)), None);
         let two = three.without(node(3));
-        assert_eq!(reconfiguration.wanted(&two, Instant(0)), Some(two.with(node(8))));
-        let five = Epoch { number: 9, voters: (1..=5).map(node).collect() };
-        assert_eq!(reconfiguration.wanted(&five, Instant(0)), None, "who votes goes on voting");
+        assert_eq!(
+            reconfiguration.wanted(&two, Instant(0)),
+            Some(two.with(node(8)))
+        );
+        let five = Epoch {
+            number: 9,
+            voters: (1..=5).map(node).collect(),
+        };
+        assert_eq!(
+            reconfiguration.wanted(&five, Instant(0)),
+            None,
+            "who votes goes on voting"
+        );
     }
 }

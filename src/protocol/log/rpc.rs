@@ -51,14 +51,15 @@ pub enum Ask {
     Versions(Known),
     /// Asks for a page of the log. Answered by [`LogAnswer::Update`].
     UpdateMe(UpdateMe),
-    /// The caller, a learner, has everything up to that slot and asks to become a voter. Answered by
-    /// [`LogAnswer::Taken`].
+    /// The caller, a learner, has everything up to that slot and asks to become a voter. Answered
+    /// by [`LogAnswer::Taken`].
     #[serde(rename = "seat")]
     Promote(u64),
     /// Asks a voter which messages it has, to seal that epoch. Answered by [`LogAnswer::Holdings`].
     #[serde(rename = "settle")]
     Seal(u64),
-    /// The caller's link of a slot, to find where the two nodes differ. Answered by [`LogAnswer::Link`].
+    /// The caller's link of a slot, to find where the two nodes differ. Answered by
+    /// [`LogAnswer::Link`].
     Link(Link),
 }
 
@@ -78,7 +79,8 @@ pub struct News {
 pub struct Known {
     /// The last slot decided there.
     pub slot: u64,
-    /// The last delivered causal message of each sender, or only of the senders that sent something lately.
+    /// The last delivered causal message of each sender, or only of the senders that sent something
+    /// lately.
     pub senders: BTreeMap<NodeId, u64>,
     /// Whether `senders` names every sender.
     pub full: bool,
@@ -90,8 +92,8 @@ pub struct Known {
     pub link: Option<Link>,
 }
 
-/// What a node has seen of another one. The other one remembers all of it, unless its disk has forgotten something or
-/// another node uses the same key.
+/// What a node has seen of another one. The other one remembers all of it, unless its disk has
+/// forgotten something or another node uses the same key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Traces {
     /// The greatest number of its causal messages; 0 for none.
@@ -112,7 +114,8 @@ pub struct UpdateMe {
     pub slot: u64,
     /// Senders of which it wants later messages, each with the last number that it has.
     pub senders: BTreeMap<NodeId, u64>,
-    /// The index at the answering node where the page begins; 0 for the first thing that the asking node lacks.
+    /// The index at the answering node where the page begins; 0 for the first thing that the asking
+    /// node lacks.
     pub from: u64,
 }
 
@@ -177,8 +180,8 @@ pub enum LogAnswer {
     Holdings(Holdings),
     /// The answering node's link of the same slot, if that is decided there.
     Link(Option<Link>),
-    /// The answering node cannot do this now: it serves as many nodes as it can, its disk is full, or it is silent
-    /// after a start.
+    /// The answering node cannot do this now: it serves as many nodes as it can, its disk is full,
+    /// or it is silent after a start.
     Busy,
     /// The answering node belongs to no log, or to this other one.
     Elsewhere(Option<Head>),
@@ -206,22 +209,35 @@ pub struct Head {
 }
 
 impl Head {
-    /// Whether the nodes of this log leave it for that one without an operator's command. They do if they lose
-    /// nothing by it: the records travel by reconciliation. Of two logs, the same one yields on both sides.
+    /// Whether the nodes of this log leave it for that one without an operator's command. They do
+    /// if they lose nothing by it: the records travel by reconciliation. Of two logs, the same one
+    /// yields on both sides.
     pub fn yields_to(&self, other: &Self) -> bool {
         self.weight() < 2 && (self.weight(), other.founding.id) < (other.weight(), self.founding.id)
     }
 
-    /// Whether this log goes on ordering writes while the other one exists. Of two active logs exactly one
-    /// does, and never one that yields, because its nodes may be unable to leave it.
+    /// Whether this log goes on ordering writes while the other one exists. Of two active logs
+    /// exactly one does, and never one that yields, because its nodes may be unable to leave it.
     pub fn outranks(&self, other: &Self) -> bool {
-        let rank = |head: &Self| (head.active, head.weight(), !head.lone, Reverse(head.founding.id));
+        let rank = |head: &Self| {
+            (
+                head.active,
+                head.weight(),
+                !head.lone,
+                Reverse(head.founding.id),
+            )
+        };
         self.active && rank(self) > rank(other)
     }
 
-    /// What leaving the log would lose: nothing (0), its founder's log (1), or what others rely on (2).
+    /// What leaving the log would lose: nothing (0), its founder's log (1), or what others rely on
+    /// (2).
     fn weight(&self) -> u8 {
-        if self.young { 0 } else { 2 - u8::from(self.lone && self.mute) }
+        if self.young {
+            0
+        } else {
+            2 - u8::from(self.lone && self.mute)
+        }
     }
 }
 
@@ -229,7 +245,11 @@ impl Ask {
     /// Whether the answering node changes nothing on its disk for this call.
     pub fn only_reads(&self) -> bool {
         match self {
-            Self::Versions(_) | Self::UpdateMe(_) | Self::Seal(_) | Self::Promote(_) | Self::Link(_) => true,
+            Self::Versions(_)
+            | Self::UpdateMe(_)
+            | Self::Seal(_)
+            | Self::Promote(_)
+            | Self::Link(_) => true,
             Self::News(_) | Self::Step(_) | Self::HandOver(_) => false,
         }
     }

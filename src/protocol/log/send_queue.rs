@@ -1,10 +1,11 @@
-//! The send queue of the log. While a call to a peer is in flight, further messages and consensus decisions for
-//! that peer are batched into the next call.
+//! The send queue of the log. While a call to a peer is in flight, further messages and consensus
+//! decisions for that peer are batched into the next call.
 //!
-//! 1. One call to a peer is in flight at a time, so a burst of messages costs only a few calls. As an exception, this
-//!    node's own messages to a voter may use a second concurrent call, to reduce their latency.
-//! 2. The size of a batch and the number of queues are bounded, and whatever does not fit is dropped. Retransmission
-//!    and catch-up recover it.
+//! 1. One call to a peer is in flight at a time, so a burst of messages costs only a few calls. As
+//!    an exception, this node's own messages to a voter may use a second concurrent call, to reduce
+//!    their latency.
+//! 2. The size of a batch and the number of queues are bounded, and whatever does not fit is
+//!    dropped. Retransmission and catch-up recover it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,12 +48,19 @@ impl SendQueue {
         self.urgent.remove(&node);
         let News { report, slots } = self.waiting.remove(&node).unwrap_or_default();
         if !slots.is_empty() {
-            self.waiting.insert(node, News { report: CausalReport::default(), slots });
+            self.waiting.insert(
+                node,
+                News {
+                    report: CausalReport::default(),
+                    slots,
+                },
+            );
         }
         report
     }
 
-    /// Marks what waits for that node as urgent: it does not wait for the answer to an earlier call.
+    /// Marks what waits for that node as urgent: it does not wait for the answer to an earlier
+    /// call.
     pub(super) fn hurry(&mut self, node: NodeId) {
         if self.waiting.contains_key(&node) {
             self.urgent.insert(node);
@@ -64,7 +72,9 @@ impl SendQueue {
         let Some(news) = self.to(node) else { return };
         news.slots.insert(slot, batch.clone());
         // The latest slots matter most: a node that lacks earlier ones fetches them all anyway.
-        let is_too_long = |slots: &BTreeMap<u64, Batch>| slots.values().map(Batch::length).sum::<usize>() > BATCH_BUDGET;
+        let is_too_long = |slots: &BTreeMap<u64, Batch>| {
+            slots.values().map(Batch::length).sum::<usize>() > BATCH_BUDGET
+        };
         while news.slots.len() > MAX_SLOTS || news.slots.len() > 1 && is_too_long(&news.slots) {
             news.slots.pop_first();
         }
@@ -73,7 +83,11 @@ impl SendQueue {
     /// Takes the calls that may be sent now.
     pub(super) fn due(&mut self) -> Vec<(NodeId, News)> {
         let may = |node: &&NodeId| {
-            let most = if self.urgent.contains(node) { MAX_UNDER_WAY } else { 1 };
+            let most = if self.urgent.contains(node) {
+                MAX_UNDER_WAY
+            } else {
+                1
+            };
             self.under_way.get(node).is_none_or(|count| *count < most)
         };
         let due: Vec<NodeId> = self.waiting.keys().filter(may).copied().collect();
@@ -81,7 +95,9 @@ impl SendQueue {
             self.urgent.remove(node);
             *self.under_way.entry(*node).or_default() += 1;
         }
-        due.into_iter().filter_map(|node| self.waiting.remove_entry(&node)).collect()
+        due.into_iter()
+            .filter_map(|node| self.waiting.remove_entry(&node))
+            .collect()
     }
 
     /// A call was answered, or the call failed.
@@ -96,15 +112,29 @@ impl SendQueue {
 
     /// Asserts what must hold at all times.
     pub(super) fn check(&self) {
-        assert!(self.waiting.len() <= MAX_QUEUES && self.urgent.len() <= MAX_QUEUES, "the number of send queues is limited");
-        assert!(self.under_way.values().all(|count| (1..=MAX_UNDER_WAY).contains(count)), "the calls in flight per peer are limited");
+        assert!(
+            self.waiting.len() <= MAX_QUEUES && self.urgent.len() <= MAX_QUEUES,
+            "the number of send queues is limited"
+        );
+        assert!(
+            self.under_way
+                .values()
+                .all(|count| (1..=MAX_UNDER_WAY).contains(count)),
+            "the calls in flight per peer are limited"
+        );
     }
 }
 
-/// Merges two tells, as far as they fit into one. The later epoch counts, because a node still holds in it what it held
-/// in an earlier one.
+/// Merges two tells, as far as they fit into one. The later epoch counts, because a node still
+/// holds in it what it held in an earlier one.
 fn merge(report: &mut CausalReport, more: CausalReport) {
-    let CausalReport { epoch, messages, holds, delivered, lacks } = more;
+    let CausalReport {
+        epoch,
+        messages,
+        holds,
+        delivered,
+        lacks,
+    } = more;
     report.epoch = report.epoch.max(epoch);
     let mut bytes: usize = report.messages.iter().map(Message::length).sum();
     for message in messages {
@@ -112,12 +142,18 @@ fn merge(report: &mut CausalReport, more: CausalReport) {
             continue;
         }
         bytes += message.length();
-        if report.messages.len() >= MAX_REPORTED || bytes > REPORT_BUDGET && !report.messages.is_empty() {
+        if report.messages.len() >= MAX_REPORTED
+            || bytes > REPORT_BUDGET && !report.messages.is_empty()
+        {
             break;
         }
         report.messages.push(message);
     }
-    for (names, more) in [(&mut report.holds, holds), (&mut report.delivered, delivered), (&mut report.lacks, lacks)] {
+    for (names, more) in [
+        (&mut report.holds, holds),
+        (&mut report.delivered, delivered),
+        (&mut report.lacks, lacks),
+    ] {
         for id in more {
             if names.len() < MAX_REPORTED && !names.contains(&id) {
                 names.push(id);
@@ -132,7 +168,10 @@ mod tests {
     use crate::model::fixture::node;
 
     fn of_epoch(epoch: u64) -> CausalReport {
-        CausalReport { epoch, ..CausalReport::default() }
+        CausalReport {
+            epoch,
+            ..CausalReport::default()
+        }
     }
 
     #[test]

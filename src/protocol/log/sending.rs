@@ -1,10 +1,10 @@
 //! Serves pages of this node's log to peers that are catching up.
 //!
-//! 1. A page lists entries in this node's delivery order. So the peer receives each entry after its dependencies, and
-//!    can deliver it immediately.
-//! 2. At most [`MAX_SERVED`] peers are served at once. Unverified peers, which have never answered a call from this
-//!    node, may use only half of that limit. Building one page scans at most [`MAX_SCANNED`] entries, so that the
-//!    protocol core never stalls.
+//! 1. A page lists entries in this node's delivery order. So the peer receives each entry after its
+//!    dependencies, and can deliver it immediately.
+//! 2. At most [`MAX_SERVED`] peers are served at once. Unverified peers, which have never answered
+//!    a call from this node, may use only half of that limit. Building one page scans at most
+//!    [`MAX_SCANNED`] entries, so that the protocol core never stalls.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,9 +42,11 @@ pub(super) struct Sending {
 impl Sending {
     /// Whether that node may be served now.
     pub(super) fn admit(&mut self, node: NodeId, met: bool, now: Instant) -> bool {
-        self.served.retain(|_, served| now.since(served.asked) < IDLE);
+        self.served
+            .retain(|_, served| now.since(served.asked) < IDLE);
         let strangers = self.served.values().filter(|served| !served.met).count();
-        let free = self.served.len() < MAX_SERVED && (met || strangers < MAX_SERVED / 2) || self.served.contains_key(&node);
+        let free = self.served.len() < MAX_SERVED && (met || strangers < MAX_SERVED / 2)
+            || self.served.contains_key(&node);
         if free {
             self.served.insert(node, ServedNode { asked: now, met });
         }
@@ -60,7 +62,10 @@ impl Sending {
 
     /// Asserts what must hold at all times.
     pub(super) fn check(&self) {
-        assert!(self.served.len() <= MAX_SERVED, "the number of peers being served must not exceed MAX_SERVED");
+        assert!(
+            self.served.len() <= MAX_SERVED,
+            "the number of peers being served must not exceed MAX_SERVED"
+        );
     }
 }
 
@@ -84,9 +89,14 @@ impl PageBuilder<'_> {
             if self.is_full() {
                 return Ok(false);
             }
-            let Some((slot, batch)) = self.store.slots(self.slot + 1, 1)?.into_iter().next() else { break };
+            let Some((slot, batch)) = self.store.slots(self.slot + 1, 1)?.into_iter().next() else {
+                break;
+            };
             if slot > self.slot + 1 {
-                self.pieces.push(Piece::Hole { first: self.slot + 1, last: slot - 1 });
+                self.pieces.push(Piece::Hole {
+                    first: self.slot + 1,
+                    last: slot - 1,
+                });
                 self.slot = slot - 1;
                 continue;
             }
@@ -97,12 +107,21 @@ impl PageBuilder<'_> {
         Ok(true)
     }
 
-    /// Adds what is at a place, if the asking node lacks it. Returns `false` if the page was full before.
+    /// Adds what is at a place, if the asking node lacks it. Returns `false` if the page was full
+    /// before.
     fn add(&mut self, place: &Place, request: &UpdateMe) -> Result<bool, StoreError> {
         if let Some(order) = place.order {
-            return if order.slot > self.slot { self.add_slots(order.slot) } else { Ok(true) };
+            return if order.slot > self.slot {
+                self.add_slots(order.slot)
+            } else {
+                Ok(true)
+            };
         }
-        if request.senders.get(&place.id.sender).is_none_or(|last| place.id.sequence <= *last) {
+        if request
+            .senders
+            .get(&place.id.sender)
+            .is_none_or(|last| place.id.sequence <= *last)
+        {
             return Ok(true);
         }
         if self.is_full() {
@@ -124,7 +143,11 @@ impl PageBuilder<'_> {
 fn first_index(request: &UpdateMe, store: &dyn LogStore) -> Result<u64, StoreError> {
     let mut first = store.first_index_after(request.slot)?;
     for (sender, last) in &request.senders {
-        let id = MessageId { sender: *sender, channel: Channel::Causal, sequence: last.saturating_add(1) };
+        let id = MessageId {
+            sender: *sender,
+            channel: Channel::Causal,
+            sequence: last.saturating_add(1),
+        };
         if let Some(place) = store.place(id)? {
             first = first.min(place.index);
         }
@@ -134,14 +157,26 @@ fn first_index(request: &UpdateMe, store: &dyn LogStore) -> Result<u64, StoreErr
 
 /// The next page for that request.
 pub(super) fn page(request: &UpdateMe, store: &dyn LogStore) -> Result<Update, StoreError> {
-    let start = if request.from > 0 { request.from } else { first_index(request, store)? };
-    let mut page = PageBuilder { store, pieces: vec![], bytes: 0, slot: request.slot };
+    let start = if request.from > 0 {
+        request.from
+    } else {
+        first_index(request, store)?
+    };
+    let mut page = PageBuilder {
+        store,
+        pieces: vec![],
+        bytes: 0,
+        slot: request.slot,
+    };
     let mut index = start;
     loop {
         let places = store.places(index, SCAN)?;
         for place in &places {
             if !page.add(place, request)? {
-                return Ok(Update { pieces: page.pieces, next: Some(place.index) });
+                return Ok(Update {
+                    pieces: page.pieces,
+                    next: Some(place.index),
+                });
             }
             index = place.index + 1;
         }
@@ -149,12 +184,19 @@ pub(super) fn page(request: &UpdateMe, store: &dyn LogStore) -> Result<Update, S
             break;
         }
         if index - start >= MAX_SCANNED {
-            return Ok(Update { pieces: page.pieces, next: Some(index) });
+            return Ok(Update {
+                pieces: page.pieces,
+                next: Some(index),
+            });
         }
     }
-    // Slots after the last message: they change the epoch, hold outcomes, or are not delivered here yet.
+    // Slots after the last message: they change the epoch, hold outcomes, or are not delivered here
+    // yet.
     let all = page.add_slots(u64::MAX)?;
-    Ok(Update { pieces: page.pieces, next: (!all).then_some(index) })
+    Ok(Update {
+        pieces: page.pieces,
+        next: (!all).then_some(index),
+    })
 }
 
 #[cfg(test)]
@@ -172,21 +214,58 @@ mod tests {
     #[test]
     fn slots_without_a_message_come_before_the_messages_that_follow_them() {
         let mut store = MemoryLog::default();
-        let epoch = Epoch { number: 2, voters: [node(1)].into() };
-        store.apply(LogChange::Decide(1, Batch::of(vec![Entry::Epoch(epoch.clone())]), epoch));
-        let said = Message { frontier: Frontier { slot: 1, ..Frontier::default() }, ..message(1, Channel::Causal, 1, &[]) };
-        store.apply(LogChange::Deliver(Place { id: said.id, index: 1, order: None, delivered: WallTime(0) }, said.clone()));
-        let request = UpdateMe { slot: 0, senders: BTreeMap::from([(node(1), 0)]), from: 0 };
+        let epoch = Epoch {
+            number: 2,
+            voters: [node(1)].into(),
+        };
+        store.apply(LogChange::Decide(
+            1,
+            Batch::of(vec![Entry::Epoch(epoch.clone())]),
+            epoch,
+        ));
+        let said = Message {
+            frontier: Frontier {
+                slot: 1,
+                ..Frontier::default()
+            },
+            ..message(1, Channel::Causal, 1, &[])
+        };
+        store.apply(LogChange::Deliver(
+            Place {
+                id: said.id,
+                index: 1,
+                order: None,
+                delivered: WallTime(0),
+            },
+            said.clone(),
+        ));
+        let request = UpdateMe {
+            slot: 0,
+            senders: BTreeMap::from([(node(1), 0)]),
+            from: 0,
+        };
         let page = page(&request, &store).expect("it can be read");
-        assert!(matches!(&page.pieces[..], [Piece::Slot(1, _), Piece::Message(last)] if *last == said), "{page:?}");
+        assert!(
+            matches!(&page.pieces[..], [Piece::Slot(1, _), Piece::Message(last)] if *last == said),
+            "{page:?}"
+        );
     }
 
-    /// A log whose slot 3 holds an epoch, and whose other slots hold outcomes. Those up to `cut` are deleted.
+    /// A log whose slot 3 holds an epoch, and whose other slots hold outcomes. Those up to `cut`
+    /// are deleted.
     fn log(slots: u64, cut: u64) -> MemoryLog {
         let (mut store, epoch) = (MemoryLog::default(), Epoch::founding([node(1)]));
         for slot in 1..=slots {
-            let entry = if slot == 3 { Entry::Epoch(epoch.clone()) } else { Entry::Outcomes(Default::default()) };
-            store.apply(LogChange::Decide(slot, Batch::of(vec![entry]), epoch.clone()));
+            let entry = if slot == 3 {
+                Entry::Epoch(epoch.clone())
+            } else {
+                Entry::Outcomes(Default::default())
+            };
+            store.apply(LogChange::Decide(
+                slot,
+                Batch::of(vec![entry]),
+                epoch.clone(),
+            ));
         }
         store.apply(LogChange::Cut(cut));
         store
@@ -194,7 +273,15 @@ mod tests {
 
     /// The page after that slot: each slot by its number, and each hole by its ends.
     fn outline(store: &MemoryLog, slot: u64) -> (Vec<String>, bool) {
-        let Update { pieces, next } = page(&UpdateMe { slot, senders: BTreeMap::new(), from: 0 }, store).expect("it can be read");
+        let Update { pieces, next } = page(
+            &UpdateMe {
+                slot,
+                senders: BTreeMap::new(),
+                from: 0,
+            },
+            store,
+        )
+        .expect("it can be read");
         let name = |piece: &Piece| match piece {
             Piece::Slot(slot, _) => slot.to_string(),
             Piece::Hole { first, last } => format!("{first}-{last}"),
@@ -218,6 +305,12 @@ mod tests {
         let (first, has_more) = outline(&store, 0);
         assert_eq!((first.len(), has_more), (MAX_PIECES, true));
         let reached: u64 = first[MAX_PIECES - 1].parse().expect("a slot");
-        assert_eq!(outline(&store, reached), ((reached + 1..=last).map(|slot| slot.to_string()).collect(), false));
+        assert_eq!(
+            outline(&store, reached),
+            (
+                (reached + 1..=last).map(|slot| slot.to_string()).collect(),
+                false
+            )
+        );
     }
 }

@@ -1,14 +1,16 @@
-//! Log compaction for ordered writes. The **tail** is the recent slots of outcomes that a node still has. Older ones
-//! are deleted, because the records hold their versions. Slots of messages and epochs are never deleted.
+//! Log compaction for ordered writes. The **tail** is the recent slots of outcomes that a node
+//! still has. Older ones are deleted, because the records hold their versions. Slots of messages
+//! and epochs are never deleted.
 //!
-//! The coordinator divides the log into numbered **periods**. A request is valid only in its own period and the next
-//! one, which bounds how long anybody must remember it.
+//! The coordinator divides the log into numbered **periods**. A request is valid only in its own
+//! period and the next one, which bounds how long anybody must remember it.
 //!
-//! 1. The tail always has the present period and the one before. So the coordinator knows every request that it could
-//!    be asked to judge a second time.
-//! 2. The tail always has the last [`Retention::slots`] slots. A voter accepts no slot farther ahead of its records,
-//!    so a majority has applied every slot that any node has deleted.
-//! 3. Beyond that, the tail keeps what [`Retention`] allows, so that a client can repeat a request for longer.
+//! 1. The tail always has the present period and the one before. So the coordinator knows every
+//!    request that it could be asked to judge a second time.
+//! 2. The tail always has the last [`Retention::slots`] slots. A voter accepts no slot farther
+//!    ahead of its records, so a majority has applied every slot that any node has deleted.
+//! 3. Beyond that, the tail keeps what [`Retention`] allows, so that a client can repeat a request
+//!    for longer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -36,7 +38,8 @@ pub struct Retention {
     pub tail: Duration,
     /// or when the tail has more bytes than this.
     pub tail_bytes: usize,
-    /// The fewest slots of the tail, from 1 to [`MAX_AHEAD`]. All nodes of a network must have the same number.
+    /// The fewest slots of the tail, from 1 to [`MAX_AHEAD`]. All nodes of a network must have the
+    /// same number.
     pub slots: u64,
     /// The floor passes a tombstone when it is this old.
     pub tombstones: Duration,
@@ -93,10 +96,16 @@ pub struct Tail {
 impl Tail {
     /// Reads the tail from the disk.
     pub(super) fn load(store: &dyn LogStore, now: Instant) -> Result<Self, StoreError> {
-        let mut tail = Self { period_began: now, ..Self::default() };
+        let mut tail = Self {
+            period_began: now,
+            ..Self::default()
+        };
         for number in store.tail()? {
             for (number, batch) in store.slots(number, 1)? {
-                batch.outcomes().into_iter().for_each(|outcomes| tail.add(number, outcomes, now));
+                batch
+                    .outcomes()
+                    .into_iter()
+                    .for_each(|outcomes| tail.add(number, outcomes, now));
             }
         }
         Ok(tail)
@@ -129,19 +138,24 @@ impl Tail {
 
     /// The period of a slot that is proposed now.
     pub(crate) fn next_period(&self, now: Instant) -> u64 {
-        let is_over = now.since(self.period_began) >= self.retention.period || self.period_bytes >= self.retention.period_bytes;
+        let is_over = now.since(self.period_began) >= self.retention.period
+            || self.period_bytes >= self.retention.period_bytes;
         self.period + u64::from(is_over)
     }
 
     /// The last outcome of a request, if the tail reaches back to it.
     pub fn outcome_of(&self, request: RequestId) -> Option<&Decided> {
-        self.decided.get(&request).filter(|_| !is_planted(Bug::NoNames))
+        self.decided
+            .get(&request)
+            .filter(|_| !is_planted(Bug::NoNames))
     }
 
-    /// The outcome that also answers an attempt of that period. A lack of room passes, so a later attempt is judged
-    /// again.
+    /// The outcome that also answers an attempt of that period. A lack of room passes, so a later
+    /// attempt is judged again.
     pub(crate) fn answer_to(&self, request: RequestId, period: u64) -> Option<&Decided> {
-        self.outcome_of(request).filter(|decided| decided.verdict != Verdict::Rejected(Rejection::NoRoom) || decided.period >= period)
+        self.outcome_of(request).filter(|decided| {
+            decided.verdict != Verdict::Rejected(Rejection::NoRoom) || decided.period >= period
+        })
     }
 
     /// Adds a slot that is decided.
@@ -151,28 +165,55 @@ impl Tail {
         }
         let (period, weight) = (self.period, outcomes.weight());
         for outcome in &outcomes.list {
-            self.decided.insert(outcome.request, Decided { slot: number, period, verdict: outcome.verdict.repeated() });
+            self.decided.insert(
+                outcome.request,
+                Decided {
+                    slot: number,
+                    period,
+                    verdict: outcome.verdict.repeated(),
+                },
+            );
         }
-        let requests = outcomes.list.iter().map(|outcome| outcome.request).collect();
-        self.slots.push_back(Slot { number, period, weight, applied: now, requests });
-        self.greatest_stamp = outcomes.versions().map(|(_, version)| version.stamp).fold(self.greatest_stamp, Stamp::max);
+        let requests = outcomes
+            .list
+            .iter()
+            .map(|outcome| outcome.request)
+            .collect();
+        self.slots.push_back(Slot {
+            number,
+            period,
+            weight,
+            applied: now,
+            requests,
+        });
+        self.greatest_stamp = outcomes
+            .versions()
+            .map(|(_, version)| version.stamp)
+            .fold(self.greatest_stamp, Stamp::max);
         self.bytes += weight;
         self.period_bytes += weight;
     }
 
-    /// Forgets the slots that are no longer needed when `decided` is the last one. Returns the last one forgotten.
+    /// Forgets the slots that are no longer needed when `decided` is the last one. Returns the last
+    /// one forgotten.
     pub(super) fn cut(&mut self, decided: u64, now: Instant) -> Option<u64> {
         let mut last = None;
         for _ in 0..MAX_CUT {
             let Some(slot) = self.slots.pop_front_if(|slot| {
-                let is_needed = slot.period + 1 >= self.period || slot.number + self.retention.slots > decided;
-                let is_surplus = self.bytes > self.retention.tail_bytes || now.since(slot.applied) >= self.retention.tail;
+                let is_needed =
+                    slot.period + 1 >= self.period || slot.number + self.retention.slots > decided;
+                let is_surplus = self.bytes > self.retention.tail_bytes
+                    || now.since(slot.applied) >= self.retention.tail;
                 is_surplus && (!is_needed || is_planted(Bug::CutEarly) && slot.number < decided)
             }) else {
                 break;
             };
             for request in &slot.requests {
-                if self.decided.get(request).is_some_and(|decided| decided.slot == slot.number) {
+                if self
+                    .decided
+                    .get(request)
+                    .is_some_and(|decided| decided.slot == slot.number)
+                {
                     self.decided.remove(request);
                 }
             }
@@ -203,11 +244,22 @@ mod tests {
     const FAR: u64 = 10_000;
 
     fn request(name: u64) -> RequestId {
-        RequestId { blob: BlobId(Uuid::nil()), name: Uuid::from_u128(name.into()) }
+        RequestId {
+            blob: BlobId(Uuid::nil()),
+            name: Uuid::from_u128(name.into()),
+        }
     }
 
     fn outcomes(period: u64, name: u64, verdict: Verdict) -> Outcomes {
-        Outcomes { period, list: vec![Outcome { request: request(name), requester: node(1), verdict }], floor: None }
+        Outcomes {
+            period,
+            list: vec![Outcome {
+                request: request(name),
+                requester: node(1),
+                verdict,
+            }],
+            floor: None,
+        }
     }
 
     fn refusal(period: u64, name: u64) -> Outcomes {
@@ -216,47 +268,101 @@ mod tests {
 
     /// A tail with one slot for each of these periods. Each request is named after its slot.
     fn tail(periods: impl IntoIterator<Item = u64>, tail_bytes: usize) -> Tail {
-        let mut tail = Tail { retention: Retention { tail_bytes, ..Retention::default() }, ..Tail::default() };
-        (1..).zip(periods).for_each(|(slot, period)| tail.add(slot, &refusal(period, slot), START));
+        let mut tail = Tail {
+            retention: Retention {
+                tail_bytes,
+                ..Retention::default()
+            },
+            ..Tail::default()
+        };
+        (1..)
+            .zip(periods)
+            .for_each(|(slot, period)| tail.add(slot, &refusal(period, slot), START));
         tail
     }
 
     #[test]
     fn the_present_period_and_the_one_before_stay_whatever_the_limits() {
         let mut tail = tail([0, 0, 1, 2], 0);
-        assert_eq!([(); 2].map(|()| tail.cut(FAR, START + Duration::from_hours(9))), [Some(2), None]);
-        assert_eq!([1, 2, 3, 4].map(|name| tail.outcome_of(request(name)).is_some()), [false, false, true, true]);
+        assert_eq!(
+            [(); 2].map(|()| tail.cut(FAR, START + Duration::from_hours(9))),
+            [Some(2), None]
+        );
+        assert_eq!(
+            [1, 2, 3, 4].map(|name| tail.outcome_of(request(name)).is_some()),
+            [false, false, true, true]
+        );
         assert_eq!(tail.bytes(), 2 * refusal(0, 0).weight());
     }
 
     #[test]
     fn the_last_slots_stay_whatever_their_period() {
         let mut tail = tail([0, 0, 5], 0);
-        assert_eq!([0, 1, 2].map(|more| tail.cut(MAX_AHEAD as u64 + more, START)), [None, Some(1), Some(2)]);
+        assert_eq!(
+            [0, 1, 2].map(|more| tail.cut(MAX_AHEAD as u64 + more, START)),
+            [None, Some(1), Some(2)]
+        );
     }
 
     #[test]
     fn other_slots_stay_until_the_tail_is_too_large_or_they_are_too_old() {
         let mut tail = tail([0, 0, 0, 5], 3 * refusal(0, 0).weight());
         let end = START + tail.retention().tail;
-        assert_eq!([START, Instant(end.0 - 1), end].map(|now| tail.cut(FAR, now)), [Some(1), None, Some(3)]);
+        assert_eq!(
+            [START, Instant(end.0 - 1), end].map(|now| tail.cut(FAR, now)),
+            [Some(1), None, Some(3)]
+        );
     }
 
     #[test]
     fn one_cut_is_bounded() {
         let mut tail = tail([0; MAX_CUT + 1].into_iter().chain([5]), 0);
-        assert_eq!([(); 2].map(|()| tail.cut(FAR, START)), [Some(MAX_CUT as u64), Some(MAX_CUT as u64 + 1)]);
+        assert_eq!(
+            [(); 2].map(|()| tail.cut(FAR, START)),
+            [Some(MAX_CUT as u64), Some(MAX_CUT as u64 + 1)]
+        );
     }
 
     #[test]
     fn a_request_is_remembered_as_a_repeat_for_as_long_as_its_last_outcome() {
-        let (mut tail, version) = (tail([], 0), write(&Record::default(), node(1), 5, payload(1)));
-        let repeated = Verdict::Repeated { version: version.id(), replaced: true };
-        tail.add(1, &outcomes(0, 7, Verdict::Written { version: Box::new(version), replaced: true }), START);
-        assert_eq!(tail.outcome_of(request(7)), Some(&Decided { slot: 1, period: 0, verdict: repeated.clone() }));
+        let (mut tail, version) = (
+            tail([], 0),
+            write(&Record::default(), node(1), 5, payload(1)),
+        );
+        let repeated = Verdict::Repeated {
+            version: version.id(),
+            replaced: true,
+        };
+        tail.add(
+            1,
+            &outcomes(
+                0,
+                7,
+                Verdict::Written {
+                    version: Box::new(version),
+                    replaced: true,
+                },
+            ),
+            START,
+        );
+        assert_eq!(
+            tail.outcome_of(request(7)),
+            Some(&Decided {
+                slot: 1,
+                period: 0,
+                verdict: repeated.clone()
+            })
+        );
         tail.add(2, &outcomes(2, 7, repeated.clone()), START);
         assert_eq!(tail.cut(FAR, START), Some(1));
-        assert_eq!(tail.outcome_of(request(7)), Some(&Decided { slot: 2, period: 2, verdict: repeated }));
+        assert_eq!(
+            tail.outcome_of(request(7)),
+            Some(&Decided {
+                slot: 2,
+                period: 2,
+                verdict: repeated
+            })
+        );
     }
 
     #[test]
@@ -264,7 +370,10 @@ mod tests {
         let mut tail = tail([3], usize::MAX);
         tail.retention.period_bytes = 2 * tail.bytes();
         let end = START + tail.retention.period;
-        assert_eq!([Instant(end.0 - 1), end].map(|now| tail.next_period(now)), [3, 4]);
+        assert_eq!(
+            [Instant(end.0 - 1), end].map(|now| tail.next_period(now)),
+            [3, 4]
+        );
         tail.add(2, &refusal(3, 2), START);
         assert_eq!(tail.next_period(START), 4);
         tail.add(3, &refusal(4, 3), end);
@@ -284,7 +393,10 @@ mod tests {
         ];
         changes.into_iter().for_each(|change| disk.apply(change));
         let tail = Tail::load(&disk, START).unwrap();
-        assert_eq!([1, 5].map(|name| tail.outcome_of(request(name)).map(|decided| decided.slot)), [None, Some(5)]);
+        assert_eq!(
+            [1, 5].map(|name| tail.outcome_of(request(name)).map(|decided| decided.slot)),
+            [None, Some(5)]
+        );
         assert_eq!((tail.period(), tail.bytes()), (6, refusal(6, 5).weight()));
     }
 }

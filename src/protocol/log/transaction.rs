@@ -1,9 +1,9 @@
-//! Tracks what this node's replica of the log is currently doing, for status reports. The state names are those
-//! of the table in proposal 0013, where a "transaction" is one round of Paxos.
+//! Tracks what this node's replica of the log is currently doing, for status reports. The state
+//! names are those of the table in proposal 0013, where a "transaction" is one round of Paxos.
 //!
-//! Four activities can run concurrently, and each has its own state: leading a round (as coordinator), voting in a
-//! round (as participant), fetching missing parts of the log, and serving the log to a peer. The protocol's decisions
-//! depend on ballots, never on these states.
+//! Four activities can run concurrently, and each has its own state: leading a round (as
+//! coordinator), voting in a round (as participant), fetching missing parts of the log, and serving
+//! the log to a peer. The protocol's decisions depend on ballots, never on these states.
 
 use std::collections::BTreeMap;
 
@@ -59,7 +59,8 @@ pub enum Signal {
     UpdateMeRequestSent,
     /// A page of the update arrives.
     UpdateByRequestReceived,
-    /// An expected answer does not come. A coordinator that times out rolls back, and only the rollback is counted.
+    /// An expected answer does not come. A coordinator that times out rolls back, and only the
+    /// rollback is counted.
     Timeout,
 }
 
@@ -108,7 +109,8 @@ impl Signal {
         Self::Timeout,
     ];
 
-    /// The line that it moves, and to which state. A timeout may end any line, so it has none of its own.
+    /// The line that it moves, and to which state. A timeout may end any line, so it has none of
+    /// its own.
     fn leads(self) -> Option<(Line, State)> {
         Some(match self {
             Self::StartTransactionReceived => (Line::Participant, State::InTransaction),
@@ -132,7 +134,14 @@ impl Transaction {
     /// Nothing is under way.
     pub(super) fn new(now: Instant) -> Self {
         let connected = State::Connected;
-        Self { coordinator: connected, participant: connected, asker: connected, sender: connected, since: now, signals: BTreeMap::new() }
+        Self {
+            coordinator: connected,
+            participant: connected,
+            asker: connected,
+            sender: connected,
+            since: now,
+            signals: BTreeMap::new(),
+        }
     }
 
     fn enter(&mut self, line: Line, state: State, now: Instant) {
@@ -152,11 +161,13 @@ impl Transaction {
     pub(super) fn on_signal(&mut self, signal: Signal, now: Instant) {
         *self.signals.entry(signal).or_default() += 1;
         // A message that arrives during a transaction does not change the coordinator's state.
-        let joins = signal == Signal::IncomingMessageArrived && self.coordinator != State::Connected;
+        let joins =
+            signal == Signal::IncomingMessageArrived && self.coordinator != State::Connected;
         if let Some((line, state)) = signal.leads().filter(|_| !joins) {
             self.enter(line, state, now);
         }
-        // Another coordinator decided the slot that this node proposed a batch for, or had messages for.
+        // Another coordinator decided the slot that this node proposed a batch for, or had messages
+        // for.
         if signal == Signal::CommitReceived && self.coordinator != State::StartedTransaction {
             self.enter(Line::Coordinator, State::Connected, now);
         }
@@ -175,10 +186,14 @@ impl Transaction {
         }
     }
 
-    /// The state of the first line that is busy, in the order coordinator, participant, asker, sender.
+    /// The state of the first line that is busy, in the order coordinator, participant, asker,
+    /// sender.
     pub fn state(&self) -> State {
         let lines = [self.coordinator, self.participant, self.asker, self.sender];
-        lines.into_iter().find(|state| *state != State::Connected).unwrap_or(State::Connected)
+        lines
+            .into_iter()
+            .find(|state| *state != State::Connected)
+            .unwrap_or(State::Connected)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Chooses voters so that the loss of one zone (failure domain) leaves a majority.
 //!
-//! That is the case if no zone has half of the votes, which takes at least three zones. A node without a zone counts as
-//! a zone of its own.
+//! That is the case if no zone has half of the votes, which takes at least three zones. A node
+//! without a zone counts as a zone of its own.
 
 use std::collections::BTreeSet;
 
@@ -9,17 +9,26 @@ use crate::log::reconfiguration::MIN_VOTERS;
 use crate::model::ids::NodeId;
 use crate::planted::{Bug, is_planted};
 
-/// The largest set of at most `most` of these nodes in which no zone has half of the votes; `None` if there is no such
-/// set. Earlier nodes are preferred.
+/// The largest set of at most `most` of these nodes in which no zone has half of the votes; `None`
+/// if there is no such set. Earlier nodes are preferred.
 pub(super) fn balanced(nodes: &[(NodeId, Option<&str>)], most: usize) -> Option<BTreeSet<NodeId>> {
-    (MIN_VOTERS..=most.min(nodes.len())).rev().find_map(|size| balanced_of_size(nodes, size))
+    (MIN_VOTERS..=most.min(nodes.len()))
+        .rev()
+        .find_map(|size| balanced_of_size(nodes, size))
 }
 
 fn balanced_of_size(nodes: &[(NodeId, Option<&str>)], size: usize) -> Option<BTreeSet<NodeId>> {
-    let most_in_zone = if is_planted(Bug::HalfInOneZone) { size / 2 } else { (size - 1) / 2 };
+    let most_in_zone = if is_planted(Bug::HalfInOneZone) {
+        size / 2
+    } else {
+        (size - 1) / 2
+    };
     let mut chosen: Vec<(NodeId, Option<&str>)> = Vec::new();
     for &(node, zone) in nodes {
-        let neighbours = chosen.iter().filter(|(_, other)| zone.is_some() && *other == zone).count();
+        let neighbours = chosen
+            .iter()
+            .filter(|(_, other)| zone.is_some() && *other == zone)
+            .count();
         if chosen.len() < size && neighbours < most_in_zone {
             chosen.push((node, zone));
         }
@@ -32,12 +41,20 @@ mod tests {
     use super::*;
     use crate::model::fixture::node;
 
-    /// The zones of the chosen voters. Each letter is a node in that zone, and `-` is a node without one.
+    /// The zones of the chosen voters. Each letter is a node in that zone, and `-` is a node
+    /// without one.
     fn chosen(zones: &str, most: usize) -> Option<String> {
         let zone = |at: usize| zones.get(at..=at).filter(|zone| *zone != "-");
-        let nodes = Vec::from_iter((0..zones.len()).map(|at| (node(u8::try_from(at).unwrap()), zone(at))));
+        let nodes =
+            Vec::from_iter((0..zones.len()).map(|at| (node(u8::try_from(at).unwrap()), zone(at))));
         let voters = balanced(&nodes, most)?;
-        Some(nodes.iter().filter(|(node, _)| voters.contains(node)).map(|(_, zone)| zone.unwrap_or("-")).collect())
+        Some(
+            nodes
+                .iter()
+                .filter(|(node, _)| voters.contains(node))
+                .map(|(_, zone)| zone.unwrap_or("-"))
+                .collect(),
+        )
     }
 
     #[test]

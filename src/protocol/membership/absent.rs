@@ -1,11 +1,13 @@
-//! Reconnects, with exponential backoff, to members that are dead or have left. They are retried forever, because any
-//! network partition may heal.
+//! Reconnects, with exponential backoff, to members that are dead or have left. They are retried
+//! forever, because any network partition may heal.
 //!
 //! 1. At most one absent member is tried per `TRY_INTERVAL` (one second).
-//! 2. Each absent member has its own backoff, which grows up to [`super::retry::MAX_BACKOFF`]. A node without a live
-//!    peer ignores the backoff: it has no exchange to make, and its writes stay on one disk until it finds a peer.
-//! 3. Among the members whose backoff has expired, the member that was heard most recently is tried first. Every fourth
-//!    attempt instead goes to the member that has waited longest, so that no member is starved.
+//! 2. Each absent member has its own backoff, which grows up to [`super::retry::MAX_BACKOFF`]. A
+//!    node without a live peer ignores the backoff: it has no exchange to make, and its writes stay
+//!    on one disk until it finds a peer.
+//! 3. Among the members whose backoff has expired, the member that was heard most recently is tried
+//!    first. Every fourth attempt instead goes to the member that has waited longest, so that no
+//!    member is starved.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -47,20 +49,35 @@ impl Absent {
 
     /// From now on `id` is tried, first at `at`.
     pub(super) fn enter(&mut self, id: NodeId, last_heard: Option<Instant>, at: Instant) {
-        self.away.insert(id, Away { last_heard, retry: Retry::starting(at) });
+        self.away.insert(
+            id,
+            Away {
+                last_heard,
+                retry: Retry::starting(at),
+            },
+        );
     }
 
     pub(super) fn remove(&mut self, id: NodeId) {
         self.away.remove(&id);
     }
 
-    /// The member to try now, if it is time for a try. `is_alone` says that this node has no live peer.
-    pub(super) fn due(&mut self, now: Instant, is_alone: bool, rng: &mut ChaCha8Rng) -> Option<NodeId> {
+    /// The member to try now, if it is time for a try. `is_alone` says that this node has no live
+    /// peer.
+    pub(super) fn due(
+        &mut self,
+        now: Instant,
+        is_alone: bool,
+        rng: &mut ChaCha8Rng,
+    ) -> Option<NodeId> {
         if now < self.next {
             return None;
         }
         self.next = now + TRY_INTERVAL;
-        let ready = self.away.iter_mut().filter(|(_, away)| is_alone || away.retry.at <= now);
+        let ready = self
+            .away
+            .iter_mut()
+            .filter(|(_, away)| is_alone || away.retry.at <= now);
         let chosen = if self.tries.is_multiple_of(OLDEST_EVERY) {
             ready.min_by_key(|(_, away)| away.retry.at)
         } else {
@@ -110,7 +127,11 @@ mod tests {
     fn one_is_tried_at_growing_pauses_and_for_ever() {
         let mut absent = Absent::default();
         absent.enter(node(1), None, Instant(0));
-        assert_eq!(tried(&mut absent, 0..16).len(), 5, "after 1, 2, 4 and 8 seconds");
+        assert_eq!(
+            tried(&mut absent, 0..16).len(),
+            5,
+            "after 1, 2, 4 and 8 seconds"
+        );
         let later = tried(&mut absent, 100..1000).len();
         assert!((19..=26).contains(&later), "{later}: each 36 to 45 seconds");
     }
@@ -132,7 +153,8 @@ mod tests {
         (0..45).for_each(|n| absent.enter(node(n), Some(Instant(u64::from(n))), Instant(0)));
         tried(&mut absent, 0..1000);
         for from in (1000..2000).step_by(60) {
-            let minute: BTreeSet<NodeId> = tried(&mut absent, from..from + 60).into_iter().collect();
+            let minute: BTreeSet<NodeId> =
+                tried(&mut absent, from..from + 60).into_iter().collect();
             assert_eq!(minute.len(), 45, "in the minute from {from}");
         }
     }

@@ -1,14 +1,16 @@
 //! Separates verified members from members that this node has only heard about.
 //!
-//! Any node can send a member list, and one message can name ten thousand members that do not exist. Such entries must
-//! not fill the disk or crowd out the real peers.
+//! Any node can send a member list, and one message can name ten thousand members that do not
+//! exist. Such entries must not fill the disk or crowd out the real peers.
 //!
-//! 1. A member is **verified** (`met` in the code) once it has answered a call at its current address. Until then it is
-//!    **unverified** (a `stranger`).
+//! 1. A member is **verified** (`met` in the code) once it has answered a call at its current
+//!    address. Until then it is **unverified** (a `stranger`).
 //! 2. Only verified members are stored on disk, so members loaded at startup count as verified.
-//! 3. A node normally picks verified members as peers. However, half of the gossip exchanges go to unverified members,
-//!    and a selection of several peers includes one of them. So the members that really exist are soon verified.
-//! 4. If the member list is full, a new member replaces an unverified one. A verified member is never evicted.
+//! 3. A node normally picks verified members as peers. However, half of the gossip exchanges go to
+//!    unverified members, and a selection of several peers includes one of them. So the members
+//!    that really exist are soon verified.
+//! 4. If the member list is full, a new member replaces an unverified one. A verified member is
+//!    never evicted.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -58,8 +60,16 @@ impl Acquaintance {
 
     /// A member is believed live, or not.
     pub(super) fn on_state(&mut self, id: NodeId, live: bool) {
-        let list = if self.has_met(id) { &mut self.met } else { &mut self.unmet };
-        if live { list.insert(id) } else { list.remove(id) }
+        let list = if self.has_met(id) {
+            &mut self.met
+        } else {
+            &mut self.unmet
+        };
+        if live {
+            list.insert(id)
+        } else {
+            list.remove(id)
+        }
     }
 
     /// A member is no longer in the list.
@@ -70,21 +80,40 @@ impl Acquaintance {
 
     /// The member to exchange with next.
     pub(super) fn next(&self, rng: &mut ChaCha8Rng) -> Option<NodeId> {
-        let lists = if rng.random() { [&self.met, &self.unmet] } else { [&self.unmet, &self.met] };
-        lists.into_iter().find_map(|list| list.draw(1, &[], rng).pop())
+        let lists = if rng.random() {
+            [&self.met, &self.unmet]
+        } else {
+            [&self.unmet, &self.met]
+        };
+        lists
+            .into_iter()
+            .find_map(|list| list.draw(1, &[], rng).pop())
     }
 
     /// Up to `count` different live members in random order, none of `except`.
-    pub(super) fn draw(&self, count: usize, except: &[NodeId], rng: &mut ChaCha8Rng) -> Vec<NodeId> {
+    pub(super) fn draw(
+        &self,
+        count: usize,
+        except: &[NodeId],
+        rng: &mut ChaCha8Rng,
+    ) -> Vec<NodeId> {
         let mut drawn = self.met.draw(count, except, rng);
-        let strangers = if drawn.is_empty() { count } else { 1.min(count - drawn.len()) };
+        let strangers = if drawn.is_empty() {
+            count
+        } else {
+            1.min(count - drawn.len())
+        };
         drawn.extend(self.unmet.draw(strangers, except, rng));
         drawn
     }
 
-    /// The stranger that makes way for that newcomer. It is as good as a random one, because ids are hashes.
+    /// The stranger that makes way for that newcomer. It is as good as a random one, because ids
+    /// are hashes.
     pub(super) fn makes_way(&self, newcomer: NodeId) -> Option<NodeId> {
-        let next = self.strangers.range((Bound::Excluded(newcomer), Bound::Unbounded)).next();
+        let next = self
+            .strangers
+            .range((Bound::Excluded(newcomer), Bound::Unbounded))
+            .next();
         next.or_else(|| self.strangers.first()).copied()
     }
 
@@ -92,7 +121,11 @@ impl Acquaintance {
     pub(super) fn check(&self, live: usize) {
         self.met.check();
         self.unmet.check();
-        assert_eq!(self.met.len() + self.unmet.len(), live, "every live member must be listed as either verified or unverified");
+        assert_eq!(
+            self.met.len() + self.unmet.len(),
+            live,
+            "every live member must be listed as either verified or unverified"
+        );
     }
 }
 
@@ -120,9 +153,15 @@ mod tests {
         let is_met = |id: &NodeId| acquaintance.has_met(*id);
         for _ in 0..100 {
             let drawn = acquaintance.draw(4, &[], &mut rng);
-            assert_eq!((drawn.len(), drawn.iter().filter(|id| is_met(id)).count()), (4, 3));
+            assert_eq!(
+                (drawn.len(), drawn.iter().filter(|id| is_met(id)).count()),
+                (4, 3)
+            );
         }
-        let exchanges = (0..1000).filter_map(|_| acquaintance.next(&mut rng)).filter(is_met).count();
+        let exchanges = (0..1000)
+            .filter_map(|_| acquaintance.next(&mut rng))
+            .filter(is_met)
+            .count();
         assert!((400..600).contains(&exchanges), "{exchanges}");
     }
 
@@ -138,7 +177,10 @@ mod tests {
     fn who_moves_is_a_stranger_until_it_answers() {
         let mut acquaintance = knowing(2, 1);
         acquaintance.on_stranger(node(1));
-        assert_eq!((acquaintance.has_met(node(0)), acquaintance.has_met(node(1))), (true, false));
+        assert_eq!(
+            (acquaintance.has_met(node(0)), acquaintance.has_met(node(1))),
+            (true, false)
+        );
         assert!(acquaintance.on_met(node(1)) && !acquaintance.on_met(node(1)));
         acquaintance.check(3);
     }
@@ -147,7 +189,9 @@ mod tests {
     fn a_stranger_makes_way_and_nobody_else() {
         let mut acquaintance = knowing(2, 2);
         for _ in 0..2 {
-            let gone = acquaintance.makes_way(node(9)).expect("there are strangers");
+            let gone = acquaintance
+                .makes_way(node(9))
+                .expect("there are strangers");
             assert!(!acquaintance.has_met(gone));
             acquaintance.remove(gone);
         }

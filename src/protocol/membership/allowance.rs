@@ -1,9 +1,9 @@
-//! Rate limiting for guests, the untrusted parties that were invited to run nodes in a closed network. A leaky bucket
-//! for each guest limits how much of this node's time the guest can use.
+//! Rate limiting for guests, the untrusted parties that were invited to run nodes in a closed
+//! network. A leaky bucket for each guest limits how much of this node's time the guest can use.
 //!
-//! When a guest causes work, such as a signature check, about four times the duration of that work is added to the
-//! guest's debt. The debt drains in real time. So a guest gets about a quarter of the protocol core's time, however
-//! many nodes it has.
+//! When a guest causes work, such as a signature check, about four times the duration of that work
+//! is added to the guest's debt. The debt drains in real time. So a guest gets about a quarter of
+//! the protocol core's time, however many nodes it has.
 //!
 //! 1. At a debt of [`PAUSE_THRESHOLD`], this node stops requesting records from the guest.
 //! 2. At a debt of [`REFUSAL_THRESHOLD`], this node refuses the guest's requests as busy.
@@ -29,18 +29,32 @@ pub(crate) const REFUSAL_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// The price of answering a request.
 pub(crate) fn of_request(request: &Request) -> Duration {
-    let scans = [Kind::Keeps, Kind::Handoff, Kind::Garbage, Kind::Sketches, Kind::Items, Kind::Snapshot].contains(&request.kind())
+    let scans = [
+        Kind::Keeps,
+        Kind::Handoff,
+        Kind::Garbage,
+        Kind::Sketches,
+        Kind::Items,
+        Kind::Snapshot,
+    ]
+    .contains(&request.kind())
         || matches!(request, Request::Log(call) if matches!(call.ask, Ask::UpdateMe(_)));
     // A callback costs a handshake.
-    if scans || request.kind() == Kind::Callback { Duration::from_millis(20) } else { Duration::from_micros(200) }
+    if scans || request.kind() == Kind::Callback {
+        Duration::from_millis(20)
+    } else {
+        Duration::from_micros(200)
+    }
 }
 
-/// The price of reading copies that a guest wants to leave: a second for 256 MiB, but so little that it is still heard.
+/// The price of reading copies that a guest wants to leave: a second for 256 MiB, but so little
+/// that it is still heard.
 pub(crate) fn of_reading(bytes: u64) -> Duration {
     Duration::from_micros(bytes >> 8).min(PAUSE_THRESHOLD)
 }
 
-/// The price of a request that adds so many bytes to the log of writes, whose tail all owners share.
+/// The price of a request that adds so many bytes to the log of writes, whose tail all owners
+/// share.
 pub(crate) fn of_logging(bytes: usize) -> Duration {
     Duration::from_micros(bytes as u64)
 }
@@ -56,6 +70,8 @@ impl Allowances {
     }
 
     pub(crate) fn debt(&self, guest: OwnerId, now: Instant) -> Duration {
-        self.0.get(&guest).map_or(Duration::ZERO, |paid| paid.since(now))
+        self.0
+            .get(&guest)
+            .map_or(Duration::ZERO, |paid| paid.since(now))
     }
 }

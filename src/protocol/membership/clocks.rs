@@ -1,12 +1,15 @@
-//! Measures the clocks of the members, and derives the network's time from those of the founder's voters (proposal 0057).
+//! Measures the clocks of the members, and derives the network's time from those of the founder's
+//! voters (proposal 0057).
 //!
-//! 1. Network time exists while the clocks of a majority of these voters agree within [`AGREEMENT`]. It is the time that
-//!    a majority has reached, which is their median if all are known. So a minority of wrong clocks cannot move it.
-//! 2. A reading counts from its arrival, so it is never ahead of its clock. It is carried forward on the monotonic
-//!    clock, for at most [`MAX_AGE`].
-//! 3. When this node's clock jumps, all readings are taken again. The machine may have been suspended, and its monotonic
-//!    clock with it.
-//! 4. After a jump, or after a dispute among the clocks, the time of the voters may be in doubt: see [`doubts`].
+//! 1. Network time exists while the clocks of a majority of these voters agree within
+//!    [`AGREEMENT`]. It is the time that a majority has reached, which is their median if all are
+//!    known. So a minority of wrong clocks cannot move it.
+//! 2. A reading counts from its arrival, so it is never ahead of its clock. It is carried forward
+//!    on the monotonic clock, for at most [`MAX_AGE`].
+//! 3. When this node's clock jumps, all readings are taken again. The machine may have been
+//!    suspended, and its monotonic clock with it.
+//! 4. After a jump, or after a dispute among the clocks, the time of the voters may be in doubt:
+//!    see [`doubts`].
 
 mod doubts;
 
@@ -22,7 +25,8 @@ use crate::planted::{Bug, is_planted};
 
 /// Clocks agree if they differ by at most so many milliseconds.
 const AGREEMENT: u64 = 60_000;
-/// A voter whose reading is older is asked for its time. In a small network the exchanges always come sooner.
+/// A voter whose reading is older is asked for its time. In a small network the exchanges always
+/// come sooner.
 const REFRESH: Duration = Duration::from_mins(5);
 /// An older reading is dropped. A quartz drifts by less than a tenth of a second in this time.
 const MAX_AGE: Duration = Duration::from_mins(15);
@@ -38,7 +42,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Timekeepers {
     /// The founder's voters. Without any, this node's own clock gives the time.
     pub(crate) voters: BTreeSet<NodeId>,
-    /// The nodes that can confirm or dispute the clock of a single voter: this one, and the founder's live ones.
+    /// The nodes that can confirm or dispute the clock of a single voter: this one, and the
+    /// founder's live ones.
     pub(crate) observers: BTreeSet<NodeId>,
     /// Whether the founder has a node besides this one, even if it is down.
     pub(crate) has_peers: bool,
@@ -50,7 +55,8 @@ pub(crate) struct Clocks {
     me: NodeId,
     /// This node's clocks at its latest input.
     own: Now,
-    /// What the clock of each member showed, and when that arrived here. At most one for each member.
+    /// What the clock of each member showed, and when that arrived here. At most one for each
+    /// member.
     readings: BTreeMap<NodeId, Now>,
     /// The voters that were asked within [`ASK_AGAIN`], and when.
     asked: BTreeMap<NodeId, Instant>,
@@ -83,7 +89,8 @@ impl Clocks {
         self.time
     }
 
-    /// What this node's own clock showed at its latest input. Other nodes are told this, never the network's time.
+    /// What this node's own clock showed at its latest input. Other nodes are told this, never the
+    /// network's time.
     pub(crate) fn own(&self) -> WallTime {
         self.own.wall
     }
@@ -100,7 +107,13 @@ impl Clocks {
 
     /// A member has answered with the time on its clock.
     pub(crate) fn on_reading(&mut self, member: NodeId, wall: WallTime) {
-        self.readings.insert(member, Now { instant: self.own.instant, wall: wall.min(Stamp::END.wall()) });
+        self.readings.insert(
+            member,
+            Now {
+                instant: self.own.instant,
+                wall: wall.min(Stamp::END.wall()),
+            },
+        );
         self.invalidate();
     }
 
@@ -118,14 +131,22 @@ impl Clocks {
     pub(crate) fn evaluate(&mut self, keepers: &Timekeepers) {
         let now = self.own.instant;
         self.next_evaluation = now + INTERVAL;
-        self.readings.retain(|_, reading| now.since(reading.instant) <= MAX_AGE);
+        self.readings
+            .retain(|_, reading| now.since(reading.instant) <= MAX_AGE);
         self.asked.retain(|_, asked| now.since(*asked) < ASK_AGAIN);
         let poll = self.poll(keepers, self.doubts.parties());
         self.doubts.notice_dispute(&poll);
         let Some(wall) = self.time_of(&keepers.voters) else {
-            let is_incomplete = keepers.voters.iter().any(|voter| self.reading_of(*voter).is_none());
+            let is_incomplete = keepers
+                .voters
+                .iter()
+                .any(|voter| self.reading_of(*voter).is_none());
             let is_waiting = is_incomplete && now.since(*self.lost.get_or_insert(now)) < MEASURING;
-            self.time = if is_waiting { NetworkTime::Measuring(self.last_agreed) } else { NetworkTime::Unknown };
+            self.time = if is_waiting {
+                NetworkTime::Measuring(self.last_agreed)
+            } else {
+                NetworkTime::Unknown
+            };
             return;
         };
         self.lost = None;
@@ -136,15 +157,26 @@ impl Clocks {
         }
         self.last_agreed = Some(time);
         let is_alone = keepers.voters.iter().all(|voter| *voter == self.me);
-        self.time = if is_alone { NetworkTime::Own } else { NetworkTime::Agreed(time) };
+        self.time = if is_alone {
+            NetworkTime::Own
+        } else {
+            NetworkTime::Agreed(time)
+        };
     }
 
-    /// The operator says that it is `stated` now. Ends all doubt if the voters have that time, and returns whether
-    /// there was any.
-    pub(crate) fn confirm(&mut self, stated: WallTime, keepers: &Timekeepers) -> Result<bool, ConfirmTimeError> {
+    /// The operator says that it is `stated` now. Ends all doubt if the voters have that time, and
+    /// returns whether there was any.
+    pub(crate) fn confirm(
+        &mut self,
+        stated: WallTime,
+        keepers: &Timekeepers,
+    ) -> Result<bool, ConfirmTimeError> {
         self.evaluate(keepers);
         let present = self.poll(keepers, &BTreeSet::new());
-        let time = self.time_of(&keepers.voters).filter(|time| present.supports(*time)).ok_or(ConfirmTimeError::NoAgreement)?;
+        let time = self
+            .time_of(&keepers.voters)
+            .filter(|time| present.supports(*time))
+            .ok_or(ConfirmTimeError::NoAgreement)?;
         if time.0.abs_diff(stated.0) > AGREEMENT {
             return Err(ConfirmTimeError::OtherTime(time));
         }
@@ -161,19 +193,31 @@ impl Clocks {
         if voters.is_empty() {
             return Some(self.own.wall);
         }
-        agreed_time(voters.iter().filter_map(|voter| self.reading_of(*voter)).collect(), voters.len() / 2 + 1)
+        agreed_time(
+            voters
+                .iter()
+                .filter_map(|voter| self.reading_of(*voter))
+                .collect(),
+            voters.len() / 2 + 1,
+        )
     }
 
     /// The clocks of the voters, of `parties`, and of those observers that have shown theirs.
     fn poll(&self, keepers: &Timekeepers, parties: &BTreeSet<NodeId>) -> Poll {
-        let observers = keepers.observers.iter().filter(|node| self.reading_of(**node).is_some());
+        let observers = keepers
+            .observers
+            .iter()
+            .filter(|node| self.reading_of(**node).is_some());
         let nodes = keepers.voters.iter().chain(parties).chain(observers);
         Poll(nodes.map(|node| (*node, self.reading_of(*node))).collect())
     }
 
     /// Whether to ask a voter for its time now. If so, it counts as asked.
     pub(crate) fn is_to_ask(&mut self, voter: NodeId) -> bool {
-        let is_fresh = self.readings.get(&voter).is_some_and(|reading| self.own.instant.since(reading.instant) < REFRESH);
+        let is_fresh = self
+            .readings
+            .get(&voter)
+            .is_some_and(|reading| self.own.instant.since(reading.instant) < REFRESH);
         let is_due = voter != self.me && !is_fresh && !self.asked.contains_key(&voter);
         if is_due {
             self.asked.insert(voter, self.own.instant);
@@ -181,30 +225,42 @@ impl Clocks {
         is_due
     }
 
-    /// The members, this node among them, whose clocks are more than [`AGREEMENT`] off. Each comes with the seconds by
-    /// which it is ahead of the network's time or, without that, of this node's clock.
+    /// The members, this node among them, whose clocks are more than [`AGREEMENT`] off. Each comes
+    /// with the seconds by which it is ahead of the network's time or, without that, of this node's
+    /// clock.
     pub(crate) fn wrong(&self) -> impl Iterator<Item = (NodeId, i64)> {
         let reference = self.time.correct(self.own).wall.0;
-        self.readings.keys().chain([&self.me]).filter_map(move |member| {
-            let shown = self.reading_of(*member).filter(|shown| shown.0.abs_diff(reference) > AGREEMENT)?;
-            Some((*member, shown.0.checked_signed_diff(reference)? / 1000))
-        })
+        self.readings
+            .keys()
+            .chain([&self.me])
+            .filter_map(move |member| {
+                let shown = self
+                    .reading_of(*member)
+                    .filter(|shown| shown.0.abs_diff(reference) > AGREEMENT)?;
+                Some((*member, shown.0.checked_signed_diff(reference)? / 1000))
+            })
     }
 
     /// What the clock of a member shows now.
     fn reading_of(&self, member: NodeId) -> Option<WallTime> {
-        if member == self.me { Some(self.own.wall) } else { Some(self.readings.get(&member)?.wall_at(self.own.instant)) }
+        if member == self.me {
+            Some(self.own.wall)
+        } else {
+            Some(self.readings.get(&member)?.wall_at(self.own.instant))
+        }
     }
 }
 
-/// The time that `majority` of these clocks have reached, if that many agree. It lies among those that agree, because
-/// fewer than `majority` others are left.
+/// The time that `majority` of these clocks have reached, if that many agree. It lies among those
+/// that agree, because fewer than `majority` others are left.
 fn agreed_time(mut clocks: Vec<WallTime>, majority: usize) -> Option<WallTime> {
     clocks.sort_unstable_by_key(|clock| std::cmp::Reverse(*clock));
     if is_planted(Bug::LatestClockTrusted) {
         return clocks.first().copied();
     }
-    let is_agreed = clocks.windows(majority).any(|group| group[0].0 - group[majority - 1].0 <= AGREEMENT);
+    let is_agreed = clocks
+        .windows(majority)
+        .any(|group| group[0].0 - group[majority - 1].0 <= AGREEMENT);
     is_agreed.then(|| clocks[majority - 1])
 }
 
@@ -220,14 +276,22 @@ mod tests {
         NodeId::from_public_key(&[number; 32])
     }
 
-    /// The clocks of a node so many seconds after its start, if its wall clock is so many milliseconds ahead.
+    /// The clocks of a node so many seconds after its start, if its wall clock is so many
+    /// milliseconds ahead.
     fn at(seconds: u64, ahead: u64) -> Now {
-        Now { instant: Instant(seconds * 1_000_000), wall: WallTime(START + seconds * 1000 + ahead) }
+        Now {
+            instant: Instant(seconds * 1_000_000),
+            wall: WallTime(START + seconds * 1000 + ahead),
+        }
     }
 
     /// The timekeepers of node 0 in a network of so many voters.
     fn keepers(voters: u8) -> Timekeepers {
-        Timekeepers { voters: (0..voters).map(id).collect(), observers: BTreeSet::from([id(0)]), has_peers: voters > 1 }
+        Timekeepers {
+            voters: (0..voters).map(id).collect(),
+            observers: BTreeSet::from([id(0)]),
+            has_peers: voters > 1,
+        }
     }
 
     /// Lets time pass at node 0, and returns its verdict if the first `voters` nodes vote.
@@ -239,7 +303,9 @@ mod tests {
 
     #[test]
     fn the_time_is_what_a_majority_has_reached_if_a_majority_agrees() {
-        let agreed = |clocks: &[u64], majority| agreed_time(clocks.iter().copied().map(WallTime).collect(), majority).map(|time| time.0);
+        let agreed = |clocks: &[u64], majority| {
+            agreed_time(clocks.iter().copied().map(WallTime).collect(), majority).map(|time| time.0)
+        };
         assert_eq!(agreed(&[START, START + DAY, START + 7], 2), Some(START + 7));
         assert_eq!(agreed(&[START, START - DAY, START + 7], 2), Some(START));
         assert_eq!(agreed(&[START, START + AGREEMENT], 2), Some(START));
@@ -252,18 +318,30 @@ mod tests {
     #[test]
     fn a_node_whose_clock_jumps_keeps_the_old_time_until_it_has_measured_again() {
         let mut clocks = Clocks::new(id(0), at(0, 0), TimeMemory::default());
-        assert_eq!(time_at(&mut clocks, at(0, 0), 3), NetworkTime::Measuring(None));
+        assert_eq!(
+            time_at(&mut clocks, at(0, 0), 3),
+            NetworkTime::Measuring(None)
+        );
         clocks.on_reading(id(1), at(0, 0).wall);
-        assert_eq!(time_at(&mut clocks, at(0, 0), 3), NetworkTime::Agreed(at(0, 0)));
+        assert_eq!(
+            time_at(&mut clocks, at(0, 0), 3),
+            NetworkTime::Agreed(at(0, 0))
+        );
         assert!(!clocks.is_to_ask(id(1)) && clocks.is_to_ask(id(2)) && !clocks.is_to_ask(id(2)));
 
         let measuring = time_at(&mut clocks, at(1, DAY), 3);
-        assert_eq!((measuring.correct(at(1, DAY)), measuring.reached(at(1, DAY))), (at(1, 0), None));
+        assert_eq!(
+            (measuring.correct(at(1, DAY)), measuring.reached(at(1, DAY))),
+            (at(1, 0), None)
+        );
         for voter in [id(1), id(2)] {
             assert!(clocks.is_to_ask(voter));
             clocks.on_reading(voter, at(1, 0).wall);
         }
-        assert_eq!(time_at(&mut clocks, at(2, DAY), 3), NetworkTime::Agreed(at(2, 0)));
+        assert_eq!(
+            time_at(&mut clocks, at(2, DAY), 3),
+            NetworkTime::Agreed(at(2, 0))
+        );
         assert_eq!(Vec::from_iter(clocks.wrong()), [(id(0), 86_400)]);
     }
 
@@ -271,11 +349,20 @@ mod tests {
     fn without_answers_the_time_is_unknown_after_a_short_wait_and_old_readings_do_not_count() {
         let mut clocks = Clocks::new(id(0), at(0, 0), TimeMemory::default());
         time_at(&mut clocks, at(0, 0), 3);
-        assert_eq!(time_at(&mut clocks, at(MEASURING.as_secs(), 0), 3), NetworkTime::Unknown);
+        assert_eq!(
+            time_at(&mut clocks, at(MEASURING.as_secs(), 0), 3),
+            NetworkTime::Unknown
+        );
         clocks.on_reading(id(1), at(MEASURING.as_secs(), 0).wall);
-        assert!(matches!(time_at(&mut clocks, at(MAX_AGE.as_secs(), 0), 3), NetworkTime::Agreed(_)));
+        assert!(matches!(
+            time_at(&mut clocks, at(MAX_AGE.as_secs(), 0), 3),
+            NetworkTime::Agreed(_)
+        ));
         assert!(clocks.is_to_ask(id(1)));
-        assert!(matches!(time_at(&mut clocks, at(2 * MAX_AGE.as_secs(), 0), 3), NetworkTime::Measuring(_)));
+        assert!(matches!(
+            time_at(&mut clocks, at(2 * MAX_AGE.as_secs(), 0), 3),
+            NetworkTime::Measuring(_)
+        ));
     }
 
     /// Node 0 after a crash, with the memory that it has stored.
@@ -293,11 +380,24 @@ mod tests {
     #[test]
     fn a_node_without_peers_accepts_a_small_jump_after_an_hour_of_running_time() {
         let mut clocks = single();
-        assert_eq!(time_at(&mut clocks, at(1, AGREEMENT), 1), NetworkTime::Own, "a small correction is no jump");
-        assert_eq!(time_at(&mut clocks, at(2, DAY / 2), 1), NetworkTime::Doubted(Doubt::SmallJump));
+        assert_eq!(
+            time_at(&mut clocks, at(1, AGREEMENT), 1),
+            NetworkTime::Own,
+            "a small correction is no jump"
+        );
+        assert_eq!(
+            time_at(&mut clocks, at(2, DAY / 2), 1),
+            NetworkTime::Doubted(Doubt::SmallJump)
+        );
         let mut clocks = restarted(clocks, at(10_000, DAY / 2));
-        assert_eq!(time_at(&mut clocks, at(13_599, DAY / 2), 1), NetworkTime::Doubted(Doubt::SmallJump));
-        assert_eq!(time_at(&mut clocks, at(13_600, DAY / 2), 1), NetworkTime::Own);
+        assert_eq!(
+            time_at(&mut clocks, at(13_599, DAY / 2), 1),
+            NetworkTime::Doubted(Doubt::SmallJump)
+        );
+        assert_eq!(
+            time_at(&mut clocks, at(13_600, DAY / 2), 1),
+            NetworkTime::Own
+        );
     }
 
     #[test]
@@ -305,7 +405,10 @@ mod tests {
         let mut clocks = single();
         time_at(&mut clocks, at(1, DAY / 2), 1);
         for seconds in [2, 1_000_000] {
-            assert_eq!(time_at(&mut clocks, at(seconds, DAY), 1), NetworkTime::Doubted(Doubt::Jump));
+            assert_eq!(
+                time_at(&mut clocks, at(seconds, DAY), 1),
+                NetworkTime::Doubted(Doubt::Jump)
+            );
         }
         assert_eq!(time_at(&mut clocks, at(1_000_001, 0), 1), NetworkTime::Own);
     }
@@ -315,7 +418,10 @@ mod tests {
         let mut clocks = single();
         for seconds in [1, 1_000_000] {
             clocks.on_own_reading(at(seconds, DAY / 2));
-            clocks.evaluate(&Timekeepers { has_peers: true, ..keepers(1) });
+            clocks.evaluate(&Timekeepers {
+                has_peers: true,
+                ..keepers(1)
+            });
             assert_eq!(clocks.time(), NetworkTime::Doubted(Doubt::Jump));
         }
     }
@@ -327,7 +433,10 @@ mod tests {
             (START + DAY, NetworkTime::Doubted(Doubt::Jump)),
             (START - DAY / 2, NetworkTime::Doubted(Doubt::SmallJump)),
         ] {
-            let own = Now { instant: Instant(0), wall: WallTime(wall) };
+            let own = Now {
+                instant: Instant(0),
+                wall: WallTime(wall),
+            };
             assert_eq!(time_at(&mut restarted(single(), own), own, 1), expected);
         }
     }
@@ -338,19 +447,34 @@ mod tests {
         for (node, ahead) in [(1, DAY), (2, 0), (3, 0), (4, 0)] {
             clocks.on_reading(id(node), at(0, ahead).wall);
         }
-        assert_eq!(time_at(&mut clocks, at(0, DAY), 5), NetworkTime::Agreed(at(0, 0)));
-        assert_eq!(time_at(&mut clocks, at(1, DAY), 3), NetworkTime::Doubted(Doubt::Dispute));
+        assert_eq!(
+            time_at(&mut clocks, at(0, DAY), 5),
+            NetworkTime::Agreed(at(0, 0))
+        );
+        assert_eq!(
+            time_at(&mut clocks, at(1, DAY), 3),
+            NetworkTime::Doubted(Doubt::Dispute)
+        );
         let mut clocks = restarted(clocks, at(2, DAY));
         clocks.on_reading(id(1), at(2, DAY).wall);
-        assert_eq!(time_at(&mut clocks, at(2, DAY), 2), NetworkTime::Doubted(Doubt::Dispute));
+        assert_eq!(
+            time_at(&mut clocks, at(2, DAY), 2),
+            NetworkTime::Doubted(Doubt::Dispute)
+        );
     }
 
     #[test]
     fn the_operator_can_confirm_only_a_time_that_the_voters_have() {
         let mut clocks = single();
         clocks.on_reading(id(1), at(0, DAY).wall);
-        assert_eq!(clocks.confirm(at(0, 0).wall, &keepers(2)), Err(ConfirmTimeError::NoAgreement));
-        assert_eq!(clocks.confirm(at(0, DAY).wall, &keepers(1)), Err(ConfirmTimeError::OtherTime(at(0, 0).wall)));
+        assert_eq!(
+            clocks.confirm(at(0, 0).wall, &keepers(2)),
+            Err(ConfirmTimeError::NoAgreement)
+        );
+        assert_eq!(
+            clocks.confirm(at(0, DAY).wall, &keepers(1)),
+            Err(ConfirmTimeError::OtherTime(at(0, 0).wall))
+        );
         assert_eq!(clocks.time(), NetworkTime::Doubted(Doubt::Dispute));
         assert_eq!(clocks.confirm(at(0, 0).wall, &keepers(1)), Ok(true));
         assert_eq!(clocks.time(), NetworkTime::Own);

@@ -1,9 +1,9 @@
 //! Lifeguard's local health multiplier: an overloaded node waits longer before it suspects others.
 //!
-//! A slow node misses answers, and would wrongly suspect healthy members. So each node keeps a score of its own
-//! problems: a saturating counter from 0 (healthy) to 7 (Lifeguard, section IV-A, "Local Health Aware Probe"). The
-//! failure detector's timeouts are multiplied by the score plus one. In the table, helpers are the members that this
-//! node asked to probe indirectly.
+//! A slow node misses answers, and would wrongly suspect healthy members. So each node keeps a
+//! score of its own problems: a saturating counter from 0 (healthy) to 7 (Lifeguard, section IV-A,
+//! "Local Health Aware Probe"). The failure detector's timeouts are multiplied by the score plus
+//! one. In the table, helpers are the members that this node asked to probe indirectly.
 //!
 //! | event | change |
 //! |---|---|
@@ -16,7 +16,8 @@ use std::time::Duration;
 
 /// The greatest multiplier.
 pub(crate) const GREATEST_MULTIPLIER: u32 = 8;
-/// A timer served later than this is a sign of strain. A guess: far more than a busy executor takes.
+/// A timer served later than this is a sign of strain. A guess: far more than a busy executor
+/// takes.
 pub(crate) const LATE: Duration = Duration::from_millis(250);
 
 /// The health of this node itself.

@@ -1,13 +1,16 @@
-//! Remembers recent incidents by the address of the other node, so that the status can name that address.
+//! Remembers recent incidents by the address of the other node, so that the status can name that
+//! address.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::model::time::Instant;
 
-/// How long an incident is remembered. A lasting cause repeats it sooner: see [`super::retry::MAX_BACKOFF`].
+/// How long an incident is remembered. A lasting cause repeats it sooner: see
+/// [`super::retry::MAX_BACKOFF`].
 const REMEMBERED: Duration = Duration::from_secs(120);
-/// Most addresses that are remembered. Further ones are ignored, because strangers can invent addresses.
+/// Most addresses that are remembered. Further ones are ignored, because strangers can invent
+/// addresses.
 const MAX_ADDRESSES: usize = 16;
 
 /// The latest incident for each address.
@@ -31,7 +34,10 @@ impl<T> Incidents<T> {
     }
 
     pub(crate) fn recent(&self, now: Instant) -> impl Iterator<Item = (&String, &T)> {
-        self.0.iter().filter(move |(_, (at, _))| now.since(*at) < REMEMBERED).map(|(address, (_, incident))| (address, incident))
+        self.0
+            .iter()
+            .filter(move |(_, (at, _))| now.since(*at) < REMEMBERED)
+            .map(|(address, (_, incident))| (address, incident))
     }
 }
 
@@ -42,9 +48,21 @@ mod tests {
     #[test]
     fn incidents_are_bounded_and_expire_unless_they_are_repeated() {
         let (mut incidents, start) = (Incidents::default(), Instant(0));
-        assert_eq!((0..99).filter(|number| incidents.note(&number.to_string(), (), start)).count(), MAX_ADDRESSES);
+        assert_eq!(
+            (0..99)
+                .filter(|number| incidents.note(&number.to_string(), (), start))
+                .count(),
+            MAX_ADDRESSES
+        );
         assert!(!incidents.note("0", (), start + REMEMBERED / 2));
-        assert_eq!(Vec::from_iter(incidents.recent(start + REMEMBERED).map(|(address, ())| address.as_str())), ["0"]);
+        assert_eq!(
+            Vec::from_iter(
+                incidents
+                    .recent(start + REMEMBERED)
+                    .map(|(address, ())| address.as_str())
+            ),
+            ["0"]
+        );
         assert!(incidents.note("99", (), start + REMEMBERED));
     }
 }

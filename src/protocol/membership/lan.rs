@@ -1,18 +1,22 @@
-//! LAN discovery: with heartbeats, nodes on one network segment find each other without a bootstrap node, and detect
-//! failures quickly.
+//! LAN discovery: with heartbeats, nodes on one network segment find each other without a bootstrap
+//! node, and detect failures quickly.
 //!
-//! Every [`INTERVAL`] a node sends one small datagram, the heartbeat, to its segment. It contains an ordinary
-//! membership claim: the sender's address, incarnation number and state. This module tracks which neighbours are
-//! sending heartbeats and which have stopped.
+//! Every [`INTERVAL`] a node sends one small datagram, the heartbeat, to its segment. It contains
+//! an ordinary membership claim: the sender's address, incarnation number and state. This module
+//! tracks which neighbours are sending heartbeats and which have stopped.
 //!
-//! 1. If a member's heartbeats stop for `HEARTBEAT_TIMEOUT`, this node **doubts** the member. Unlike a SWIM suspicion,
-//!    a doubt is not gossiped. The node calls the member immediately, and spreads a suspicion only if that probe fails.
-//! 2. A doubt ends with any message from the member, or when the failure detector reaches a verdict. A member that
-//!    answers calls but sends no heartbeats is doubted once, and monitored again from its next heartbeat.
-//! 3. If this node's own heartbeat is late, it resets the timers of all neighbours instead of doubting them. As
-//!    Lifeguard observes, a slow member tends to accuse healthy ones (Dadgar, Phillips, Currey, DSN-W 2018).
-//! 4. At most [`MAX_NEIGHBOURS`] neighbours are monitored. Heartbeats from further nodes still count as signs of life
-//!    for known members. However, they do not introduce new members, and this node does not notice when they stop.
+//! 1. If a member's heartbeats stop for `HEARTBEAT_TIMEOUT`, this node **doubts** the member.
+//!    Unlike a SWIM suspicion, a doubt is not gossiped. The node calls the member immediately, and
+//!    spreads a suspicion only if that probe fails.
+//! 2. A doubt ends with any message from the member, or when the failure detector reaches a
+//!    verdict. A member that answers calls but sends no heartbeats is doubted once, and monitored
+//!    again from its next heartbeat.
+//! 3. If this node's own heartbeat is late, it resets the timers of all neighbours instead of
+//!    doubting them. As Lifeguard observes, a slow member tends to accuse healthy ones (Dadgar,
+//!    Phillips, Currey, DSN-W 2018).
+//! 4. At most [`MAX_NEIGHBOURS`] neighbours are monitored. Heartbeats from further nodes still
+//!    count as signs of life for known members. However, they do not introduce new members, and
+//!    this node does not notice when they stop.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,10 +26,11 @@ use crate::model::time::Instant;
 
 /// Time between two heartbeats.
 pub const INTERVAL: Duration = Duration::from_millis(100);
-/// How long a neighbour may be silent. Four heartbeats in a row may be lost. The fifth would be due 20 ms later, so the
-/// node notices silence within half a second, delays of timers included.
+/// How long a neighbour may be silent. Four heartbeats in a row may be lost. The fifth would be due
+/// 20 ms later, so the node notices silence within half a second, delays of timers included.
 pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(480);
-/// If this node's own heartbeat is later than this, this node is slow, and others may not be silent at all.
+/// If this node's own heartbeat is later than this, this node is slow, and others may not be silent
+/// at all.
 const LATE: Duration = Duration::from_millis(200);
 /// Most neighbours watched: the stated size is 50 nodes on a segment, plus some room.
 pub const MAX_NEIGHBOURS: usize = 64;
@@ -58,7 +63,10 @@ pub struct Lan {
 impl Lan {
     /// Starts without neighbours. The first heartbeat is due at once.
     pub fn new(now: Instant) -> Self {
-        Self { neighbours: BTreeMap::new(), next_beat: now }
+        Self {
+            neighbours: BTreeMap::new(),
+            next_beat: now,
+        }
     }
 
     /// Whether one more can be watched.
@@ -69,7 +77,13 @@ impl Lan {
     /// A heartbeat of that node came.
     pub fn on_heartbeat(&mut self, id: NodeId, now: Instant) {
         if self.has_room() || self.neighbours.contains_key(&id) {
-            self.neighbours.insert(id, Neighbour { heard: now, silent: false });
+            self.neighbours.insert(
+                id,
+                Neighbour {
+                    heard: now,
+                    silent: false,
+                },
+            );
         }
     }
 
@@ -82,16 +96,21 @@ impl Lan {
 
     /// Whether its heartbeats have stopped and no other sign has shown yet how it is.
     pub fn is_doubted(&self, id: NodeId) -> bool {
-        self.neighbours.get(&id).is_some_and(|neighbour| neighbour.silent)
+        self.neighbours
+            .get(&id)
+            .is_some_and(|neighbour| neighbour.silent)
     }
 
-    /// Returns what has become due. `is_alive` tells which members are believed alive; no others are doubted.
+    /// Returns what has become due. `is_alive` tells which members are believed alive; no others
+    /// are doubted.
     pub fn on_deadline(&mut self, now: Instant, is_alive: impl Fn(NodeId) -> bool) -> LanDue {
         let mut due = LanDue::default();
         if now >= self.next_beat {
             due.beat = true;
             if now.since(self.next_beat) > LATE {
-                self.neighbours.values_mut().for_each(|neighbour| neighbour.heard = now);
+                self.neighbours
+                    .values_mut()
+                    .for_each(|neighbour| neighbour.heard = now);
                 self.next_beat = now + INTERVAL;
             } else {
                 self.next_beat = self.next_beat + INTERVAL;
@@ -111,13 +130,21 @@ impl Lan {
 
     /// The next time at which [`Self::on_deadline`] has work.
     pub fn deadline(&self) -> Instant {
-        let watched = self.neighbours.values().filter(|neighbour| !neighbour.silent);
-        watched.map(|neighbour| neighbour.heard + HEARTBEAT_TIMEOUT).fold(self.next_beat, Instant::min)
+        let watched = self
+            .neighbours
+            .values()
+            .filter(|neighbour| !neighbour.silent);
+        watched
+            .map(|neighbour| neighbour.heard + HEARTBEAT_TIMEOUT)
+            .fold(self.next_beat, Instant::min)
     }
 
     /// Asserts what must hold at all times.
     pub fn check(&self) {
-        assert!(self.neighbours.len() <= MAX_NEIGHBOURS, "the number of neighbours must not exceed MAX_NEIGHBOURS");
+        assert!(
+            self.neighbours.len() <= MAX_NEIGHBOURS,
+            "the number of neighbours must not exceed MAX_NEIGHBOURS"
+        );
     }
 }
 
@@ -133,11 +160,17 @@ mod tests {
         Instant(millis * 1000)
     }
 
-    /// Plays the ticks of a node that is never late, until `until`; returns when each neighbour was found silent.
+    /// Plays the ticks of a node that is never late, until `until`; returns when each neighbour was
+    /// found silent.
     fn silences(lan: &mut Lan, from: u64, until: u64) -> Vec<(u64, NodeId)> {
         let mut found = Vec::new();
         for millis in (from..=until).step_by(10) {
-            found.extend(lan.on_deadline(at(millis), |_| true).silent.into_iter().map(|id| (millis, id)));
+            found.extend(
+                lan.on_deadline(at(millis), |_| true)
+                    .silent
+                    .into_iter()
+                    .map(|id| (millis, id)),
+            );
         }
         found
     }
@@ -145,7 +178,9 @@ mod tests {
     #[test]
     fn a_heartbeat_is_due_ten_times_a_second() {
         let mut lan = Lan::new(at(5));
-        let beats = (0..1000).filter(|millis| lan.on_deadline(at(*millis), |_| true).beat).count();
+        let beats = (0..1000)
+            .filter(|millis| lan.on_deadline(at(*millis), |_| true).beat)
+            .count();
         assert_eq!(beats, 10);
     }
 
@@ -180,7 +215,10 @@ mod tests {
                 lan.on_heartbeat(id(1), at(start + 1000))
             }
             assert!(!lan.is_doubted(id(1)));
-            assert_eq!(silences(&mut lan, start + 1000, start + 5000).len(), usize::from(sign == 1));
+            assert_eq!(
+                silences(&mut lan, start + 1000, start + 5000).len(),
+                usize::from(sign == 1)
+            );
         }
     }
 
@@ -202,7 +240,10 @@ mod tests {
         let mut lan = Lan::new(at(0));
         lan.on_deadline(at(0), |_| true);
         lan.on_heartbeat(id(1), at(0));
-        assert!(lan.on_deadline(at(60_000), |_| true).silent.is_empty(), "stopped for a minute");
+        assert!(
+            lan.on_deadline(at(60_000), |_| true).silent.is_empty(),
+            "stopped for a minute"
+        );
         assert_eq!(silences(&mut lan, 60_010, 61_000), [(60_480, id(1))]);
     }
 

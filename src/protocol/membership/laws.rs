@@ -7,14 +7,23 @@ use super::suspicion::{CONFIRMATIONS, LONGEST_SUSPICION};
 use super::tests::{SECOND, knowing, member};
 use super::*;
 
-const STATES: [MemberState; 5] = [MemberState::Alive, MemberState::Suspect, MemberState::Dead, MemberState::Left, MemberState::Forgotten];
+const STATES: [MemberState; 5] = [
+    MemberState::Alive,
+    MemberState::Suspect,
+    MemberState::Dead,
+    MemberState::Left,
+    MemberState::Forgotten,
+];
 
-/// A claim about one of the nodes 1 to 6; node 1 is under test. One run has one address, because only its owner gives
-/// it.
+/// A claim about one of the nodes 1 to 6; node 1 is under test. One run has one address, because
+/// only its owner gives it.
 fn claim() -> impl Strategy<Value = Member> {
     (1..7_u8, 1..4_u64, 0..STATES.len()).prop_map(|(n, incarnation, state)| {
         let claim = member(n, incarnation, STATES[state]);
-        Member { address: format!("{}{incarnation}", claim.address), ..claim }
+        Member {
+            address: format!("{}{incarnation}", claim.address),
+            ..claim
+        }
     })
 }
 
@@ -34,7 +43,11 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         proptest::collection::vec(claim(), 1..4).prop_map(Step::Merge),
         (2..7_u8).prop_map(Step::Suspect),
-        (1..7_u8, 1..9_u8, 1..4_u64).prop_map(|(of, by, incarnation)| Step::Doubt { of, by, incarnation }),
+        (1..7_u8, 1..9_u8, 1..4_u64).prop_map(|(of, by, incarnation)| Step::Doubt {
+            of,
+            by,
+            incarnation
+        }),
         (2..7_u8, 1..4_u64).prop_map(|(of, incarnation)| Step::Hear { of, incarnation }),
         Just(Step::Late),
         (2..7_u8).prop_map(Step::Taken),
@@ -52,7 +65,18 @@ fn take(list: &mut Membership, step: Step, now: &mut Instant) -> Vec<NodeId> {
     match step {
         Step::Merge(claims) => drop(list.merge(claims, *now)),
         Step::Suspect(n) => drop(list.suspect(id(n), *now)),
-        Step::Doubt { of, by, incarnation } => drop(list.doubt(Suspicion { id: id(of), incarnation, by: id(by) }, *now)),
+        Step::Doubt {
+            of,
+            by,
+            incarnation,
+        } => drop(list.doubt(
+            Suspicion {
+                id: id(of),
+                incarnation,
+                by: id(by),
+            },
+            *now,
+        )),
         Step::Hear { of, incarnation } => drop(list.on_heard(id(of), incarnation, *now)),
         Step::Late => list.on_late(*now),
         Step::Taken(n) => drop(list.on_address_taken(id(n), *now)),
@@ -61,7 +85,11 @@ fn take(list: &mut Membership, step: Step, now: &mut Instant) -> Vec<NodeId> {
             *now = *now + Duration::from_secs(seconds);
             drop(list.due_suspects(*now));
             list.due_dead(*now, &mut ChaCha8Rng::seed_from_u64(1));
-            return list.on_deadline(*now).into_iter().map(|member| member.id).collect();
+            return list
+                .on_deadline(*now)
+                .into_iter()
+                .map(|member| member.id)
+                .collect();
         }
     }
     vec![]
@@ -70,7 +98,11 @@ fn take(list: &mut Membership, step: Step, now: &mut Instant) -> Vec<NodeId> {
 /// What the fingerprint covers of the others.
 fn covered(list: &Membership) -> Vec<(NodeId, String, u64, MemberState)> {
     let of = |(member, _): (&Member, _)| {
-        let state = if member.state.is_live() { MemberState::Alive } else { member.state };
+        let state = if member.state.is_live() {
+            MemberState::Alive
+        } else {
+            member.state
+        };
         (member.id, member.address.clone(), member.incarnation, state)
     };
     list.others().map(of).collect()

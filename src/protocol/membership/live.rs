@@ -1,12 +1,14 @@
-//! Random peer sampling: keeps the live members in an array, so that picking k of them takes O(k) time.
+//! Random peer sampling: keeps the live members in an array, so that picking k of them takes O(k)
+//! time.
 //!
-//! The list also defines an overlay graph for broadcasts, which is the same on all nodes that know the same members.
-//! With `n` nodes sorted by id, the node at position `i` forwards to `d` successors, at positions `d * i`, `d * i + 1`,
-//! and so on (modulo `n`). For example, with 100 nodes and `d = 4`, node 3 forwards to nodes 12 to 15.
+//! The list also defines an overlay graph for broadcasts, which is the same on all nodes that know
+//! the same members. With `n` nodes sorted by id, the node at position `i` forwards to `d`
+//! successors, at positions `d * i`, `d * i + 1`, and so on (modulo `n`). For example, with 100
+//! nodes and `d = 4`, node 3 forwards to nodes 12 to 15.
 //!
-//! A broadcast reaches all nodes in `ceil(log_d(n))` steps, and each node receives `d` copies (Imase, Itoh, "Design to
-//! Minimize Diameter on Building-Block Network", 1981). If some nodes are down or have different member lists, most
-//! nodes are still reached through another predecessor.
+//! A broadcast reaches all nodes in `ceil(log_d(n))` steps, and each node receives `d` copies
+//! (Imase, Itoh, "Design to Minimize Diameter on Building-Block Network", 1981). If some nodes are
+//! down or have different member lists, most nodes are still reached through another predecessor.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +42,9 @@ impl Live {
 
     /// The last id takes the place of the removed one.
     pub(super) fn remove(&mut self, id: NodeId) {
-        let Some(place) = self.places.remove(&id) else { return };
+        let Some(place) = self.places.remove(&id) else {
+            return;
+        };
         self.ids.swap_remove(place);
         if let Some(moved) = self.ids.get(place) {
             self.places.insert(*moved, place);
@@ -49,8 +53,14 @@ impl Live {
 
     /// Up to `count` different ids in random order, none of `except`.
     ///
-    /// A shuffle (Fisher and Yates) that goes only as far as needed, and remembers what it moved instead of moving it.
-    pub(super) fn draw(&self, count: usize, except: &[NodeId], rng: &mut ChaCha8Rng) -> Vec<NodeId> {
+    /// A shuffle (Fisher and Yates) that goes only as far as needed, and remembers what it moved
+    /// instead of moving it.
+    pub(super) fn draw(
+        &self,
+        count: usize,
+        except: &[NodeId],
+        rng: &mut ChaCha8Rng,
+    ) -> Vec<NodeId> {
         let mut moved: BTreeMap<usize, usize> = BTreeMap::new();
         let mut drawn = Vec::with_capacity(count.min(self.ids.len()));
         for place in 0..self.ids.len() {
@@ -76,12 +86,18 @@ impl Live {
         let mut all: Vec<NodeId> = self.places.keys().copied().collect();
         let place = all.partition_point(|id| *id < me);
         all.insert(place, me);
-        let found: BTreeSet<NodeId> = (0..degree).map(|n| all[(place * degree + n) % all.len()]).collect();
+        let found: BTreeSet<NodeId> = (0..degree)
+            .map(|n| all[(place * degree + n) % all.len()])
+            .collect();
         found.into_iter().filter(|id| *id != me).collect()
     }
 
     pub(super) fn check(&self) {
-        assert_eq!(self.ids.len(), self.places.len(), "every live member must have exactly one index entry");
+        assert_eq!(
+            self.ids.len(),
+            self.places.len(),
+            "every live member must have exactly one index entry"
+        );
     }
 }
 
@@ -102,7 +118,10 @@ mod tests {
     fn draws_are_different_and_none_of_the_excepted() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let live = live(20);
-        let drawn: BTreeSet<NodeId> = live.draw(100, &[node(3), node(99)], &mut rng).into_iter().collect();
+        let drawn: BTreeSet<NodeId> = live
+            .draw(100, &[node(3), node(99)], &mut rng)
+            .into_iter()
+            .collect();
         assert_eq!(drawn, (0..20).filter(|n| *n != 3).map(node).collect());
         assert_eq!(live.draw(4, &[], &mut rng).len(), 4);
     }
@@ -114,9 +133,14 @@ mod tests {
         live.remove(node(0));
         live.check();
         let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
-        (0..10_000).flat_map(|_| live.draw(3, &[], &mut rng)).for_each(|id| *counts.entry(id).or_default() += 1);
+        (0..10_000)
+            .flat_map(|_| live.draw(3, &[], &mut rng))
+            .for_each(|id| *counts.entry(id).or_default() += 1);
         assert_eq!(counts.len(), 10);
-        assert!(counts.values().all(|count| (2700..3300).contains(count)), "{counts:?}");
+        assert!(
+            counts.values().all(|count| (2700..3300).contains(count)),
+            "{counts:?}"
+        );
     }
 
     #[test]
@@ -131,15 +155,23 @@ mod tests {
                     (*me, live)
                 })
                 .collect();
-            let most = (0..).find(|steps| 4_usize.pow(*steps) >= usize::from(count)).unwrap();
+            let most = (0..)
+                .find(|steps| 4_usize.pow(*steps) >= usize::from(count))
+                .unwrap();
             for first in &all {
                 let mut reached = BTreeSet::from([*first]);
                 for _ in 0..most {
-                    reached.extend(reached.clone().iter().flat_map(|node| views[node].successors(*node, 4)));
+                    reached.extend(
+                        reached
+                            .clone()
+                            .iter()
+                            .flat_map(|node| views[node].successors(*node, 4)),
+                    );
                 }
                 assert_eq!(reached.len(), all.len(), "among {count} from {first}");
             }
-            assert!(all.iter().all(|me| views[me].successors(*me, 4).len() <= 4 && !views[me].successors(*me, 4).contains(me)));
+            assert!(all.iter().all(|me| views[me].successors(*me, 4).len() <= 4
+                && !views[me].successors(*me, 4).contains(me)));
         }
     }
 
@@ -147,7 +179,11 @@ mod tests {
     fn who_comes_or_goes_changes_the_successors() {
         let mut live = live(3);
         live.remove(node(0));
-        let all = |live: &Live| live.successors(node(0), 4).into_iter().collect::<BTreeSet<_>>();
+        let all = |live: &Live| {
+            live.successors(node(0), 4)
+                .into_iter()
+                .collect::<BTreeSet<_>>()
+        };
         assert_eq!(all(&live), BTreeSet::from([node(1), node(2)]));
         live.remove(node(1));
         assert_eq!(all(&live), BTreeSet::from([node(2)]));

@@ -10,8 +10,9 @@ use crate::log::replica::Network;
 use crate::model::ids::NodeId;
 use crate::model::member::MemberState;
 
-/// A voter of a closed network that is no member loses its vote after this time. Either it was admitted only by a
-/// secret that has been replaced, or its claim is on its way, which takes less time.
+/// A voter of a closed network that is no member loses its vote after this time. Either it was
+/// admitted only by a secret that has been replaced, or its claim is on its way, which takes less
+/// time.
 const STRANGER_GRACE: Duration = Duration::from_secs(5);
 
 impl Network for Membership {
@@ -23,9 +24,17 @@ impl Network for Membership {
         if self.vacating.contains(&node) {
             return Some(Duration::ZERO);
         }
-        let Some(member) = self.member(node) else { return self.me.proof.is_some().then_some(STRANGER_GRACE) };
+        let Some(member) = self.member(node) else {
+            return self.me.proof.is_some().then_some(STRANGER_GRACE);
+        };
         // One that was expelled cannot come back, and one that was replaced will not.
-        let grace = || if member.is_expelled() || self.is_replaced(member) { Duration::ZERO } else { VOTER_GRACE };
+        let grace = || {
+            if member.is_expelled() || self.is_replaced(member) {
+                Duration::ZERO
+            } else {
+                VOTER_GRACE
+            }
+        };
         (member.state == MemberState::Forgotten).then(grace)
     }
 

@@ -1,15 +1,18 @@
 //! Finds out within seconds that a member for which a client waits has stopped answering this node.
 //!
-//! The failure detector is too slow for a client: it speaks for the whole network, and a node that loses all its peers
-//! lengthens its timeouts. So a wait *watches* its members. This node pings a watched member until it hears from it,
-//! and calls it **unresponsive** when [`MISSES`] pings in a row have failed or were late. No client waits for an
-//! unresponsive member. Other nodes are not told, and the member's state does not change.
+//! The failure detector is too slow for a client: it speaks for the whole network, and a node that
+//! loses all its peers lengthens its timeouts. So a wait *watches* its members. This node pings a
+//! watched member until it hears from it, and calls it **unresponsive** when [`MISSES`] pings in a
+//! row have failed or were late. No client waits for an unresponsive member. Other nodes are not
+//! told, and the member's state does not change.
 //!
-//! 1. Any message from a member ends its watch. So a member with a slow disk or a long transfer is not unresponsive,
-//!    and neither is a distant one, whose late answers count too.
-//! 2. Pings are counted, and not seconds. If this node itself stalls, that costs a member one ping at most.
+//! 1. Any message from a member ends its watch. So a member with a slow disk or a long transfer is
+//!    not unresponsive, and neither is a distant one, whose late answers count too.
+//! 2. Pings are counted, and not seconds. If this node itself stalls, that costs a member one ping
+//!    at most.
 //! 3. An unresponsive member is pinged until it is heard, starts again, or is no longer live.
-//! 4. A member that is heard within [`FIRST_PAUSE`] is not pinged, so a write normally causes no further call.
+//! 4. A member that is heard within [`FIRST_PAUSE`] is not pinged, so a write normally causes no
+//!    further call.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +22,8 @@ use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 use crate::schedule::Schedule;
 
-/// How many pings in a row a member must miss. Together they take as long as a probe of the failure detector.
+/// How many pings in a row a member must miss. Together they take as long as a probe of the failure
+/// detector.
 const MISSES: u32 = 5;
 /// The time from the start of a watch to its first ping. A guess: most round trips are shorter.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
@@ -27,9 +31,11 @@ const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause after a ping that has failed sooner, as it does at a closed port.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The time between two pings of an unresponsive member. It grows with every [`MAX_WATCHED`] watched members.
+/// The time between two pings of an unresponsive member. It grows with every [`MAX_WATCHED`]
+/// watched members.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Most members that one wait watches at a time. A ping that gets no answer occupies a connection for seconds.
+/// Most members that one wait watches at a time. A ping that gets no answer occupies a connection
+/// for seconds.
 pub(crate) const MAX_WATCHED: usize = 32;
 
 /// A ping to send.
@@ -72,16 +78,24 @@ impl Pings {
     /// The next ping whose time has come. The one before it counts as missed.
     pub(crate) fn due(&mut self, now: Instant) -> Option<Ping> {
         let to = self.next.pop_due(now)?;
-        let missed = self.latest.get(&to).map_or(0, |before| before.missed.saturating_add(1));
+        let missed = self
+            .latest
+            .get(&to)
+            .map_or(0, |before| before.missed.saturating_add(1));
         let ping = Ping { to, missed };
         self.latest.insert(to, ping);
         let batches = u32::try_from(1 + self.next.len() / MAX_WATCHED).unwrap_or(u32::MAX);
-        let pause = if missed < MISSES { PING_TIMEOUT } else { RECHECK_INTERVAL * batches };
+        let pause = if missed < MISSES {
+            PING_TIMEOUT
+        } else {
+            RECHECK_INTERVAL * batches
+        };
         self.next.set(to, now + pause);
         Some(ping)
     }
 
-    /// A ping has failed. Unless it counts as missed already, there is no need to wait for its timeout.
+    /// A ping has failed. Unless it counts as missed already, there is no need to wait for its
+    /// timeout.
     pub(crate) fn on_failed(&mut self, ping: Ping, now: Instant) {
         if self.latest.get(&ping.to) == Some(&ping) && ping.missed < MISSES {
             self.next.set(ping.to, now + RETRY_PAUSE);
@@ -89,7 +103,9 @@ impl Pings {
     }
 
     fn is_unresponsive(&self, id: NodeId) -> bool {
-        self.latest.get(&id).is_some_and(|ping| ping.missed >= MISSES)
+        self.latest
+            .get(&id)
+            .is_some_and(|ping| ping.missed >= MISSES)
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
@@ -101,7 +117,11 @@ impl Membership {
     /// A client waits for this member. It is pinged at once if the latest call to it has failed.
     pub(crate) fn watch(&mut self, id: NodeId, now: Instant) {
         if self.is_live(id) {
-            let first_ping = if self.is_silent(id) { now } else { now + FIRST_PAUSE };
+            let first_ping = if self.is_silent(id) {
+                now
+            } else {
+                now + FIRST_PAUSE
+            };
             self.pings.watch(id, first_ping);
         }
     }
@@ -113,7 +133,10 @@ impl Membership {
 
     /// Whether a message of that member has come within this time before `now`.
     pub(crate) fn was_heard_within(&self, id: NodeId, time: Duration, now: Instant) -> bool {
-        self.peers.get(&id).and_then(|peer| peer.last_heard).is_some_and(|heard| now.since(heard) < time)
+        self.peers
+            .get(&id)
+            .and_then(|peer| peer.last_heard)
+            .is_some_and(|heard| now.since(heard) < time)
     }
 }
 
@@ -131,7 +154,8 @@ mod tests {
         (list, other.id)
     }
 
-    /// Sends pings until the member is unresponsive, and returns that time. `is_refused`: each ping fails at once.
+    /// Sends pings until the member is unresponsive, and returns that time. `is_refused`: each ping
+    /// fails at once.
     fn ping_in_vain(list: &mut Membership, is_refused: bool) -> Instant {
         loop {
             let now = list.pings.deadline().expect("a member is watched");

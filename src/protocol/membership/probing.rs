@@ -1,13 +1,16 @@
 //! The probes of the SWIM failure detector (section 3.1 of the paper).
 //!
-//! The gossip exchange that a node starts every second serves as the direct probe. If the member does not answer in
-//! time, this node asks other members (helpers) to probe it, so that one lossy path cannot make the member suspect.
-//! This node also calls the member again. Until the probe succeeds or fails, new helpers are asked every `ROUND`, in up
-//! to [`ROUNDS`] rounds. Each round makes a false positive from message loss much less likely.
+//! The gossip exchange that a node starts every second serves as the direct probe. If the member
+//! does not answer in time, this node asks other members (helpers) to probe it, so that one lossy
+//! path cannot make the member suspect. This node also calls the member again. Until the probe
+//! succeeds or fails, new helpers are asked every `ROUND`, in up to [`ROUNDS`] rounds. Each round
+//! makes a false positive from message loss much less likely.
 //!
 //! 1. At most one probe of a member runs at a time, however many calls to it are in flight.
-//! 2. A probe succeeds on any message from the member, or when one helper reports that the member answers.
-//! 3. A probe fails only when it times out, or when this node and every helper have failed to reach the member.
+//! 2. A probe succeeds on any message from the member, or when one helper reports that the member
+//!    answers.
+//! 3. A probe fails only when it times out, or when this node and every helper have failed to reach
+//!    the member.
 //! 4. One probe uses at most [`ROUNDS`] times [`HELPERS`] helpers.
 
 use std::collections::BTreeMap;
@@ -19,8 +22,8 @@ use crate::schedule::Schedule;
 
 /// How long a direct probe waits for its answer.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long one round of asking others lasts: a question and its answer between nodes that are 100 ms apart, and some
-/// more.
+/// How long one round of asking others lasts: a question and its answer between nodes that are 100
+/// ms apart, and some more.
 pub const ROUND: Duration = Duration::from_millis(500);
 /// How many rounds there are. At the end of the last one the probe has failed.
 pub const ROUNDS: u32 = 3;
@@ -47,7 +50,8 @@ enum Stage {
 pub(crate) enum Due {
     /// Other nodes must be asked: report with [`Probes::on_asked`].
     Ask(NodeId),
-    /// No node reaches it. `alone`: none of the other nodes asked answered either, which may be this node's own fault.
+    /// No node reaches it. `alone`: none of the other nodes asked answered either, which may be
+    /// this node's own fault.
     Missed { id: NodeId, alone: bool },
 }
 
@@ -73,9 +77,10 @@ impl Probes {
         self.stages.contains_key(&id)
     }
 
-    /// A call failed. Returns whether to ask others at once. If the call failed soon, the address refused it, and more
-    /// timeout would not help. If it failed late, the deadline of the probe decides. Without a probe under way, the
-    /// failed call counts as one, and others are asked at once.
+    /// A call failed. Returns whether to ask others at once. If the call failed soon, the address
+    /// refused it, and more timeout would not help. If it failed late, the deadline of the probe
+    /// decides. Without a probe under way, the failed call counts as one, and others are asked at
+    /// once.
     pub(crate) fn on_failed(&mut self, id: NodeId, now: Instant) -> bool {
         match self.stages.get(&id) {
             None => {
@@ -93,21 +98,33 @@ impl Probes {
             Some(Stage::Indirect { round, open, alone }) => (*round, *open, *alone),
             Some(Stage::Direct { .. }) | None => (0, 0, helpers > 0),
         };
-        self.stages.insert(id, Stage::Indirect { round: round + 1, open: open + helpers + 1, alone });
+        self.stages.insert(
+            id,
+            Stage::Indirect {
+                round: round + 1,
+                open: open + helpers + 1,
+                alone,
+            },
+        );
         self.deadlines.set(id, now + ROUND * multiplier);
     }
 
-    /// One of the nodes asked does not reach the member: a helper that said so, a helper that gave no answer, or this
-    /// node.
+    /// One of the nodes asked does not reach the member: a helper that said so, a helper that gave
+    /// no answer, or this node.
     pub(crate) fn on_unreached(&mut self, id: NodeId, said: bool) -> Option<Due> {
-        let Some(Stage::Indirect { open, alone, .. }) = self.stages.get_mut(&id) else { return None };
+        let Some(Stage::Indirect { open, alone, .. }) = self.stages.get_mut(&id) else {
+            return None;
+        };
         *open = open.saturating_sub(1);
         *alone &= !said;
         let (open, alone) = (*open, *alone);
-        (open == 0).then(|| self.end(id)).map(|_| Due::Missed { id, alone })
+        (open == 0)
+            .then(|| self.end(id))
+            .map(|_| Due::Missed { id, alone })
     }
 
-    /// Ends a probe, because the member lives or does not matter any more. Returns whether one was under way.
+    /// Ends a probe, because the member lives or does not matter any more. Returns whether one was
+    /// under way.
     pub(crate) fn end(&mut self, id: NodeId) -> bool {
         self.deadlines.remove(id);
         self.stages.remove(&id).is_some()
@@ -117,7 +134,11 @@ impl Probes {
     pub(crate) fn due(&mut self, now: Instant) -> Option<Due> {
         let id = self.deadlines.pop_due(now)?;
         match self.stages.get(&id).copied() {
-            Some(Stage::Indirect { round: ROUNDS.., alone, .. }) => {
+            Some(Stage::Indirect {
+                round: ROUNDS..,
+                alone,
+                ..
+            }) => {
                 self.stages.remove(&id);
                 Some(Due::Missed { id, alone })
             }
@@ -130,7 +151,11 @@ impl Probes {
     }
 
     pub(crate) fn check(&self) {
-        assert_eq!(self.stages.len(), self.deadlines.len(), "every probe must have a deadline");
+        assert_eq!(
+            self.stages.len(),
+            self.deadlines.len(),
+            "every probe must have a deadline"
+        );
     }
 }
 
@@ -145,19 +170,34 @@ mod tests {
     fn silence_asks_others_and_their_silence_ends_it() {
         let mut probes = Probes::default();
         assert!(probes.begin(node(1), 1, Instant(0)));
-        assert!(!probes.begin(node(1), 1, Instant(500 * MS)), "one probe at a time");
+        assert!(
+            !probes.begin(node(1), 1, Instant(500 * MS)),
+            "one probe at a time"
+        );
         assert_eq!(probes.due(Instant(999 * MS)), None);
         assert_eq!(probes.due(Instant(1000 * MS)), Some(Due::Ask(node(1))));
         for asked in [1000, 1500, 2000] {
             probes.on_asked(node(1), 3, 1, Instant(asked * MS));
             probes.check();
-            assert!(!probes.on_failed(node(1), Instant(asked * MS)), "they are asked already");
+            assert!(
+                !probes.on_failed(node(1), Instant(asked * MS)),
+                "they are asked already"
+            );
             assert_eq!(probes.due(Instant((asked + 499) * MS)), None);
             if asked < 2000 {
-                assert_eq!(probes.due(Instant((asked + 500) * MS)), Some(Due::Ask(node(1))));
+                assert_eq!(
+                    probes.due(Instant((asked + 500) * MS)),
+                    Some(Due::Ask(node(1)))
+                );
             }
         }
-        assert_eq!(probes.due(Instant(2500 * MS)), Some(Due::Missed { id: node(1), alone: true }));
+        assert_eq!(
+            probes.due(Instant(2500 * MS)),
+            Some(Due::Missed {
+                id: node(1),
+                alone: true
+            })
+        );
         assert!(!probes.end(node(1)));
     }
 
@@ -167,8 +207,14 @@ mod tests {
         probes.begin(node(1), 8, Instant(0));
         assert!(probes.on_failed(node(1), Instant(20 * MS)));
         probes.begin(node(2), 8, Instant(0));
-        assert!(!probes.on_failed(node(2), Instant(3000 * MS)), "under strain even that is waited out");
-        assert!(probes.on_failed(node(3), Instant(0)), "a failed call is a failed probe");
+        assert!(
+            !probes.on_failed(node(2), Instant(3000 * MS)),
+            "under strain even that is waited out"
+        );
+        assert!(
+            probes.on_failed(node(3), Instant(0)),
+            "a failed call is a failed probe"
+        );
     }
 
     #[test]
@@ -178,7 +224,13 @@ mod tests {
         probes.on_asked(node(1), 2, 1, Instant(0));
         assert_eq!(probes.on_unreached(node(1), false), None);
         assert_eq!(probes.on_unreached(node(1), true), None);
-        assert_eq!(probes.on_unreached(node(1), false), Some(Due::Missed { id: node(1), alone: false }));
+        assert_eq!(
+            probes.on_unreached(node(1), false),
+            Some(Due::Missed {
+                id: node(1),
+                alone: false
+            })
+        );
         assert_eq!(probes.deadline(), None);
     }
 
@@ -190,8 +242,20 @@ mod tests {
         assert_eq!(probes.on_unreached(node(1), true), None);
         assert_eq!(probes.due(Instant(500 * MS)), Some(Due::Ask(node(1))));
         probes.on_asked(node(1), 1, 1, Instant(500 * MS));
-        assert_eq!((probes.on_unreached(node(1), false), probes.on_unreached(node(1), false)), (None, None));
-        assert_eq!(probes.on_unreached(node(1), false), Some(Due::Missed { id: node(1), alone: false }));
+        assert_eq!(
+            (
+                probes.on_unreached(node(1), false),
+                probes.on_unreached(node(1), false)
+            ),
+            (None, None)
+        );
+        assert_eq!(
+            probes.on_unreached(node(1), false),
+            Some(Due::Missed {
+                id: node(1),
+                alone: false
+            })
+        );
     }
 
     #[test]
@@ -200,7 +264,11 @@ mod tests {
         probes.begin(node(1), 1, Instant(0));
         assert!(probes.end(node(1)));
         assert_eq!(probes.due(Instant(u64::MAX)), None);
-        assert_eq!(probes.on_unreached(node(1), true), None, "what comes later changes nothing");
+        assert_eq!(
+            probes.on_unreached(node(1), true),
+            None,
+            "what comes later changes nothing"
+        );
     }
 
     #[test]
@@ -208,6 +276,12 @@ mod tests {
         let mut probes = Probes::default();
         probes.on_failed(node(1), Instant(0));
         probes.on_asked(node(1), 0, 1, Instant(0));
-        assert_eq!(probes.on_unreached(node(1), false), Some(Due::Missed { id: node(1), alone: false }));
+        assert_eq!(
+            probes.on_unreached(node(1), false),
+            Some(Due::Missed {
+                id: node(1),
+                alone: false
+            })
+        );
     }
 }

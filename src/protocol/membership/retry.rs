@@ -1,4 +1,5 @@
-//! Exponential backoff with jitter for calls to a node that does not answer. The node is retried forever.
+//! Exponential backoff with jitter for calls to a node that does not answer. The node is retried
+//! forever.
 
 use std::time::Duration;
 
@@ -21,10 +22,14 @@ pub(super) struct Retry {
 
 impl Retry {
     pub(super) fn starting(at: Instant) -> Self {
-        Self { at, pause: INITIAL_BACKOFF }
+        Self {
+            at,
+            pause: INITIAL_BACKOFF,
+        }
     }
 
-    /// Shortens the pause by up to a fifth, so that nodes that fell silent together are not tried in step for ever.
+    /// Shortens the pause by up to a fifth, so that nodes that fell silent together are not tried
+    /// in step for ever.
     pub(super) fn back_off(&mut self, now: Instant, rng: &mut ChaCha8Rng) {
         self.at = now + self.pause * rng.random_range(800..=1000_u32) / 1000;
         self.pause = (self.pause * 2).min(MAX_BACKOFF);

@@ -1,14 +1,17 @@
-//! The failure detector's suspicion timeout. A suspected member is declared dead unless it refutes the suspicion within
-//! this time. The timeout shrinks with each further node that suspects the member too (a confirmation).
+//! The failure detector's suspicion timeout. A suspected member is declared dead unless it refutes
+//! the suspicion within this time. The timeout shrinks with each further node that suspects the
+//! member too (a confirmation).
 //!
-//! The formula is from Dadgar, Phillips, Currey, "Lifeguard: Local Health Awareness for More Accurate Failure
-//! Detection" (arXiv 1707.00788, section IV-B). C is the number of confirmations received, and K the number expected:
+//! The formula is from Dadgar, Phillips, Currey, "Lifeguard: Local Health Awareness for More
+//! Accurate Failure Detection" (arXiv 1707.00788, section IV-B). C is the number of confirmations
+//! received, and K the number expected:
 //!
 //! ```text
 //! SuspicionTimeout = max(Min, Max - (Max - Min) * log(C + 1) / log(K + 1))
 //! ```
 //!
-//! Min is `SHORTEST_SUSPICION` (5 s), Max is `LONGEST_SUSPICION` (12 s), and K is at most `CONFIRMATIONS` (3).
+//! Min is `SHORTEST_SUSPICION` (5 s), Max is `LONGEST_SUSPICION` (12 s), and K is at most
+//! `CONFIRMATIONS` (3).
 //!
 //! 1. Each node's suspicion counts only once, however often it is received.
 //! 2. If no other node could confirm, as in a network of two, the minimum timeout applies.
@@ -26,10 +29,14 @@ pub const LONGEST_SUSPICION: Duration = Duration::from_secs(12);
 /// K: how many confirmations are looked for at most.
 pub const CONFIRMATIONS: usize = 3;
 
-/// log(C + 1) / log(K + 1) in thousandths, by K and C. A table, because a logarithm may differ between platforms in its
-/// last bits.
-const SHRINKAGE: [[u32; CONFIRMATIONS + 1]; CONFIRMATIONS + 1] =
-    [[1000, 1000, 1000, 1000], [0, 1000, 1000, 1000], [0, 631, 1000, 1000], [0, 500, 792, 1000]];
+/// log(C + 1) / log(K + 1) in thousandths, by K and C. A table, because a logarithm may differ
+/// between platforms in its last bits.
+const SHRINKAGE: [[u32; CONFIRMATIONS + 1]; CONFIRMATIONS + 1] = [
+    [1000, 1000, 1000, 1000],
+    [0, 1000, 1000, 1000],
+    [0, 631, 1000, 1000],
+    [0, 500, 792, 1000],
+];
 
 /// A suspicion held about a member.
 #[derive(Debug, Clone)]
@@ -46,10 +53,16 @@ pub(super) struct Suspected {
 impl Suspected {
     /// Raised by `by`, in a network with so many live members, this node and the suspect included.
     pub(super) fn new(by: NodeId, live: usize, multiplier: u32, now: Instant) -> Self {
-        Self { since: now, by: BTreeSet::from([by]), wanted: live.saturating_sub(2).min(CONFIRMATIONS), multiplier }
+        Self {
+            since: now,
+            by: BTreeSet::from([by]),
+            wanted: live.saturating_sub(2).min(CONFIRMATIONS),
+            multiplier,
+        }
     }
 
-    /// Another node suspects the member too; returns whether that is a new confirmation that counts.
+    /// Another node suspects the member too; returns whether that is a new confirmation that
+    /// counts.
     pub(super) fn confirm(&mut self, by: NodeId) -> bool {
         self.by.len() <= CONFIRMATIONS && self.by.insert(by)
     }
@@ -62,7 +75,11 @@ impl Suspected {
     /// When the suspect is declared dead.
     pub(super) fn ends(&self) -> Instant {
         let counted = self.by.len().saturating_sub(1).min(CONFIRMATIONS);
-        let shrinkage = SHRINKAGE.get(self.wanted).and_then(|row| row.get(counted)).copied().unwrap_or(0);
+        let shrinkage = SHRINKAGE
+            .get(self.wanted)
+            .and_then(|row| row.get(counted))
+            .copied()
+            .unwrap_or(0);
         let span = LONGEST_SUSPICION - (LONGEST_SUSPICION - SHORTEST_SUSPICION) * shrinkage / 1000;
         self.since + span * self.multiplier
     }
@@ -89,11 +106,16 @@ mod tests {
 
     #[test]
     fn the_time_shrinks_with_the_logarithm_of_confirmations() {
-        assert_eq!([0, 1, 2, 3, 4].map(|n| ends(1000, n) / SECOND), [12, 8, 6, 5, 5]);
+        assert_eq!(
+            [0, 1, 2, 3, 4].map(|n| ends(1000, n) / SECOND),
+            [12, 8, 6, 5, 5]
+        );
         let log = |n: usize| f64::from(u32::try_from(n + 1).unwrap()).ln();
         for (wanted, row) in SHRINKAGE.iter().enumerate().skip(1) {
             for (counted, shrinkage) in row.iter().enumerate().take(wanted + 1) {
-                assert!((f64::from(*shrinkage) / 1000.0 - log(counted) / log(wanted)).abs() < 0.001);
+                assert!(
+                    (f64::from(*shrinkage) / 1000.0 - log(counted) / log(wanted)).abs() < 0.001
+                );
             }
         }
     }
@@ -113,6 +135,9 @@ mod tests {
 
     #[test]
     fn the_local_health_multiplier_extends_the_timeout() {
-        assert_eq!(Suspected::new(node(0), 1000, 8, Instant(0)).ends().0, 96 * SECOND);
+        assert_eq!(
+            Suspected::new(node(0), 1000, 8, Instant(0)).ends().0,
+            96 * SECOND
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! The trust model: defines which information a node accepts from a peer without a signature.
 //!
-//! In a closed network, every node belongs to an owner. The founder is the owner who created the network, and all other
-//! owners are guests. The founder decides whether a guest's nodes may vote in the consensus on the log.
+//! In a closed network, every node belongs to an owner. The founder is the owner who created the
+//! network, and all other owners are guests. The founder decides whether a guest's nodes may vote
+//! in the consensus on the log.
 //!
 //! | the peer belongs to | accepted without a signature |
 //! |---|---|
@@ -25,7 +26,9 @@ impl Membership {
         if self.me.proof.is_none() {
             return Some(OwnerId::FOUNDER);
         }
-        self.member(id).filter(|member| !member.is_expelled()).map(Member::owner)
+        self.member(id)
+            .filter(|member| !member.is_expelled())
+            .map(Member::owner)
     }
 
     /// Whether that node is a member that has the same owner as this one.
@@ -35,7 +38,8 @@ impl Membership {
 
     /// Whether that member was admitted only by the network's old key, which is being replaced.
     pub fn is_outdated(&self, id: NodeId) -> bool {
-        self.member(id).is_some_and(|member| member.authority() != self.me.authority())
+        self.member(id)
+            .is_some_and(|member| member.authority() != self.me.authority())
     }
 
     /// Whether this node may tell that one the secrets of its owner, and take them from it.
@@ -43,14 +47,17 @@ impl Membership {
         self.me.proof.is_some() && self.is_own(id) && !self.is_outdated(id)
     }
 
-    /// Whether that claim admits an outdated member again. It then replaces whatever was said under the old key.
+    /// Whether that claim admits an outdated member again. It then replaces whatever was said under
+    /// the old key.
     pub(crate) fn readmits(&self, claim: &Member) -> bool {
         self.is_outdated(claim.id) && claim.authority() == self.me.authority()
     }
 
-    /// Whether a live member, which may be this node, has the place of that one. This passes over all members.
+    /// Whether a live member, which may be this node, has the place of that one. This passes over
+    /// all members.
     pub fn is_replaced(&self, member: &Member) -> bool {
-        self.nodes_of(member.owner()).any(|other| other.state.is_live() && other.has_place_of(member))
+        self.nodes_of(member.owner())
+            .any(|other| other.state.is_live() && other.has_place_of(member))
     }
 
     /// Whether this node takes from that one what it cannot check.
@@ -60,18 +67,29 @@ impl Membership {
 
     /// Whether this node believes what that one says of the nodes of `owner`.
     pub(crate) fn speaks_for(&self, id: NodeId, owner: OwnerId) -> bool {
-        self.owner_of(id).is_some_and(|of| [OwnerId::FOUNDER, self.me.owner(), owner].contains(&of))
+        self.owner_of(id)
+            .is_some_and(|of| [OwnerId::FOUNDER, self.me.owner(), owner].contains(&of))
     }
 
     /// Whether this node believes what that one says of the log.
     pub(crate) fn speaks_for_log(&self, id: NodeId) -> bool {
-        self.trusts(id) || self.member(id).is_some_and(|member| member.may_vote() && !member.is_expelled())
+        self.trusts(id)
+            || self
+                .member(id)
+                .is_some_and(|member| member.may_vote() && !member.is_expelled())
     }
 
-    /// The name under which a node takes places and gives acks. A trusted node has its own. All nodes of another
-    /// owner share one, which is no node's id, so that more nodes buy a guest nothing.
+    /// The name under which a node takes places and gives acks. A trusted node has its own. All
+    /// nodes of another owner share one, which is no node's id, so that more nodes buy a guest
+    /// nothing.
     pub(crate) fn account(&self, id: NodeId) -> NodeId {
-        if self.trusts(id) { id } else { self.member(id).map_or(id, |member| NodeId(Uuid::from_u128(member.owner().0.into()))) }
+        if self.trusts(id) {
+            id
+        } else {
+            self.member(id).map_or(id, |member| {
+                NodeId(Uuid::from_u128(member.owner().0.into()))
+            })
+        }
     }
 
     /// The member that calls with that key, or once did. A key is named by the id made from it.
@@ -81,11 +99,16 @@ impl Membership {
 
     /// All members of an owner, the expelled and this node included. This passes over all members.
     pub(crate) fn nodes_of(&self, owner: OwnerId) -> impl Iterator<Item = &Member> {
-        self.others().map(|(member, _)| member).chain([&self.me]).filter(move |member| member.owner() == owner)
+        self.others()
+            .map(|(member, _)| member)
+            .chain([&self.me])
+            .filter(move |member| member.owner() == owner)
     }
 
     /// The proofs of [`Self::nodes_of`].
     pub(crate) fn proofs_of(&self, owner: OwnerId) -> Vec<&Proof> {
-        self.nodes_of(owner).filter_map(|member| member.proof.as_deref()).collect()
+        self.nodes_of(owner)
+            .filter_map(|member| member.proof.as_deref())
+            .collect()
     }
 }

@@ -1,8 +1,8 @@
 //! Remembers the other logs that a node has met, so that an operator can see and adopt them.
 //!
-//! Most meetings end within moments, because one side yields. A node cannot tell that from the other log's head:
-//! the other node may have left this log before, or may never learn enough to leave its own. So a log is
-//! reported if it lasts, whatever the reason.
+//! Most meetings end within moments, because one side yields. A node cannot tell that from the
+//! other log's head: the other node may have left this log before, or may never learn enough to
+//! leave its own. So a log is reported if it lasts, whatever the reason.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,16 +32,22 @@ struct Met {
 pub(super) struct OtherLogs(BTreeMap<Uuid, Met>);
 
 impl OtherLogs {
-    /// This node has met a node of that log. `is_urgent` says that requests fail because of another log.
-    /// Returns whether the log is reported from now on.
+    /// This node has met a node of that log. `is_urgent` says that requests fail because of another
+    /// log. Returns whether the log is reported from now on.
     pub(super) fn on_met(&mut self, founding: Founding, is_urgent: bool, now: Instant) -> bool {
         self.0.retain(|_, met| now.since(met.last) < RECENT);
         if self.0.len() >= MAX_LOGS && !self.0.contains_key(&founding.id) {
             return false;
         }
-        let met = self.0.entry(founding.id).or_insert(Met { founding, first: now, last: now, is_reported: false });
+        let met = self.0.entry(founding.id).or_insert(Met {
+            founding,
+            first: now,
+            last: now,
+            is_reported: false,
+        });
         met.last = now;
-        (is_urgent || now.since(met.first) >= LASTING) && !std::mem::replace(&mut met.is_reported, true)
+        (is_urgent || now.since(met.first) >= LASTING)
+            && !std::mem::replace(&mut met.is_reported, true)
     }
 
     pub(super) fn find(&self, id: Uuid) -> Option<Founding> {
@@ -54,7 +60,11 @@ impl OtherLogs {
 
     /// The logs that an operator should know of.
     pub(super) fn reported(&self, now: Instant) -> Vec<Founding> {
-        self.0.values().filter(|met| met.is_reported && now.since(met.last) < RECENT).map(|met| met.founding).collect()
+        self.0
+            .values()
+            .filter(|met| met.is_reported && now.since(met.last) < RECENT)
+            .map(|met| met.founding)
+            .collect()
     }
 }
 
@@ -64,15 +74,27 @@ mod tests {
     use crate::model::fixture::node;
 
     fn log(id: usize) -> Founding {
-        Founding { id: Uuid::from_u128(id as u128), founder: node(1), others: [None; 2], descent: None, began_empty: true }
+        Founding {
+            id: Uuid::from_u128(id as u128),
+            founder: node(1),
+            others: [None; 2],
+            descent: None,
+            began_empty: true,
+        }
     }
 
     #[test]
     fn a_log_can_be_adopted_at_once_and_is_reported_once_if_it_lasts() {
         let (mut others, start) = (OtherLogs::default(), Instant(0));
         assert!(!others.on_met(log(1), false, start));
-        assert_eq!((others.find(log(1).id), others.reported(start + LASTING)), (Some(log(1)), vec![]));
-        assert_eq!([0, 1].map(|_| others.on_met(log(1), false, start + LASTING)), [true, false]);
+        assert_eq!(
+            (others.find(log(1).id), others.reported(start + LASTING)),
+            (Some(log(1)), vec![])
+        );
+        assert_eq!(
+            [0, 1].map(|_| others.on_met(log(1), false, start + LASTING)),
+            [true, false]
+        );
         assert_eq!(others.reported(start + LASTING), [log(1)]);
         assert_eq!(others.reported(start + LASTING + RECENT), []);
     }

@@ -1,11 +1,13 @@
-//! Remembers the changes of access that this node has heard of, but has had no room to store (proposal 0019).
+//! Remembers the changes of access that this node has heard of, but has had no room to store
+//! (proposal 0019).
 //!
 //! The service grants strangers nothing on the strength of a record that is listed here.
 //!
-//! 1. A change counts unless it is known to take no access away. So a new setting of buckets counts by default.
+//! 1. A change counts unless it is known to take no access away. So a new setting of buckets counts
+//!    by default.
 //! 2. A record is listed until the store has the change, or until a later change has undone it.
-//! 3. If the node cannot know what it has missed, all records count: after a start with a full disk until the first
-//!    reconciliation, when it has missed too much, and while its store has failed.
+//! 3. If the node cannot know what it has missed, all records count: after a start with a full disk
+//!    until the first reconciliation, when it has missed too much, and while its store has failed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,7 +52,12 @@ impl MissedRestrictions {
     /// Whether a listed record has all versions that were missed; `None` if it is not listed.
     fn is_covered_by(&self, blob: BlobId, record: &Record) -> Option<bool> {
         let missed = self.records.get(&blob)?;
-        Some(record.join().causal_cmp(missed).is_some_and(|order| order.is_ge()))
+        Some(
+            record
+                .join()
+                .causal_cmp(missed)
+                .is_some_and(|order| order.is_ge()),
+        )
     }
 }
 
@@ -60,18 +67,31 @@ impl<S: Store> Node<S> {
         let is_uninformed = self.has_started_full && self.awaits_trusted_member();
         let cannot_learn = self.stopped.is_some() && self.has_other_members();
         let is_incomplete = self.missed.is_incomplete || is_uninformed || cannot_learn;
-        MissedRestrictions { records: Arc::clone(&self.missed.records), is_incomplete }
+        MissedRestrictions {
+            records: Arc::clone(&self.missed.records),
+            is_incomplete,
+        }
     }
 
     /// There is no room to merge a peer's genuine `versions` into the `stored` record.
-    pub(super) fn on_unstored(&mut self, blob: BlobId, stored: &Record, versions: &Record) -> Result<(), StoreError> {
+    pub(super) fn on_unstored(
+        &mut self,
+        blob: BlobId,
+        stored: &Record,
+        versions: &Record,
+    ) -> Result<(), StoreError> {
         let mut latest = stored.clone();
         if !latest.merge(versions) {
             return Ok(());
         }
-        let is_own = blob.owner().is_none_or(|owner| owner == self.membership.me().owner());
+        let is_own = blob
+            .owner()
+            .is_none_or(|owner| owner == self.membership.me().owner());
         let listed = self.missed.records.len();
-        match (self.missed.is_covered_by(blob, &latest), self.may_restrict(blob, stored, &latest)?) {
+        match (
+            self.missed.is_covered_by(blob, &latest),
+            self.may_restrict(blob, stored, &latest)?,
+        ) {
             // A peer that lags behind cannot undo what another one has shown.
             (Some(false), _) | (None, false) => {}
             (Some(true), false) => _ = Arc::make_mut(&mut self.missed.records).remove(&blob),
@@ -97,43 +117,75 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    /// A peer has shown its root. A full node repeats the same reconciliation again and again, so it would never see
-    /// the differences that are beyond the limit of one.
+    /// A peer has shown its root. A full node repeats the same reconciliation again and again, so
+    /// it would never see the differences that are beyond the limit of one.
     pub(super) fn notice_backlog(&mut self, peer: NodeId, theirs: Root) {
-        let gap = theirs.count.saturating_sub(self.records.summary().root().count);
-        if gap >= MAX_FOUND as u64 / 2 && self.membership.trusts(peer) && !self.records.has_room_on_disk(0) {
+        let gap = theirs
+            .count
+            .saturating_sub(self.records.summary().root().count);
+        if gap >= MAX_FOUND as u64 / 2
+            && self.membership.trusts(peer)
+            && !self.records.has_room_on_disk(0)
+        {
             self.missed.is_incomplete = true;
         }
     }
 
-    /// A reconciliation with `peer` has ended. If there was room, this node now has what it could not list.
+    /// A reconciliation with `peer` has ended. If there was room, this node now has what it could
+    /// not list.
     pub(super) fn end_backlog(&mut self, peer: NodeId) {
-        if self.missed.is_incomplete && self.membership.trusts(peer) && self.records.has_room_on_disk(MAX_RECORDS) {
+        if self.missed.is_incomplete
+            && self.membership.trusts(peer)
+            && self.records.has_room_on_disk(MAX_RECORDS)
+        {
             self.missed.is_incomplete = false;
         }
     }
 
-    /// Whether strangers may be allowed less by the `latest` state of a record than by the `stored` one.
-    fn may_restrict(&self, blob: BlobId, stored: &Record, latest: &Record) -> Result<bool, StoreError> {
+    /// Whether strangers may be allowed less by the `latest` state of a record than by the `stored`
+    /// one.
+    fn may_restrict(
+        &self,
+        blob: BlobId,
+        stored: &Record,
+        latest: &Record,
+    ) -> Result<bool, StoreError> {
         if let Some(old) = BucketSettings::of(stored) {
-            let is_harmless = |new: BucketSettings| new.incarnation == old.incarnation && keeps_access(&old.config, new.config);
+            let is_harmless = |new: BucketSettings| {
+                new.incarnation == old.incarnation && keeps_access(&old.config, new.config)
+            };
             return Ok(!BucketSettings::of(latest).is_some_and(is_harmless));
         }
-        let Some(old) = stored.winner().and_then(|winner| winner.content.payload()) else { return Ok(false) };
-        // The objects that are replaced in a bucket with releases are its heads, whose bytes have the passwords.
+        let Some(old) = stored.winner().and_then(|winner| winner.content.payload()) else {
+            return Ok(false);
+        };
+        // The objects that are replaced in a bucket with releases are its heads, whose bytes have
+        // the passwords.
         if let Some((owner, object)) = blob.owner().zip(old.object()) {
-            let settings = self.records.record(self.records.key(BlobId::of_key(owner, &object.bucket, "")))?;
-            if BucketSettings::of(&settings).is_some_and(|settings| settings.config.has_releases()) {
+            let settings =
+                self.records
+                    .record(self.records.key(BlobId::of_key(owner, &object.bucket, "")))?;
+            if BucketSettings::of(&settings).is_some_and(|settings| settings.config.has_releases())
+            {
                 return Ok(true);
             }
         }
-        Ok(!latest.versions().iter().all(|version| version.content.payload().is_some_and(|new| is_as_public(old, new))))
+        Ok(!latest.versions().iter().all(|version| {
+            version
+                .content
+                .payload()
+                .is_some_and(|new| is_as_public(old, new))
+        }))
     }
 }
 
-/// Whether the `new` settings of a bucket differ from the `old` ones only in ways that take no access away.
+/// Whether the `new` settings of a bucket differ from the `old` ones only in ways that take no
+/// access away.
 fn keeps_access(old: &BucketConfig, new: BucketConfig) -> bool {
-    let keeps_prefixes = old.public.iter().all(|prefix| new.has_public_prefix(prefix));
+    let keeps_prefixes = old
+        .public
+        .iter()
+        .all(|prefix| new.has_public_prefix(prefix));
     let rest = BucketConfig {
         public: old.public.clone(),
         is_listable: old.is_listable && new.is_listable,

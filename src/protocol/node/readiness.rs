@@ -1,10 +1,13 @@
-//! Tells whether a node is fit to serve clients: whether its network accepts it, and whether it has compared its
-//! records with another node's since its start. The core only reports these facts; the service layer acts on them.
+//! Tells whether a node is fit to serve clients: whether its network accepts it, and whether it has
+//! compared its records with another node's since its start. The core only reports these facts; the
+//! service layer acts on them.
 //!
 //! 1. A refusal by one member says nothing about this node while another member answers.
-//! 2. The first reconciliation is awaited once. A node that has found itself alone does not wait again when a member
-//!    appears, because a newcomer would otherwise take the only ready node out of service.
-//! 3. An untrusted member can neither refuse this node, nor keep it waiting beyond [`STARTUP_WAIT`].
+//! 2. The first reconciliation is awaited once. A node that has found itself alone does not wait
+//!    again when a member appears, because a newcomer would otherwise take the only ready node out
+//!    of service.
+//! 3. An untrusted member can neither refuse this node, nor keep it waiting beyond
+//!    [`STARTUP_WAIT`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,7 +29,8 @@ pub enum Acceptance {
     Accepted,
     /// The node has an invitation or the secret, but no member has answered it yet.
     Pending,
-    /// The node was expelled, every member that it reaches refuses it, or most members have an incompatible version.
+    /// The node was expelled, every member that it reaches refuses it, or most members have an
+    /// incompatible version.
     Refused,
 }
 
@@ -36,11 +40,13 @@ pub(super) struct Readiness {
     expects_members: bool,
     /// The trusted members whose last response was a refusal of this node's admission.
     pub(super) refusers: BTreeSet<NodeId>,
-    /// The last persist that the first reconciliation needs; `None` until that reconciliation has ended.
+    /// The last persist that the first reconciliation needs; `None` until that reconciliation has
+    /// ended.
     reconciled: Option<PersistId>,
     /// Whether this node has taken the records of a trusted member since its start.
     has_compared_records: bool,
-    /// The last persist that the first reconciliation with a voter needs; `None` until that has ended.
+    /// The last persist that the first reconciliation with a voter needs; `None` until that has
+    /// ended.
     reconciled_with_voter: Option<PersistId>,
     /// Whether it has taken the ledger of another node of its owner since its start.
     pub(super) has_compared_ledger: bool,
@@ -48,7 +54,10 @@ pub(super) struct Readiness {
 
 impl Readiness {
     pub(super) fn new(expects_members: bool) -> Self {
-        Self { expects_members, ..Self::default() }
+        Self {
+            expects_members,
+            ..Self::default()
+        }
     }
 }
 
@@ -59,10 +68,17 @@ impl<S: Store> Node<S> {
             return Acceptance::Accepted;
         }
         let refusers = &self.readiness.refusers;
-        let is_refused = refusers.iter().any(|id| self.may_return(*id)) && self.answering().all(|id| refusers.contains(&id));
+        let is_refused = refusers.iter().any(|id| self.may_return(*id))
+            && self.answering().all(|id| refusers.contains(&id));
         // A node that is the only voter has recovered the network.
-        let is_newcomer = self.readiness.expects_members && self.membership.others().next().is_none() && !self.log.is_only_voter();
-        if self.expelled.is_some() || is_refused || self.is_outnumbered() || is_newcomer && self.refused.is_some() {
+        let is_newcomer = self.readiness.expects_members
+            && self.membership.others().next().is_none()
+            && !self.log.is_only_voter();
+        if self.expelled.is_some()
+            || is_refused
+            || self.is_outnumbered()
+            || is_newcomer && self.refused.is_some()
+        {
             Acceptance::Refused
         } else if is_newcomer {
             Acceptance::Pending
@@ -71,7 +87,8 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Whether this node knows other members, and has yet to store the records that it missed while it was down.
+    /// Whether this node knows other members, and has yet to store the records that it missed while
+    /// it was down.
     pub fn awaits_reconciliation(&self) -> bool {
         match self.readiness.reconciled {
             Some(last) => !self.is_stored(last),
@@ -79,30 +96,45 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Whether a trusted member exists, and this node has not reconciled with one since its start. No timeout ends that.
+    /// Whether a trusted member exists, and this node has not reconciled with one since its start.
+    /// No timeout ends that.
     pub(super) fn awaits_trusted_member(&self) -> bool {
-        let mut others = self.membership.others().filter(|(member, _)| member.state != MemberState::Forgotten);
-        self.awaits_reconciliation() || !self.readiness.has_compared_records && others.any(|(member, _)| self.membership.trusts(member.id))
+        let mut others = self
+            .membership
+            .others()
+            .filter(|(member, _)| member.state != MemberState::Forgotten);
+        self.awaits_reconciliation()
+            || !self.readiness.has_compared_records
+                && others.any(|(member, _)| self.membership.trusts(member.id))
     }
 
-    /// Whether this node has stored all records of a voter since its start, or is the only voter. A node that began
-    /// empty waits for this, because any other member may be just as empty.
+    /// Whether this node has stored all records of a voter since its start, or is the only voter. A
+    /// node that began empty waits for this, because any other member may be just as empty.
     pub fn has_records_of_voter(&self) -> bool {
-        self.readiness.reconciled_with_voter.is_some_and(|last| self.is_stored(last))
+        self.readiness
+            .reconciled_with_voter
+            .is_some_and(|last| self.is_stored(last))
             || self.log.founding().is_some() && self.log.is_only_voter()
     }
 
-    /// Whether this node is complete, and has stored all records of a voter and of a trusted member since its start.
-    /// Unlike the other questions here, being alone never answers this one.
+    /// Whether this node is complete, and has stored all records of a voter and of a trusted member
+    /// since its start. Unlike the other questions here, being alone never answers this one.
     pub fn has_all_records(&self) -> bool {
-        let has_reconciled = self.readiness.reconciled_with_voter.is_some_and(|last| self.is_stored(last));
-        has_reconciled && self.readiness.has_compared_records && self.log.is_synchronised() && self.log.is_complete()
+        let has_reconciled = self
+            .readiness
+            .reconciled_with_voter
+            .is_some_and(|last| self.is_stored(last));
+        has_reconciled
+            && self.readiness.has_compared_records
+            && self.log.is_synchronised()
+            && self.log.is_complete()
     }
 
-    /// Whether this node has compared its records and its ledger with those of another node since its start. It need
-    /// not, if all members from which it would take them have failed to answer.
+    /// Whether this node has compared its records and its ledger with those of another node since
+    /// its start. It need not, if all members from which it would take them have failed to answer.
     pub fn has_compared_state(&self) -> bool {
-        (self.readiness.has_compared_records || !self.alive().any(|id| self.membership.trusts(id))) && self.has_compared_ledger()
+        (self.readiness.has_compared_records || !self.alive().any(|id| self.membership.trusts(id)))
+            && self.has_compared_ledger()
     }
 
     /// The same for the ledger alone.
@@ -111,12 +143,17 @@ impl<S: Store> Node<S> {
     }
 
     fn alive(&self) -> impl Iterator<Item = NodeId> {
-        self.membership.others().filter(|(member, _)| member.state == MemberState::Alive).map(|(member, _)| member.id)
+        self.membership
+            .others()
+            .filter(|(member, _)| member.state == MemberState::Alive)
+            .map(|(member, _)| member.id)
     }
 
     /// Whether this node knows another member that is not forgotten.
     pub fn has_other_members(&self) -> bool {
-        self.membership.others().any(|(member, _)| member.state != MemberState::Forgotten)
+        self.membership
+            .others()
+            .any(|(member, _)| member.state != MemberState::Forgotten)
     }
 
     /// Whether no live member has been heard since the start.
@@ -124,31 +161,43 @@ impl<S: Store> Node<S> {
         self.answering().next().is_none()
     }
 
-    /// How many clients have a durable write or message, and only wait for copies or for its delivery.
+    /// How many clients have a durable write or message, and only wait for copies or for its
+    /// delivery.
     pub fn waiting_clients(&self) -> usize {
         self.copies.count() + self.log_clients.awaiting_delivery()
     }
 
     pub(super) fn may_return(&self, id: NodeId) -> bool {
-        self.membership.member(id).is_some_and(|member| member.state != MemberState::Forgotten)
+        self.membership
+            .member(id)
+            .is_some_and(|member| member.state != MemberState::Forgotten)
     }
 
     fn answering(&self) -> impl Iterator<Item = NodeId> {
-        self.membership.others().filter(|(member, heard)| member.state.is_live() && heard.is_some()).map(|(member, _)| member.id)
+        self.membership
+            .others()
+            .filter(|(member, heard)| member.state.is_live() && heard.is_some())
+            .map(|(member, _)| member.id)
     }
 
     fn hears_trusted_member(&self) -> bool {
         self.answering().any(|id| self.membership.trusts(id))
     }
 
-    /// This node has every record that `peer` had a moment ago. A guest counts only if no trusted member answers.
+    /// This node has every record that `peer` had a moment ago. A guest counts only if no trusted
+    /// member answers.
     pub(super) fn on_reconciled(&mut self, peer: NodeId) {
         self.end_backlog(peer);
         self.readiness.has_compared_records |= self.membership.trusts(peer);
         if self.log.founding().is_some() && self.log.epoch().voters.contains(&peer) {
-            self.readiness.reconciled_with_voter = self.readiness.reconciled_with_voter.or(Some(self.last_persist()));
+            self.readiness.reconciled_with_voter = self
+                .readiness
+                .reconciled_with_voter
+                .or(Some(self.last_persist()));
         }
-        if self.readiness.reconciled.is_none() && (self.membership.trusts(peer) || !self.hears_trusted_member()) {
+        if self.readiness.reconciled.is_none()
+            && (self.membership.trusts(peer) || !self.hears_trusted_member())
+        {
             self.end_startup();
         }
     }
@@ -159,7 +208,9 @@ impl<S: Store> Node<S> {
             return;
         }
         let is_whole_network = self.log.founding().is_some() && !self.has_other_members();
-        if is_whole_network || now.instant.since(self.started) >= STARTUP_WAIT && !self.hears_trusted_member() {
+        if is_whole_network
+            || now.instant.since(self.started) >= STARTUP_WAIT && !self.hears_trusted_member()
+        {
             self.end_startup();
         }
     }

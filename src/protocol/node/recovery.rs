@@ -1,16 +1,18 @@
-//! Brings a node's records up to date when the log cannot, and recovers a network that has lost its majority.
+//! Brings a node's records up to date when the log cannot, and recovers a network that has lost its
+//! majority.
 //!
-//! A recovery has three steps. The node tells all live trusted members to stop voting, and learns what they have
-//! accepted. It copies their records. Then it founds the next timeline, which the others adopt when they meet it.
+//! A recovery has three steps. The node tells all live trusted members to stop voting, and learns
+//! what they have accepted. It copies their records. Then it founds the next timeline, which the
+//! others adopt when they meet it.
 //!
-//! 1. A slot that no survivor has applied may have been acknowledged by a lost node. So the node merges the accepted
-//!    versions of such slots, from the batch with the greatest ballot, if a survivor keeps their bytes for a pin or
-//!    names them in a record.
-//! 2. No node recovers by itself, because the lost majority may only be cut off. The one exception is a node that has
-//!    no vote and knows no other node, such as a single node that was restored from a backup. It founds an unrelated
-//!    log, which no other node will follow.
-//! 3. Before it copies records, the node becomes complete up to the greatest floor of any complete survivor. If it
-//!    cannot, it goes on, and warns that deleted objects may return.
+//! 1. A slot that no survivor has applied may have been acknowledged by a lost node. So the node
+//!    merges the accepted versions of such slots, from the batch with the greatest ballot, if a
+//!    survivor keeps their bytes for a pin or names them in a record.
+//! 2. No node recovers by itself, because the lost majority may only be cut off. The one exception
+//!    is a node that has no vote and knows no other node, such as a single node that was restored
+//!    from a backup. It founds an unrelated log, which no other node will follow.
+//! 3. Before it copies records, the node becomes complete up to the greatest floor of any complete
+//!    survivor. If it cannot, it goes on, and warns that deleted objects may return.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,12 +39,13 @@ use crate::sync::merge::Belief;
 use crate::sync::records::Records;
 use crate::wire::{Answer, Envelope, Freeze, Frozen, MAX_PINS, MAX_RECORDS, RecordEntry, Request};
 
-/// How long a node does not vote after it was told of a recovery. A guess: longer than copying the records takes.
+/// How long a node does not vote after it was told of a recovery. A guess: longer than copying the
+/// records takes.
 const FREEZE: Duration = Duration::from_secs(300);
 /// How long a node waits before it tries another source.
 const SOURCE_PAUSE: Duration = Duration::from_millis(100);
-/// A recovery gives up after this many failed sources in a row. So does an only voter, which then goes on with what
-/// it has.
+/// A recovery gives up after this many failed sources in a row. So does an only voter, which then
+/// goes on with what it has.
 const MAX_FAILURES: u32 = 8;
 /// A recovery waits for a survivor's slots until none has come for so many times [`SOURCE_PAUSE`].
 const MAX_LOOKS: u32 = 50;
@@ -68,8 +71,8 @@ struct Recovery {
     survivors: BTreeMap<NodeId, Frozen>,
     /// The survivors whose records are not copied yet.
     uncopied: Vec<NodeId>,
-    /// The last slot that this node has decided while it catches up with the survivors' floor, and how often it has
-    /// looked since then. `None` when that step is over.
+    /// The last slot that this node has decided while it catches up with the survivors' floor, and
+    /// how often it has looked since then. `None` when that step is over.
     approach: Option<(u64, u32)>,
     is_founding: bool,
 }
@@ -77,7 +80,8 @@ struct Recovery {
 impl<S: Store> Node<S> {
     /// When to try the next call or source. It is `None` while nothing is to be repaired.
     pub(super) fn repair_deadline(&self) -> Option<Instant> {
-        (self.log.lacks().is_some() || self.repair.recovery.is_some()).then_some(self.repair.next_at)
+        (self.log.lacks().is_some() || self.repair.recovery.is_some())
+            .then_some(self.repair.next_at)
     }
 
     /// Does what has become due for the catch-up and the recovery.
@@ -87,22 +91,38 @@ impl<S: Store> Node<S> {
             self.repair.next_at = now.instant + SOURCE_PAUSE;
             self.found_if_stranded(now, out);
         }
-        if let Some(deleted) = self.repair.catch_up.as_mut().map(CatchUp::take_deleted).filter(|deleted| !deleted.is_empty()) {
+        if let Some(deleted) = self
+            .repair
+            .catch_up
+            .as_mut()
+            .map(CatchUp::take_deleted)
+            .filter(|deleted| !deleted.is_empty())
+        {
             self.drop_versions(now, deleted, out)?;
         }
         match self.repair.catch_up.as_ref().map(CatchUp::progress) {
             Some(Progress::Running) => {}
             Some(Progress::Done(slot)) => self.on_caught_up(now, slot, out),
-            Some(Progress::Failed) => (self.repair.catch_up, self.repair.failures) = (None, self.repair.failures.saturating_add(1)),
+            Some(Progress::Failed) => {
+                (self.repair.catch_up, self.repair.failures) =
+                    (None, self.repair.failures.saturating_add(1))
+            }
             None if self.repair.recovery.is_some() => self.recover(now, is_due, out)?,
             None if is_due => self.choose_source(now, out),
             None => {}
         }
         // A snapshot brings most of the records more cheaply.
-        let has_room = self.after.len() <= MAX_RECONCILED_AT_ONCE && self.records.room() >= MAX_RECORDS && !self.sync.is_taking_snapshot();
-        let Some(catch_up) = self.repair.catch_up.as_mut().filter(|_| has_room) else { return Ok(()) };
+        let has_room = self.after.len() <= MAX_RECONCILED_AT_ONCE
+            && self.records.room() >= MAX_RECORDS
+            && !self.sync.is_taking_snapshot();
+        let Some(catch_up) = self.repair.catch_up.as_mut().filter(|_| has_room) else {
+            return Ok(());
+        };
         let peer = catch_up.witness().unwrap_or(catch_up.source);
-        match (catch_up.next_call(now.instant), self.membership.target(peer)) {
+        match (
+            catch_up.next_call(now.instant),
+            self.membership.target(peer),
+        ) {
             (Some(request), Some(target)) => {
                 let purpose = Purpose::CatchUp(peer, self.repair.number);
                 self.call(target, request, purpose, out);
@@ -118,22 +138,41 @@ impl<S: Store> Node<S> {
         self.repair.catch_up = Some(CatchUp::new(source, needs, self.witnesses_beside(source)));
     }
 
-    /// This node's log, and the slot that a source must have applied; `None` if it needs no catch-up now.
+    /// This node's log, and the slot that a source must have applied; `None` if it needs no
+    /// catch-up now.
     fn needs(&self) -> Option<(Founding, u64)> {
-        let lacks = self.log.lacks().filter(|lacks| self.repair.saving.is_none_or(|saving| saving < *lacks) && !self.log.is_joining());
+        let lacks = self.log.lacks().filter(|lacks| {
+            self.repair.saving.is_none_or(|saving| saving < *lacks) && !self.log.is_joining()
+        });
         self.log.founding().zip(lacks)
     }
 
     /// Begins a catch-up if this node needs one. A trusted voter is the likeliest to be complete.
     fn choose_source(&mut self, now: Now, out: &mut Outbox) {
-        let Some((founding, lacks)) = self.needs() else { return };
+        let Some((founding, lacks)) = self.needs() else {
+            return;
+        };
         let members = &self.membership;
         let is_believed = |id| members.speaks_for_log(id) && self.log.takes_state_from(members, id);
-        // The records of the founder may still come, but those that were damaged here perhaps never.
+        // The records of the founder may still come, but those that were damaged here perhaps
+        // never.
         let may_give_up = self.log.is_only_voter() && (lacks > 0 || founding.founder == self.id());
-        let live = || members.others().map(|(member, _)| member.id).filter(|id| members.is_live(*id) && is_believed(*id));
-        let is_likely = |id: &NodeId| members.trusts(*id) && self.log.voters().voters.contains(id) && self.repair.failures % 3 < 2;
-        match live().filter(is_likely).choose(&mut self.rng).or_else(|| live().choose(&mut self.rng)) {
+        let live = || {
+            members
+                .others()
+                .map(|(member, _)| member.id)
+                .filter(|id| members.is_live(*id) && is_believed(*id))
+        };
+        let is_likely = |id: &NodeId| {
+            members.trusts(*id)
+                && self.log.voters().voters.contains(id)
+                && self.repair.failures % 3 < 2
+        };
+        match live()
+            .filter(is_likely)
+            .choose(&mut self.rng)
+            .or_else(|| live().choose(&mut self.rng))
+        {
             source if may_give_up && (source.is_none() || self.repair.failures >= MAX_FAILURES) => {
                 self.stop_vouching(now, out);
                 self.on_caught_up(now, self.log.decided(), out);
@@ -145,17 +184,31 @@ impl<S: Store> Node<S> {
 
     /// Whether this node has looked in vain for a node to catch up from.
     pub(super) fn has_no_source(&self) -> bool {
-        self.log.lacks().is_some() && self.repair.failures >= MAX_FAILURES && !self.repair.catch_up.as_ref().is_some_and(CatchUp::has_begun)
+        self.log.lacks().is_some()
+            && self.repair.failures >= MAX_FAILURES
+            && !self
+                .repair
+                .catch_up
+                .as_ref()
+                .is_some_and(CatchUp::has_begun)
     }
 
     fn on_caught_up(&mut self, now: Now, slot: u64, out: &mut Outbox) {
-        let completes = self.repair.catch_up.take().is_none_or(|catch_up| catch_up.completes());
+        let completes = self
+            .repair
+            .catch_up
+            .take()
+            .is_none_or(|catch_up| catch_up.completes());
         self.repair.failures = 0;
         if let Some(recovery) = self.repair.recovery.as_mut().filter(|_| !completes) {
             recovery.uncopied.pop();
             return;
         }
-        let slot = if is_planted(Bug::SlotAtEnd) { slot.max(self.log.decided()) } else { slot };
+        let slot = if is_planted(Bug::SlotAtEnd) {
+            slot.max(self.log.decided())
+        } else {
+            slot
+        };
         self.counters.catch_ups += 1;
         self.repair.saving = Some(slot);
         self.with_log(now, out, |replica, _, out| replica.on_caught_up(slot, out));
@@ -169,7 +222,13 @@ impl<S: Store> Node<S> {
         answer: Envelope<Answer>,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        let Some(mut catch_up) = self.repair.catch_up.take_if(|_| self.repair.number == number) else { return Ok(()) };
+        let Some(mut catch_up) = self
+            .repair
+            .catch_up
+            .take_if(|_| self.repair.number == number)
+        else {
+            return Ok(());
+        };
         self.continue_catch_up(now, &mut catch_up, answer, out)?;
         self.repair.catch_up = Some(catch_up);
         Ok(())
@@ -177,24 +236,48 @@ impl<S: Store> Node<S> {
 
     /// A call of a catch-up brought no answer.
     pub(super) fn on_catch_up_failed(&mut self, now: Now, number: u64, error: &CallError) {
-        if let Some(catch_up) = self.repair.catch_up.as_mut().filter(|_| self.repair.number == number) {
+        if let Some(catch_up) = self
+            .repair
+            .catch_up
+            .as_mut()
+            .filter(|_| self.repair.number == number)
+        {
             catch_up.on_failed(*error == CallError::Busy, now.instant);
         }
     }
 
     /// This node belongs to another log now.
     pub(super) fn on_log_replaced(&mut self, out: &mut Outbox) {
-        let founding = self.log.founding().filter(|founding| founding.founder == self.id());
-        if let Some(Recovery { call, is_founding, .. }) = self.repair.recovery.take() {
-            out.push(Output::Reply(call, Reply::Recover(founding.filter(|_| is_founding).ok_or(RecoverError::Interrupted))));
+        let founding = self
+            .log
+            .founding()
+            .filter(|founding| founding.founder == self.id());
+        if let Some(Recovery {
+            call, is_founding, ..
+        }) = self.repair.recovery.take()
+        {
+            out.push(Output::Reply(
+                call,
+                Reply::Recover(
+                    founding
+                        .filter(|_| is_founding)
+                        .ok_or(RecoverError::Interrupted),
+                ),
+            ));
         }
-        self.repair = Repair { number: self.repair.number + 1, ..Repair::default() };
+        self.repair = Repair {
+            number: self.repair.number + 1,
+            ..Repair::default()
+        };
     }
 
     pub(super) fn interrupt_recovery(&mut self, out: &mut Outbox) {
-        out.extend(
-            self.repair.recovery.take().map(|recovery| Output::Reply(recovery.call, Reply::Recover(Err(RecoverError::Interrupted)))),
-        );
+        out.extend(self.repair.recovery.take().map(|recovery| {
+            Output::Reply(
+                recovery.call,
+                Reply::Recover(Err(RecoverError::Interrupted)),
+            )
+        }));
     }
 
     pub(super) fn on_recover(&mut self, now: Now, call: ClientCall, out: &mut Outbox) {
@@ -206,36 +289,78 @@ impl<S: Store> Node<S> {
             RecoverError::Interrupted
         } else {
             let awaited = self.freeze_all(now, false, out);
-            let recovery =
-                Recovery { call, awaited, survivors: BTreeMap::new(), uncopied: vec![], approach: Some((0, 0)), is_founding: false };
-            self.repair = Repair { number: self.repair.number + 1, recovery: Some(recovery), ..Repair::default() };
+            let recovery = Recovery {
+                call,
+                awaited,
+                survivors: BTreeMap::new(),
+                uncopied: vec![],
+                approach: Some((0, 0)),
+                is_founding: false,
+            };
+            self.repair = Repair {
+                number: self.repair.number + 1,
+                recovery: Some(recovery),
+                ..Repair::default()
+            };
             return;
         };
         out.push(Output::Reply(call, Reply::Recover(Err(error))));
     }
 
-    /// Tells this node and all live trusted members to stop voting, or to vote again. Returns the members.
+    /// Tells this node and all live trusted members to stop voting, or to vote again. Returns the
+    /// members.
     fn freeze_all(&mut self, now: Now, is_over: bool, out: &mut Outbox) -> BTreeSet<NodeId> {
-        let (ancestor, timeline) = self.log.founding().map(|founding| (founding.ancestor(), founding.timeline())).unzip();
-        let freeze = Freeze { ancestor, timeline: timeline.unwrap_or(0), is_over };
+        let (ancestor, timeline) = self
+            .log
+            .founding()
+            .map(|founding| (founding.ancestor(), founding.timeline()))
+            .unzip();
+        let freeze = Freeze {
+            ancestor,
+            timeline: timeline.unwrap_or(0),
+            is_over,
+        };
         self.freeze(now, freeze, out);
         let others = self.membership.others().map(|(member, _)| member.id);
         let live = others.filter(|id| self.membership.is_live(*id) && self.membership.trusts(*id));
-        let targets: BTreeMap<_, _> = live.filter_map(|id| Some((id, self.membership.target(id)?))).collect();
-        targets.iter().for_each(|(id, target)| self.call(target.clone(), Request::Freeze(freeze), Purpose::Freeze(*id), out));
+        let targets: BTreeMap<_, _> = live
+            .filter_map(|id| Some((id, self.membership.target(id)?)))
+            .collect();
+        targets.iter().for_each(|(id, target)| {
+            self.call(
+                target.clone(),
+                Request::Freeze(freeze),
+                Purpose::Freeze(*id),
+                out,
+            )
+        });
         targets.into_keys().collect()
     }
 
     fn freeze(&mut self, now: Now, freeze: Freeze, out: &mut Outbox) {
-        let ours = self.log.founding().filter(|founding| Some(founding.ancestor()) == freeze.ancestor);
+        let ours = self
+            .log
+            .founding()
+            .filter(|founding| Some(founding.ancestor()) == freeze.ancestor);
         if ours.is_some_and(|founding| founding.timeline() <= freeze.timeline) {
-            let until = if freeze.is_over { now.instant } else { now.instant + FREEZE };
-            self.with_log(now, out, |replica, world, out| replica.freeze(world, until, out));
+            let until = if freeze.is_over {
+                now.instant
+            } else {
+                now.instant + FREEZE
+            };
+            self.with_log(now, out, |replica, world, out| {
+                replica.freeze(world, until, out)
+            });
         }
     }
 
     /// A node of the founder begins a recovery, or gives one up.
-    pub(super) fn on_freeze(&mut self, now: Now, freeze: Freeze, out: &mut Outbox) -> Result<Frozen, StoreError> {
+    pub(super) fn on_freeze(
+        &mut self,
+        now: Now,
+        freeze: Freeze,
+        out: &mut Outbox,
+    ) -> Result<Frozen, StoreError> {
         self.freeze(now, freeze, out);
         self.frozen()
     }
@@ -245,15 +370,36 @@ impl<S: Store> Node<S> {
         for hash in self.writes.pinned() {
             pinned.extend(self.records.holds(hash)?.then_some(hash));
         }
-        pinned.extend(self.records.store().deferred(None, (2 * MAX_PINS).saturating_sub(pinned.len()))?);
-        let (founding, decided, accepted) = (self.log.founding(), self.log.decided(), self.log.accepted_batches().clone());
-        let (floor, complete) = (self.records.floors().clock().greatest(), self.completeness());
-        Ok(Frozen { founding, decided, accepted, pinned, votes: self.votes, floor, complete })
+        pinned.extend(
+            self.records
+                .store()
+                .deferred(None, (2 * MAX_PINS).saturating_sub(pinned.len()))?,
+        );
+        let (founding, decided, accepted) = (
+            self.log.founding(),
+            self.log.decided(),
+            self.log.accepted_batches().clone(),
+        );
+        let (floor, complete) = (
+            self.records.floors().clock().greatest(),
+            self.completeness(),
+        );
+        Ok(Frozen {
+            founding,
+            decided,
+            accepted,
+            pinned,
+            votes: self.votes,
+            floor,
+            complete,
+        })
     }
 
     /// A member has stopped voting. One that does not answer counts as lost.
     pub(super) fn on_frozen(&mut self, member: NodeId, frozen: Option<Frozen>) {
-        let Some(recovery) = &mut self.repair.recovery else { return };
+        let Some(recovery) = &mut self.repair.recovery else {
+            return;
+        };
         if let Some(frozen) = frozen.filter(|_| recovery.awaited.contains(&member)) {
             recovery.survivors.insert(member, frozen);
             recovery.uncopied.insert(0, member);
@@ -266,43 +412,84 @@ impl<S: Store> Node<S> {
         let rank = |frozen: &Frozen| {
             let (theirs, floors) = (frozen.founding?, &frozen.complete.as_ref()?.floors);
             let is_ahead = match self.log.founding() {
-                Some(ours) if ours == theirs => !self.log.is_complete() || floors.slot > self.records.floors().slot,
+                Some(ours) if ours == theirs => {
+                    !self.log.is_complete() || floors.slot > self.records.floors().slot
+                }
                 ours => ours.is_none_or(|ours| theirs.succeeds(&ours)),
             };
             (is_ahead && !floors.stamps.is_empty()).then_some((theirs.timeline(), frozen.decided))
         };
-        let ranked = survivors.iter().filter_map(|(id, frozen)| Some((rank(frozen)?, *id)));
-        ranked.max().map(|(_, id)| id).filter(|_| !is_planted(Bug::RecoveryBelowFloor))
+        let ranked = survivors
+            .iter()
+            .filter_map(|(id, frozen)| Some((rank(frozen)?, *id)));
+        ranked
+            .max()
+            .map(|(_, id)| id)
+            .filter(|_| !is_planted(Bug::RecoveryBelowFloor))
     }
 
     /// Follows rule 3. Returns whether the recovery has to wait for that.
     fn approach_floor(&mut self, now: Now, is_due: bool, out: &mut Outbox) -> bool {
-        let Some(Recovery { approach: Some((decided, looks)), survivors, .. }) = &self.repair.recovery else { return false };
-        let looks = if self.log.decided() > *decided { 0 } else { looks + u32::from(is_due) };
-        let source = self.survivor_ahead(survivors).filter(|_| looks < MAX_LOOKS && self.repair.failures < MAX_FAILURES);
-        self.repair.recovery.iter_mut().for_each(|recovery| recovery.approach = source.map(|_| (self.log.decided(), looks)));
+        let Some(Recovery {
+            approach: Some((decided, looks)),
+            survivors,
+            ..
+        }) = &self.repair.recovery
+        else {
+            return false;
+        };
+        let looks = if self.log.decided() > *decided {
+            0
+        } else {
+            looks + u32::from(is_due)
+        };
+        let source = self
+            .survivor_ahead(survivors)
+            .filter(|_| looks < MAX_LOOKS && self.repair.failures < MAX_FAILURES);
+        self.repair
+            .recovery
+            .iter_mut()
+            .for_each(|recovery| recovery.approach = source.map(|_| (self.log.decided(), looks)));
         match (source, self.needs()) {
             (None, _) => self.repair.failures = 0,
             (Some(_), _) if !is_due => {}
-            (Some(source), None) => self.with_log(now, out, |replica, world, out| replica.fetch_from(world, source, out)),
-            (Some(source), Some((founding, lacks))) => self.begin_catch_up(source, Some((founding.id, lacks))),
+            (Some(source), None) => self.with_log(now, out, |replica, world, out| {
+                replica.fetch_from(world, source, out)
+            }),
+            (Some(source), Some((founding, lacks))) => {
+                self.begin_catch_up(source, Some((founding.id, lacks)))
+            }
         }
         source.is_some()
     }
 
     /// Takes the next step of the recovery, while no catch-up is under way.
     fn recover(&mut self, now: Now, is_due: bool, out: &mut Outbox) -> Result<(), StoreError> {
-        if self.repair.recovery.as_ref().is_some_and(|recovery| !recovery.awaited.is_empty()) || self.approach_floor(now, is_due, out) {
+        if self
+            .repair
+            .recovery
+            .as_ref()
+            .is_some_and(|recovery| !recovery.awaited.is_empty())
+            || self.approach_floor(now, is_due, out)
+        {
             return Ok(());
         }
-        let Some(recovery) = self.repair.recovery.as_mut().filter(|recovery| !recovery.is_founding) else {
+        let Some(recovery) = self
+            .repair
+            .recovery
+            .as_mut()
+            .filter(|recovery| !recovery.is_founding)
+        else {
             return Ok(());
         };
         if let Some(source) = recovery.uncopied.last().copied() {
             if self.repair.failures < MAX_FAILURES {
                 self.begin_catch_up(source, None);
             } else {
-                out.push(Output::Reply(recovery.call, Reply::Recover(Err(RecoverError::Unreachable(source)))));
+                out.push(Output::Reply(
+                    recovery.call,
+                    Reply::Recover(Err(RecoverError::Unreachable(source))),
+                ));
                 self.repair.recovery = None;
                 self.freeze_all(now, true, out);
             }
@@ -312,51 +499,125 @@ impl<S: Store> Node<S> {
         recovery.is_founding = true;
         let own = self.frozen()?;
         let ancestor = own.founding.map(|founding| founding.ancestor());
-        survivors.retain(|_, frozen| frozen.founding.is_none_or(|founding| Some(founding.ancestor()) == ancestor));
-        let voters: Vec<NodeId> = survivors.iter().filter(|(_, frozen)| frozen.votes).map(|(id, _)| *id).collect();
-        let kept_floor = if self.log.is_complete() { own.floor } else { Stamp::default() };
+        survivors.retain(|_, frozen| {
+            frozen
+                .founding
+                .is_none_or(|founding| Some(founding.ancestor()) == ancestor)
+        });
+        let voters: Vec<NodeId> = survivors
+            .iter()
+            .filter(|(_, frozen)| frozen.votes)
+            .map(|(id, _)| *id)
+            .collect();
+        let kept_floor = if self.log.is_complete() {
+            own.floor
+        } else {
+            Stamp::default()
+        };
         survivors.insert(self.id(), own);
-        out.extend(survivors.values().any(|frozen| frozen.floor > kept_floor).then_some(Output::Event(Event::FloorLost)));
-        let timeline = survivors.values().filter_map(|frozen| Some(frozen.founding?.timeline().saturating_add(1))).max();
+        out.extend(
+            survivors
+                .values()
+                .any(|frozen| frozen.floor > kept_floor)
+                .then_some(Output::Event(Event::FloorLost)),
+        );
+        let timeline = survivors
+            .values()
+            .filter_map(|frozen| Some(frozen.founding?.timeline().saturating_add(1)))
+            .max();
         let undecided = undecided_versions(&survivors, &self.records)?;
-        self.merge_records(now, self.id(), undecided, Via::CatchUp, Belief::Doubted, out)?;
-        self.with_log(now, out, |replica, world, out| replica.found_again(world, ancestor.zip(timeline), &voters, out));
+        self.merge_records(
+            now,
+            self.id(),
+            undecided,
+            Via::CatchUp,
+            Belief::Doubted,
+            out,
+        )?;
+        self.with_log(now, out, |replica, world, out| {
+            replica.found_again(world, ancestor.zip(timeline), &voters, out)
+        });
         Ok(())
     }
 
-    /// Founds a new log if this node can never reach a voter of its present one, and a client needs one.
+    /// Founds a new log if this node can never reach a voter of its present one, and a client needs
+    /// one.
     fn found_if_stranded(&mut self, now: Now, out: &mut Outbox) {
-        let is_stranded = crate::writes::is_stranded(&self.log, &self.membership) && self.contacts.introduced().is_empty();
+        let is_stranded = crate::writes::is_stranded(&self.log, &self.membership)
+            && self.contacts.introduced().is_empty();
         let is_needed = || self.writes.has_clients() || self.log.pending().next().is_some();
-        if is_stranded && self.acceptance() == Acceptance::Accepted && is_needed() && now.instant >= self.started + LISTENING {
-            self.with_log(now, out, |replica, world, out| replica.found_again(world, None, &[], out));
+        if is_stranded
+            && self.acceptance() == Acceptance::Accepted
+            && is_needed()
+            && now.instant >= self.started + LISTENING
+        {
+            self.with_log(now, out, |replica, world, out| {
+                replica.found_again(world, None, &[], out)
+            });
         }
     }
 }
 
-/// The versions that the survivors have accepted for slots that none of them has applied, if one has the bytes.
-/// `known` has the records of all survivors.
-fn undecided_versions(survivors: &BTreeMap<NodeId, Frozen>, known: &Records<impl Store>) -> Result<Vec<RecordEntry>, StoreError> {
+/// The versions that the survivors have accepted for slots that none of them has applied, if one
+/// has the bytes. `known` has the records of all survivors.
+fn undecided_versions(
+    survivors: &BTreeMap<NodeId, Frozen>,
+    known: &Records<impl Store>,
+) -> Result<Vec<RecordEntry>, StoreError> {
     let mut batches: BTreeMap<(uuid::Uuid, u64), &Accepted> = BTreeMap::new();
     for frozen in survivors.values() {
-        let Some(founding) = frozen.founding else { continue };
-        let decided = survivors.values().filter(|other| other.founding == frozen.founding).map(|other| other.decided).max().unwrap_or(0);
-        for (slot, accepted) in frozen.accepted.iter().filter(|(slot, _)| **slot > decided || is_planted(Bug::RecoveryMergesLostBatch)) {
+        let Some(founding) = frozen.founding else {
+            continue;
+        };
+        let decided = survivors
+            .values()
+            .filter(|other| other.founding == frozen.founding)
+            .map(|other| other.decided)
+            .max()
+            .unwrap_or(0);
+        for (slot, accepted) in frozen
+            .accepted
+            .iter()
+            .filter(|(slot, _)| **slot > decided || is_planted(Bug::RecoveryMergesLostBatch))
+        {
             let best = batches.entry((founding.id, *slot)).or_insert(accepted);
-            *best = if accepted.ballot > best.ballot { accepted } else { best };
+            *best = if accepted.ballot > best.ballot {
+                accepted
+            } else {
+                best
+            };
         }
     }
-    let pinned: BTreeSet<_> = survivors.values().flat_map(|frozen| &frozen.pinned).collect();
+    let pinned: BTreeSet<_> = survivors
+        .values()
+        .flat_map(|frozen| &frozen.pinned)
+        .collect();
     let mut records: BTreeMap<BlobId, Record> = BTreeMap::new();
-    for (outcome, version) in batches.values().filter_map(|accepted| accepted.batch.outcomes()).flat_map(|outcomes| outcomes.versions()) {
+    for (outcome, version) in batches
+        .values()
+        .filter_map(|accepted| accepted.batch.outcomes())
+        .flat_map(|outcomes| outcomes.versions())
+    {
         let mut has_bytes = true;
-        // An archived version takes over bytes that its key has held. So does a copy, a completion or an annotation.
-        for block in version.content.blocks().filter(|block| !pinned.contains(&block.hash) && !version.content.is_archived()) {
-            has_bytes = has_bytes && known.is_named(block.hash)? && !is_planted(Bug::CopyNotRecovered);
+        // An archived version takes over bytes that its key has held. So does a copy, a completion
+        // or an annotation.
+        for block in version
+            .content
+            .blocks()
+            .filter(|block| !pinned.contains(&block.hash) && !version.content.is_archived())
+        {
+            has_bytes =
+                has_bytes && known.is_named(block.hash)? && !is_planted(Bug::CopyNotRecovered);
         }
         if has_bytes {
-            records.entry(outcome.request.blob).or_default().insert(version.clone());
+            records
+                .entry(outcome.request.blob)
+                .or_default()
+                .insert(version.clone());
         }
     }
-    Ok(records.into_iter().map(|(id, versions)| RecordEntry { id, versions }).collect())
+    Ok(records
+        .into_iter()
+        .map(|(id, versions)| RecordEntry { id, versions })
+        .collect())
 }

@@ -1,11 +1,14 @@
-//! Lets a node that starts with an empty disk take over from the member that it replaces: its **predecessor**.
+//! Lets a node that starts with an empty disk take over from the member that it replaces: its
+//! **predecessor**.
 //!
 //! [`Member::has_place_of`](crate::model::member::Member::has_place_of) says who that is.
 //!
 //! 1. Only a new node has predecessors. So nodes that swap their addresses retire nobody.
-//! 2. It forgets a predecessor as soon as that counts as dead. The vote then moves and the copies are rebuilt at once.
-//!    This is no ban: a predecessor that starts again is a member like any other.
-//! 3. It is not ready until it has taken over, so that whoever replaces one node after the other leaves a majority.
+//! 2. It forgets a predecessor as soon as that counts as dead. The vote then moves and the copies
+//!    are rebuilt at once. This is no ban: a predecessor that starts again is a member like any
+//!    other.
+//! 3. It is not ready until it has taken over, so that whoever replaces one node after the other
+//!    leaves a majority.
 
 use std::time::Duration;
 
@@ -17,7 +20,8 @@ use crate::model::time::Now;
 use crate::node::Node;
 use crate::store::Store;
 
-/// After this time, a node serves although it has not taken over. A large node needs hours for its copies.
+/// After this time, a node serves although it has not taken over. A large node needs hours for its
+/// copies.
 const TAKEOVER: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -31,34 +35,53 @@ pub(super) struct Replacement {
 impl<S: Store> Node<S> {
     /// Whether this node replaces a member, and still waits for its vote or its copies.
     pub fn is_taking_over(&self) -> bool {
-        self.replacement.as_ref().is_some_and(|replacement| !replacement.has_taken_over && self.silent(replacement).next().is_some())
+        self.replacement.as_ref().is_some_and(|replacement| {
+            !replacement.has_taken_over && self.silent(replacement).next().is_some()
+        })
     }
 
-    /// The predecessors that this node has not heard. One that answers only has the same name by mistake.
+    /// The predecessors that this node has not heard. One that answers only has the same name by
+    /// mistake.
     fn silent<'a>(&'a self, replacement: &'a Replacement) -> impl Iterator<Item = NodeId> + 'a {
-        replacement.predecessors.iter().copied().filter(|id| !self.membership.has_heard(*id))
+        replacement
+            .predecessors
+            .iter()
+            .copied()
+            .filter(|id| !self.membership.has_heard(*id))
     }
 
     pub(super) fn retire_predecessors(&mut self, now: Now, out: &mut Outbox) {
-        let Some(mut replacement) = self.replacement.take() else { return };
+        let Some(mut replacement) = self.replacement.take() else {
+            return;
+        };
         if replacement.members.replace(self.membership.fingerprint()) != replacement.members {
             let others = self.membership.others().map(|(member, _)| member);
-            replacement.predecessors = others.filter(|member| self.membership.me().has_place_of(member)).map(|member| member.id).collect();
+            replacement.predecessors = others
+                .filter(|member| self.membership.me().has_place_of(member))
+                .map(|member| member.id)
+                .collect();
         }
         // Until then this node may turn out to be hidden itself.
-        if !matches!(self.reachability(), Reachability::Unknown | Reachability::Checking) {
+        if !matches!(
+            self.reachability(),
+            Reachability::Unknown | Reachability::Checking
+        ) {
             for id in Vec::from_iter(self.silent(&replacement)) {
                 self.retire_if_gone(now, id, out);
             }
         }
         if !replacement.has_taken_over && !replacement.predecessors.is_empty() {
-            replacement.has_taken_over = now.instant.since(self.started) >= TAKEOVER || self.has_vote_and_copies(&replacement);
+            replacement.has_taken_over = now.instant.since(self.started) >= TAKEOVER
+                || self.has_vote_and_copies(&replacement);
         }
         self.replacement = Some(replacement);
     }
 
     fn retire_if_gone(&mut self, now: Now, id: NodeId, out: &mut Outbox) {
-        if self.membership.member(id).is_some_and(|member| matches!(member.state, MemberState::Dead | MemberState::Left))
+        if self
+            .membership
+            .member(id)
+            .is_some_and(|member| matches!(member.state, MemberState::Dead | MemberState::Left))
             && let Ok(member) = self.membership.forget(id, now.instant)
         {
             self.sync.rumors().spread_member(id, None);
@@ -71,7 +94,11 @@ impl<S: Store> Node<S> {
         if !self.has_records_of_voter() || !self.silent(replacement).all(is_retired) {
             return false;
         }
-        if self.membership.me().may_vote() && self.log.awaits_new_voters(self.silent(replacement), &self.membership) {
+        if self.membership.me().may_vote()
+            && self
+                .log
+                .awaits_new_voters(self.silent(replacement), &self.membership)
+        {
             return false;
         }
         let placement = self.placement.status();

@@ -1,7 +1,7 @@
 //! Connects [`Clocks`](crate::membership::clocks::Clocks) to the rest of the node.
 //!
-//! The core sees this node's own wall clock only here. All other code gets a [`Now`] that is corrected to the network's
-//! time, so no rule can depend on one clock by mistake.
+//! The core sees this node's own wall clock only here. All other code gets a [`Now`] that is
+//! corrected to the network's time, so no rule can depend on one clock by mistake.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,17 +21,22 @@ impl<S: Store> Node<S> {
         self.clocks.time()
     }
 
-    /// The trusted live members, this node among them, whose clocks are more than a minute off. Each comes with the
-    /// seconds by which it is ahead.
+    /// The trusted live members, this node among them, whose clocks are more than a minute off.
+    /// Each comes with the seconds by which it is ahead.
     pub fn wrong_clocks(&self) -> BTreeMap<NodeId, i64> {
-        let counts = |id: NodeId| id == self.id() || self.membership.is_live(id) && self.membership.trusts(id);
+        let counts = |id: NodeId| {
+            id == self.id() || self.membership.is_live(id) && self.membership.trusts(id)
+        };
         self.clocks.wrong().filter(|(id, _)| counts(*id)).collect()
     }
 
     /// Takes a reading of this node's clocks, and returns it with the network's time.
     pub(super) fn keep_time(&mut self, own: Now, out: &mut Outbox) -> Now {
         self.clocks.on_own_reading(own);
-        let epoch = self.log.founding().map(|founding| (founding.id, self.log.voters().number));
+        let epoch = self
+            .log
+            .founding()
+            .map(|founding| (founding.id, self.log.voters().number));
         if std::mem::replace(&mut self.timed_epoch, epoch) != epoch || self.clocks.is_due() {
             let keepers = self.timekeepers();
             self.clocks.evaluate(&keepers);
@@ -43,8 +48,8 @@ impl<S: Store> Node<S> {
         self.clocks.time().correct(own)
     }
 
-    /// Adds the node's first time to a persist in `out`. A node that has stored nothing has nothing that could expire,
-    /// so that time needs no write of its own.
+    /// Adds the node's first time to a persist in `out`. A node that has stored nothing has nothing
+    /// that could expire, so that time needs no write of its own.
     pub(super) fn attach_first_time(&mut self, out: &mut Outbox) {
         for output in out.iter_mut().rev() {
             if let Output::Persist(persist) = output
@@ -58,7 +63,13 @@ impl<S: Store> Node<S> {
     pub(super) fn on_confirm_time(&mut self, call: ClientCall, stated: WallTime, out: &mut Outbox) {
         let result = self.clocks.confirm(stated, &self.timekeepers());
         if result.is_ok() {
-            self.persist_time(After { replies: vec![(call, Reply::ConfirmTime(result))], ..After::default() }, out);
+            self.persist_time(
+                After {
+                    replies: vec![(call, Reply::ConfirmTime(result))],
+                    ..After::default()
+                },
+                out,
+            );
         } else {
             out.push(Output::Reply(call, Reply::ConfirmTime(result)));
         }
@@ -66,31 +77,75 @@ impl<S: Store> Node<S> {
 
     fn persist_time(&mut self, after: After, out: &mut Outbox) {
         let time = Some(Box::new(self.clocks.doubts.store()));
-        self.persist(Persist { time, ..Persist::default() }, after, out);
+        self.persist(
+            Persist {
+                time,
+                ..Persist::default()
+            },
+            after,
+            out,
+        );
     }
 
-    /// The nodes whose clocks count. No other node that is known to belong to a guest is among them.
+    /// The nodes whose clocks count. No other node that is known to belong to a guest is among
+    /// them.
     fn timekeepers(&self) -> Timekeepers {
-        let is_founders = |id: &NodeId| self.membership.owner_of(*id).is_none_or(|owner| owner == OwnerId::FOUNDER);
-        let voters = self.log.founding().into_iter().flat_map(|_| &self.log.voters().voters);
+        let is_founders = |id: &NodeId| {
+            self.membership
+                .owner_of(*id)
+                .is_none_or(|owner| owner == OwnerId::FOUNDER)
+        };
+        let voters = self
+            .log
+            .founding()
+            .into_iter()
+            .flat_map(|_| &self.log.voters().voters);
         let voters: BTreeSet<NodeId> = voters.copied().filter(is_founders).collect();
-        let peers = || self.membership.others().map(|(member, _)| member.id).filter(is_founders);
+        let peers = || {
+            self.membership
+                .others()
+                .map(|(member, _)| member.id)
+                .filter(is_founders)
+        };
         let observers = match voters.len() {
             0 => BTreeSet::from([self.id()]),
-            1 => peers().filter(|id| self.membership.is_live(*id)).chain([self.id()]).collect(),
+            1 => peers()
+                .filter(|id| self.membership.is_live(*id))
+                .chain([self.id()])
+                .collect(),
             _ => BTreeSet::new(),
         };
-        Timekeepers { voters, observers, has_peers: peers().any(|id| self.may_return(id)) }
+        Timekeepers {
+            voters,
+            observers,
+            has_peers: peers().any(|id| self.may_return(id)),
+        }
     }
 
-    /// Asks those of the nodes whose clocks no exchange has shown lately. Every release answers a barrier with its time.
+    /// Asks those of the nodes whose clocks no exchange has shown lately. Every release answers a
+    /// barrier with its time.
     fn ask_for_time(&mut self, nodes: &BTreeSet<NodeId>, out: &mut Outbox) {
-        let Some(log) = self.log.founding().filter(|_| !self.leaving).map(|founding| founding.id) else { return };
+        let Some(log) = self
+            .log
+            .founding()
+            .filter(|_| !self.leaving)
+            .map(|founding| founding.id)
+        else {
+            return;
+        };
         for &node in nodes {
-            if let Some(target) = self.membership.target(node).filter(|_| self.membership.is_live(node) && self.membership.has_met(node))
+            if let Some(target) = self
+                .membership
+                .target(node)
+                .filter(|_| self.membership.is_live(node) && self.membership.has_met(node))
                 && self.clocks.is_to_ask(node)
             {
-                self.call(target, Request::Barrier(LastVoteRequest { log }), Purpose::Time(node), out);
+                self.call(
+                    target,
+                    Request::Barrier(LastVoteRequest { log }),
+                    Purpose::Time(node),
+                    out,
+                );
             }
         }
     }

@@ -1,11 +1,14 @@
 //! Keeps this node's floors, and removes the tombstones below them (proposal 0070).
 //!
-//! 1. A floor rises in the persist that decides its slot, or when a catch-up adopts the floors of its source. Either
-//!    way this node has passed that slot, so the log brings no version below the floor afterwards.
-//! 2. A live version below the floor is taken only from a trusted node that is complete up to that floor ([`Belief`]).
-//! 3. The complete nodes of a log have its founder's floors for all earlier logs. An incomplete founder has none.
-//! 4. Nodes remove tombstones at their own pace. A reconciliation waits for that, because it would read all records to
-//!    find so many differences, and hold up the writes meanwhile.
+//! 1. A floor rises in the persist that decides its slot, or when a catch-up adopts the floors of
+//!    its source. Either way this node has passed that slot, so the log brings no version below the
+//!    floor afterwards.
+//! 2. A live version below the floor is taken only from a trusted node that is complete up to that
+//!    floor ([`Belief`]).
+//! 3. The complete nodes of a log have its founder's floors for all earlier logs. An incomplete
+//!    founder has none.
+//! 4. Nodes remove tombstones at their own pace. A reconciliation waits for that, because it would
+//!    read all records to find so many differences, and hold up the writes meanwhile.
 
 use std::time::Duration;
 
@@ -51,33 +54,52 @@ pub(super) struct Removal {
 impl Removal {
     /// Rule 4, for a peer that has `gap` records more or fewer than this node.
     pub(super) fn explains(&self, gap: u64, last_compared: Instant, now: Instant) -> bool {
-        gap > FEW && self.last_at.is_some_and(|at| now.since(at) < PEER_LAG) && now.since(last_compared) < LONGEST_WAIT
+        gap > FEW
+            && self.last_at.is_some_and(|at| now.since(at) < PEER_LAG)
+            && now.since(last_compared) < LONGEST_WAIT
     }
 }
 
 impl<S: Store> Node<S> {
-    /// What this node says of its records in an answer; `None` unless it is complete up to its floors.
+    /// What this node says of its records in an answer; `None` unless it is complete up to its
+    /// floors.
     pub(super) fn completeness(&self) -> Option<Completeness> {
         let (floors, slot) = (self.records.floors(), self.log.applied());
-        let is_complete = (self.log.is_complete() || is_planted(Bug::IncompleteVouches)) && slot >= floors.slot;
+        let is_complete =
+            (self.log.is_complete() || is_planted(Bug::IncompleteVouches)) && slot >= floors.slot;
         let log = self.log.founding().filter(|_| is_complete)?.id;
-        Some(Completeness { log, slot, floors: floors.clone(), verified: self.records.store().is_verified() })
+        Some(Completeness {
+            log,
+            slot,
+            floors: floors.clone(),
+            verified: self.records.store().is_verified(),
+        })
     }
 
     /// Whether a node that says this has applied every tombstone that this one may have collected.
     pub(super) fn is_up_to_floor(&self, theirs: &Completeness) -> bool {
         let log = self.log.founding().filter(|_| !self.log.is_joining());
-        log.is_some_and(|log| log.id == theirs.log) && theirs.floors.slot >= self.records.floors().slot
+        log.is_some_and(|log| log.id == theirs.log)
+            && theirs.floors.slot >= self.records.floors().slot
     }
 
     /// A clock of the writes that this node has seen, even if they have left no record.
     pub(super) fn seen_below_floors(&self) -> VectorClock {
-        if self.log.is_complete() { self.records.floors().clock() } else { VectorClock::default() }
+        if self.log.is_complete() {
+            self.records.floors().clock()
+        } else {
+            VectorClock::default()
+        }
     }
 
     /// Rule 2, for an answer of that peer.
     pub(super) fn belief_in(&self, peer: NodeId, theirs: Option<&Completeness>) -> Belief {
-        if self.membership.trusts(peer) && theirs.is_some_and(|theirs| self.is_up_to_floor(theirs)) { Belief::All } else { Belief::None }
+        if self.membership.trusts(peer) && theirs.is_some_and(|theirs| self.is_up_to_floor(theirs))
+        {
+            Belief::All
+        } else {
+            Belief::None
+        }
     }
 
     /// Adds to a persist the floors that follow from its changes of the log.
@@ -92,8 +114,13 @@ impl<S: Store> Node<S> {
             } else if let LogChange::Join(founding) = change {
                 let was_complete = self.log.founding().is_some() && self.log.lacks().is_none();
                 // A node that joins keeps its floors until its catch-up replaces them.
-                let keeps_floors = !founding.began_empty && (was_complete || founding.founder != self.id());
-                floors = if keeps_floors { Floors { slot: 0, ..floors } } else { Floors::default() };
+                let keeps_floors =
+                    !founding.began_empty && (was_complete || founding.founder != self.id());
+                floors = if keeps_floors {
+                    Floors { slot: 0, ..floors }
+                } else {
+                    Floors::default()
+                };
             }
         }
         self.records.set_floors(floors, persist);
@@ -109,26 +136,47 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// This node is about to count as complete, although another one may have a live version that it lacks.
+    /// This node is about to count as complete, although another one may have a live version that
+    /// it lacks.
     pub(super) fn stop_vouching(&mut self, now: Now, out: &mut Outbox) {
         if self.membership.others().next().is_some() && !is_planted(Bug::GiverUpVouches) {
             let floors = self.records.floors().clone();
-            let doubted = Stamp::at(now.wall).max(self.log.tail().greatest_stamp()).max(floors.clock().greatest()).max(floors.doubted);
+            let doubted = Stamp::at(now.wall)
+                .max(self.log.tail().greatest_stamp())
+                .max(floors.clock().greatest())
+                .max(floors.doubted);
             self.persist_floors(Floors { doubted, ..floors }, out);
         }
     }
 
     /// Removes the next tombstones below the floors, once the disk has the last removal.
-    pub(super) fn collect_tombstones(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
-        if now.instant < self.removal.next_at || self.removal.persist.is_some_and(|persist| self.after.contains_key(&persist)) {
+    pub(super) fn collect_tombstones(
+        &mut self,
+        now: Now,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        if now.instant < self.removal.next_at
+            || self
+                .removal
+                .persist
+                .is_some_and(|persist| self.after.contains_key(&persist))
+        {
             return Ok(());
         }
-        let (floors, store, mut changes) = (self.records.floors(), self.records.store(), Vec::new());
+        let (floors, store, mut changes) =
+            (self.records.floors(), self.records.store(), Vec::new());
         for (&log, &stamp) in floors.stamps.iter().filter(|_| store.has_room_for_log()) {
-            for (_, blob) in store.collectable(Floor { log, stamp }, AT_ONCE.min(self.records.room()) - changes.len())? {
+            for (_, blob) in store.collectable(
+                Floor { log, stamp },
+                AT_ONCE.min(self.records.room()) - changes.len(),
+            )? {
                 let key = self.records.key(blob);
                 let record = self.records.record(key)?;
-                changes.extend(floors.collect(&record).then_some((key, record, Record::default())));
+                changes.extend(
+                    floors
+                        .collect(&record)
+                        .then_some((key, record, Record::default())),
+                );
             }
         }
         if changes.is_empty() {
@@ -142,17 +190,32 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    /// Drops versions whose tombstones were collected before this node saw them, as many as there is room for.
-    pub(super) fn drop_versions(&mut self, now: Now, deleted: Vec<(RecordKey, Vec<Version>)>, out: &mut Outbox) -> Result<(), StoreError> {
+    /// Drops versions whose tombstones were collected before this node saw them, as many as there
+    /// is room for.
+    pub(super) fn drop_versions(
+        &mut self,
+        now: Now,
+        deleted: Vec<(RecordKey, Vec<Version>)>,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
         let mut changes = Vec::new();
         for (key, versions) in deleted.into_iter().take(self.records.room()) {
             let before = self.records.record(key)?;
-            let rest = Record::from(Vec::from_iter(before.versions().iter().filter(|held| !versions.contains(held)).cloned()));
+            let rest = Record::from(Vec::from_iter(
+                before
+                    .versions()
+                    .iter()
+                    .filter(|held| !versions.contains(held))
+                    .cloned(),
+            ));
             changes.extend((rest != before).then_some((key, before, rest)));
         }
         if !changes.is_empty() {
             let persist = self.change_records(changes, false, After::default());
-            out.push(Output::Persist(Persist { dropped_at: Some(now.wall), ..persist }));
+            out.push(Output::Persist(Persist {
+                dropped_at: Some(now.wall),
+                ..persist
+            }));
         }
         Ok(())
     }
@@ -165,7 +228,10 @@ mod tests {
     #[test]
     fn a_removal_postpones_only_large_reconciliations_and_not_for_ever() {
         let (start, now) = (Instant(0), Instant(0) + LONGEST_WAIT);
-        let removal = Removal { last_at: Some(now), ..Removal::default() };
+        let removal = Removal {
+            last_at: Some(now),
+            ..Removal::default()
+        };
         assert!(removal.explains(FEW + 1, now, now));
         assert!(!removal.explains(FEW, now, now));
         assert!(!removal.explains(FEW + 1, start, now));

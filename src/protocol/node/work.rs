@@ -1,4 +1,5 @@
-//! Runs a node's background tasks in a fixed order, and provides the function that they use to call peers.
+//! Runs a node's background tasks in a fixed order, and provides the function that they use to call
+//! peers.
 //!
 //! The tasks run after every input, so they do not have to wait for the next timer tick.
 
@@ -45,7 +46,13 @@ impl<S: Store> Node<S> {
         self.with_sync(now, out, |sync, cx| sync.send_rumors(cx))
     }
 
-    pub(super) fn call(&mut self, target: Target, request: Request, purpose: Purpose, out: &mut Outbox) {
+    pub(super) fn call(
+        &mut self,
+        target: Target,
+        request: Request,
+        purpose: Purpose,
+        out: &mut Outbox,
+    ) {
         // A node that has given up its identity makes no calls.
         if self.renounced.is_some() {
             return;
@@ -53,11 +60,14 @@ impl<S: Store> Node<S> {
         let call = OwnCall(self.ids.next());
         let is_callback = matches!(purpose, Purpose::Callback(..));
         let is_ping = matches!(purpose, Purpose::Ping(_));
-        // The limit on calls to unverified addresses is against forged messages, and an operator waits for this answer.
+        // The limit on calls to unverified addresses is against forged messages, and an operator
+        // waits for this answer.
         let is_for_operator = matches!(purpose, Purpose::Introduction(_, Some(_)));
         self.calls.insert(call, purpose);
         // No other node listens to one that was expelled.
-        if self.expelled.is_none() && (self.membership.may_call(&target, is_callback) || is_for_operator) {
+        if self.expelled.is_none()
+            && (self.membership.may_call(&target, is_callback) || is_for_operator)
+        {
             out.push(Output::Call(call, target, self.envelope(request)));
         } else if is_ping {
             // It counts as missed at its timeout. `Busy` would be a sign of life.
@@ -67,9 +77,11 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Ends the calls that were held back because no node has ever answered at their address, as if the node there were
-    /// busy.
+    /// Ends the calls that were held back because no node has ever answered at their address, as if
+    /// the node there were busy.
     fn end_held_back(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
-        std::mem::take(&mut self.held_back).into_iter().try_for_each(|call| self.on_answered(now, call, Err(CallError::Busy), out))
+        std::mem::take(&mut self.held_back)
+            .into_iter()
+            .try_for_each(|call| self.on_answered(now, call, Err(CallError::Busy), out))
     }
 }

@@ -1,15 +1,16 @@
-//! Acks (write acknowledgements): count the nodes on which a new version is durable, for clients that ask for more than
-//! one copy (`?copies=N`).
+//! Acks (write acknowledgements): count the nodes on which a new version is durable, for clients
+//! that ask for more than one copy (`?copies=N`).
 //!
-//! On the writing node, [`Copies`] counts the acks of each such write, and asks more peers while acks are missing. On
-//! the other nodes, [`Owed`] remembers each request for an ack until both the record and the payload are on disk.
+//! On the writing node, [`Copies`] counts the acks of each such write, and asks more peers while
+//! acks are missing. On the other nodes, [`Owed`] remembers each request for an ack until both the
+//! record and the payload are on disk.
 //!
-//! 1. A node sends an ack only when the version and its payload are on its disk. A newer version that supersedes it
-//!    also counts, if that version's payload is on disk.
-//! 2. A node counts once, however often it answers. All nodes of an untrusted owner (a guest) together count as one
-//!    copy.
-//! 3. Both tables are bounded. When [`Copies`] is full, the write is refused. When [`Owed`] is full, the request is
-//!    dropped and the writing node asks other peers.
+//! 1. A node sends an ack only when the version and its payload are on its disk. A newer version
+//!    that supersedes it also counts, if that version's payload is on disk.
+//! 2. A node counts once, however often it answers. All nodes of an untrusted owner (a guest)
+//!    together count as one copy.
+//! 3. Both tables are bounded. When [`Copies`] is full, the write is refused. When [`Owed`] is
+//!    full, the request is dropped and the writing node asks other peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,8 +26,8 @@ use crate::wire::Ack;
 pub const MAX_WAITING: usize = 1024;
 /// Most acks owed.
 pub const MAX_OWED: usize = 8192;
-/// How long a peer has to send its ack before another peer is asked as well. A guess: a few fsyncs and a small
-/// transfer.
+/// How long a peer has to send its ack before another peer is asked as well. A guess: a few fsyncs
+/// and a small transfer.
 pub const ACK_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -73,15 +74,38 @@ impl Copies {
     }
 
     /// Waits until `written` is durable on `wanted` nodes, this one included, or until `give_up`.
-    pub fn wait(&mut self, call: ClientCall, written: Written, key: RecordKey, wanted: usize, now: Instant, give_up: Instant) {
+    pub fn wait(
+        &mut self,
+        call: ClientCall,
+        written: Written,
+        key: RecordKey,
+        wanted: usize,
+        now: Instant,
+        give_up: Instant,
+    ) {
         let (have, asked) = (BTreeSet::new(), BTreeSet::new());
-        self.waiting.insert(call, WaitingWrite { written, key, wanted, have, asked, ask_again: now, give_up });
+        self.waiting.insert(
+            call,
+            WaitingWrite {
+                written,
+                key,
+                wanted,
+                have,
+                asked,
+                ask_again: now,
+                give_up,
+            },
+        );
     }
 
     /// The writes for which more peers must be asked now; report each with [`Self::on_asked`].
     pub fn due(&mut self, now: Instant) -> Vec<AskForCopies> {
         let mut asks = Vec::new();
-        for (call, waiting) in self.waiting.iter_mut().filter(|(_, waiting)| waiting.ask_again <= now) {
+        for (call, waiting) in self
+            .waiting
+            .iter_mut()
+            .filter(|(_, waiting)| waiting.ask_again <= now)
+        {
             waiting.ask_again = now + ACK_TIMEOUT;
             asks.push(AskForCopies {
                 key: waiting.key,
@@ -94,10 +118,12 @@ impl Copies {
         asks
     }
 
-    /// These peers were asked. If there was no peer left to ask, all peers without an ack are asked again: the
-    /// request or the ack may have been lost.
+    /// These peers were asked. If there was no peer left to ask, all peers without an ack are asked
+    /// again: the request or the ack may have been lost.
     pub fn on_asked(&mut self, call: ClientCall, peers: &[NodeId]) {
-        let Some(waiting) = self.waiting.get_mut(&call) else { return };
+        let Some(waiting) = self.waiting.get_mut(&call) else {
+            return;
+        };
         if peers.is_empty() {
             waiting.asked = waiting.have.clone();
         }
@@ -121,12 +147,25 @@ impl Copies {
 
     fn take(&mut self, over: impl Fn(&WaitingWrite) -> bool) -> Vec<(ClientCall, Written)> {
         let taken = self.waiting.extract_if(.., |_, waiting| over(waiting));
-        taken.map(|(call, waiting)| (call, Written { copies: 1 + waiting.have.len(), ..waiting.written })).collect()
+        taken
+            .map(|(call, waiting)| {
+                (
+                    call,
+                    Written {
+                        copies: 1 + waiting.have.len(),
+                        ..waiting.written
+                    },
+                )
+            })
+            .collect()
     }
 
     /// The next time at which [`Self::due`] or [`Self::on_deadline`] has work.
     pub fn deadline(&self) -> Option<Instant> {
-        self.waiting.values().map(|waiting| waiting.ask_again.min(waiting.give_up)).min()
+        self.waiting
+            .values()
+            .map(|waiting| waiting.ask_again.min(waiting.give_up))
+            .min()
     }
 }
 
@@ -154,9 +193,15 @@ impl Owed {
         self.awaited.entry(key).or_default().insert(hash);
     }
 
-    /// A payload has arrived, so the acks that wait for it may be due. Several blobs may have the same bytes.
+    /// A payload has arrived, so the acks that wait for it may be due. Several blobs may have the
+    /// same bytes.
     pub fn on_payload(&mut self, hash: ContentHash) {
-        self.due.extend(self.awaited.iter().filter(|(_, hashes)| hashes.contains(&hash)).map(|(key, _)| *key));
+        self.due.extend(
+            self.awaited
+                .iter()
+                .filter(|(_, hashes)| hashes.contains(&hash))
+                .map(|(key, _)| *key),
+        );
     }
 
     /// The acks of these records may be due.
@@ -169,7 +214,8 @@ impl Owed {
         std::mem::take(&mut self.due)
     }
 
-    /// Takes the acks owed for a record. The caller sends each one or puts it back with [`Self::owe`].
+    /// Takes the acks owed for a record. The caller sends each one or puts it back with
+    /// [`Self::owe`].
     pub fn take(&mut self, key: RecordKey) -> BTreeSet<(Ack, NodeId)> {
         let taken = self.owed.remove(&key).unwrap_or_default();
         self.awaited.remove(&key);
@@ -179,8 +225,15 @@ impl Owed {
 
     /// Asserts what must hold at all times.
     pub fn check(&self) {
-        assert_eq!(self.len, self.owed.values().map(BTreeSet::len).sum::<usize>(), "the cached count of acks must be correct");
-        assert!(self.len <= MAX_OWED && self.awaited.len() <= self.len, "the number of pending acks must stay within its limit");
+        assert_eq!(
+            self.len,
+            self.owed.values().map(BTreeSet::len).sum::<usize>(),
+            "the cached count of acks must be correct"
+        );
+        assert!(
+            self.len <= MAX_OWED && self.awaited.len() <= self.len,
+            "the number of pending acks must stay within its limit"
+        );
     }
 }
 
@@ -194,25 +247,55 @@ mod tests {
 
     fn write(n: u8) -> (Written, RecordKey, Ack) {
         let blob = BlobId(uuid::Uuid::from_u128(u128::from(n)));
-        let version = VersionId { stamp: crate::model::stamp::Stamp(u64::from(n)), writer: node(0) };
-        let written = Written { blob, version, payload: None, replaced: false, is_repeat: false, copies: 1 };
-        (written, RecordKey { hash: KeyHash(u64::from(n)), blob }, Ack::of(blob, version))
+        let version = VersionId {
+            stamp: crate::model::stamp::Stamp(u64::from(n)),
+            writer: node(0),
+        };
+        let written = Written {
+            blob,
+            version,
+            payload: None,
+            replaced: false,
+            is_repeat: false,
+            copies: 1,
+        };
+        (
+            written,
+            RecordKey {
+                hash: KeyHash(u64::from(n)),
+                blob,
+            },
+            Ack::of(blob, version),
+        )
     }
 
     #[test]
     fn a_node_counts_once_and_more_are_asked_while_acks_are_missing() {
         let mut copies = Copies::default();
         let (written, key, ack) = write(1);
-        copies.wait(ClientCall(1), written, key, 3, Instant(0), Instant(0) + ACK_TIMEOUT * 3);
+        copies.wait(
+            ClientCall(1),
+            written,
+            key,
+            3,
+            Instant(0),
+            Instant(0) + ACK_TIMEOUT * 3,
+        );
         assert_eq!(copies.due(Instant(0)).first().map(|ask| ask.count), Some(2));
         copies.on_asked(ClientCall(1), &[node(1), node(2)]);
         assert!(copies.due(Instant(0)).is_empty());
         assert!(copies.on_ack(node(1), ack).is_empty());
         assert!(copies.on_ack(node(1), ack).is_empty());
         let again = copies.due(Instant(0) + ACK_TIMEOUT);
-        assert_eq!(again.first().map(|ask| (ask.count, ask.asked.len())), Some((1, 2)));
+        assert_eq!(
+            again.first().map(|ask| (ask.count, ask.asked.len())),
+            Some((1, 2))
+        );
         let done = copies.on_ack(node(3), ack);
-        assert_eq!(done.first().map(|(call, written)| (*call, written.copies)), Some((ClientCall(1), 3)));
+        assert_eq!(
+            done.first().map(|(call, written)| (*call, written.copies)),
+            Some((ClientCall(1), 3))
+        );
         assert_eq!(copies.deadline(), None);
     }
 
@@ -223,7 +306,13 @@ mod tests {
         copies.wait(ClientCall(1), written, key, 3, Instant(0), Instant(9));
         copies.on_ack(node(1), ack);
         assert!(copies.on_deadline(Instant(8)).is_empty());
-        assert_eq!(copies.on_deadline(Instant(9)).first().map(|(_, written)| written.copies), Some(2));
+        assert_eq!(
+            copies
+                .on_deadline(Instant(9))
+                .first()
+                .map(|(_, written)| written.copies),
+            Some(2)
+        );
     }
 
     #[test]

@@ -1,27 +1,31 @@
-//! Handoff: safely drops a surplus replica of a payload (file content), for example during rebalancing. The replica
-//! becomes a cached copy, which may be evicted. While a payload is referenced, this is the only way to give up a
-//! replica.
+//! Handoff: safely drops a surplus replica of a payload (file content), for example during
+//! rebalancing. The replica becomes a cached copy, which may be evicted. While a payload is
+//! referenced, this is the only way to give up a replica.
 //!
-//! The protocol prevents two nodes from each dropping their copy because the other has one. It is unrelated to Dynamo's
-//! hinted handoff.
+//! The protocol prevents two nodes from each dropping their copy because the other has one. It is
+//! unrelated to Dynamo's hinted handoff.
 //!
-//! 1. The node marks its copy as being handed off. While the copy is marked, the node does not confirm it to other
-//!    nodes that want to hand off their own copies.
-//! 2. The node asks the keepers (the payload's replica set) to confirm their copies. The request carries a hash of all
-//!    records that reference the payload ([`Names`]). A keeper confirms only if it computes the same hash and has read
-//!    and verified its copy. Cached and marked copies are never confirmed.
-//! 3. If enough keepers confirm within [`CONFIRMATION_TTL`] of the request, one commit turns the copy into cache. The
-//!    commit has no effect if the records that reference the payload have changed meanwhile. The mark is removed after
-//!    the commit, or when the node abandons the handoff.
+//! 1. The node marks its copy as being handed off. While the copy is marked, the node does not
+//!    confirm it to other nodes that want to hand off their own copies.
+//! 2. The node asks the keepers (the payload's replica set) to confirm their copies. The request
+//!    carries a hash of all records that reference the payload ([`Names`]). A keeper confirms only
+//!    if it computes the same hash and has read and verified its copy. Cached and marked copies are
+//!    never confirmed.
+//! 3. If enough keepers confirm within [`CONFIRMATION_TTL`] of the request, one commit turns the
+//!    copy into cache. The commit has no effect if the records that reference the payload have
+//!    changed meanwhile. The mark is removed after the commit, or when the node abandons the
+//!    handoff.
 //!
-//! "Enough" is the network's replication factor, no matter how few nodes this node can reach. For a block with
-//! an erasure code, it is [`crate::model::layout::holdings::Holdings::suffice_for`].
+//! "Enough" is the network's replication factor, no matter how few nodes this node can reach. For a
+//! block with an erasure code, it is [`crate::model::layout::holdings::Holdings::suffice_for`].
 //!
-//! Shards are handed off in the same way, and are then deleted. A node that keeps another piece of the same block asks
-//! itself like any other keeper. Its own whole copy is enough for its shards, because no loss takes only one of them.
+//! Shards are handed off in the same way, and are then deleted. A node that keeps another piece of
+//! the same block asks itself like any other keeper. Its own whole copy is enough for its shards,
+//! because no loss takes only one of them.
 //!
-//! Concurrent handoffs are safe. When the last of them asks for confirmations, all the other copies being handed off
-//! are already marked. So its confirmations come only from nodes that keep their copies.
+//! Concurrent handoffs are safe. When the last of them asks for confirmations, all the other copies
+//! being handed off are already marked. So its confirmations come only from nodes that keep their
+//! copies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -51,8 +55,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 const SLOW_READ: u64 = 16 << 20;
 /// One question is about at most so many bytes, or about one larger payload.
 const MAX_READ: u64 = 4 * SLOW_READ;
-/// A larger payload may be read too late for its question. So its reading counts for this long, and for the time that a
-/// slow keeper needs for the same.
+/// A larger payload may be read too late for its question. So its reading counts for this long, and
+/// for the time that a slow keeper needs for the same.
 const REMEMBERED: Duration = Duration::from_secs(60);
 /// Most questions for which a node reads at once.
 const MAX_READINGS: usize = 4;
@@ -93,17 +97,42 @@ impl Handoff {
     }
 
     fn is_marked(&self, hash: ContentHash, piece: Piece) -> bool {
-        let is_ignored = is_planted(Bug::NoMark) || is_planted(Bug::MarkAfterAsking) && self.question.is_some();
-        self.marked.get(&hash).is_some_and(|(_, surplus)| surplus.pieces.contains(&piece)) && !is_ignored
+        let is_ignored =
+            is_planted(Bug::NoMark) || is_planted(Bug::MarkAfterAsking) && self.question.is_some();
+        self.marked
+            .get(&hash)
+            .is_some_and(|(_, surplus)| surplus.pieces.contains(&piece))
+            && !is_ignored
     }
 
-    /// The pieces of a payload that are kept here and not marked, each with its file. The shards come first.
-    fn staying(&self, store: &impl Store, hash: ContentHash, inquirer: Inquirer) -> Result<Vec<(Piece, Block)>, StoreError> {
-        let shards = store.shards(hash)?.into_iter().map(|local| (Piece::Shard(local.shard), local.file));
-        let copy = store.copy(hash)?.filter(|copy| copy.is_kept || is_planted(Bug::CacheCounted));
-        let pieces = shards.chain(copy.map(|copy| (Piece::Whole, Block { hash, size: copy.size })));
+    /// The pieces of a payload that are kept here and not marked, each with its file. The shards
+    /// come first.
+    fn staying(
+        &self,
+        store: &impl Store,
+        hash: ContentHash,
+        inquirer: Inquirer,
+    ) -> Result<Vec<(Piece, Block)>, StoreError> {
+        let shards = store
+            .shards(hash)?
+            .into_iter()
+            .map(|local| (Piece::Shard(local.shard), local.file));
+        let copy = store
+            .copy(hash)?
+            .filter(|copy| copy.is_kept || is_planted(Bug::CacheCounted));
+        let pieces = shards.chain(copy.map(|copy| {
+            (
+                Piece::Whole,
+                Block {
+                    hash,
+                    size: copy.size,
+                },
+            )
+        }));
         let ignores_marks = is_planted(Bug::OwnMarkedPiece) && matches!(inquirer, Inquirer::Own(_));
-        Ok(pieces.filter(|(piece, _)| ignores_marks || !self.is_marked(hash, *piece)).collect())
+        Ok(pieces
+            .filter(|(piece, _)| ignores_marks || !self.is_marked(hash, *piece))
+            .collect())
     }
 
     /// A keeper has answered the question with that number. A failed call is an empty answer.
@@ -135,12 +164,23 @@ impl Handoff {
 
 impl Placement {
     /// Whether the whole copies of these different peers are enough for the network.
-    pub(super) fn suffice(&self, members: &Membership, peers: impl Iterator<Item = NodeId>) -> bool {
-        self.settings().copies.number().is_some_and(|copies| suffice(peers.filter_map(|id| members.owner_of(id)), copies))
+    pub(super) fn suffice(
+        &self,
+        members: &Membership,
+        peers: impl Iterator<Item = NodeId>,
+    ) -> bool {
+        self.settings()
+            .copies
+            .number()
+            .is_some_and(|copies| suffice(peers.filter_map(|id| members.owner_of(id)), copies))
     }
 
     /// Marks pieces, and asks their keepers.
-    pub(super) fn begin_handoff(&mut self, cx: &mut Context<'_, impl Store>, leaving: Vec<(&Missing, Surplus)>) -> Result<(), StoreError> {
+    pub(super) fn begin_handoff(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        leaving: Vec<(&Missing, Surplus)>,
+    ) -> Result<(), StoreError> {
         let mut questions = BTreeMap::<NodeId, BTreeMap<_, _>>::new();
         let mut bytes = 0;
         for (&Missing { hash, size, .. }, surplus) in leaving {
@@ -155,47 +195,93 @@ impl Placement {
             }
         }
         let number = cx.ids.next();
-        self.handoff.question = self.handoff.is_under_way().then_some((number, cx.now.instant));
+        self.handoff.question = self
+            .handoff
+            .is_under_way()
+            .then_some((number, cx.now.instant));
         for (keeper, copies) in questions {
             let request = HandoffRequest { copies };
             let is_asked = if keeper == cx.me() {
                 self.begin_reading(cx, keeper, Inquirer::Own(number), request)?
             } else {
-                cx.call(keeper, Request::Handoff(request), PlacementPurpose::Handoff(number))
+                cx.call(
+                    keeper,
+                    Request::Handoff(request),
+                    PlacementPurpose::Handoff(number),
+                )
             };
             self.handoff.open.extend(is_asked.then_some(keeper));
         }
         Ok(())
     }
 
-    /// When all keepers have answered or the time is up, hands off the pieces for which they have enough.
-    pub(super) fn end_handoff(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
+    /// When all keepers have answered or the time is up, hands off the pieces for which they have
+    /// enough.
+    pub(super) fn end_handoff(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+    ) -> Result<(), StoreError> {
         let Handoff { question, open, .. } = &mut self.handoff;
-        let Some((_, asked)) = question.take_if(|(_, asked)| open.is_empty() || cx.now.instant >= *asked + ANSWER_TIMEOUT) else {
+        let Some((_, asked)) = question
+            .take_if(|(_, asked)| open.is_empty() || cx.now.instant >= *asked + ANSWER_TIMEOUT)
+        else {
             return Ok(());
         };
         open.clear();
         let mut keeping = Vec::new();
         let mut changed = Vec::new();
         for (&hash, (names, surplus)) in &self.handoff.marked {
-            if cx.now.instant <= asked + CONFIRMATION_TTL && self.is_confirmed(cx, hash, surplus.code) {
-                keeping.extend(surplus.pieces.iter().map(|piece| (hash, KeepingChange::HandOff(*piece, *names))));
-                changed.extend(cx.records.store().shards(hash)?.iter().map(|local| local.file.hash));
+            if cx.now.instant <= asked + CONFIRMATION_TTL
+                && self.is_confirmed(cx, hash, surplus.code)
+            {
+                keeping.extend(
+                    surplus
+                        .pieces
+                        .iter()
+                        .map(|piece| (hash, KeepingChange::HandOff(*piece, *names))),
+                );
+                changed.extend(
+                    cx.records
+                        .store()
+                        .shards(hash)?
+                        .iter()
+                        .map(|local| local.file.hash),
+                );
             }
         }
         if keeping.is_empty() {
             self.handoff.unmark();
         } else {
-            self.persist(cx, Persist { keeping, ..Persist::default() }, Pending { unmarks: true, changed, arranged: None });
+            self.persist(
+                cx,
+                Persist {
+                    keeping,
+                    ..Persist::default()
+                },
+                Pending {
+                    unmarks: true,
+                    changed,
+                    arranged: None,
+                },
+            );
         }
         Ok(())
     }
 
-    fn is_confirmed(&self, cx: &Context<'_, impl Store>, hash: ContentHash, code: Option<Code>) -> bool {
+    fn is_confirmed(
+        &self,
+        cx: &Context<'_, impl Store>,
+        hash: ContentHash,
+        code: Option<Code>,
+    ) -> bool {
         let confirmed = holdings_in(&self.handoff.here, cx.members, hash);
         match code {
-            Some(code) => self.settings().code == Some(code) && confirmed.suffice_for(code, &self.candidates),
-            None => confirmed.has(cx.me(), Piece::Whole) || self.suffice(cx.members, confirmed.wholes()),
+            Some(code) => {
+                self.settings().code == Some(code) && confirmed.suffice_for(code, &self.candidates)
+            }
+            None => {
+                confirmed.has(cx.me(), Piece::Whole) || self.suffice(cx.members, confirmed.wholes())
+            }
         }
     }
 
@@ -221,9 +307,15 @@ impl Placement {
         inquirer: Inquirer,
         asked: HandoffRequest,
     ) -> Result<bool, StoreError> {
-        let account = if from == cx.me() { from } else { cx.members.account(from) };
+        let account = if from == cx.me() {
+            from
+        } else {
+            cx.members.account(from)
+        };
         let state = &mut self.handoff;
-        if state.readings.len() >= MAX_READINGS || state.readings.values().any(|(other, _)| *other == account) {
+        if state.readings.len() >= MAX_READINGS
+            || state.readings.values().any(|(other, _)| *other == account)
+        {
             return Ok(false);
         }
         state.whole.retain(|_, until| *until > cx.now.instant);
@@ -238,7 +330,8 @@ impl Placement {
             }
         }
         state.readings.insert(inquirer, (account, asked));
-        cx.effects.extend((from != cx.me()).then(|| Effect::Charge(from, allowance::of_reading(bytes))));
+        cx.effects
+            .extend((from != cx.me()).then(|| Effect::Charge(from, allowance::of_reading(bytes))));
         cx.output(Output::Inspect(inquirer, unread));
         Ok(true)
     }
@@ -252,15 +345,22 @@ impl Placement {
     ) -> Result<(), StoreError> {
         let store = cx.records.store();
         let state = &mut self.handoff;
-        let Some((_, asked)) = state.readings.remove(&inquirer) else { return Ok(()) };
+        let Some((_, asked)) = state.readings.remove(&inquirer) else {
+            return Ok(());
+        };
         let mut here = Keeps::default();
         for (hash, names) in asked.copies {
             for (piece, file) in state.staying(store, hash, inquirer)? {
                 if read.contains(&file.hash) && file.size > MAX_READ {
-                    state.whole.insert(file.hash, cx.now.instant + REMEMBERED + Duration::from_secs(file.size / SLOW_READ));
+                    state.whole.insert(
+                        file.hash,
+                        cx.now.instant + REMEMBERED + Duration::from_secs(file.size / SLOW_READ),
+                    );
                 }
                 let is_intact = read.contains(&file.hash) || state.whole.contains_key(&file.hash);
-                if is_intact && (store.names(hash)? == Some(names) || is_planted(Bug::NamesUnchecked)) {
+                if is_intact
+                    && (store.names(hash)? == Some(names) || is_planted(Bug::NamesUnchecked))
+                {
                     here.insert(hash, piece);
                 }
             }

@@ -1,13 +1,15 @@
-//! Repair (re-replication and rebalancing): a node compares the payloads that it keeps with those that it should keep.
+//! Repair (re-replication and rebalancing): a node compares the payloads that it keeps with those
+//! that it should keep.
 //!
-//! A repair round takes payloads from the repair queue. For each payload that this node stores or may have to store, it
-//! asks the likely holders whether they have a replica. If placement assigns the payload to this node, the node fetches
-//! it. If placement assigns it to other nodes (its keepers) and they already have it, the node starts a handoff, which
-//! turns its surplus replica into cache. The same procedure handles new uploads, failed nodes and nodes that are being
+//! A repair round takes payloads from the repair queue. For each payload that this node stores or
+//! may have to store, it asks the likely holders whether they have a replica. If placement assigns
+//! the payload to this node, the node fetches it. If placement assigns it to other nodes (its
+//! keepers) and they already have it, the node starts a handoff, which turns its surplus replica
+//! into cache. The same procedure handles new uploads, failed nodes and nodes that are being
 //! drained. `coding` has the same decision for blocks with an erasure code.
 //!
-//! Fetches are throttled to the configured repair rate. If no trusted peer has a replica, the payload is at risk, so
-//! its fetch is not throttled.
+//! Fetches are throttled to the configured repair rate. If no trusted peer has a replica, the
+//! payload is at risk, so its fetch is not throttled.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -33,18 +35,21 @@ use crate::placement::transfer::{MAX_WANTS, SMALL};
 use crate::store::{Missing, Store};
 use crate::wire::MAX_COUNTED;
 
-/// The least time between two repair rounds. A guess: they take at most a quarter of the core's time.
+/// The least time between two repair rounds. A guess: they take at most a quarter of the core's
+/// time.
 const REPAIR_INTERVAL: Duration = Duration::from_millis(25);
-/// A round of small payloads that leaves none due is followed by so much rest for each peer asked, and by at most
-/// [`LONGEST_REST`]. Steady uploads then share their calls, which cost far more than a further payload in one.
+/// A round of small payloads that leaves none due is followed by so much rest for each peer asked,
+/// and by at most [`LONGEST_REST`]. Steady uploads then share their calls, which cost far more than
+/// a further payload in one.
 const REST_FOR_PEER: Duration = Duration::from_millis(100);
 const LONGEST_REST: Duration = Duration::from_secs(2);
-/// At this repair round of a payload that lacks copies, a node without room for it makes the others look.
+/// At this repair round of a payload that lacks copies, a node without room for it makes the others
+/// look.
 const RELIEF_AT: u32 = 3;
 /// After so many repair rounds with [`Verdict::Alert`], a node makes the others look.
 const ALERT_EVERY: u32 = 4;
-/// One payload delays the next fetch at most so long, because a guest may name it with a false size. A payload
-/// that takes longer shares the rate with the next ones.
+/// One payload delays the next fetch at most so long, because a guest may name it with a false
+/// size. A payload that takes longer shares the rate with the next ones.
 const LONGEST_TURN: Duration = Duration::from_secs(30);
 /// How many of the records that name one payload are read at a time.
 pub(super) const MAX_CLAIMANTS: usize = 1024;
@@ -83,60 +88,122 @@ impl Placement {
         }
         self.next_round = cx.now.instant + REPAIR_INTERVAL;
         let (repair_queue, store) = (&mut self.repair_queue, cx.records.store());
-        let mut hashes = repair_queue.take_due(cx.now.instant, if repair_queue.is_sweeping() { MAX_COUNTED / 2 } else { MAX_COUNTED });
+        let mut hashes = repair_queue.take_due(
+            cx.now.instant,
+            if repair_queue.is_sweeping() {
+                MAX_COUNTED / 2
+            } else {
+                MAX_COUNTED
+            },
+        );
         // A sweep does not run ahead of the transfers that it causes.
-        if cx.transfers.count() < MAX_WANTS / 2 && !self.shard_queue.is_crowded() || self.copies.is_none() {
+        if cx.transfers.count() < MAX_WANTS / 2 && !self.shard_queue.is_crowded()
+            || self.copies.is_none()
+        {
             let most = MAX_COUNTED - hashes.len();
-            hashes.extend(repair_queue.take_page(cx.now.instant, most, |after| store.claimed(after, most))?);
+            hashes.extend(
+                repair_queue.take_page(cx.now.instant, most, |after| store.claimed(after, most))?,
+            );
         }
         let mut payloads = Vec::new();
         for hash in hashes {
             match self.as_named(cx, hash)? {
                 Some(payload) if self.is_concerned(cx, &payload)? => payloads.push(payload),
                 // One record is about to drop the payload. Another one may still name it.
-                None if cx.records.store().names(hash)?.is_some() => self.repair_queue.note(hash, cx.now.instant),
+                None if cx.records.store().names(hash)?.is_some() => {
+                    self.repair_queue.note(hash, cx.now.instant)
+                }
                 Some(_) | None => self.finish_repair(cx, hash),
             }
         }
         let are_small = payloads.iter().all(|payload| payload.size <= SMALL);
         self.begin_count(cx, None, payloads, Counting::All);
-        if are_small && self.repair_queue.deadline().is_none_or(|due| due > cx.now.instant) {
-            let peers = self.counts.get(&None).map_or(0, |count| u32::try_from(count.open.len()).unwrap_or(u32::MAX));
-            self.next_round = cx.now.instant + (REST_FOR_PEER * peers).clamp(REPAIR_INTERVAL, LONGEST_REST);
+        if are_small
+            && self
+                .repair_queue
+                .deadline()
+                .is_none_or(|due| due > cx.now.instant)
+        {
+            let peers = self.counts.get(&None).map_or(0, |count| {
+                u32::try_from(count.open.len()).unwrap_or(u32::MAX)
+            });
+            self.next_round =
+                cx.now.instant + (REST_FOR_PEER * peers).clamp(REPAIR_INTERVAL, LONGEST_REST);
         }
         Ok(())
     }
 
     /// A payload that a live version names, with its true size if it is here.
-    fn as_named(&self, cx: &mut Context<'_, impl Store>, hash: ContentHash) -> Result<Option<Missing>, StoreError> {
+    fn as_named(
+        &self,
+        cx: &mut Context<'_, impl Store>,
+        hash: ContentHash,
+    ) -> Result<Option<Missing>, StoreError> {
         let copy = cx.records.store().copy(hash)?;
-        Ok(self.as_any_owner_names(cx, hash)?.map(|named| Missing { size: copy.map_or(named.size, |copy| copy.size), ..named }))
+        Ok(self.as_any_owner_names(cx, hash)?.map(|named| Missing {
+            size: copy.map_or(named.size, |copy| copy.size),
+            ..named
+        }))
     }
 
-    /// A payload as a trusted owner names it, or else as a random owner does. A guest can name another owner's
-    /// payload with a false size, under which no node has it.
-    pub(crate) fn as_any_owner_names(&self, cx: &mut Context<'_, impl Store>, hash: ContentHash) -> Result<Option<Missing>, StoreError> {
-        let mut claimants = cx.records.store().claimants(hash, KeyHash(0), MAX_CLAIMANTS)?;
+    /// A payload as a trusted owner names it, or else as a random owner does. A guest can name
+    /// another owner's payload with a false size, under which no node has it.
+    pub(crate) fn as_any_owner_names(
+        &self,
+        cx: &mut Context<'_, impl Store>,
+        hash: ContentHash,
+    ) -> Result<Option<Missing>, StoreError> {
+        let mut claimants = cx
+            .records
+            .store()
+            .claimants(hash, KeyHash(0), MAX_CLAIMANTS)?;
         if claimants.len() == MAX_CLAIMANTS {
-            claimants.extend(cx.records.store().claimants(hash, KeyHash(cx.rng.random()), MAX_CLAIMANTS)?);
+            claimants.extend(cx.records.store().claimants(
+                hash,
+                KeyHash(cx.rng.random()),
+                MAX_CLAIMANTS,
+            )?);
         }
         claimants.shuffle(cx.rng);
-        let of_owners: BTreeMap<_, _> = claimants.into_iter().map(|key| (key.blob.owner(), key)).collect();
-        let trusted = [OwnerId::FOUNDER, cx.members.me().owner()].into_iter().find_map(|owner| of_owners.get(&Some(owner)).copied());
+        let of_owners: BTreeMap<_, _> = claimants
+            .into_iter()
+            .map(|key| (key.blob.owner(), key))
+            .collect();
+        let trusted = [OwnerId::FOUNDER, cx.members.me().owner()]
+            .into_iter()
+            .find_map(|owner| of_owners.get(&Some(owner)).copied());
         // An overdrawn guest must not hold back a payload of another one.
-        let (beyond, within): (Vec<_>, Vec<_>) =
-            of_owners.into_values().partition(|key| self.is_beyond_share(cx.members, cx.records.store(), *key, 0));
-        let any = within.into_iter().choose(cx.rng).or(beyond.first().copied());
-        let Some(key) = trusted.or(any) else { return Ok(None) };
+        let (beyond, within): (Vec<_>, Vec<_>) = of_owners
+            .into_values()
+            .partition(|key| self.is_beyond_share(cx.members, cx.records.store(), *key, 0));
+        let any = within
+            .into_iter()
+            .choose(cx.rng)
+            .or(beyond.first().copied());
+        let Some(key) = trusted.or(any) else {
+            return Ok(None);
+        };
         let record = cx.records.record(key)?;
-        let named = record.payloads().filter_map(|payload| payload.blocks().find(|block| block.hash == hash));
+        let named = record
+            .payloads()
+            .filter_map(|payload| payload.blocks().find(|block| block.hash == hash));
         Ok(named.choose(cx.rng).map(|block| Missing::new(block, key)))
     }
 
-    fn is_concerned(&self, cx: &Context<'_, impl Store>, &Missing { hash, size, .. }: &Missing) -> Result<bool, StoreError> {
-        let Some(copies) = self.copies else { return cx.records.holds(hash) };
-        let may_be_keeper = self.possible_keepers(&Ranking::new(hash, &self.candidates), copies, size).contains(&cx.me());
-        Ok(may_be_keeper || !cx.records.pieces(hash)?.is_empty() || cx.records.store().awaits(hash)?)
+    fn is_concerned(
+        &self,
+        cx: &Context<'_, impl Store>,
+        &Missing { hash, size, .. }: &Missing,
+    ) -> Result<bool, StoreError> {
+        let Some(copies) = self.copies else {
+            return cx.records.holds(hash);
+        };
+        let may_be_keeper = self
+            .possible_keepers(&Ranking::new(hash, &self.candidates), copies, size)
+            .contains(&cx.me());
+        Ok(may_be_keeper
+            || !cx.records.pieces(hash)?.is_empty()
+            || cx.records.store().awaits(hash)?)
     }
 
     fn finish_repair(&mut self, cx: &mut Context<'_, impl Store>, hash: ContentHash) {
@@ -148,8 +215,13 @@ impl Placement {
     }
 
     /// Acts on the replica count of a repair round.
-    pub(super) fn end_repair(&mut self, cx: &mut Context<'_, impl Store>, count: &ReplicaCount) -> Result<(), StoreError> {
-        // If no transfer is planned, the turns taken so far were those of repairs that were called off.
+    pub(super) fn end_repair(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        count: &ReplicaCount,
+    ) -> Result<(), StoreError> {
+        // If no transfer is planned, the turns taken so far were those of repairs that were called
+        // off.
         if cx.transfers.count() == 0 {
             self.next_fetch = self.next_fetch.min(cx.now.instant + LONGEST_TURN);
         }
@@ -158,8 +230,14 @@ impl Placement {
         for payload @ &Missing { hash, .. } in &count.payloads {
             let holdings = count.holdings(cx, hash)?;
             let (verdict, wanted) = match self.code_of(cx.records, payload.block())? {
-                Some(code) => (self.judge_coded(cx, payload.block(), code, count, &holdings), code.parity() + 1),
-                None => (self.judge_whole(cx, payload, count, &holdings), self.copies.unwrap_or(0)),
+                Some(code) => (
+                    self.judge_coded(cx, payload.block(), code, count, &holdings),
+                    code.parity() + 1,
+                ),
+                None => (
+                    self.judge_whole(cx, payload, count, &holdings),
+                    self.copies.unwrap_or(0),
+                ),
             };
             let is_short = holdings.copies() < wanted;
             let attempts = self.repair_queue.attempts(hash).unwrap_or(0);
@@ -167,23 +245,36 @@ impl Placement {
                 self.shard_queue.cancel(hash);
             }
             match amend(cx, hash, &holdings, verdict)? {
-                Verdict::Nothing if is_short => self.needs_relief |= holdings.at(cx.me()).next().is_none() && attempts == RELIEF_AT,
+                Verdict::Nothing if is_short => {
+                    self.needs_relief |=
+                        holdings.at(cx.me()).next().is_none() && attempts == RELIEF_AT
+                }
                 Verdict::Nothing | Verdict::Decline => {
                     self.finish_repair(cx, hash);
                     continue;
                 }
                 Verdict::Wait => {}
                 Verdict::Alert => self.needs_relief |= attempts % ALERT_EVERY == ALERT_EVERY - 1,
-                Verdict::KeepWhole if cx.records.store().copy(hash)?.is_some() => keeping.push((hash, KeepingChange::Keep)),
+                Verdict::KeepWhole if cx.records.store().copy(hash)?.is_some() => {
+                    keeping.push((hash, KeepingChange::Keep))
+                }
                 Verdict::KeepWhole => self.plan_fetch(cx, payload, &holdings)?,
                 Verdict::FetchShard(wanted) => self.shard_queue.plan(wanted, cx.now.instant),
                 Verdict::Waive => keeping.push((hash, KeepingChange::Waive)),
                 Verdict::HandOff(surplus) => leaving.push((payload, surplus)),
             }
-            self.repair_queue.put_off(hash, is_short, cx.now.instant, cx.rng);
+            self.repair_queue
+                .put_off(hash, is_short, cx.now.instant, cx.rng);
         }
         if !keeping.is_empty() {
-            self.persist(cx, Persist { keeping, ..Persist::default() }, Pending::default());
+            self.persist(
+                cx,
+                Persist {
+                    keeping,
+                    ..Persist::default()
+                },
+                Pending::default(),
+            );
         }
         self.begin_handoff(cx, leaving)
     }
@@ -204,48 +295,95 @@ impl Placement {
             let possible = ranking.possible_keepers(copies, size);
             // A silent node keeps its place until it has been away for too long.
             keepers = ranking.keepers(copies, |Candidate { id, offer, .. }| {
-                possible.contains(id) && (offer.fits(size) || is_whole(*id) || *id != me && count.is_silent(*id))
+                possible.contains(id)
+                    && (offer.fits(size) || is_whole(*id) || *id != me && count.is_silent(*id))
             });
         }
         let is_keeper = keepers.contains(&me);
         keepers.retain(|id| is_whole(*id));
-        let pieces = Vec::from_iter(holdings.at(me).filter(|piece| !is_keeper || *piece != Piece::Whole));
+        let pieces = Vec::from_iter(
+            holdings
+                .at(me)
+                .filter(|piece| !is_keeper || *piece != Piece::Whole),
+        );
         match (is_keeper, is_whole(me)) {
-            (true, false) if !has_trusted_copy(cx, holdings) && self.is_beyond_share(cx.members, cx.records.store(), key, 0) => {
-                let will_sweep = key.blob.owner().is_some_and(|owner| self.overdrawn.contains(&owner));
-                if will_sweep && !count.has_gaps { Verdict::Decline } else { Verdict::Wait }
+            (true, false)
+                if !has_trusted_copy(cx, holdings)
+                    && self.is_beyond_share(cx.members, cx.records.store(), key, 0) =>
+            {
+                let will_sweep = key
+                    .blob
+                    .owner()
+                    .is_some_and(|owner| self.overdrawn.contains(&owner));
+                if will_sweep && !count.has_gaps {
+                    Verdict::Decline
+                } else {
+                    Verdict::Wait
+                }
             }
             (true, false) => Verdict::KeepWhole,
             _ if pieces.is_empty() => Verdict::Nothing,
-            (true, true) => Verdict::HandOff(Surplus { pieces, keepers: vec![me], code: None }),
-            (false, _) if self.suffice(cx.members, keepers.iter().copied()) => Verdict::HandOff(Surplus { pieces, keepers, code: None }),
+            (true, true) => Verdict::HandOff(Surplus {
+                pieces,
+                keepers: vec![me],
+                code: None,
+            }),
+            (false, _) if self.suffice(cx.members, keepers.iter().copied()) => {
+                Verdict::HandOff(Surplus {
+                    pieces,
+                    keepers,
+                    code: None,
+                })
+            }
             (false, _) => Verdict::Wait,
         }
     }
 
     /// How long so many bytes delay the next fetch.
     pub(super) fn turn_of(&self, bytes: u64) -> Duration {
-        Duration::from_micros(bytes.saturating_mul(1_000_000).checked_div(self.config.repair_rate).unwrap_or(0)).min(LONGEST_TURN)
+        Duration::from_micros(
+            bytes
+                .saturating_mul(1_000_000)
+                .checked_div(self.config.repair_rate)
+                .unwrap_or(0),
+        )
+        .min(LONGEST_TURN)
     }
 
     /// Wants a payload, as soon as the repair rate allows it.
-    fn plan_fetch(&mut self, cx: &mut Context<'_, impl Store>, payload: &Missing, holdings: &Holdings) -> Result<(), StoreError> {
+    fn plan_fetch(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        payload: &Missing,
+        holdings: &Holdings,
+    ) -> Result<(), StoreError> {
         if cx.transfers.wants(payload.hash) {
             return Ok(());
         }
-        // A payload that no trusted node keeps is in danger, or its size is a lie. It neither waits nor delays others.
-        // After a wide code was turned off, a count may see only some of the shards.
-        let rate = NonZeroU64::new(self.config.repair_rate).filter(|_| has_trusted_copy(cx, holdings) || !holdings.shards().is_empty());
+        // A payload that no trusted node keeps is in danger, or its size is a lie. It neither waits
+        // nor delays others. After a wide code was turned off, a count may see only some of the
+        // shards.
+        let rate = NonZeroU64::new(self.config.repair_rate)
+            .filter(|_| has_trusted_copy(cx, holdings) || !holdings.shards().is_empty());
         let mut holders = Vec::from_iter(holdings.nodes().into_iter().filter(|id| *id != cx.me()));
         holders.shuffle(cx.rng);
         holders.sort_by_key(|id| holdings.has(*id, Piece::Whole));
-        let candidates: Vec<NodeId> = cx.records.writer_of(payload)?.into_iter().chain(holders).collect();
+        let candidates: Vec<NodeId> = cx
+            .records
+            .writer_of(payload)?
+            .into_iter()
+            .chain(holders)
+            .collect();
         let Some(rate) = rate else {
-            cx.transfers.want(payload.clone(), &candidates, None, cx.now.instant);
+            cx.transfers
+                .want(payload.clone(), &candidates, None, cx.now.instant);
             return Ok(());
         };
         let at = self.next_fetch.max(cx.now.instant);
-        if cx.transfers.want_as_repair(payload.clone(), &candidates, rate, at) {
+        if cx
+            .transfers
+            .want_as_repair(payload.clone(), &candidates, rate, at)
+        {
             self.next_fetch = at + self.turn_of(payload.size);
         }
         Ok(())
@@ -254,11 +392,19 @@ impl Placement {
 
 /// Whether the word of trusted nodes says that the payload can be read.
 fn has_trusted_copy(cx: &Context<'_, impl Store>, holdings: &Holdings) -> bool {
-    holdings.wholes().any(|id| id == cx.me() || cx.members.trusts(id)) || holdings.readable_code().is_some()
+    holdings
+        .wholes()
+        .any(|id| id == cx.me() || cx.members.trusts(id))
+        || holdings.readable_code().is_some()
 }
 
 /// Adds what only the store knows to a verdict.
-fn amend(cx: &Context<'_, impl Store>, hash: ContentHash, holdings: &Holdings, verdict: Verdict) -> Result<Verdict, StoreError> {
+fn amend(
+    cx: &Context<'_, impl Store>,
+    hash: ContentHash,
+    holdings: &Holdings,
+    verdict: Verdict,
+) -> Result<Verdict, StoreError> {
     let store = cx.records.store();
     if let Verdict::HandOff(surplus) = &verdict
         && surplus.pieces == [Piece::Whole]
@@ -268,7 +414,13 @@ fn amend(cx: &Context<'_, impl Store>, hash: ContentHash, holdings: &Holdings, v
         return Ok(Verdict::Nothing);
     }
     if matches!(verdict, Verdict::Nothing) && store.awaits(hash)? {
-        return Ok(if !cx.transfers.is_coming(hash) && has_trusted_copy(cx, holdings) { Verdict::Waive } else { Verdict::Wait });
+        return Ok(
+            if !cx.transfers.is_coming(hash) && has_trusted_copy(cx, holdings) {
+                Verdict::Waive
+            } else {
+                Verdict::Wait
+            },
+        );
     }
     Ok(verdict)
 }

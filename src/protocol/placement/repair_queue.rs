@@ -1,8 +1,10 @@
-//! The repair queue: schedules the checks for payloads (file contents) that may have too few or too many replicas.
+//! The repair queue: schedules the checks for payloads (file contents) that may have too few or too
+//! many replicas.
 //!
-//! 1. A payload stays in the queue until a repair round finds nothing to do for it. Retries use exponential backoff.
-//! 2. When the layout (the replication settings and the nodes' capacities) changes, a sweep checks all payloads, one
-//!    page at a time.
+//! 1. A payload stays in the queue until a repair round finds nothing to do for it. Retries use
+//!    exponential backoff.
+//! 2. When the layout (the replication settings and the nodes' capacities) changes, a sweep checks
+//!    all payloads, one page at a time.
 //! 3. The queue holds at most [`MAX_LISTED`] payloads. A later sweep finds those that did not fit.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,10 +60,18 @@ impl RepairQueue {
         }
     }
 
-    /// A repair round has left something to do. The pause is random, so that two nodes do not keep refusing each other.
-    pub(super) fn put_off(&mut self, hash: ContentHash, is_short: bool, now: Instant, rng: &mut ChaCha8Rng) {
+    /// A repair round has left something to do. The pause is random, so that two nodes do not keep
+    /// refusing each other.
+    pub(super) fn put_off(
+        &mut self,
+        hash: ContentHash,
+        is_short: bool,
+        now: Instant,
+        rng: &mut ChaCha8Rng,
+    ) {
         let attempts = self.attempts(hash).unwrap_or(0);
-        let pause = INITIAL_BACKOFF * (1 << attempts.min(DOUBLINGS)) * rng.random_range(100..200) / 100;
+        let pause =
+            INITIAL_BACKOFF * (1 << attempts.min(DOUBLINGS)) * rng.random_range(100..200) / 100;
         if self.list(hash, attempts.saturating_add(1), now + pause) && is_short {
             self.short.insert(hash);
         } else {
@@ -95,7 +105,9 @@ impl RepairQueue {
 
     /// Takes payloads that are due. The caller finishes each one or puts it off.
     pub(super) fn take_due(&mut self, now: Instant, most: usize) -> BTreeSet<ContentHash> {
-        std::iter::from_fn(|| self.due.pop_due(now)).take(most).collect()
+        std::iter::from_fn(|| self.due.pop_due(now))
+            .take(most)
+            .collect()
     }
 
     /// Asks for a sweep. One that is under way ends first.
@@ -103,7 +115,8 @@ impl RepairQueue {
         self.next_sweep = Some(now);
     }
 
-    /// Takes the next page of a sweep, if one is due. `read` gets the payload after which the page begins.
+    /// Takes the next page of a sweep, if one is due. `read` gets the payload after which the page
+    /// begins.
     pub(super) fn take_page<E>(
         &mut self,
         now: Instant,
@@ -130,7 +143,14 @@ impl RepairQueue {
 
     /// When the next repair round is due.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        [self.behind.map(|_| Instant(0)), self.next_sweep, self.due.first()].into_iter().flatten().min()
+        [
+            self.behind.map(|_| Instant(0)),
+            self.next_sweep,
+            self.due.first(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 }
 
@@ -143,6 +163,9 @@ mod tests {
         let (mut repair_queue, hash) = (RepairQueue::default(), ContentHash::of(b"a"));
         repair_queue.note(hash, Instant(0));
         repair_queue.note(hash, Instant(0) + INITIAL_BACKOFF / 2);
-        assert_eq!(repair_queue.take_due(Instant(0) + INITIAL_BACKOFF, 1), [hash].into());
+        assert_eq!(
+            repair_queue.take_due(Instant(0) + INITIAL_BACKOFF, 1),
+            [hash].into()
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! Counts the replicas of payloads (file contents) by asking peers which of them they store.
 //!
-//! Peers answer from their index without reading the bytes, and the result can be stale immediately. It guides repair
-//! and informs users. A node never drops a copy because of a replica count alone: that requires a handoff.
+//! Peers answer from their index without reading the bytes, and the result can be stale
+//! immediately. It guides repair and informs users. A node never drops a copy because of a replica
+//! count alone: that requires a handoff.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,8 +23,8 @@ use crate::wire::{Keeps, MAX_COUNTED, Request};
 
 /// How many members are asked besides the likely holders: for a client, and in a search.
 const MAX_ASKED: usize = 32;
-/// A node searches for a payload that it still lacks after so many repair rounds. Its only holder may be an unlikely
-/// one.
+/// A node searches for a payload that it still lacks after so many repair rounds. Its only holder
+/// may be an unlikely one.
 const SEARCH_AFTER: u32 = 2;
 
 #[derive(Debug, Default)]
@@ -41,8 +42,10 @@ pub(super) struct ReplicaCount {
 
 impl ReplicaCount {
     fn is_over(&self, members: &Membership) -> bool {
-        let has_two = |payload: &Missing| holdings_in(&self.answers, members, payload.hash).copies() >= 2;
-        self.open.is_empty() || self.counting == Counting::UntilSecondCopy && self.payloads.iter().all(has_two)
+        let has_two =
+            |payload: &Missing| holdings_in(&self.answers, members, payload.hash).copies() >= 2;
+        self.open.is_empty()
+            || self.counting == Counting::UntilSecondCopy && self.payloads.iter().all(has_two)
     }
 
     /// Whether a peer has not answered.
@@ -51,17 +54,38 @@ impl ReplicaCount {
     }
 
     /// What this node and the peers keep of a payload.
-    pub(super) fn holdings(&self, cx: &Context<'_, impl Store>, hash: ContentHash) -> Result<Holdings, StoreError> {
+    pub(super) fn holdings(
+        &self,
+        cx: &Context<'_, impl Store>,
+        hash: ContentHash,
+    ) -> Result<Holdings, StoreError> {
         let mut holdings = holdings_in(&self.answers, cx.members, hash);
-        holdings.0.extend(cx.records.pieces(hash)?.into_iter().map(|piece| (cx.me(), piece)));
+        holdings.0.extend(
+            cx.records
+                .pieces(hash)?
+                .into_iter()
+                .map(|piece| (cx.me(), piece)),
+        );
         Ok(holdings)
     }
 }
 
 /// What these answers say of a payload. A guest keeps no shards, whatever it says.
-pub(super) fn holdings_in(answers: &BTreeMap<NodeId, Keeps>, members: &Membership, hash: ContentHash) -> Holdings {
-    let pieces = answers.iter().flat_map(|(id, keeps)| keeps.pieces(hash).map(|piece| (*id, piece)));
-    Holdings(pieces.filter(|(id, piece)| *piece == Piece::Whole || members.owner_of(*id) == Some(OwnerId::FOUNDER)).collect())
+pub(super) fn holdings_in(
+    answers: &BTreeMap<NodeId, Keeps>,
+    members: &Membership,
+    hash: ContentHash,
+) -> Holdings {
+    let pieces = answers
+        .iter()
+        .flat_map(|(id, keeps)| keeps.pieces(hash).map(|piece| (*id, piece)));
+    Holdings(
+        pieces
+            .filter(|(id, piece)| {
+                *piece == Piece::Whole || members.owner_of(*id) == Some(OwnerId::FOUNDER)
+            })
+            .collect(),
+    )
 }
 
 impl Placement {
@@ -77,17 +101,33 @@ impl Placement {
         let others = cx.members.pick_some(MAX_ASKED, &[], cx.rng);
         let mut questions: BTreeMap<NodeId, Keeps> = BTreeMap::new();
         for Missing { hash, size, .. } in &payloads {
-            let is_overdue = self.repair_queue.attempts(*hash) >= Some(SEARCH_AFTER) && !cx.transfers.wants(*hash);
+            let is_overdue = self.repair_queue.attempts(*hash) >= Some(SEARCH_AFTER)
+                && !cx.transfers.wants(*hash);
             let is_wide = client.is_some() || is_overdue && cx.records.keeps(*hash) == Ok(false);
-            let others = others.iter().filter(|peer| is_wide && cx.members.has_met(**peer));
-            for peer in self.likely_holders(cx.members, *hash, *size).iter().flatten().chain(others) {
+            let others = others
+                .iter()
+                .filter(|peer| is_wide && cx.members.has_met(**peer));
+            for peer in self
+                .likely_holders(cx.members, *hash, *size)
+                .iter()
+                .flatten()
+                .chain(others)
+            {
                 questions.entry(*peer).or_default().hashes.insert(*hash);
             }
         }
         questions.retain(|peer, _| counting == Counting::All || cx.members.speaks_for_log(*peer));
-        let mut count = ReplicaCount { payloads, counting, ..ReplicaCount::default() };
+        let mut count = ReplicaCount {
+            payloads,
+            counting,
+            ..ReplicaCount::default()
+        };
         for (peer, question) in questions {
-            if cx.call(peer, Request::Keeps(question), PlacementPurpose::ReplicaCount(client)) {
+            if cx.call(
+                peer,
+                Request::Keeps(question),
+                PlacementPurpose::ReplicaCount(client),
+            ) {
                 count.open.insert(peer);
             }
         }
@@ -95,7 +135,10 @@ impl Placement {
     }
 
     /// A peer asks which of these payloads this node keeps.
-    pub(crate) fn on_keeps(records: &Records<impl Store>, asked: Keeps) -> Result<Keeps, StoreError> {
+    pub(crate) fn on_keeps(
+        records: &Records<impl Store>,
+        asked: Keeps,
+    ) -> Result<Keeps, StoreError> {
         let mut answer = Keeps::default();
         for hash in asked.hashes {
             for piece in records.pieces(hash)? {
@@ -112,7 +155,12 @@ impl Placement {
     }
 
     /// A peer has answered, or the call has failed.
-    pub(super) fn on_counted(&mut self, peer: NodeId, client: Option<ClientCall>, answer: Option<Keeps>) {
+    pub(super) fn on_counted(
+        &mut self,
+        peer: NodeId,
+        client: Option<ClientCall>,
+        answer: Option<Keeps>,
+    ) {
         if let Some(count) = self.counts.get_mut(&client) {
             count.open.remove(&peer);
             count.has_gaps |= answer.is_none();
@@ -120,31 +168,63 @@ impl Placement {
         }
     }
 
-    fn counted(&self, cx: &Context<'_, impl Store>, count: &ReplicaCount) -> Result<CopyCounts, StoreError> {
-        let others = || cx.members.others().map(|(member, _)| member).filter(|member| member.state != MemberState::Forgotten);
+    fn counted(
+        &self,
+        cx: &Context<'_, impl Store>,
+        count: &ReplicaCount,
+    ) -> Result<CopyCounts, StoreError> {
+        let others = || {
+            cx.members
+                .others()
+                .map(|(member, _)| member)
+                .filter(|member| member.state != MemberState::Forgotten)
+        };
         let whole_copies = self.settings().copies.number().unwrap_or(1 + MAX_ASKED);
         let nodes = 1 + others().count();
         let mut payloads = Vec::new();
         for payload in &count.payloads {
             let holdings = count.holdings(cx, payload.hash)?;
             // Reading the records of each block would slow down the completion of a large file.
-            let code = if count.counting == Counting::All { self.code_of(cx.records, payload.block())? } else { None };
+            let code = if count.counting == Counting::All {
+                self.code_of(cx.records, payload.block())?
+            } else {
+                None
+            };
             let own_suspects = cx.records.store().suspects(payload.hash)?.into_values();
-            let other_suspects = count.answers.values().filter_map(|keeps| keeps.suspects.get(&payload.hash).copied());
+            let other_suspects = count
+                .answers
+                .values()
+                .filter_map(|keeps| keeps.suspects.get(&payload.hash).copied());
             payloads.push(Redundancy {
                 copies: holdings.copies(),
-                wanted: code.map_or(whole_copies, |code| code.parity() + 1).min(nodes),
-                is_cached: count.answers.iter().any(|(id, keeps)| keeps.cached.contains(&payload.hash) && cx.members.trusts(*id)),
-                is_converting: holdings.0.iter().any(|(_, piece)| piece.shard().map(Shard::code) != code),
+                wanted: code
+                    .map_or(whole_copies, |code| code.parity() + 1)
+                    .min(nodes),
+                is_cached: count.answers.iter().any(|(id, keeps)| {
+                    keeps.cached.contains(&payload.hash) && cx.members.trusts(*id)
+                }),
+                is_converting: holdings
+                    .0
+                    .iter()
+                    .any(|(_, piece)| piece.shard().map(Shard::code) != code),
                 suspect: own_suspects.chain(other_suspects).max(),
             });
         }
-        Ok(CopyCounts { payloads, is_complete: !others().any(|member| count.is_silent(member.id)) })
+        Ok(CopyCounts {
+            payloads,
+            is_complete: !others().any(|member| count.is_silent(member.id)),
+        })
     }
 
     /// Ends the replica counts that wait for no more answers.
-    pub(super) fn end_counts(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
-        for (client, count) in Vec::from_iter(self.counts.extract_if(.., |_, count| count.is_over(cx.members))) {
+    pub(super) fn end_counts(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+    ) -> Result<(), StoreError> {
+        for (client, count) in Vec::from_iter(
+            self.counts
+                .extract_if(.., |_, count| count.is_over(cx.members)),
+        ) {
             match client {
                 Some(call) => {
                     let counts = self.counted(cx, &count)?;

@@ -1,19 +1,22 @@
-//! Synchronous replication: makes a client wait until its write is durable on a second node, so that losing one disk
-//! does not lose an acknowledged write. Loose blobs and eventual buckets use this, and so does an only voter. If no
-//! other node could store the write, the client does not wait. So this is weaker than a write quorum, which would
-//! refuse the write.
+//! Synchronous replication: makes a client wait until its write is durable on a second node, so
+//! that losing one disk does not lose an acknowledged write. Loose blobs and eventual buckets use
+//! this, and so does an only voter. If no other node could store the write, the client does not
+//! wait. So this is weaker than a write quorum, which would refuse the write.
 //!
-//! A peer reports its durable copy with an acknowledgement (ack). A node trusts the nodes of its own owner and those of
-//! the network's founder. The other owners in a closed network are called guests.
+//! A peer reports its durable copy with an acknowledgement (ack). A node trusts the nodes of its
+//! own owner and those of the network's founder. The other owners in a closed network are called
+//! guests.
 //!
-//! 1. A peer is **eligible** if it is trusted, alive or suspect, and not unresponsive ([`crate::membership::pings`]).
-//!    It must not have announced that it is being drained or is out of space. With a replication factor of one, no
-//!    peer is eligible.
-//! 2. The wait succeeds when a trusted peer sends an ack, or as soon as no peer is eligible. It watches the peers that
-//!    it asks, so those that have stopped answering are not eligible for long. An untrusted peer cannot delay the
-//!    client, because it is never eligible. It cannot fake a second copy either, because its acks are ignored.
-//! 3. The wait fails when it times out although a peer answers, when the node stops, or when `MAX_WAITING` clients are
-//!    already waiting. The write is not rolled back: it stays on this node and is still replicated in the background.
+//! 1. A peer is **eligible** if it is trusted, alive or suspect, and not unresponsive
+//!    ([`crate::membership::pings`]). It must not have announced that it is being drained or is out
+//!    of space. With a replication factor of one, no peer is eligible.
+//! 2. The wait succeeds when a trusted peer sends an ack, or as soon as no peer is eligible. It
+//!    watches the peers that it asks, so those that have stopped answering are not eligible for
+//!    long. An untrusted peer cannot delay the client, because it is never eligible. It cannot fake
+//!    a second copy either, because its acks are ignored.
+//! 3. The wait fails when it times out although a peer answers, when the node stops, or when
+//!    `MAX_WAITING` clients are already waiting. The write is not rolled back: it stays on this
+//!    node and is still replicated in the background.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,13 +36,16 @@ use crate::placement::acks::{ACK_TIMEOUT, MAX_WAITING};
 use crate::store::{Missing, Store};
 use crate::wire::Ack;
 
-/// The timeout for an empty payload. A guess: a peer that answers stores it sooner, even with a busy disk.
+/// The timeout for an empty payload. A guess: a peer that answers stores it sooner, even with a
+/// busy disk.
 const BASE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout grows by a second for this many bytes. A guess: a slow link between two offices.
 const BYTES_PER_SECOND: u64 = 1 << 20;
-/// How many peers are asked at a time if every node keeps everything. With two, one slow peer delays no client.
+/// How many peers are asked at a time if every node keeps everything. With two, one slow peer
+/// delays no client.
 const ASKED: usize = 2;
-/// For so long only one keeper is asked for a block that will get shards, because a third whole copy would be wasted.
+/// For so long only one keeper is asked for a block that will get shards, because a third whole
+/// copy would be wasted.
 const ONE_KEEPER_FOR: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy)]
@@ -79,7 +85,12 @@ fn reply(call: ClientCall, copies: Option<usize>) -> Output {
 impl Placement {
     /// A trusted peer has sent an ack.
     pub(crate) fn on_ack(&mut self, ack: Ack, out: &mut Outbox) {
-        out.extend(self.second_copies.0.extract_if(.., |_, wait| wait.ack == ack).map(|(call, _)| reply(call, Some(2))));
+        out.extend(
+            self.second_copies
+                .0
+                .extract_if(.., |_, wait| wait.ack == ack)
+                .map(|(call, _)| reply(call, Some(2))),
+        );
     }
 
     /// A peer is no longer eligible, so every wait turns to the others at once, or ends.
@@ -91,7 +102,11 @@ impl Placement {
 
     /// Fails all waits, because the node stops.
     pub(crate) fn fail_second_copies(&mut self, out: &mut Outbox) {
-        out.extend(std::mem::take(&mut self.second_copies.0).into_keys().map(|call| reply(call, None)));
+        out.extend(
+            std::mem::take(&mut self.second_copies.0)
+                .into_keys()
+                .map(|call| reply(call, None)),
+        );
     }
 
     pub(crate) fn on_replicate(
@@ -101,26 +116,66 @@ impl Placement {
         ack: Ack,
         is_stopping: bool,
     ) -> Result<(), StoreError> {
-        let payload = cx.records.promised_block(ack).inspect_err(|_| cx.output(reply(call, None)))?;
+        let payload = cx
+            .records
+            .promised_block(ack)
+            .inspect_err(|_| cx.output(reply(call, None)))?;
         let size = payload.map_or(0, |payload| payload.size);
         if is_stopping || self.second_copies.0.len() >= MAX_WAITING {
-            cx.output(reply(call, self.eligible_peers(cx.members, size).is_empty().then_some(1)));
+            cx.output(reply(
+                call,
+                self.eligible_peers(cx.members, size)
+                    .is_empty()
+                    .then_some(1),
+            ));
             return Ok(());
         }
         // The payloads of the clients that wait already share the link with this one.
-        let backlog = self.second_copies.0.values().map(|wait| wait.size).fold(size, u64::saturating_add);
+        let backlog = self
+            .second_copies
+            .0
+            .values()
+            .map(|wait| wait.size)
+            .fold(size, u64::saturating_add);
         let until = cx.now.instant + BASE_TIMEOUT + Duration::from_secs(backlog / BYTES_PER_SECOND);
-        self.second_copies.0.insert(call, Wait { ack, size, began: cx.now.instant, ask_at: cx.now.instant, until });
+        self.second_copies.0.insert(
+            call,
+            Wait {
+                ack,
+                size,
+                began: cx.now.instant,
+                ask_at: cx.now.instant,
+                until,
+            },
+        );
         Ok(())
     }
 
     /// Asks peers for the acks that are still missing, and ends the waits that are over.
-    pub(crate) fn seek_second_copies(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
-        let due = self.second_copies.0.iter_mut().filter(|(_, wait)| wait.ask_at <= cx.now.instant).map(|(call, wait)| {
-            wait.ask_at = cx.now.instant + ACK_TIMEOUT;
-            (*call, *wait)
-        });
-        for (call, Wait { ack, size, began, until, .. }) in due.collect::<Vec<_>>() {
+    pub(crate) fn seek_second_copies(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+    ) -> Result<(), StoreError> {
+        let due = self
+            .second_copies
+            .0
+            .iter_mut()
+            .filter(|(_, wait)| wait.ask_at <= cx.now.instant)
+            .map(|(call, wait)| {
+                wait.ask_at = cx.now.instant + ACK_TIMEOUT;
+                (*call, *wait)
+            });
+        for (
+            call,
+            Wait {
+                ack,
+                size,
+                began,
+                until,
+                ..
+            },
+        ) in due.collect::<Vec<_>>()
+        {
             let eligible = self.eligible_peers(cx.members, size);
             if eligible.is_empty() || until <= cx.now.instant {
                 self.second_copies.0.remove(&call);
@@ -129,15 +184,27 @@ impl Placement {
                 cx.output(reply(call, is_alone.then_some(1)));
                 continue;
             }
-            // If nobody answers, this node may be cut off. Watching one peer after another would then take too long.
-            let hears_nobody = !eligible.iter().any(|peer| cx.members.was_heard_within(*peer, ACK_TIMEOUT, cx.now.instant));
+            // If nobody answers, this node may be cut off. Watching one peer after another would
+            // then take too long.
+            let hears_nobody = !eligible.iter().any(|peer| {
+                cx.members
+                    .was_heard_within(*peer, ACK_TIMEOUT, cx.now.instant)
+            });
             if hears_nobody && began < cx.now.instant {
-                cx.effects.extend(eligible.iter().take(MAX_WATCHED).map(|peer| Effect::Watch(*peer)));
+                cx.effects.extend(
+                    eligible
+                        .iter()
+                        .take(MAX_WATCHED)
+                        .map(|peer| Effect::Watch(*peer)),
+                );
             }
             let key = cx.records.key(ack.id);
             let payload = cx.records.promised_block(ack)?;
             let mut peers = self.peers_to_ask(cx, eligible, payload);
-            if self.code.is_some() && cx.now.instant < began + ONE_KEEPER_FOR && self.will_code(key, &cx.records.record(key)?, size) {
+            if self.code.is_some()
+                && cx.now.instant < began + ONE_KEEPER_FOR
+                && self.will_code(key, &cx.records.record(key)?, size)
+            {
                 peers.truncate(1);
             }
             for peer in peers {
@@ -153,19 +220,32 @@ impl Placement {
         self.settings().copies.number() == Some(1)
     }
 
-    /// Nodes make no offers while the network keeps all copies, and a newcomer's offer may not have arrived.
+    /// Nodes make no offers while the network keeps all copies, and a newcomer's offer may not have
+    /// arrived.
     fn offer_of(&self, id: NodeId) -> Option<&Offer> {
-        self.candidates.iter().find(|candidate| candidate.id == id).map(|candidate| &candidate.offer)
+        self.candidates
+            .iter()
+            .find(|candidate| candidate.id == id)
+            .map(|candidate| &candidate.offer)
     }
 
     fn has_room_at(&self, id: NodeId, size: u64) -> bool {
-        self.offer_of(id).is_none_or(|offer| offer.gives() && offer.fits(size))
+        self.offer_of(id)
+            .is_none_or(|offer| offer.gives() && offer.fits(size))
     }
 
-    /// The live nodes whose word about a copy counts: trusted ones, and those of guests that may vote.
-    pub(crate) fn second_nodes(&self, members: &Membership, hash: ContentHash, size: u64) -> Vec<SecondNode> {
+    /// The live nodes whose word about a copy counts: trusted ones, and those of guests that may
+    /// vote.
+    pub(crate) fn second_nodes(
+        &self,
+        members: &Membership,
+        hash: ContentHash,
+        size: u64,
+    ) -> Vec<SecondNode> {
         let me = members.me().id;
-        let keepers = self.other_keepers(members, hash, |candidate| members.is_live(candidate.id) && candidate.offer.fits(size));
+        let keepers = self.other_keepers(members, hash, |candidate| {
+            members.is_live(candidate.id) && candidate.offer.fits(size)
+        });
         let zone = |id| self.offer_of(id).and_then(|offer| offer.zone.as_ref());
         let describe = |id| SecondNode {
             id,
@@ -175,23 +255,38 @@ impl Placement {
             shares_zone: zone(id).is_some() && zone(id) == zone(me),
         };
         let others = members.others().map(|(member, _)| member.id);
-        others.filter(|id| members.is_live(*id) && members.speaks_for_log(*id)).map(describe).collect()
+        others
+            .filter(|id| members.is_live(*id) && members.speaks_for_log(*id))
+            .map(describe)
+            .collect()
     }
 
     /// The peers for whose copy of so many bytes a write waits. Without any, one copy is enough.
     pub(crate) fn eligible_peers(&self, members: &Membership, size: u64) -> Vec<NodeId> {
-        let others = members.others().map(|(member, _)| member.id).filter(|_| !self.keeps_one_copy());
+        let others = members
+            .others()
+            .map(|(member, _)| member.id)
+            .filter(|_| !self.keeps_one_copy());
         let answering = others.filter(|id| members.is_live(*id) && !members.is_unresponsive(*id));
-        answering.filter(|id| members.trusts(*id) && self.has_room_at(*id, size)).collect()
+        answering
+            .filter(|id| members.trusts(*id) && self.has_room_at(*id, size))
+            .collect()
     }
 
-    /// The keepers among the eligible peers. Peers that this node suspects are asked only if there are no others.
-    fn peers_to_ask(&self, cx: &mut Context<'_, impl Store>, mut peers: Vec<NodeId>, payload: Option<Missing>) -> Vec<NodeId> {
+    /// The keepers among the eligible peers. Peers that this node suspects are asked only if there
+    /// are no others.
+    fn peers_to_ask(
+        &self,
+        cx: &mut Context<'_, impl Store>,
+        mut peers: Vec<NodeId>,
+        payload: Option<Missing>,
+    ) -> Vec<NodeId> {
         if peers.iter().any(|id| cx.members.is_probed(*id)) {
             peers.retain(|id| cx.members.is_probed(*id));
         }
         if let Some(Missing { hash, .. }) = payload
-            && let Some(keepers) = self.other_keepers(cx.members, hash, |candidate| peers.contains(&candidate.id))
+            && let Some(keepers) =
+                self.other_keepers(cx.members, hash, |candidate| peers.contains(&candidate.id))
             && !keepers.is_empty()
         {
             return keepers;

@@ -1,14 +1,16 @@
 //! The transfer scheduler: decides which payload to fetch from which peer, and when.
 //!
-//! Gossip carries only records (metadata), never payloads (file contents). When a node needs a payload that it lacks,
-//! it queues a pending download, called a **want**. There is one want per payload, so concurrent cache misses share one
-//! download (request coalescing, or single flight). A **holder** is a peer that has the payload. A **transfer** fetches
-//! from one holder. A **repair** is a download that restores or moves a replica in the background.
+//! Gossip carries only records (metadata), never payloads (file contents). When a node needs a
+//! payload that it lacks, it queues a pending download, called a **want**. There is one want per
+//! payload, so concurrent cache misses share one download (request coalescing, or single flight). A
+//! **holder** is a peer that has the payload. A **transfer** fetches from one holder. A **repair**
+//! is a download that restores or moves a replica in the background.
 //!
-//! 1. A payload is fetched from one holder at a time. The blocks of a large file are spread over its holders.
+//! 1. A payload is fetched from one holder at a time. The blocks of a large file are spread over
+//!    its holders.
 //! 2. Flow control limits the bytes in flight, per peer and in total.
-//! 3. A want is retried with backoff until its payload arrives or is no longer needed. The queue in memory is bounded,
-//!    and is refilled from the store.
+//! 3. A want is retried with backoff until its payload arrives or is no longer needed. The queue in
+//!    memory is bounded, and is refilled from the store.
 //! 4. Downloads for waiting clients go first. Repairs of large payloads are rate-limited.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -26,26 +28,34 @@ use crate::store::Missing;
 
 /// Most wants held in memory.
 pub const MAX_WANTS: usize = 4096;
-/// No repair is planned while so many payloads are wanted. A repair that made way for an upload would lose its turn,
-/// and would delay all others by a second one.
+/// No repair is planned while so many payloads are wanted. A repair that made way for an upload
+/// would lose its turn, and would delay all others by a second one.
 const MAX_WANTS_FOR_REPAIR: usize = MAX_WANTS / 4 * 3;
-/// If fewer wants than this are at hand, the store is asked for more. It is enough to fill all batches.
+/// If fewer wants than this are at hand, the store is asked for more. It is enough to fill all
+/// batches.
 pub const REFILL_BELOW: usize = 8 * MAX_BATCH;
 /// A transfer starts only while its lane has fewer bytes in flight from the same peer.
 pub const MAX_IN_FLIGHT_PER_PEER: u64 = 8 << 20;
 /// A transfer starts only while its lane has fewer bytes in flight from all peers together.
 pub const MAX_IN_FLIGHT: u64 = 24 << 20;
-/// A transfer counts as at least this many bytes, because it also takes a connection, a thread and two files.
+/// A transfer counts as at least this many bytes, because it also takes a connection, a thread and
+/// two files.
 pub const MIN_IN_FLIGHT: u64 = 512 << 10;
-/// Largest payload of [`Lane::Medium`]. A larger one counts as this many bytes, about what one connection has in flight.
+/// Largest payload of [`Lane::Medium`]. A larger one counts as this many bytes, about what one
+/// connection has in flight.
 pub const MEDIUM: u64 = 4 << 20;
 /// Most transfers at once: the sum of what the lanes allow.
 pub const MAX_RUNNING: usize = 114;
-const _: () =
-    assert!(MAX_RUNNING as u64 == MAX_IN_FLIGHT / MAX_BATCH_BYTES + 2 * (MAX_IN_FLIGHT / MIN_IN_FLIGHT) + 2 * (MAX_IN_FLIGHT / MEDIUM));
+const _: () = assert!(
+    MAX_RUNNING as u64
+        == MAX_IN_FLIGHT / MAX_BATCH_BYTES
+            + 2 * (MAX_IN_FLIGHT / MIN_IN_FLIGHT)
+            + 2 * (MAX_IN_FLIGHT / MEDIUM)
+);
 /// Most different sizes of one payload that are kept as claims.
 const MAX_CLAIMS: usize = 4;
-/// Largest payload that travels in a batch. Also the largest that the node's store keeps inside its database.
+/// Largest payload that travels in a batch. Also the largest that the node's store keeps inside its
+/// database.
 pub const SMALL: u64 = (64 << 10) - 64;
 /// Most payloads in a batch.
 pub const MAX_BATCH: usize = 128;
@@ -72,7 +82,8 @@ struct Want {
     ready: (Instant, u64),
     pause: Duration,
     waiters: Vec<ClientCall>,
-    /// Only readers want it. It has a lane of its own, so that they do not wait for other large payloads.
+    /// Only readers want it. It has a lane of its own, so that they do not wait for other large
+    /// payloads.
     is_cache: bool,
     /// The repair rate, as long as only a repair wants it.
     rate: Option<NonZeroU64>,
@@ -105,18 +116,22 @@ impl Lane {
         }
     }
 
-    /// How many bytes a transfer of a payload of `size` bytes counts as. A batch always counts as full, so that small
-    /// payloads queue up and share requests.
+    /// How many bytes a transfer of a payload of `size` bytes counts as. A batch always counts as
+    /// full, so that small payloads queue up and share requests.
     pub fn in_flight(self, size: u64) -> u64 {
         match self {
             Self::Batch => MAX_BATCH_BYTES,
-            Self::Medium | Self::Large | Self::Cache | Self::Throttled => size.clamp(MIN_IN_FLIGHT, MEDIUM),
+            Self::Medium | Self::Large | Self::Cache | Self::Throttled => {
+                size.clamp(MIN_IN_FLIGHT, MEDIUM)
+            }
         }
     }
 
-    /// Whether another transfer may start in a lane that has this many bytes in flight from its peer and in total.
+    /// Whether another transfer may start in a lane that has this many bytes in flight from its
+    /// peer and in total.
     ///
-    /// The size of the new transfer does not matter. Otherwise a stream of smaller payloads could starve it.
+    /// The size of the new transfer does not matter. Otherwise a stream of smaller payloads could
+    /// starve it.
     pub fn has_room(from_peer: u64, total: u64) -> bool {
         from_peer < MAX_IN_FLIGHT_PER_PEER && total < MAX_IN_FLIGHT
     }
@@ -127,24 +142,27 @@ impl Lane {
 pub enum Choice {
     /// Ask that node.
     Holder(NodeId),
-    /// Each node that may hold it already has as many bytes in flight as it may. The want waits until one ends.
+    /// Each node that may hold it already has as many bytes in flight as it may. The want waits
+    /// until one ends.
     AllBusy,
     /// Every node was asked in vain. The want waits for its pause.
     Nobody,
 }
 
 impl Want {
-    /// Another record names the payload. If it claims another size, the claim is kept; what a reader asks for is tried
-    /// first.
+    /// Another record names the payload. If it claims another size, the claim is kept; what a
+    /// reader asks for is tried first.
     ///
-    /// If two records give different sizes for the same payload hash, one record is false. Each size is tried in turn.
+    /// If two records give different sizes for the same payload hash, one record is false. Each
+    /// size is tried in turn.
     fn claim(&mut self, claim: Missing, first: bool) {
         if claim.size == self.missing.size {
             return;
         }
         self.claims.retain(|known| known.size != claim.size);
         if first && self.running.is_none() {
-            self.claims.push_front(std::mem::replace(&mut self.missing, claim));
+            self.claims
+                .push_front(std::mem::replace(&mut self.missing, claim));
         } else {
             self.claims.push_back(claim);
         }
@@ -157,12 +175,20 @@ impl Want {
 
     /// The nodes that may be asked, the likeliest first.
     fn usable<'a>(&'a self, members: &'a Membership) -> impl Iterator<Item = NodeId> + 'a {
-        self.candidates.iter().rev().copied().filter(|node| members.is_live(*node) && !self.tried.contains(node))
+        self.candidates
+            .iter()
+            .rev()
+            .copied()
+            .filter(|node| members.is_live(*node) && !self.tried.contains(node))
     }
 
     /// Whether enough members were asked that are no candidates.
     fn has_asked_strangers(&self) -> bool {
-        self.tried.iter().filter(|node| !self.candidates.contains(node)).count() >= RANDOM_TRIES
+        self.tried
+            .iter()
+            .filter(|node| !self.candidates.contains(node))
+            .count()
+            >= RANDOM_TRIES
     }
 
     /// Whether it may join a batch that `from` is asked for.
@@ -199,23 +225,33 @@ pub struct Transfers {
 }
 
 impl Transfers {
-    /// Wants a payload; `candidates` are likely holders, the likeliest last. If there is no room, a later refill brings
-    /// it.
+    /// Wants a payload; `candidates` are likely holders, the likeliest last. If there is no room, a
+    /// later refill brings it.
     ///
     /// Returns false if there was no room for the want or for its waiter.
     ///
-    /// A want ends when its payload has arrived, or when no record references the payload any more. Until then the want
-    /// is retried with backoff. The backoff ends early when a holder that was down returns. The queue in memory holds
-    /// [`MAX_WANTS`] wants, plus `MAX_WAITERS` for waiting clients, and is refilled from the store when it [runs
-    /// low](Transfers::is_short). A full queue evicts a want that is in backoff, so unavailable payloads do not block
-    /// available ones.
+    /// A want ends when its payload has arrived, or when no record references the payload any more.
+    /// Until then the want is retried with backoff. The backoff ends early when a holder that was
+    /// down returns. The queue in memory holds [`MAX_WANTS`] wants, plus `MAX_WAITERS` for waiting
+    /// clients, and is refilled from the store when it [runs low](Transfers::is_short). A full
+    /// queue evicts a want that is in backoff, so unavailable payloads do not block available ones.
     ///
-    /// A payload for which a client waits goes to the front of the queue. If its known holders are busy, random other
-    /// peers are tried.
-    pub fn want(&mut self, missing: Missing, candidates: &[NodeId], waiter: Option<ClientCall>, now: Instant) -> bool {
+    /// A payload for which a client waits goes to the front of the queue. If its known holders are
+    /// busy, random other peers are tried.
+    pub fn want(
+        &mut self,
+        missing: Missing,
+        candidates: &[NodeId],
+        waiter: Option<ClientCall>,
+        now: Instant,
+    ) -> bool {
         let hash = missing.hash;
         let Some(want) = self.wants.get_mut(&hash) else {
-            let most = if waiter.is_some() { MAX_WANTS + MAX_WAITERS } else { MAX_WANTS };
+            let most = if waiter.is_some() {
+                MAX_WANTS + MAX_WAITERS
+            } else {
+                MAX_WANTS
+            };
             return self.make_room(most, now) && self.begin(missing, candidates, waiter, now);
         };
         for candidate in candidates {
@@ -228,8 +264,13 @@ impl Transfers {
         want.claim(missing, waiter.is_some());
         want.is_cache &= waiter.is_some();
         if want.rate.take().is_some() {
-            let is_throttled = |transfer: &&TransferId| self.running.get(transfer).is_some_and(|running| running.lane == Lane::Throttled);
-            self.hurried.extend(want.running.iter().filter(is_throttled));
+            let is_throttled = |transfer: &&TransferId| {
+                self.running
+                    .get(transfer)
+                    .is_some_and(|running| running.lane == Lane::Throttled)
+            };
+            self.hurried
+                .extend(want.running.iter().filter(is_throttled));
             if self.blocked.remove(&hash) {
                 self.ready.insert((want.ready.0, want.ready.1, hash));
             }
@@ -249,26 +290,44 @@ impl Transfers {
         taken
     }
 
-    /// The same for a reader at a node that does not keep everything. A payload that was not wanted yet becomes cache.
-    pub(crate) fn want_as_cache(&mut self, missing: Missing, candidates: &[NodeId], waiter: ClientCall, now: Instant) -> bool {
+    /// The same for a reader at a node that does not keep everything. A payload that was not wanted
+    /// yet becomes cache.
+    pub(crate) fn want_as_cache(
+        &mut self,
+        missing: Missing,
+        candidates: &[NodeId],
+        waiter: ClientCall,
+        now: Instant,
+    ) -> bool {
         let (hash, is_new) = (missing.hash, !self.wants(missing.hash));
         let taken = self.want(missing, candidates, Some(waiter), now);
-        self.wants.entry(hash).and_modify(|want| want.is_cache |= is_new);
+        self.wants
+            .entry(hash)
+            .and_modify(|want| want.is_cache |= is_new);
         taken
     }
 
-    /// Wants a payload for a repair, from `at` on and with `rate` bytes a second. Returns false if it is wanted
-    /// already, or if there is no room.
+    /// Wants a payload for a repair, from `at` on and with `rate` bytes a second. Returns false if
+    /// it is wanted already, or if there is no room.
     ///
-    /// A repair of a payload above `SMALL` bytes is **throttled** to the configured repair rate. The throttle is lifted
-    /// when the payload is also requested for another reason, such as a client's read or the replication of a new upload.
+    /// A repair of a payload above `SMALL` bytes is **throttled** to the configured repair rate.
+    /// The throttle is lifted when the payload is also requested for another reason, such as a
+    /// client's read or the replication of a new upload.
     ///
-    /// A repair does not start before its scheduled time. Repairs are queued only while the queue is less than three
-    /// quarters full (`MAX_WANTS_FOR_REPAIR`). The last quarter is left for reads and new uploads, so they rarely evict
-    /// a repair.
-    pub(crate) fn want_as_repair(&mut self, missing: Missing, candidates: &[NodeId], rate: NonZeroU64, at: Instant) -> bool {
+    /// A repair does not start before its scheduled time. Repairs are queued only while the queue
+    /// is less than three quarters full (`MAX_WANTS_FOR_REPAIR`). The last quarter is left for
+    /// reads and new uploads, so they rarely evict a repair.
+    pub(crate) fn want_as_repair(
+        &mut self,
+        missing: Missing,
+        candidates: &[NodeId],
+        rate: NonZeroU64,
+        at: Instant,
+    ) -> bool {
         let hash = missing.hash;
-        let taken = self.count() < MAX_WANTS_FOR_REPAIR && !self.wants(hash) && self.want(missing, candidates, None, at);
+        let taken = self.count() < MAX_WANTS_FOR_REPAIR
+            && !self.wants(hash)
+            && self.want(missing, candidates, None, at);
         if let Some(want) = self.wants.get_mut(&hash).filter(|_| taken) {
             want.rate = Some(rate);
         }
@@ -288,23 +347,41 @@ impl Transfers {
     /// Drops a repair, or a want whose time has not come, unless a transfer has begun.
     pub(crate) fn drop_planned(&mut self, hash: ContentHash, now: Instant) {
         let is_planned = |want: &Want| want.rate.is_some() || want.ready.0 > now;
-        if self.wants.get(&hash).is_some_and(|want| is_planned(want) && want.running.is_none() && want.waiters.is_empty()) {
+        if self.wants.get(&hash).is_some_and(|want| {
+            is_planned(want) && want.running.is_none() && want.waiters.is_empty()
+        }) {
             self.drop_want(hash);
         }
     }
 
-    /// Whether there is room for one more want. If necessary, drops the want that pauses longest, which the store names
-    /// again later.
+    /// Whether there is room for one more want. If necessary, drops the want that pauses longest,
+    /// which the store names again later.
     fn make_room(&mut self, most: usize, now: Instant) -> bool {
         if self.wants.len() < most {
             return true;
         }
-        let idle = |hash: &ContentHash| self.wants.get(hash).is_some_and(|want| want.running.is_none() && want.waiters.is_empty());
-        let pausing = self.ready.iter().rev().take_while(|(at, ..)| *at > now).map(|(.., hash)| *hash).find(idle);
+        let idle = |hash: &ContentHash| {
+            self.wants
+                .get(hash)
+                .is_some_and(|want| want.running.is_none() && want.waiters.is_empty())
+        };
+        let pausing = self
+            .ready
+            .iter()
+            .rev()
+            .take_while(|(at, ..)| *at > now)
+            .map(|(.., hash)| *hash)
+            .find(idle);
         pausing.is_some_and(|hash| self.drop_want(hash).is_empty())
     }
 
-    fn begin(&mut self, missing: Missing, candidates: &[NodeId], waiter: Option<ClientCall>, now: Instant) -> bool {
+    fn begin(
+        &mut self,
+        missing: Missing,
+        candidates: &[NodeId],
+        waiter: Option<ClientCall>,
+        now: Instant,
+    ) -> bool {
         let hash = missing.hash;
         let at = if waiter.is_some() { Instant(0) } else { now };
         let ready = (at, self.ids.next());
@@ -337,26 +414,49 @@ impl Transfers {
 
     /// Whether so few wants are on their way or due that the store should be asked for more.
     pub fn is_short(&self, now: Instant) -> bool {
-        let coming: usize = self.running.values().map(|running| running.hashes.len()).sum();
-        let due = self.ready.iter().take_while(|(at, ..)| *at <= now).take(REFILL_BELOW).count();
+        let coming: usize = self
+            .running
+            .values()
+            .map(|running| running.hashes.len())
+            .sum();
+        let due = self
+            .ready
+            .iter()
+            .take_while(|(at, ..)| *at <= now)
+            .take(REFILL_BELOW)
+            .count();
         coming + due + self.blocked.len() < REFILL_BELOW
     }
 
     /// The next want that is due.
     pub fn due(&self, now: Instant) -> Option<Missing> {
         let (at, _, hash) = self.ready.first()?;
-        if *at <= now { self.wants.get(hash).map(|want| want.missing.clone()) } else { None }
+        if *at <= now {
+            self.wants.get(hash).map(|want| want.missing.clone())
+        } else {
+            None
+        }
     }
 
     /// Chooses the node to ask for a payload that [`Self::due`] named.
     pub fn choose(&self, hash: ContentHash, members: &Membership, rng: &mut ChaCha8Rng) -> Choice {
-        let Some(want) = self.wants.get(&hash) else { return Choice::Nobody };
+        let Some(want) = self.wants.get(&hash) else {
+            return Choice::Nobody;
+        };
         let lane = want.lane();
         let candidates: Vec<NodeId> = want.usable(members).collect();
-        let mut free = candidates.iter().copied().filter(|node| self.is_free(members.account(*node), lane));
-        // The blocks of a large file are wanted together, and every holder should send some of them.
+        let mut free = candidates
+            .iter()
+            .copied()
+            .filter(|node| self.is_free(members.account(*node), lane));
+        // The blocks of a large file are wanted together, and every holder should send some of
+        // them.
         let is_spread = want.missing.size > MEDIUM;
-        let chosen = if is_spread { free.min_by_key(|node| self.in_flight(lane, Some(members.account(*node)))) } else { free.next() };
+        let chosen = if is_spread {
+            free.min_by_key(|node| self.in_flight(lane, Some(members.account(*node))))
+        } else {
+            free.next()
+        };
         if let Some(candidate) = chosen {
             return Choice::Holder(candidate);
         }
@@ -364,8 +464,16 @@ impl Transfers {
             return Choice::AllBusy;
         }
         let except: Vec<NodeId> = want.tried.iter().chain(&candidates).copied().collect();
-        let strangers = if want.has_asked_strangers() { vec![] } else { members.pick_some(RANDOM_TRIES, &except, rng) };
-        match strangers.iter().copied().find(|stranger| self.is_free(members.account(*stranger), lane)) {
+        let strangers = if want.has_asked_strangers() {
+            vec![]
+        } else {
+            members.pick_some(RANDOM_TRIES, &except, rng)
+        };
+        match strangers
+            .iter()
+            .copied()
+            .find(|stranger| self.is_free(members.account(*stranger), lane))
+        {
             Some(stranger) => Choice::Holder(stranger),
             None if candidates.is_empty() && strangers.is_empty() => Choice::Nobody,
             None => Choice::AllBusy,
@@ -374,24 +482,43 @@ impl Transfers {
 
     /// Whether another transfer from that account may start in that lane.
     ///
-    /// Flow control limits the bytes in flight, per peer and in total. It counts bytes instead of payloads, so that
-    /// many payloads can be fetched in one round trip. Each class of transfers ([`Lane`]) has its own limits, so long
-    /// transfers do not delay short ones. If all holders of a payload are at their limit, the want waits for a transfer
-    /// to end.
+    /// Flow control limits the bytes in flight, per peer and in total. It counts bytes instead of
+    /// payloads, so that many payloads can be fetched in one round trip. Each class of transfers
+    /// ([`Lane`]) has its own limits, so long transfers do not delay short ones. If all holders of
+    /// a payload are at their limit, the want waits for a transfer to end.
     fn is_free(&self, account: NodeId, lane: Lane) -> bool {
-        Lane::has_room(self.in_flight(lane, Some(account)), self.in_flight(lane, None))
+        Lane::has_room(
+            self.in_flight(lane, Some(account)),
+            self.in_flight(lane, None),
+        )
     }
 
     /// The bytes in flight in a lane, from one account or from all.
     fn in_flight(&self, lane: Lane, account: Option<NodeId>) -> u64 {
-        let counts = |running: &&Running| running.lane == lane && account.is_none_or(|account| account == running.account);
-        self.running.values().filter(counts).map(|running| running.in_flight).sum()
+        let counts = |running: &&Running| {
+            running.lane == lane && account.is_none_or(|account| account == running.account)
+        };
+        self.running
+            .values()
+            .filter(counts)
+            .map(|running| running.in_flight)
+            .sum()
     }
 
-    /// Starts the transfer of a payload from a holder that [`Self::choose`] named, and batches others with it.
-    pub fn start(&mut self, hash: ContentHash, from: NodeId, members: &Membership, now: Instant) -> Option<Fetch> {
+    /// Starts the transfer of a payload from a holder that [`Self::choose`] named, and batches
+    /// others with it.
+    pub fn start(
+        &mut self,
+        hash: ContentHash,
+        from: NodeId,
+        members: &Membership,
+        now: Instant,
+    ) -> Option<Fetch> {
         let target = members.target(from)?;
-        let (lane, size, rate) = self.wants.get(&hash).map(|want| (want.lane(), want.missing.size, want.rate))?;
+        let (lane, size, rate) = self
+            .wants
+            .get(&hash)
+            .map(|want| (want.lane(), want.missing.size, want.rate))?;
         let hashes = self.batch(hash, from, members, now);
         let transfer = self.next_id();
         let mut wants = Vec::with_capacity(hashes.len());
@@ -402,9 +529,22 @@ impl Transfers {
                 wants.push(want.missing.clone());
             }
         }
-        let cache = hashes.iter().copied().filter(|hash| self.wants.get(hash).is_some_and(|want| want.is_cache)).collect();
+        let cache = hashes
+            .iter()
+            .copied()
+            .filter(|hash| self.wants.get(hash).is_some_and(|want| want.is_cache))
+            .collect();
         let (account, in_flight) = (members.account(from), lane.in_flight(size));
-        self.running.insert(transfer, Running { from, account, lane, in_flight, hashes: hashes.into_iter().collect() });
+        self.running.insert(
+            transfer,
+            Running {
+                from,
+                account,
+                lane,
+                in_flight,
+                hashes: hashes.into_iter().collect(),
+            },
+        );
         Some(Fetch {
             transfer,
             from: target,
@@ -426,26 +566,46 @@ impl Transfers {
 
     /// Moves a want that is ready, or may be, to another place in the queue.
     fn defer(&mut self, hash: ContentHash, until: Instant) {
-        let Some(want) = self.wants.get_mut(&hash) else { return };
+        let Some(want) = self.wants.get_mut(&hash) else {
+            return;
+        };
         self.ready.remove(&(want.ready.0, want.ready.1, hash));
         want.ready.0 = until;
         self.ready.insert((until, want.ready.1, hash));
     }
 
-    /// The hash itself and, if its payload is small, other small ones that are due and that `from` may be asked for.
+    /// The hash itself and, if its payload is small, other small ones that are due and that `from`
+    /// may be asked for.
     ///
-    /// Payloads of up to `SMALL` bytes are batched into one call. Once all likely holders of a small payload have been
-    /// tried, it may be added to a batch for any other peer.
-    fn batch(&self, hash: ContentHash, from: NodeId, members: &Membership, now: Instant) -> Vec<ContentHash> {
+    /// Payloads of up to `SMALL` bytes are batched into one call. Once all likely holders of a
+    /// small payload have been tried, it may be added to a batch for any other peer.
+    fn batch(
+        &self,
+        hash: ContentHash,
+        from: NodeId,
+        members: &Membership,
+        now: Instant,
+    ) -> Vec<ContentHash> {
         let mut batch = vec![hash];
-        let size = |hash: &ContentHash| self.wants.get(hash).map_or(u64::MAX, |want| want.missing.size);
+        let size = |hash: &ContentHash| {
+            self.wants
+                .get(hash)
+                .map_or(u64::MAX, |want| want.missing.size)
+        };
         let mut bytes = size(&hash);
         if bytes > SMALL {
             return batch;
         }
         let looked_at = 4 * MAX_BATCH;
-        for (_, _, other) in self.ready.iter().take_while(|(at, _, _)| *at <= now).take(looked_at) {
-            let Some(want) = self.wants.get(other) else { continue };
+        for (_, _, other) in self
+            .ready
+            .iter()
+            .take_while(|(at, _, _)| *at <= now)
+            .take(looked_at)
+        {
+            let Some(want) = self.wants.get(other) else {
+                continue;
+            };
             let fits = bytes.saturating_add(want.missing.size) <= MAX_BATCH_BYTES;
             if *other != hash && fits && want.may_join(from, members) {
                 bytes += want.missing.size;
@@ -458,15 +618,18 @@ impl Transfers {
         batch
     }
 
-    /// Every node was asked in vain. The payload is asked for again after a pause, with the size that another record
-    /// claims. Returns the clients that waited in vain.
+    /// Every node was asked in vain. The payload is asked for again after a pause, with the size
+    /// that another record claims. Returns the clients that waited in vain.
     pub fn pause(&mut self, hash: ContentHash, now: Instant) -> Vec<ClientCall> {
-        let Some(want) = self.wants.get_mut(&hash) else { return vec![] };
+        let Some(want) = self.wants.get_mut(&hash) else {
+            return vec![];
+        };
         want.tried.clear();
         let until = now + want.pause;
         want.pause = (want.pause * 2).min(MAX_BACKOFF);
         if let Some(claim) = want.claims.pop_front() {
-            want.claims.push_back(std::mem::replace(&mut want.missing, claim));
+            want.claims
+                .push_back(std::mem::replace(&mut want.missing, claim));
         }
         let waiters = std::mem::take(&mut want.waiters);
         self.defer(hash, until);
@@ -480,13 +643,24 @@ impl Transfers {
         }
     }
 
-    /// A member is live again. Payloads that it may hold, and that no other node is bringing, no longer pause.
-    /// Otherwise, when a partition ends, both sides would wait for pauses that began before it ended.
+    /// A member is live again. Payloads that it may hold, and that no other node is bringing, no
+    /// longer pause. Otherwise, when a partition ends, both sides would wait for pauses that began
+    /// before it ended.
     pub fn on_returned(&mut self, id: NodeId, now: Instant) {
-        let pausing = self.ready.iter().rev().take_while(|(at, ..)| *at > now).map(|(.., hash)| *hash);
+        let pausing = self
+            .ready
+            .iter()
+            .rev()
+            .take_while(|(at, ..)| *at > now)
+            .map(|(.., hash)| *hash);
         // A repair waits for its turn, not for a holder.
-        let has_waited = |want: &Want| want.rate.is_none() && want.running.is_none() && want.candidates.contains(&id);
-        for hash in pausing.filter(|hash| self.wants.get(hash).is_some_and(has_waited)).collect::<Vec<_>>() {
+        let has_waited = |want: &Want| {
+            want.rate.is_none() && want.running.is_none() && want.candidates.contains(&id)
+        };
+        for hash in pausing
+            .filter(|hash| self.wants.get(hash).is_some_and(has_waited))
+            .collect::<Vec<_>>()
+        {
             if let Some(want) = self.wants.get_mut(&hash) {
                 want.pause = INITIAL_BACKOFF;
             }
@@ -501,9 +675,17 @@ impl Transfers {
 
     /// A payload of a transfer did not come, or not all of it. The next candidate is asked.
     pub fn on_failed(&mut self, transfer: TransferId, hash: ContentHash, now: Instant) {
-        let Some(from) = self.holder(transfer) else { return };
-        let Some(want) = self.wants.get_mut(&hash) else { return };
-        if want.running.take_if(|running| *running == transfer).is_some() {
+        let Some(from) = self.holder(transfer) else {
+            return;
+        };
+        let Some(want) = self.wants.get_mut(&hash) else {
+            return;
+        };
+        if want
+            .running
+            .take_if(|running| *running == transfer)
+            .is_some()
+        {
             want.tried.push(from);
             self.defer(hash, now);
         }
@@ -511,7 +693,9 @@ impl Transfers {
 
     /// The transfer is over. What it did not report has failed.
     pub fn on_ended(&mut self, transfer: TransferId, now: Instant) {
-        let Some(running) = self.running.get(&transfer) else { return };
+        let Some(running) = self.running.get(&transfer) else {
+            return;
+        };
         for hash in running.hashes.clone() {
             self.on_failed(transfer, hash, now);
         }
@@ -525,7 +709,9 @@ impl Transfers {
 
     /// The payload is here, or no record names it any more. Returns the clients that waited.
     pub fn drop_want(&mut self, hash: ContentHash) -> Vec<ClientCall> {
-        let Some(want) = self.wants.remove(&hash) else { return vec![] };
+        let Some(want) = self.wants.remove(&hash) else {
+            return vec![];
+        };
         self.ready.remove(&(want.ready.0, want.ready.1, hash));
         self.blocked.remove(&hash);
         want.waiters
@@ -534,12 +720,17 @@ impl Transfers {
     /// Drops all wants, because the node stops. Returns the clients that waited.
     pub fn drop_all(&mut self) -> Vec<ClientCall> {
         let hashes: Vec<ContentHash> = self.wants.keys().copied().collect();
-        hashes.into_iter().flat_map(|hash| self.drop_want(hash)).collect()
+        hashes
+            .into_iter()
+            .flat_map(|hash| self.drop_want(hash))
+            .collect()
     }
 
     /// Whether some transfer is bringing that payload.
     pub fn is_coming(&self, hash: ContentHash) -> bool {
-        self.wants.get(&hash).is_some_and(|want| want.running.is_some())
+        self.wants
+            .get(&hash)
+            .is_some_and(|want| want.running.is_some())
     }
 
     /// When the next want is due.
@@ -549,12 +740,31 @@ impl Transfers {
 
     /// Asserts what must hold at all times.
     pub fn check(&self) {
-        assert!(self.running.len() <= MAX_RUNNING && self.wants.len() <= MAX_WANTS + MAX_WAITERS, "the number of downloads is limited");
-        let open = self.wants.values().filter(|want| want.running.is_none()).count();
-        assert_eq!(self.ready.len() + self.blocked.len(), open, "a download that can start a transfer must be ready or blocked");
-        assert!(self.ready.iter().all(|(_, _, hash)| !self.blocked.contains(hash)), "a download must not be both ready and blocked");
+        assert!(
+            self.running.len() <= MAX_RUNNING && self.wants.len() <= MAX_WANTS + MAX_WAITERS,
+            "the number of downloads is limited"
+        );
+        let open = self
+            .wants
+            .values()
+            .filter(|want| want.running.is_none())
+            .count();
+        assert_eq!(
+            self.ready.len() + self.blocked.len(),
+            open,
+            "a download that can start a transfer must be ready or blocked"
+        );
+        assert!(
+            self.ready
+                .iter()
+                .all(|(_, _, hash)| !self.blocked.contains(hash)),
+            "a download must not be both ready and blocked"
+        );
         let mut listed = self.wants.values().filter_map(|want| want.running);
-        assert!(listed.all(|transfer| self.running.contains_key(&transfer)), "the transfer that a download names must be running");
+        assert!(
+            listed.all(|transfer| self.running.contains_key(&transfer)),
+            "the transfer that a download names must be running"
+        );
     }
 }
 

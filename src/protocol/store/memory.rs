@@ -21,8 +21,8 @@ use crate::model::stamp::Stamp;
 use crate::model::time::TimeMemory;
 use crate::store::{Missing, Store};
 
-/// A map of records, empty at first, with either no payload or every payload. A clone is the same store. It
-/// keeps every payload, always has room, and has no layout, keys or log.
+/// A map of records, empty at first, with either no payload or every payload. A clone is the same
+/// store. It keeps every payload, always has room, and has no layout, keys or log.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryStore {
     rows: Rc<RefCell<BTreeMap<RecordKey, (StateHash, Record)>>>,
@@ -34,12 +34,18 @@ pub struct MemoryStore {
 impl MemoryStore {
     /// A store that has every payload it is asked for.
     pub fn with_every_payload() -> Self {
-        Self { holds_all: true, ..Self::default() }
+        Self {
+            holds_all: true,
+            ..Self::default()
+        }
     }
 
     /// A store that reports these payloads as missing. They must be sorted by hash.
     pub fn with_missing(missing: Vec<Missing>) -> Self {
-        Self { missing, ..Self::default() }
+        Self {
+            missing,
+            ..Self::default()
+        }
     }
 
     /// Inserts a record, or replaces the one with that key.
@@ -50,23 +56,51 @@ impl MemoryStore {
 
 impl Store for MemoryStore {
     fn record(&self, key: RecordKey) -> Result<Option<Record>, StoreError> {
-        Ok(self.rows.borrow().get(&key).map(|(_, record)| record.clone()))
+        Ok(self
+            .rows
+            .borrow()
+            .get(&key)
+            .map(|(_, record)| record.clone()))
     }
 
     fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreError> {
-        Ok(self.rows.borrow().range(first_key(hash)..).map(|(key, _)| *key).take_while(|key| key.hash == hash).collect())
+        Ok(self
+            .rows
+            .borrow()
+            .range(first_key(hash)..)
+            .map(|(key, _)| *key)
+            .take_while(|key| key.hash == hash)
+            .collect())
     }
 
     fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError> {
-        let item = |(key, (state, _)): (&RecordKey, &(StateHash, Record))| (*key, Item { key: key.hash, state: *state });
-        Ok(self.rows.borrow().range(from..).take(limit).map(item).collect())
+        let item = |(key, (state, _)): (&RecordKey, &(StateHash, Record))| {
+            (
+                *key,
+                Item {
+                    key: key.hash,
+                    state: *state,
+                },
+            )
+        };
+        Ok(self
+            .rows
+            .borrow()
+            .range(from..)
+            .take(limit)
+            .map(item)
+            .collect())
     }
 
     fn floors(&self) -> Result<Floors, StoreError> {
         Ok(Floors::default())
     }
 
-    fn collectable(&self, _floor: Floor, _limit: usize) -> Result<Vec<(Stamp, BlobId)>, StoreError> {
+    fn collectable(
+        &self,
+        _floor: Floor,
+        _limit: usize,
+    ) -> Result<Vec<(Stamp, BlobId)>, StoreError> {
         Ok(vec![])
     }
 
@@ -74,20 +108,38 @@ impl Store for MemoryStore {
         Ok(self.holds_all)
     }
 
-    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreError> {
-        Ok(self.missing.iter().filter(|missing| Some(missing.hash) > after).take(limit).cloned().collect())
+    fn missing(
+        &self,
+        after: Option<ContentHash>,
+        limit: usize,
+    ) -> Result<Vec<Missing>, StoreError> {
+        Ok(self
+            .missing
+            .iter()
+            .filter(|missing| Some(missing.hash) > after)
+            .take(limit)
+            .cloned()
+            .collect())
     }
 
     fn payload_bytes(&self) -> Result<u64, StoreError> {
         Ok(0)
     }
 
-    fn claimants(&self, _hash: ContentHash, _from: KeyHash, _limit: usize) -> Result<Vec<RecordKey>, StoreError> {
+    fn claimants(
+        &self,
+        _hash: ContentHash,
+        _from: KeyHash,
+        _limit: usize,
+    ) -> Result<Vec<RecordKey>, StoreError> {
         Ok(Vec::new())
     }
 
     fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreError> {
-        Ok(self.holds(hash)?.then_some(LocalCopy { size: 0, is_kept: true }))
+        Ok(self.holds(hash)?.then_some(LocalCopy {
+            size: 0,
+            is_kept: true,
+        }))
     }
 
     fn shards(&self, _hash: ContentHash) -> Result<Vec<LocalShard>, StoreError> {
@@ -102,7 +154,11 @@ impl Store for MemoryStore {
         Ok(None)
     }
 
-    fn claimed(&self, _after: Option<ContentHash>, _limit: usize) -> Result<Vec<ContentHash>, StoreError> {
+    fn claimed(
+        &self,
+        _after: Option<ContentHash>,
+        _limit: usize,
+    ) -> Result<Vec<ContentHash>, StoreError> {
         Ok(vec![])
     }
 
@@ -110,7 +166,11 @@ impl Store for MemoryStore {
         Ok(vec![])
     }
 
-    fn deferred(&self, _after: Option<ContentHash>, _limit: usize) -> Result<Vec<ContentHash>, StoreError> {
+    fn deferred(
+        &self,
+        _after: Option<ContentHash>,
+        _limit: usize,
+    ) -> Result<Vec<ContentHash>, StoreError> {
         Ok(vec![])
     }
 
@@ -153,9 +213,14 @@ impl Store for MemoryStore {
     fn has_objects(&self, owner: OwnerId, bucket: &str) -> Result<bool, StoreError> {
         let is_in = |key: &RecordKey, record: &Record| {
             let place = record.winner().and_then(|winner| winner.content.place());
-            key.blob.owner() == Some(owner) && place.is_some_and(|(name, key)| name == bucket && !key.is_empty())
+            key.blob.owner() == Some(owner)
+                && place.is_some_and(|(name, key)| name == bucket && !key.is_empty())
         };
-        Ok(self.rows.borrow().iter().any(|(key, (_, record))| is_in(key, record)))
+        Ok(self
+            .rows
+            .borrow()
+            .iter()
+            .any(|(key, (_, record))| is_in(key, record)))
     }
 
     fn has_room_for_log(&self) -> bool {

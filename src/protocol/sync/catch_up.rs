@@ -1,16 +1,19 @@
-//! Catch-up of the records (state transfer): makes sure that this node covers every object that a source had at one
-//! moment. A node needs that when the log cannot tell it all versions, because slots were deleted.
+//! Catch-up of the records (state transfer): makes sure that this node covers every object that a
+//! source had at one moment. A node needs that when the log cannot tell it all versions, because
+//! slots were deleted.
 //!
-//! Anti-entropy brings the same records, but never proves that it is finished while clients keep writing. So this
-//! state machine compares the digests of all records, page by page, except in partitions that are equal as a whole.
+//! Anti-entropy brings the same records, but never proves that it is finished while clients keep
+//! writing. So this state machine compares the digests of all records, page by page, except in
+//! partitions that are equal as a whole.
 //!
-//! 1. The source names its applied slot before the first page. Every later page has the effect of that slot
-//!    too. If the source restarts, the catch-up starts again.
-//! 2. A record that differs is requested until this node covers its versions. A record that was dropped, for example
-//!    for lack of room, is requested again.
+//! 1. The source names its applied slot before the first page. Every later page has the effect of
+//!    that slot too. If the source restarts, the catch-up starts again.
+//! 2. A record that differs is requested until this node covers its versions. A record that was
+//!    dropped, for example for lack of room, is requested again.
 //! 3. One call is under way at a time, and at most one page of digests is held.
-//! 4. A version that the source lacks is dropped if the source's floors vouch for that, and no **witness** has it. The
-//!    witnesses are further trusted nodes, so that one faulty source cannot destroy a version on all disks in turn.
+//! 4. A version that the source lacks is dropped if the source's floors vouch for that, and no
+//!    **witness** has it. The witnesses are further trusted nodes, so that one faulty source cannot
+//!    destroy a version on all disks in turn.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -29,7 +32,10 @@ use crate::store::Store;
 use crate::sync::merge::Belief;
 use crate::sync::reconciliation::items_of;
 use crate::sync::records::Records;
-use crate::wire::{ItemsAnswer, ItemsRequest, MAX_RECORDS, PartitionsAnswer, PartitionsRequest, RecordsAnswer, RecordsRequest, Request};
+use crate::wire::{
+    ItemsAnswer, ItemsRequest, MAX_RECORDS, PartitionsAnswer, PartitionsRequest, RecordsAnswer,
+    RecordsRequest, Request,
+};
 
 /// How long to wait after a call that brought no progress.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -93,7 +99,11 @@ impl CatchUp {
     pub(crate) fn progress(&self) -> Progress {
         match self.began {
             _ if self.stalls >= MAX_STALLS => Progress::Failed,
-            Some((_, slot)) if self.page.is_none() && self.differing.is_empty() && self.absent.is_empty() => Progress::Done(slot),
+            Some((_, slot))
+                if self.page.is_none() && self.differing.is_empty() && self.absent.is_empty() =>
+            {
+                Progress::Done(slot)
+            }
             Some(_) | None => Progress::Running,
         }
     }
@@ -108,9 +118,13 @@ impl CatchUp {
         self.needs.is_some()
     }
 
-    /// The witness that gets the next call, or has the present one; `None` if that is for the source.
+    /// The witness that gets the next call, or has the present one; `None` if that is for the
+    /// source.
     pub(crate) fn witness(&self) -> Option<NodeId> {
-        self.witnesses.get(self.heard).copied().filter(|_| !self.absent.is_empty())
+        self.witnesses
+            .get(self.heard)
+            .copied()
+            .filter(|_| !self.absent.is_empty())
     }
 
     /// The next call, if it is due.
@@ -121,18 +135,25 @@ impl CatchUp {
         self.is_asking = true;
         Some(match &self.page {
             _ if self.began.is_none() => Request::Partitions(PartitionsRequest {}),
-            _ if self.witness().is_some() => {
-                Request::Records(RecordsRequest { give: vec![], ask: self.absent.keys().map(|key| key.hash).collect(), last: true })
-            }
+            _ if self.witness().is_some() => Request::Records(RecordsRequest {
+                give: vec![],
+                ask: self.absent.keys().map(|key| key.hash).collect(),
+                last: true,
+            }),
             Some(page) if self.differing.is_empty() => Request::Items(page.clone()),
             Some(_) | None => {
                 let ask = self.differing.iter().take(MAX_RECORDS).copied().collect();
-                Request::Records(RecordsRequest { give: vec![], ask, last: false })
+                Request::Records(RecordsRequest {
+                    give: vec![],
+                    ask,
+                    last: false,
+                })
             }
         })
     }
 
-    /// The call failed. A node that is busy is asked again, and a witness that keeps failing no longer counts.
+    /// The call failed. A node that is busy is asked again, and a witness that keeps failing no
+    /// longer counts.
     pub(crate) fn on_failed(&mut self, is_busy: bool, now: Instant) {
         (self.is_asking, self.resume_at) = (false, now + PAUSE);
         match self.witness() {
@@ -156,16 +177,35 @@ impl CatchUp {
         is_same
     }
 
-    pub(crate) fn on_partitions(&mut self, answer: &PartitionsAnswer, incarnation: u64, records: &Records<impl Store>, now: Instant) {
-        let applied = answer.complete.as_ref().map(|theirs| (theirs.log, theirs.slot));
-        let applied = applied.filter(|(log, slot)| self.needs.is_none_or(|needs| needs.0 == *log && needs.1 <= *slot));
+    pub(crate) fn on_partitions(
+        &mut self,
+        answer: &PartitionsAnswer,
+        incarnation: u64,
+        records: &Records<impl Store>,
+        now: Instant,
+    ) {
+        let applied = answer
+            .complete
+            .as_ref()
+            .map(|theirs| (theirs.log, theirs.slot));
+        let applied = applied.filter(|(log, slot)| {
+            self.needs
+                .is_none_or(|needs| needs.0 == *log && needs.1 <= *slot)
+        });
         if applied.is_none() && self.needs.is_some() {
             return self.on_failed(false, now);
         }
         let roots = (0..=u8::MAX).zip(answer.roots.iter().zip(records.summary().partitions()));
-        let partitions: Vec<u8> =
-            roots.filter(|(_, (theirs, ours))| theirs != ours && (theirs.count > 0 || self.may_drop(records))).map(|(n, _)| n).collect();
-        self.page = (!partitions.is_empty()).then_some(ItemsRequest { partitions, from: None });
+        let partitions: Vec<u8> = roots
+            .filter(|(_, (theirs, ours))| {
+                theirs != ours && (theirs.count > 0 || self.may_drop(records))
+            })
+            .map(|(n, _)| n)
+            .collect();
+        self.page = (!partitions.is_empty()).then_some(ItemsRequest {
+            partitions,
+            from: None,
+        });
         (self.began, self.stalls) = (Some((incarnation, applied.map_or(0, |(_, slot)| slot))), 0);
     }
 
@@ -174,9 +214,16 @@ impl CatchUp {
     }
 
     /// Compares a page of the source's digests with this node's, up to where both are known.
-    pub(crate) fn on_items(&mut self, theirs: &ItemsAnswer, records: &Records<impl Store>, now: Instant) -> Result<(), StoreError> {
+    pub(crate) fn on_items(
+        &mut self,
+        theirs: &ItemsAnswer,
+        records: &Records<impl Store>,
+        now: Instant,
+    ) -> Result<(), StoreError> {
         let may_drop = self.may_drop(records);
-        let Some(page) = &mut self.page else { return Ok(()) };
+        let Some(page) = &mut self.page else {
+            return Ok(());
+        };
         let ours = items_of(page, records)?;
         let next = [theirs.next, ours.next].into_iter().flatten().min();
         if next.is_some() && next <= page.from {
@@ -184,16 +231,22 @@ impl CatchUp {
             return Ok(());
         }
         let [ours, theirs] = [&ours, theirs].map(|side| BTreeSet::<&Item>::from_iter(&side.items));
-        let differing = theirs.difference(&ours).chain(ours.difference(&theirs).filter(|_| may_drop));
-        self.differing.extend(BTreeSet::from_iter(differing.map(|item| item.key).filter(|key| next.is_none_or(|next| key.0 < next))));
+        let differing = theirs
+            .difference(&ours)
+            .chain(ours.difference(&theirs).filter(|_| may_drop));
+        self.differing.extend(BTreeSet::from_iter(
+            differing
+                .map(|item| item.key)
+                .filter(|key| next.is_none_or(|next| key.0 < next)),
+        ));
         page.from = next;
         self.page = self.page.take().filter(|_| next.is_some());
         self.stalls = 0;
         Ok(())
     }
 
-    /// The source gave records, and the caller has merged them with that belief, as far as it could. `answer.complete`
-    /// must be `None` unless the caller has adopted the floors in it.
+    /// The source gave records, and the caller has merged them with that belief, as far as it
+    /// could. `answer.complete` must be `None` unless the caller has adopted the floors in it.
     pub(crate) fn on_records(
         &mut self,
         answer: &RecordsAnswer,
@@ -202,24 +255,44 @@ impl CatchUp {
         now: Instant,
     ) -> Result<(), StoreError> {
         let before = self.differing.len();
-        let seen: BTreeSet<KeyHash> = self.differing.drain(..answer.seen.min(MAX_RECORDS).min(before)).collect();
+        let seen: BTreeSet<KeyHash> = self
+            .differing
+            .drain(..answer.seen.min(MAX_RECORDS).min(before))
+            .collect();
         let mut again = BTreeSet::new();
-        for entry in answer.give.iter().filter(|_| !is_planted(Bug::IncompleteCounts)) {
+        for entry in answer
+            .give
+            .iter()
+            .filter(|_| !is_planted(Bug::IncompleteCounts))
+        {
             let key = records.key(entry.id);
             let ours = records.record(key)?;
-            // Plain versions of other blobs are outside every guarantee, and a guest could make them impossible to merge.
+            // Plain versions of other blobs are outside every guarantee, and a guest could make
+            // them impossible to merge.
             let is_object = entry.id.is_of_key() && entry.id.owner() == Some(OwnerId::FOUNDER);
-            let is_missed = |version: &Version| (is_object || version.writer.is_log()) && !ours.covers(version);
-            if seen.contains(&key.hash) && belief.filter(records.floors(), &ours, entry.versions.clone()).versions().iter().any(is_missed) {
+            let is_missed =
+                |version: &Version| (is_object || version.writer.is_log()) && !ours.covers(version);
+            if seen.contains(&key.hash)
+                && belief
+                    .filter(records.floors(), &ours, entry.versions.clone())
+                    .versions()
+                    .iter()
+                    .any(is_missed)
+            {
                 again.insert(key.hash);
             }
         }
-        if let Some(theirs) = answer.complete.as_ref().filter(|_| !is_planted(Bug::NothingDropped)) {
+        if let Some(theirs) = answer
+            .complete
+            .as_ref()
+            .filter(|_| !is_planted(Bug::NothingDropped))
+        {
             let absent = absent_from(answer, &theirs.floors, &seen, records)?;
             if theirs.verified {
                 (self.absent, self.heard) = (absent, 0)
             } else {
-                // The source has just started. Its check may take minutes, and that is no reason to give it up.
+                // The source has just started. Its check may take minutes, and that is no reason to
+                // give it up.
                 again.extend(absent.keys().map(|key| key.hash));
                 self.stalls = 0;
             }
@@ -234,13 +307,20 @@ impl CatchUp {
     }
 
     /// A witness has answered. That counts only if it `is_up_to_floor`.
-    pub(crate) fn on_witness(&mut self, answer: &RecordsAnswer, is_up_to_floor: bool, records: &Records<impl Store>, now: Instant) {
+    pub(crate) fn on_witness(
+        &mut self,
+        answer: &RecordsAnswer,
+        is_up_to_floor: bool,
+        records: &Records<impl Store>,
+        now: Instant,
+    ) {
         if !is_up_to_floor {
             return self.on_failed(false, now);
         }
         (self.is_asking, self.heard, self.retries) = (false, self.heard + 1, 0);
         while self.absent.len() > answer.seen.max(1) {
-            self.differing.extend(self.absent.pop_last().map(|(key, _)| key.hash));
+            self.differing
+                .extend(self.absent.pop_last().map(|(key, _)| key.hash));
         }
         for entry in &answer.give {
             if let Some(versions) = self.absent.get_mut(&records.key(entry.id)) {
@@ -250,31 +330,38 @@ impl CatchUp {
         self.absent.retain(|_, versions| !versions.is_empty());
     }
 
-    /// The versions to drop, once all witnesses were asked. Their records are then requested again, because the caller
-    /// may lack room, and because such a version may have covered one of the source's.
+    /// The versions to drop, once all witnesses were asked. Their records are then requested again,
+    /// because the caller may lack room, and because such a version may have covered one of the
+    /// source's.
     pub(crate) fn take_deleted(&mut self) -> Vec<(RecordKey, Vec<Version>)> {
         if self.witness().is_some() {
             return vec![];
         }
-        self.differing.extend(self.absent.keys().map(|key| key.hash));
+        self.differing
+            .extend(self.absent.keys().map(|key| key.hash));
         std::mem::take(&mut self.absent).into_iter().collect()
     }
 }
 
-/// This node's versions under these key hashes that the answer lacks, and for which the source's floors vouch.
+/// This node's versions under these key hashes that the answer lacks, and for which the source's
+/// floors vouch.
 fn absent_from(
     answer: &RecordsAnswer,
     floors: &Floors,
     hashes: &BTreeSet<KeyHash>,
     records: &Records<impl Store>,
 ) -> Result<BTreeMap<RecordKey, Vec<Version>>, StoreError> {
-    let (theirs, mut absent) =
-        (BTreeMap::from_iter(answer.give.iter().map(|entry| (entry.id, &entry.versions))), BTreeMap::<_, Vec<_>>::new());
+    let (theirs, mut absent) = (
+        BTreeMap::from_iter(answer.give.iter().map(|entry| (entry.id, &entry.versions))),
+        BTreeMap::<_, Vec<_>>::new(),
+    );
     for hash in hashes {
         for key in records.keys(*hash)? {
             let ours = records.record(key)?;
             for version in ours.versions().iter().filter(|_| !floors.collect(&ours)) {
-                let is_absent = !theirs.get(&key.blob).is_some_and(|record| record.covers(version));
+                let is_absent = !theirs
+                    .get(&key.blob)
+                    .is_some_and(|record| record.covers(version));
                 if is_absent && (floors.vouch_for(version) || is_planted(Bug::DropAboveFloor)) {
                     absent.entry(key).or_default().push(version.clone());
                 }

@@ -1,18 +1,20 @@
-//! Rumor mongering (push gossip): new records and membership changes are pushed immediately to a few random peers.
+//! Rumor mongering (push gossip): new records and membership changes are pushed immediately to a
+//! few random peers.
 //!
-//! This is the "infect and die" variant (Demers et al., "Epidemic Algorithms for Replicated Database Maintenance", PODC
-//! 1987, section 1.4): a node that learns something new from a rumor pushes it once to [`FAN_OUT`] other nodes.
-//! Anti-entropy repairs what rumors miss.
+//! This is the "infect and die" variant (Demers et al., "Epidemic Algorithms for Replicated
+//! Database Maintenance", PODC 1987, section 1.4): a node that learns something new from a rumor
+//! pushes it once to [`FAN_OUT`] other nodes. Anti-entropy repairs what rumors miss.
 //!
-//! 1. At most one rumor call to a peer is in flight. Later changes are batched into the next call, so a burst of writes
-//!    costs one call per batch, not one per write.
-//! 2. A peer's queue holds at most [`MAX_QUEUED`] records. The same limit applies to its membership changes, and to its
-//!    suspicions of failed members. Anti-entropy delivers the records and membership changes that do not fit.
-//! 3. A queue holds only the id of a changed member. The member's state is looked up when the call is made, so the call
-//!    never carries a stale state.
-//! 4. After a quiet period, a membership change is sent immediately. Further changes are collected and sent together to
-//!    [`FAN_OUT`] peers every [`NEWS_INTERVAL`]. So a thousand nodes that start together do not make a separate call
-//!    for every new member.
+//! 1. At most one rumor call to a peer is in flight. Later changes are batched into the next call,
+//!    so a burst of writes costs one call per batch, not one per write.
+//! 2. A peer's queue holds at most [`MAX_QUEUED`] records. The same limit applies to its membership
+//!    changes, and to its suspicions of failed members. Anti-entropy delivers the records and
+//!    membership changes that do not fit.
+//! 3. A queue holds only the id of a changed member. The member's state is looked up when the call
+//!    is made, so the call never carries a stale state.
+//! 4. After a quiet period, a membership change is sent immediately. Further changes are collected
+//!    and sent together to [`FAN_OUT`] peers every [`NEWS_INTERVAL`]. So a thousand nodes that
+//!    start together do not make a separate call for every new member.
 //! 5. The cost of sending depends on how much there is to send, not on how many peers have a queue.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,15 +26,17 @@ use crate::model::member::Suspicion;
 use crate::model::time::Instant;
 use crate::wire::{Ack, MAX_FRESH_MEMBERS};
 
-/// How many peers a fresh record is pushed to. The share s of nodes that miss it solves s = e^(-4(1-s)): about 2 %.
+/// How many peers a fresh record is pushed to. The share s of nodes that miss it solves s =
+/// e^(-4(1-s)): about 2 %.
 pub const FAN_OUT: usize = 4;
 /// Most records, claims or suspicions waiting for one peer.
 pub const MAX_QUEUED: usize = 4096;
-/// Records or claims that a comparison brings are pushed on only if there are at most so many. So the end of a
-/// partition causes no storm.
+/// Records or claims that a comparison brings are pushed on only if there are at most so many. So
+/// the end of a partition causes no storm.
 pub const MAX_PUSHED_ON: usize = 16;
 
-/// Time between two rounds of news about members. A guess: a tenth of what spreading takes at 1000 nodes.
+/// Time between two rounds of news about members. A guess: a tenth of what spreading takes at 1000
+/// nodes.
 pub const NEWS_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
@@ -75,11 +79,19 @@ impl News {
         self.members.is_empty() && self.suspicions.is_empty()
     }
 
-    /// The peers that must not get this news. If it is a single item, these are the nodes that it is from and about. If
-    /// there are several, there are none, because the items have little in common.
+    /// The peers that must not get this news. If it is a single item, these are the nodes that it
+    /// is from and about. If there are several, there are none, because the items have little in
+    /// common.
     pub fn except(&self) -> Vec<NodeId> {
-        let words = self.members.iter().map(|(about, from)| (*about, None, *from));
-        let words = words.chain(self.suspicions.iter().map(|(suspicion, from)| (suspicion.id, Some(suspicion.by), *from)));
+        let words = self
+            .members
+            .iter()
+            .map(|(about, from)| (*about, None, *from));
+        let words = words.chain(
+            self.suspicions
+                .iter()
+                .map(|(suspicion, from)| (suspicion.id, Some(suspicion.by), *from)),
+        );
         match (self.members.len() + self.suspicions.len(), words.last()) {
             (1, Some((about, by, from))) => [Some(about), by, from].into_iter().flatten().collect(),
             _ => vec![],
@@ -101,7 +113,8 @@ pub struct RumorBatch {
 }
 
 impl RumorQueues {
-    /// The claim about a member has changed, because `from` said so or this node found out. Some peers must be told.
+    /// The claim about a member has changed, because `from` said so or this node found out. Some
+    /// peers must be told.
     pub fn spread_member(&mut self, about: NodeId, from: Option<NodeId>) {
         if self.news.members.len() < MAX_QUEUED {
             self.news.members.entry(about).or_insert(from);
@@ -182,23 +195,39 @@ impl RumorQueues {
         self.ready.iter().copied().collect()
     }
 
-    /// Takes the first `limit` records queued for `to`, and claims and suspicions up to their bound, and marks the peer
-    /// as called.
+    /// Takes the first `limit` records queued for `to`, and claims and suspicions up to their
+    /// bound, and marks the peer as called.
     pub fn take(&mut self, to: NodeId, limit: usize) -> RumorBatch {
         self.ready.remove(&to);
         let queue = self.queues.entry(to).or_default();
         queue.calling = true;
-        let keys: Vec<RecordKey> = std::iter::from_fn(|| queue.keys.pop_first()).take(limit).collect();
+        let keys: Vec<RecordKey> = std::iter::from_fn(|| queue.keys.pop_first())
+            .take(limit)
+            .collect();
         // A request for an ack travels with its record, or not at all.
         let travels = |ack: &Ack| keys.iter().any(|key| key.blob == ack.id);
         let acks = queue.acks.extract_if(.., travels).collect();
-        let members = std::iter::from_fn(|| queue.members.pop_first()).take(MAX_FRESH_MEMBERS).collect();
-        let suspicions = std::iter::from_fn(|| queue.suspicions.pop_first()).take(MAX_FRESH_MEMBERS).collect();
-        RumorBatch { keys, acks, members, suspicions }
+        let members = std::iter::from_fn(|| queue.members.pop_first())
+            .take(MAX_FRESH_MEMBERS)
+            .collect();
+        let suspicions = std::iter::from_fn(|| queue.suspicions.pop_first())
+            .take(MAX_FRESH_MEMBERS)
+            .collect();
+        RumorBatch {
+            keys,
+            acks,
+            members,
+            suspicions,
+        }
     }
 
     /// Puts back what did not fit into the call.
-    pub fn put_back(&mut self, to: NodeId, keys: impl IntoIterator<Item = RecordKey>, acks: impl IntoIterator<Item = Ack>) {
+    pub fn put_back(
+        &mut self,
+        to: NodeId,
+        keys: impl IntoIterator<Item = RecordKey>,
+        acks: impl IntoIterator<Item = Ack>,
+    ) {
         let queue = self.queues.entry(to).or_default();
         queue.keys.extend(keys);
         queue.acks.extend(acks);
@@ -206,7 +235,9 @@ impl RumorQueues {
 
     /// The call to `to` ended. If the peer did not answer, its queue is dropped.
     pub fn on_ended(&mut self, to: NodeId, answered: bool) {
-        let Some(queue) = self.queues.get_mut(&to) else { return };
+        let Some(queue) = self.queues.get_mut(&to) else {
+            return;
+        };
         queue.calling = false;
         if !answered || queue.is_empty() {
             self.queues.remove(&to);
@@ -218,14 +249,27 @@ impl RumorQueues {
 
     /// Asserts what must hold at all times.
     pub fn check(&self) {
-        assert!(self.news.members.len() <= MAX_QUEUED && self.news.suspicions.len() <= MAX_QUEUED, "the gossip queue is bounded");
+        assert!(
+            self.news.members.len() <= MAX_QUEUED && self.news.suspicions.len() <= MAX_QUEUED,
+            "the gossip queue is bounded"
+        );
         for (peer, queue) in &self.queues {
-            assert_eq!(self.ready.contains(peer), !queue.calling && !queue.is_empty(), "a peer is ready iff it is idle and has rumors");
+            assert_eq!(
+                self.ready.contains(peer),
+                !queue.calling && !queue.is_empty(),
+                "a peer is ready iff it is idle and has rumors"
+            );
         }
         for queue in self.queues.values() {
             // A batch that was put back may exceed the bound by itself.
-            assert!(queue.keys.len() <= MAX_QUEUED + crate::wire::MAX_RECORDS, "a peer's rumor queue is bounded");
-            assert!(queue.members.len() <= MAX_QUEUED && queue.suspicions.len() <= MAX_QUEUED, "a peer's rumor queue is bounded");
+            assert!(
+                queue.keys.len() <= MAX_QUEUED + crate::wire::MAX_RECORDS,
+                "a peer's rumor queue is bounded"
+            );
+            assert!(
+                queue.members.len() <= MAX_QUEUED && queue.suspicions.len() <= MAX_QUEUED,
+                "a peer's rumor queue is bounded"
+            );
         }
     }
 }
@@ -239,7 +283,10 @@ mod tests {
     use crate::model::version::VersionId;
 
     fn key(n: u64) -> RecordKey {
-        RecordKey { hash: KeyHash(n), blob: BlobId(uuid::Uuid::from_u128(u128::from(n))) }
+        RecordKey {
+            hash: KeyHash(n),
+            blob: BlobId(uuid::Uuid::from_u128(u128::from(n))),
+        }
     }
 
     #[test]
@@ -255,31 +302,71 @@ mod tests {
         assert_eq!(rumor_queues.take(node(1), 10).keys, [key(2), key(3)]);
         rumor_queues.push(node(1), key(4), None);
         rumor_queues.on_ended(node(1), false);
-        assert!(rumor_queues.ready().is_empty(), "a silent peer's queue is dropped: the exchange repairs");
+        assert!(
+            rumor_queues.ready().is_empty(),
+            "a silent peer's queue is dropped: the exchange repairs"
+        );
     }
 
     #[test]
     fn a_wish_for_an_ack_travels_with_its_record() {
         let mut rumor_queues = RumorQueues::default();
-        let ack = Ack::of(key(2).blob, VersionId { stamp: crate::model::stamp::Stamp(1), writer: node(9) });
+        let ack = Ack::of(
+            key(2).blob,
+            VersionId {
+                stamp: crate::model::stamp::Stamp(1),
+                writer: node(9),
+            },
+        );
         rumor_queues.push(node(1), key(1), None);
         rumor_queues.push(node(1), key(2), Some(ack));
-        assert_eq!(rumor_queues.take(node(1), 1), RumorBatch { keys: vec![key(1)], ..RumorBatch::default() });
+        assert_eq!(
+            rumor_queues.take(node(1), 1),
+            RumorBatch {
+                keys: vec![key(1)],
+                ..RumorBatch::default()
+            }
+        );
         rumor_queues.on_ended(node(1), true);
-        assert_eq!(rumor_queues.take(node(1), 1), RumorBatch { keys: vec![key(2)], acks: vec![ack], ..RumorBatch::default() });
+        assert_eq!(
+            rumor_queues.take(node(1), 1),
+            RumorBatch {
+                keys: vec![key(2)],
+                acks: vec![ack],
+                ..RumorBatch::default()
+            }
+        );
     }
 
     #[test]
     fn words_about_members_go_out_even_alone_and_in_bounded_calls() {
         let mut rumor_queues = RumorQueues::default();
-        let suspicion = Suspicion { id: node(2), incarnation: 1, by: node(3) };
+        let suspicion = Suspicion {
+            id: node(2),
+            incarnation: 1,
+            by: node(3),
+        };
         rumor_queues.push_suspicion(node(1), suspicion);
-        assert_eq!(rumor_queues.take(node(1), 1), RumorBatch { suspicions: vec![suspicion], ..RumorBatch::default() });
-        (0..300).for_each(|n: u64| rumor_queues.push_member(node(1), NodeId(uuid::Uuid::from_u128(u128::from(n)))));
+        assert_eq!(
+            rumor_queues.take(node(1), 1),
+            RumorBatch {
+                suspicions: vec![suspicion],
+                ..RumorBatch::default()
+            }
+        );
+        (0..300).for_each(|n: u64| {
+            rumor_queues.push_member(node(1), NodeId(uuid::Uuid::from_u128(u128::from(n))))
+        });
         rumor_queues.on_ended(node(1), true);
-        assert_eq!(rumor_queues.take(node(1), 1).members.len(), MAX_FRESH_MEMBERS);
+        assert_eq!(
+            rumor_queues.take(node(1), 1).members.len(),
+            MAX_FRESH_MEMBERS
+        );
         rumor_queues.on_ended(node(1), true);
-        assert_eq!(rumor_queues.take(node(1), 1).members.len(), 300 - MAX_FRESH_MEMBERS);
+        assert_eq!(
+            rumor_queues.take(node(1), 1).members.len(),
+            300 - MAX_FRESH_MEMBERS
+        );
     }
 
     #[test]
@@ -287,12 +374,31 @@ mod tests {
         let mut rumor_queues = RumorQueues::default();
         let at = |millis: u64| Instant(millis * 1000);
         rumor_queues.spread_member(node(2), Some(node(3)));
-        assert_eq!(rumor_queues.due_news(at(5)).map(|news| news.except()), Some(vec![node(2), node(3)]), "after a quiet time at once");
-        (0..10_000).for_each(|n: u64| rumor_queues.spread_member(NodeId(uuid::Uuid::from_u128(u128::from(n))), None));
-        rumor_queues.spread_suspicion(Suspicion { id: node(2), incarnation: 1, by: node(3) }, None);
-        assert_eq!((rumor_queues.due_news(at(104)), rumor_queues.deadline()), (None, Some(at(105))));
+        assert_eq!(
+            rumor_queues.due_news(at(5)).map(|news| news.except()),
+            Some(vec![node(2), node(3)]),
+            "after a quiet time at once"
+        );
+        (0..10_000).for_each(|n: u64| {
+            rumor_queues.spread_member(NodeId(uuid::Uuid::from_u128(u128::from(n))), None)
+        });
+        rumor_queues.spread_suspicion(
+            Suspicion {
+                id: node(2),
+                incarnation: 1,
+                by: node(3),
+            },
+            None,
+        );
+        assert_eq!(
+            (rumor_queues.due_news(at(104)), rumor_queues.deadline()),
+            (None, Some(at(105)))
+        );
         let news = rumor_queues.due_news(at(105)).expect("it is time");
-        assert_eq!((news.members.len(), news.suspicions.len(), news.except()), (MAX_QUEUED, 1, vec![]));
+        assert_eq!(
+            (news.members.len(), news.suspicions.len(), news.except()),
+            (MAX_QUEUED, 1, vec![])
+        );
         assert_eq!(rumor_queues.deadline(), None);
     }
 
@@ -300,14 +406,26 @@ mod tests {
     fn news_do_not_go_to_whom_they_are_from_or_about() {
         let mut rumor_queues = RumorQueues::default();
         rumor_queues.spread_member(node(2), Some(node(3)));
-        rumor_queues.spread_suspicion(Suspicion { id: node(4), incarnation: 1, by: node(5) }, Some(node(6)));
+        rumor_queues.spread_suspicion(
+            Suspicion {
+                id: node(4),
+                incarnation: 1,
+                by: node(5),
+            },
+            Some(node(6)),
+        );
         let news = rumor_queues.due_news(Instant(0)).expect("at once");
         (2..8).for_each(|n| rumor_queues.push_news(node(n), &news));
         let queued_for = |rumor_queues: &mut RumorQueues, n: u8| {
             let batch = rumor_queues.take(node(n), 1);
             (batch.members.len(), batch.suspicions.len())
         };
-        assert_eq!((2..8).map(|n| queued_for(&mut rumor_queues, n)).collect::<Vec<_>>(), [(0, 1), (0, 1), (1, 0), (1, 0), (1, 0), (1, 1)]);
+        assert_eq!(
+            (2..8)
+                .map(|n| queued_for(&mut rumor_queues, n))
+                .collect::<Vec<_>>(),
+            [(0, 1), (0, 1), (1, 0), (1, 0), (1, 0), (1, 1)]
+        );
     }
 
     #[test]
@@ -315,6 +433,9 @@ mod tests {
         let mut rumor_queues = RumorQueues::default();
         (0..10_000).for_each(|n| rumor_queues.push(node(1), key(n), None));
         rumor_queues.check();
-        assert_eq!(rumor_queues.take(node(1), usize::MAX).keys.len(), MAX_QUEUED);
+        assert_eq!(
+            rumor_queues.take(node(1), usize::MAX).keys.len(),
+            MAX_QUEUED
+        );
     }
 }

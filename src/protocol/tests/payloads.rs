@@ -1,4 +1,5 @@
-//! Tests which payloads a node downloads when it lacks more payloads than its download queue can hold.
+//! Tests which payloads a node downloads when it lacks more payloads than its download queue can
+//! hold.
 
 use std::collections::BTreeSet;
 
@@ -8,8 +9,8 @@ use gossip_cdn_protocol::node::{Config, Identity};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::store::memory::MemoryStore;
 use gossip_cdn_protocol::{
-    BlobId, Content, ContentHash, Input, Instant, Member, MemberState, Node, NodeId, Now, Output, Payload, PublicKey, Record, Sha256Digest,
-    Stamp, VectorClock, Version,
+    BlobId, Content, ContentHash, Input, Instant, Member, MemberState, Node, NodeId, Now, Output,
+    Payload, PublicKey, Record, Sha256Digest, Stamp, VectorClock, Version,
 };
 
 /// Payloads that are missing.
@@ -40,8 +41,19 @@ fn number(hash: ContentHash) -> u64 {
 
 /// A store in which every record names a payload, and none is here.
 fn bereft() -> MemoryStore {
-    let key = |n| RecordKey { hash: KeyHash(n), blob: BlobId(uuid::Uuid::from_u128(n.into())) };
-    let store = MemoryStore::with_missing((0..MISSING).map(|n| Missing { hash: hash(n), size: 1, key: key(n) }).collect());
+    let key = |n| RecordKey {
+        hash: KeyHash(n),
+        blob: BlobId(uuid::Uuid::from_u128(n.into())),
+    };
+    let store = MemoryStore::with_missing(
+        (0..MISSING)
+            .map(|n| Missing {
+                hash: hash(n),
+                size: 1,
+                key: key(n),
+            })
+            .collect(),
+    );
     let (writer, stamp) = (member(2).id, Stamp(1));
     for n in 0..MISSING {
         let payload = Payload {
@@ -59,20 +71,50 @@ fn bereft() -> MemoryStore {
     store
 }
 
-/// How many different payloads a core asks another node for in ten seconds. The other node has one in `each`, or none.
+/// How many different payloads a core asks another node for in ten seconds. The other node has one
+/// in `each`, or none.
 fn asked_for(each: Option<u64>) -> usize {
     let config = Config::new("c", member(1).address);
-    let identity = Identity { key: member(1).key, incarnation: 1 };
-    let mut core = Node::new(config, identity, vec![member(2)], vec![], bereft(), [7; 32], Now::default()).expect("it can be read");
+    let identity = Identity {
+        key: member(1).key,
+        incarnation: 1,
+    };
+    let mut core = Node::new(
+        config,
+        identity,
+        vec![member(2)],
+        vec![],
+        bereft(),
+        [7; 32],
+        Now::default(),
+    )
+    .expect("it can be read");
     let (mut asked, mut fetches): (BTreeSet<ContentHash>, Vec<Fetch>) = Default::default();
     for tick in 0..2000 {
-        let now = Now { instant: Instant(tick * 5000), ..Now::default() };
+        let now = Now {
+            instant: Instant(tick * 5000),
+            ..Now::default()
+        };
         let mut out = Outbox::new();
         core.handle(now, Input::Tick, &mut out);
-        for Fetch { transfer, wants, .. } in std::mem::take(&mut fetches) {
+        for Fetch {
+            transfer, wants, ..
+        } in std::mem::take(&mut fetches)
+        {
             let is_there = |hash| each.is_some_and(|each| number(hash).is_multiple_of(each));
-            let results =
-                wants.iter().map(|want| (want.hash, if is_there(want.hash) { Ok(()) } else { Err(FetchError::Absent) })).collect();
+            let results = wants
+                .iter()
+                .map(|want| {
+                    (
+                        want.hash,
+                        if is_there(want.hash) {
+                            Ok(())
+                        } else {
+                            Err(FetchError::Absent)
+                        },
+                    )
+                })
+                .collect();
             core.handle(now, Input::Fetched(transfer, results), &mut out);
         }
         for output in out {

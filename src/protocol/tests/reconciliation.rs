@@ -1,7 +1,8 @@
-//! Measures the traffic of set reconciliation between two in-memory cores, counting the JSON and the HTTP headers of
-//! every message.
+//! Measures the traffic of set reconciliation between two in-memory cores, counting the JSON and
+//! the HTTP headers of every message.
 //!
-//! The sets have a million records in a release build and 50,000 in a debug build, with the same differences.
+//! The sets have a million records in a release build and 50,000 in a debug build, with the same
+//! differences.
 
 use std::collections::VecDeque;
 
@@ -13,12 +14,17 @@ use gossip_cdn_protocol::node::{Config, Identity};
 use gossip_cdn_protocol::store::memory::MemoryStore;
 use gossip_cdn_protocol::wire::{Answer, Digest, Envelope, Kind, RecordEntry, Request, Rumors};
 use gossip_cdn_protocol::{
-    BlobId, Content, Input, Instant, Member, MemberState, Node, NodeId, Now, Output, PublicKey, Record, Stamp, VectorClock, Version,
+    BlobId, Content, Input, Instant, Member, MemberState, Node, NodeId, Now, Output, PublicKey,
+    Record, Stamp, VectorClock, Version,
 };
 
 /// Both HTTP heads of a call between nodes, as `tests/node` measures them, rounded up.
 const HEADS: usize = 220;
-const RECORDS: u64 = if cfg!(debug_assertions) { 50_000 } else { 1_000_000 };
+const RECORDS: u64 = if cfg!(debug_assertions) {
+    50_000
+} else {
+    1_000_000
+};
 
 /// A deleted blob: the smallest record, and one that asks for no payload.
 fn record(stamp: u64) -> Record {
@@ -49,16 +55,35 @@ fn key(n: u8) -> PublicKey {
 
 fn member(n: u8) -> Member {
     let id = NodeId::from_public_key(&key(n).0);
-    Member { id, address: format!("http://127.0.0.1:770{n}"), incarnation: 1, state: MemberState::Alive, key: key(n), proof: None }
+    Member {
+        id,
+        address: format!("http://127.0.0.1:770{n}"),
+        incarnation: 1,
+        state: MemberState::Alive,
+        key: key(n),
+        proof: None,
+    }
 }
 
 impl Side {
     /// A node that knows the nodes of those numbers.
     fn new(n: u8, others: &[u8], store: MemoryStore) -> Self {
         let config = Config::new("test", member(n).address);
-        let identity = Identity { key: key(n), incarnation: 1 };
+        let identity = Identity {
+            key: key(n),
+            incarnation: 1,
+        };
         let members = others.iter().map(|other| member(*other)).collect();
-        let core = Node::new(config, identity, members, vec![], store.clone(), [n; 32], Now::default()).expect("opens");
+        let core = Node::new(
+            config,
+            identity,
+            members,
+            vec![],
+            store.clone(),
+            [n; 32],
+            Now::default(),
+        )
+        .expect("opens");
         Self { core, store }
     }
 
@@ -68,11 +93,21 @@ impl Side {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
             let mut out = Outbox::new();
-            self.core.handle(Now { instant: now, ..Now::default() }, input, &mut out);
+            self.core.handle(
+                Now {
+                    instant: now,
+                    ..Now::default()
+                },
+                input,
+                &mut out,
+            );
             for output in &out {
-                let Output::Persist(persist) = output else { continue };
+                let Output::Persist(persist) = output else {
+                    continue;
+                };
                 for change in &persist.records {
-                    self.store.put(change.key, change.state, change.record.clone());
+                    self.store
+                        .put(change.key, change.state, change.record.clone());
                 }
                 inputs.push_back(Input::Persisted(persist.id, Ok(())));
             }
@@ -110,27 +145,53 @@ struct Pair {
 impl Pair {
     /// A node with the first store, and one with the second.
     fn new(ours: MemoryStore, theirs: MemoryStore) -> Self {
-        Self { ours: Side::new(1, &[2], ours), theirs: Side::new(2, &[], theirs), now: Instant(0), calls: 0 }
+        Self {
+            ours: Side::new(1, &[2], ours),
+            theirs: Side::new(2, &[], theirs),
+            now: Instant(0),
+            calls: 0,
+        }
     }
 
     fn ask(&mut self, request: Envelope<Request>) -> Result<Envelope<Answer>, Refusal> {
         self.calls += 1;
-        let out = self.theirs.take(self.now, Input::Request(PeerCall(self.calls), request));
-        let answer = out.into_iter().find_map(|output| if let Output::Answer(_, answer) = output { Some(answer) } else { None });
+        let out = self
+            .theirs
+            .take(self.now, Input::Request(PeerCall(self.calls), request));
+        let answer = out.into_iter().find_map(|output| {
+            if let Output::Answer(_, answer) = output {
+                Some(answer)
+            } else {
+                None
+            }
+        });
         answer.expect("answers")
     }
 
     /// The calls that reconcile. The test ignores all others.
     fn calls(out: Outbox) -> Vec<(OwnCall, Envelope<Request>)> {
-        let calls =
-            out.into_iter().filter_map(|output| if let Output::Call(call, _, request) = output { Some((call, request)) } else { None });
-        calls.filter(|(_, request)| !matches!(request.body.kind(), Kind::Rumors | Kind::Members | Kind::Callback)).collect()
+        let calls = out.into_iter().filter_map(|output| {
+            if let Output::Call(call, _, request) = output {
+                Some((call, request))
+            } else {
+                None
+            }
+        });
+        calls
+            .filter(|(_, request)| {
+                !matches!(
+                    request.body.kind(),
+                    Kind::Rumors | Kind::Members | Kind::Callback
+                )
+            })
+            .collect()
     }
 
     /// Lets the first node open an exchange and follow it to its end.
     fn exchange(&mut self) -> Cost {
         let mut cost = Cost::default();
-        // The longest pause between two exchanges. It is shorter than the time after which an unused place is lost.
+        // The longest pause between two exchanges. It is shorter than the time after which an
+        // unused place is lost.
         self.now = self.now + std::time::Duration::from_millis(1200);
         let out = self.ours.take(self.now, Input::Tick);
         let mut open = Self::calls(out);
@@ -145,12 +206,16 @@ impl Pair {
                 let came = serde_json::to_vec(&answer).expect("serialises");
                 let bytes = HEADS + sent.len() + came.len();
                 if kind == Kind::Records {
-                    (cost.records, cost.record_calls) = (cost.records + bytes, cost.record_calls + 1);
+                    (cost.records, cost.record_calls) =
+                        (cost.records + bytes, cost.record_calls + 1);
                 } else {
-                    (cost.finding, cost.finding_calls, finding) = (cost.finding + bytes, cost.finding_calls + 1, true);
+                    (cost.finding, cost.finding_calls, finding) =
+                        (cost.finding + bytes, cost.finding_calls + 1, true);
                 }
                 let answer = kind.read_answer(&came).expect("reads back");
-                next.extend(Self::calls(self.ours.take(self.now, Input::Answered(call, Ok(answer)))));
+                next.extend(Self::calls(
+                    self.ours.take(self.now, Input::Answered(call, Ok(answer))),
+                ));
             }
             cost.finding_steps += usize::from(finding);
             open = next;
@@ -165,7 +230,8 @@ impl Pair {
     }
 }
 
-/// Two nodes with [`RECORDS`] in common, `here` more on the one that begins and `there` more on the other.
+/// Two nodes with [`RECORDS`] in common, `here` more on the one that begins and `there` more on the
+/// other.
 fn apart(here: u64, there: u64) -> Pair {
     let (ours, theirs) = (MemoryStore::default(), MemoryStore::default());
     let only = RECORDS + here;
@@ -176,15 +242,34 @@ fn apart(here: u64, there: u64) -> Pair {
 }
 
 /// Reconciles, checks that one exchange made the two equal, and prints what it cost.
-#[expect(clippy::print_stdout, reason = "`--nocapture` prints the figures of the proposal")]
+#[expect(
+    clippy::print_stdout,
+    reason = "`--nocapture` prints the figures of the proposal"
+)]
 fn reconcile(mut pair: Pair, what: &str) -> Cost {
     let cost = pair.exchange();
     assert!(pair.is_equal(), "{what}: still apart");
     let counters = &cost.counters;
-    assert_eq!((counters.reconciliations, counters.reconciliations_done, counters.decode_failures), (1, 1, 0), "{what}");
-    let Cost { finding, finding_calls, finding_steps, records, record_calls, .. } = &cost;
+    assert_eq!(
+        (
+            counters.reconciliations,
+            counters.reconciliations_done,
+            counters.decode_failures
+        ),
+        (1, 1, 0),
+        "{what}"
+    );
+    let Cost {
+        finding,
+        finding_calls,
+        finding_steps,
+        records,
+        record_calls,
+        ..
+    } = &cost;
     println!(
-        "{what}: finding {finding} bytes in {finding_calls} calls, {finding_steps} steps; records {records} bytes in {record_calls} calls"
+        "{what}: finding {finding} bytes in {finding_calls} calls, {finding_steps} steps; records \
+         {records} bytes in {record_calls} calls"
     );
     cost
 }
@@ -193,7 +278,14 @@ fn reconcile(mut pair: Pair, what: &str) -> Cost {
 fn nothing_to_find_costs_one_small_call() {
     let cost = apart(0, 0).exchange();
     assert!(cost.finding <= 512, "{cost:?}");
-    assert_eq!((cost.finding_calls, cost.record_calls, cost.counters.exchanges_equal), (1, 0, 1));
+    assert_eq!(
+        (
+            cost.finding_calls,
+            cost.record_calls,
+            cost.counters.exchanges_equal
+        ),
+        (1, 0, 1)
+    );
 }
 
 #[test]
@@ -208,26 +300,39 @@ fn one_difference_is_found_in_one_call_of_2_kilobytes() {
 #[test]
 fn a_hundred_differences_are_found_in_12_kilobytes() {
     let cost = reconcile(apart(60, 40), "100 differences");
-    assert!(cost.finding_steps <= 3 && cost.finding <= 12_000, "{cost:?}");
+    assert!(
+        cost.finding_steps <= 3 && cost.finding <= 12_000,
+        "{cost:?}"
+    );
 }
 
 #[test]
 fn from_600_to_2800_differences_cost_64_bytes_each() {
     for (here, there) in [(600, 0), (200, 400), (1000, 0), (900, 900), (1000, 1800)] {
         let cost = reconcile(apart(here, there), &format!("{} differences", here + there));
-        assert!(cost.finding_steps <= 5 && cost.finding <= 64 * usize::try_from(here + there).expect("small"), "{cost:?}");
+        assert!(
+            cost.finding_steps <= 5
+                && cost.finding <= 64 * usize::try_from(here + there).expect("small"),
+            "{cost:?}"
+        );
     }
 }
 
 #[test]
 fn a_week_of_changes_is_found_in_ten_steps() {
     let changes = RECORDS / 20;
-    let cost = reconcile(apart(changes / 2, changes / 2), &format!("{changes} differences"));
+    let cost = reconcile(
+        apart(changes / 2, changes / 2),
+        &format!("{changes} differences"),
+    );
     let most = usize::try_from(changes).expect("small") * 80;
     assert!(cost.finding_steps <= 10 && cost.finding <= most, "{cost:?}");
     assert_eq!(cost.counters.fallbacks, u64::from(!cfg!(debug_assertions)));
     // A deleted blob takes about 280 bytes of JSON, and its key hash 11 more if it is asked for.
-    assert!(cost.records <= usize::try_from(changes).expect("small") * 320, "{cost:?}");
+    assert!(
+        cost.records <= usize::try_from(changes).expect("small") * 320,
+        "{cost:?}"
+    );
 }
 
 #[test]
@@ -247,9 +352,15 @@ fn sets_with_nothing_in_common_become_equal_by_their_items() {
     let (ours, theirs) = (MemoryStore::default(), MemoryStore::default());
     put(&ours, 0..3_000, 1);
     put(&theirs, 3_000..9_000, 1);
-    let cost = reconcile(Pair::new(ours, theirs), "9000 differences, nothing in common");
+    let cost = reconcile(
+        Pair::new(ours, theirs),
+        "9000 differences, nothing in common",
+    );
     assert_eq!(cost.counters.fallbacks, 1);
-    assert!(cost.counters.items_compared > 0 && cost.finding_steps <= 5, "{cost:?}");
+    assert!(
+        cost.counters.items_compared > 0 && cost.finding_steps <= 5,
+        "{cost:?}"
+    );
 }
 
 #[test]
@@ -263,9 +374,15 @@ fn a_change_while_cells_are_on_their_way_does_not_mix_instants() {
         let answer = pair.ask(request).expect("not refused");
         // Between any two messages both sides learn something new from other nodes.
         for side in [&mut pair.ours, &mut pair.theirs] {
-            let entry = RecordEntry { id: BlobId(uuid::Uuid::from_u128(u128::from(fresh) << 64 | 7)), versions: record(1) };
+            let entry = RecordEntry {
+                id: BlobId(uuid::Uuid::from_u128(u128::from(fresh) << 64 | 7)),
+                versions: record(1),
+            };
             fresh += 1;
-            let give = Rumors { records: vec![entry], ..Rumors::default() };
+            let give = Rumors {
+                records: vec![entry],
+                ..Rumors::default()
+            };
             let from = member(3);
             let request = Envelope {
                 version: gossip_cdn_protocol::wire::VERSION,
@@ -276,13 +393,24 @@ fn a_change_while_cells_are_on_their_way_does_not_mix_instants() {
             };
             side.take(pair.now, Input::Request(PeerCall(1_000 + fresh), request));
         }
-        assert!(kind != Kind::Partitions, "cells of two instants do not decode");
-        open.extend(Pair::calls(pair.ours.take(pair.now, Input::Answered(call, Ok(answer)))));
+        assert!(
+            kind != Kind::Partitions,
+            "cells of two instants do not decode"
+        );
+        open.extend(Pair::calls(
+            pair.ours.take(pair.now, Input::Answered(call, Ok(answer))),
+        ));
     }
     let counters = pair.ours.counters(pair.now);
-    assert_eq!((counters.decode_failures, counters.reconciliations_done), (0, 1));
+    assert_eq!(
+        (counters.decode_failures, counters.reconciliations_done),
+        (0, 1)
+    );
     let cost = pair.exchange();
-    assert!(pair.is_equal(), "the next exchange finds what came meanwhile: {cost:?}");
+    assert!(
+        pair.is_equal(),
+        "the next exchange finds what came meanwhile: {cost:?}"
+    );
 }
 
 #[test]
@@ -295,7 +423,9 @@ fn a_few_records_that_do_not_come_are_asked_for_again_and_many_are_waited_for() 
             // A peer that is asked for records does not answer, and the call stays open.
             if request.body.kind() != Kind::Records {
                 let answer = pair.ask(request).expect("not refused");
-                open.extend(Pair::calls(pair.ours.take(pair.now, Input::Answered(call, Ok(answer)))));
+                open.extend(Pair::calls(
+                    pair.ours.take(pair.now, Input::Answered(call, Ok(answer))),
+                ));
             }
         }
         assert!(!pair.is_equal());
@@ -309,10 +439,16 @@ fn a_few_records_that_do_not_come_are_asked_for_again_and_many_are_waited_for() 
 #[test]
 fn who_finds_no_place_keeps_exchanging_and_comes_back_later() {
     let mut pair = apart(1, 0);
-    // Four other nodes hold the places. The node that gives the places has met them, as it has met the first node.
+    // Four other nodes hold the places. The node that gives the places has met them, as it has met
+    // the first node.
     pair.theirs = Side::new(2, &[1, 3, 4, 5, 6], pair.theirs.store.clone());
     for n in 3..7 {
-        let digest = Request::Exchange(Digest { root: Root::default(), members: 0, log: None, occupied: false });
+        let digest = Request::Exchange(Digest {
+            root: Root::default(),
+            members: 0,
+            log: None,
+            occupied: false,
+        });
         let from = Envelope {
             version: gossip_cdn_protocol::wire::VERSION,
             cluster: "test".into(),
@@ -321,11 +457,19 @@ fn who_finds_no_place_keeps_exchanging_and_comes_back_later() {
             body: digest,
         };
         let answer = pair.ask(from).expect("an exchange is never refused");
-        let Answer::Exchange(compared) = answer.body else { panic!("{answer:?}") };
+        let Answer::Exchange(compared) = answer.body else {
+            panic!("{answer:?}")
+        };
         assert!(compared.sketch.is_some());
     }
     let cost = pair.exchange();
-    assert_eq!((cost.counters.reconciliations, cost.counters.reconciliations_refused), (0, 1));
+    assert_eq!(
+        (
+            cost.counters.reconciliations,
+            cost.counters.reconciliations_refused
+        ),
+        (0, 1)
+    );
     assert_eq!(cost.finding_calls, 1, "a heartbeat all the same");
     assert!(!pair.is_equal());
     let equal = (0..30).find(|_| {
@@ -340,7 +484,10 @@ fn a_newcomer_that_takes_no_snapshot_is_given_what_it_lacks() {
     let (ours, theirs) = (MemoryStore::default(), MemoryStore::default());
     put(&ours, 0..5_000, 1);
     let cost = reconcile(Pair::new(ours, theirs), "5000 differences, all on one side");
-    assert_eq!((cost.counters.differences_found, cost.counters.snapshots), (5_000, 0));
+    assert_eq!(
+        (cost.counters.differences_found, cost.counters.snapshots),
+        (5_000, 0)
+    );
 }
 
 #[test]
@@ -356,15 +503,31 @@ fn what_a_giver_leaves_out_of_its_snapshot_is_found_and_brought_all_the_same() {
         if let Answer::Snapshot(page) = &mut answer.body {
             let all = page.give.len() as u64;
             // Its store hands out no tombstones of one kind.
-            page.give.retain(|entry| entry.id.0.as_u128() >> 64 & 7 != 0);
+            page.give
+                .retain(|entry| entry.id.0.as_u128() >> 64 & 7 != 0);
             given += page.give.len() as u64;
             left_out += all - page.give.len() as u64;
         }
-        open.extend(Pair::calls(pair.ours.take(pair.now, Input::Answered(call, Ok(answer)))));
+        open.extend(Pair::calls(
+            pair.ours.take(pair.now, Input::Answered(call, Ok(answer))),
+        ));
     }
-    assert!(pair.is_equal(), "the exchange that follows a snapshot finds what it lacks");
+    assert!(
+        pair.is_equal(),
+        "the exchange that follows a snapshot finds what it lacks"
+    );
     let counters = pair.ours.counters(pair.now);
-    assert_eq!((counters.snapshots, counters.snapshot_records, given + left_out), (1, given, 5_000));
+    assert_eq!(
+        (
+            counters.snapshots,
+            counters.snapshot_records,
+            given + left_out
+        ),
+        (1, given, 5_000)
+    );
     assert!(left_out > 500, "{left_out} are left out");
-    assert_eq!((counters.reconciliations_done, counters.differences_found), (1, left_out));
+    assert_eq!(
+        (counters.reconciliations_done, counters.differences_found),
+        (1, left_out)
+    );
 }

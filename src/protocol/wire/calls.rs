@@ -1,19 +1,23 @@
 //! The table of RPCs between nodes: the request, answer, path and timeout of each.
 //!
-//! To add a call, add a row to the table, define its message types with their validation [`Rules`], and handle it in
-//! the node.
+//! To add a call, add a row to the table, define its message types with their validation [`Rules`],
+//! and handle it in the node.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Acks, BULK_CALL, BodyError, CALLBACK, CellsAnswer, CellsRequest, Compared, Digest, Envelope, Grants, HandoffRequest, Holds,
-    HoldsAnswer, ItemsAnswer, ItemsRequest, Keeps, MemberList, MembersRequest, PartitionsAnswer, PartitionsRequest, Probe, Probed,
-    RecordsAnswer, RecordsRequest, Rules, Rumors, SMALL_CALL, Show, SketchesAnswer, SketchesRequest, SnapshotAnswer, SnapshotRequest,
-    Taken,
+    Acks, BULK_CALL, BodyError, CALLBACK, CellsAnswer, CellsRequest, Compared, Digest, Envelope,
+    Grants, HandoffRequest, Holds, HoldsAnswer, ItemsAnswer, ItemsRequest, Keeps, MemberList,
+    MembersRequest, PartitionsAnswer, PartitionsRequest, Probe, Probed, RecordsAnswer,
+    RecordsRequest, Rules, Rumors, SMALL_CALL, Show, SketchesAnswer, SketchesRequest,
+    SnapshotAnswer, SnapshotRequest, Taken,
 };
-use super::{Freeze, Frozen, Garbage, LastVote, LastVoteRequest, PinAnswer, PinRequest, Submission, Submitted};
+use super::{
+    Freeze, Frozen, Garbage, LastVote, LastVoteRequest, PinAnswer, PinRequest, Submission,
+    Submitted,
+};
 use crate::log::rpc::{LogAnswer, LogCall};
 use crate::model::horizon::Horizon;
 use crate::model::layout::Layout;
@@ -23,7 +27,8 @@ macro_rules! calls {
         requests { $($(#[$meaning:meta])* $call:ident($asked:ty) -> $answer:ident, $path:literal, $timeout:ident, $shown:literal;)* }
         answers { $($(#[$answer_docs:meta])* $answered:ident($said:ty);)* }
     ) => {
-        /// A request to another node. Serialises as its content; the path tells which request it is.
+        /// A request to another node. Serialises as its content; the path tells which request it
+        /// is.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
         #[serde(untagged)]
         pub enum Request {
@@ -126,13 +131,15 @@ calls! {
         Records(RecordsRequest) -> Records, "records", BULK_CALL, "records";
         /// A newcomer takes a page of records.
         Snapshot(SnapshotRequest) -> Snapshot, "snapshot", BULK_CALL, "records";
-        /// The member lists differ: the sender gives its recent changes or whole list, and gets the receiver's.
+        /// The member lists differ: the sender gives its recent changes or whole list, and gets the
+        /// receiver's.
         Members(MembersRequest) -> Members, "members", BULK_CALL, "members";
         /// Fresh records, pushed.
         Rumors(Rumors) -> Taken, "rumors", BULK_CALL, "rumor";
         /// Fresh records. The receiver answers when its readers see them.
         Show(Show) -> Taken, "show", SMALL_CALL, "rumor";
-        /// Versions that the sender holds durably, payload included. The receiver asked for these acks.
+        /// Versions that the sender holds durably, payload included. The receiver asked for these
+        /// acks.
         Acks(Acks) -> Taken, "receipts", BULK_CALL, "rumor";
         /// Does the receiver hold this payload durably?
         Holds(Holds) -> Holds, "holds", SMALL_CALL, "payload";
@@ -144,8 +151,8 @@ calls! {
         Layout(Layout) -> Layout, "layout", BULK_CALL, "members";
         /// Does the receiver reach that node?
         Probe(Probe) -> Probe, "probe", SMALL_CALL, "probe";
-        /// Does the receiver reach the sender at that address? The receiver finds out with the same request. Both use a
-        /// new connection, and never a relay.
+        /// Does the receiver reach the sender at that address? The receiver finds out with the same
+        /// request. Both use a new connection, and never a relay.
         Callback(Probe) -> Probe, "callback", CALLBACK, "probe";
         /// About the log.
         Log(Box<LogCall>) -> Log, "history", SMALL_CALL, "messages";
@@ -155,7 +162,8 @@ calls! {
         Submit(Submission) -> Submitted, "submit", SMALL_CALL, "messages";
         /// A read barrier: what is the last slot that the receiver has voted on?
         Barrier(LastVoteRequest) -> Barrier, "barrier", SMALL_CALL, "messages";
-        /// Which of these payloads does no live version name? The receiver passes a barrier before it answers.
+        /// Which of these payloads does no live version name? The receiver passes a barrier before
+        /// it answers.
         Garbage(Garbage) -> Garbage, "garbage", SMALL_CALL, "payload";
         /// A recovery begins: the receiver stops voting, and reports what it has accepted.
         Freeze(Freeze) -> Frozen, "freeze", BULK_CALL, "messages";
@@ -206,9 +214,24 @@ calls! {
     }
 }
 
-fn read<'a, T: Deserialize<'a>, U>(json: &'a [u8], wrap: fn(T) -> U) -> Result<Envelope<U>, serde_json::Error> {
-    let Envelope { version, cluster, sender, incarnation, body } = serde_json::from_slice(json)?;
-    Ok(Envelope { version, cluster, sender, incarnation, body: wrap(body) })
+fn read<'a, T: Deserialize<'a>, U>(
+    json: &'a [u8],
+    wrap: fn(T) -> U,
+) -> Result<Envelope<U>, serde_json::Error> {
+    let Envelope {
+        version,
+        cluster,
+        sender,
+        incarnation,
+        body,
+    } = serde_json::from_slice(json)?;
+    Ok(Envelope {
+        version,
+        cluster,
+        sender,
+        incarnation,
+        body: wrap(body),
+    })
 }
 
 impl Rules for Box<LogCall> {

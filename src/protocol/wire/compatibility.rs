@@ -1,8 +1,8 @@
 //! Which protocol versions work together.
 //!
-//! A node sends one version, and accepts the versions next to it. Nothing is negotiated. This works because a format
-//! changes in two steps: one version learns to read the new form, and only the next version writes it. Proposal 0045
-//! lists what to do for each format.
+//! A node sends one version, and accepts the versions next to it. Nothing is negotiated. This works
+//! because a format changes in two steps: one version learns to read the new form, and only the
+//! next version writes it. Proposal 0045 lists what to do for each format.
 
 use std::ops::RangeInclusive;
 
@@ -15,7 +15,9 @@ const FIRST_RELEASED: u32 = 8;
 
 /// Another node uses a protocol version that does not work with this node's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("protocol version {theirs} does not work with this node's version {VERSION}; {UPGRADE_ADVICE}")]
+#[error(
+    "protocol version {theirs} does not work with this node's version {VERSION}; {UPGRADE_ADVICE}"
+)]
 pub struct Incompatible {
     /// The other node's version.
     pub theirs: u32,
@@ -23,7 +25,11 @@ pub struct Incompatible {
 
 /// Checks the version of another node's message.
 pub fn check_version(theirs: u32) -> Result<(), Incompatible> {
-    if accepted_by(VERSION).contains(&theirs) { Ok(()) } else { Err(Incompatible { theirs }) }
+    if accepted_by(VERSION).contains(&theirs) {
+        Ok(())
+    } else {
+        Err(Incompatible { theirs })
+    }
 }
 
 fn accepted_by(version: u32) -> RangeInclusive<u32> {

@@ -6,7 +6,8 @@ use super::{BodyError, Rules};
 use crate::model::grant::ledger::Ledger;
 use crate::model::horizon::Horizon;
 
-/// A request carries the sender's ledger. The answer carries the merged ledger, or an empty one if both are equal.
+/// A request carries the sender's ledger. The answer carries the merged ledger, or an empty one if
+/// both are equal.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grants {
     /// The ledger.
@@ -15,6 +16,10 @@ pub struct Grants {
 
 impl Rules for Grants {
     fn validate(&self, _: Horizon) -> Result<(), BodyError> {
-        if self.ledger.is_well_formed() { Ok(()) } else { Err(BodyError::Ledger) }
+        if self.ledger.is_well_formed() {
+            Ok(())
+        } else {
+            Err(BodyError::Ledger)
+        }
     }
 }

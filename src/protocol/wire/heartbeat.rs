@@ -10,8 +10,8 @@ use crate::wire::check_version;
 /// Longest datagram, in bytes. A cluster's name, an address and a key of the greatest lengths fit.
 pub const MAX_DATAGRAM: usize = 1024;
 
-/// What a node tells all nodes on its segment about itself. The short names are those of messages; `a` and `k` are
-/// address and key.
+/// What a node tells all nodes on its segment about itself. The short names are those of messages;
+/// `a` and `k` are address and key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// Protocol version.
@@ -67,8 +67,20 @@ impl Heartbeat {
 
     /// Its sender as a member that is alive.
     pub fn claim(&self) -> Member {
-        let Self { id, incarnation, key, .. } = *self;
-        Member { id, address: self.address.clone(), incarnation, state: MemberState::Alive, key, proof: None }
+        let Self {
+            id,
+            incarnation,
+            key,
+            ..
+        } = *self;
+        Member {
+            id,
+            address: self.address.clone(),
+            incarnation,
+            state: MemberState::Alive,
+            key,
+            proof: None,
+        }
     }
 }
 
@@ -83,7 +95,14 @@ mod tests {
     fn heartbeat() -> Heartbeat {
         let key = PublicKey([1; 32]);
         let id = NodeId::from_public_key(&key.0);
-        Heartbeat { version: VERSION, cluster: "c".into(), id, incarnation: 7, address: "http://127.0.0.1:7701".into(), key }
+        Heartbeat {
+            version: VERSION,
+            cluster: "c".into(),
+            id,
+            incarnation: 7,
+            address: "http://127.0.0.1:7701".into(),
+            key,
+        }
     }
 
     #[test]
@@ -91,20 +110,43 @@ mod tests {
         let heartbeat = heartbeat();
         let json = serde_json::to_vec(&heartbeat).expect("serialises");
         assert!(json.len() < 200, "{}", json.len());
-        assert_eq!(Heartbeat::read(&json, "c", horizon()).expect("reads"), heartbeat);
+        assert_eq!(
+            Heartbeat::read(&json, "c", horizon()).expect("reads"),
+            heartbeat
+        );
         // A cluster's name has 100 bytes at most, and a quotation mark takes two.
-        let address = format!("http://{}", "a".repeat(crate::model::member::MAX_ADDRESS - 7));
-        let longest = Heartbeat { cluster: "\"".repeat(100), address, incarnation: 1_767_225_600_000_000, ..heartbeat };
+        let address = format!(
+            "http://{}",
+            "a".repeat(crate::model::member::MAX_ADDRESS - 7)
+        );
+        let longest = Heartbeat {
+            cluster: "\"".repeat(100),
+            address,
+            incarnation: 1_767_225_600_000_000,
+            ..heartbeat
+        };
         let json = serde_json::to_vec(&longest).expect("serialises");
         assert!(json.len() <= MAX_DATAGRAM, "{}", json.len());
-        assert_eq!(Heartbeat::read(&json, &longest.cluster, horizon()).expect("reads"), longest);
+        assert_eq!(
+            Heartbeat::read(&json, &longest.cluster, horizon()).expect("reads"),
+            longest
+        );
     }
 
     #[test]
     fn a_heartbeat_of_the_next_version_is_read_without_its_new_fields() {
-        let next = Heartbeat { version: VERSION + 1, ..heartbeat() };
-        let json = serde_json::to_string(&next).expect("serialises").replacen('{', r#"{"new":1,"#, 1);
-        assert_eq!(Heartbeat::read(json.as_bytes(), "c", horizon()).expect("reads"), next);
+        let next = Heartbeat {
+            version: VERSION + 1,
+            ..heartbeat()
+        };
+        let json =
+            serde_json::to_string(&next)
+                .expect("serialises")
+                .replacen('{', r#"{"new":1,"#, 1);
+        assert_eq!(
+            Heartbeat::read(json.as_bytes(), "c", horizon()).expect("reads"),
+            next
+        );
     }
 
     #[test]
@@ -112,17 +154,37 @@ mod tests {
         let refused = |change: fn(&mut Heartbeat)| {
             let mut heartbeat = heartbeat();
             change(&mut heartbeat);
-            Heartbeat::read(&serde_json::to_vec(&heartbeat).expect("serialises"), "c", horizon()).expect_err("refused")
+            Heartbeat::read(
+                &serde_json::to_vec(&heartbeat).expect("serialises"),
+                "c",
+                horizon(),
+            )
+            .expect_err("refused")
         };
-        assert!(matches!(refused(|heartbeat| heartbeat.cluster = "d".into()), HeartbeatError::Foreign));
-        assert!(matches!(refused(|heartbeat| heartbeat.version += 2), HeartbeatError::Foreign));
-        assert!(matches!(refused(|heartbeat| heartbeat.key = PublicKey([2; 32])), HeartbeatError::InvalidClaim(MemberError::KeyMismatch)));
-        assert!(matches!(refused(|heartbeat| heartbeat.address = "x".into()), HeartbeatError::InvalidClaim(MemberError::InvalidAddress)));
+        assert!(matches!(
+            refused(|heartbeat| heartbeat.cluster = "d".into()),
+            HeartbeatError::Foreign
+        ));
+        assert!(matches!(
+            refused(|heartbeat| heartbeat.version += 2),
+            HeartbeatError::Foreign
+        ));
+        assert!(matches!(
+            refused(|heartbeat| heartbeat.key = PublicKey([2; 32])),
+            HeartbeatError::InvalidClaim(MemberError::KeyMismatch)
+        ));
+        assert!(matches!(
+            refused(|heartbeat| heartbeat.address = "x".into()),
+            HeartbeatError::InvalidClaim(MemberError::InvalidAddress)
+        ));
         assert!(matches!(
             refused(|heartbeat| heartbeat.incarnation = u64::MAX),
             HeartbeatError::InvalidClaim(MemberError::InvalidIncarnation(_))
         ));
-        assert!(matches!(Heartbeat::read(&[b' '; MAX_DATAGRAM + 1], "c", horizon()), Err(HeartbeatError::TooLong(_))));
+        assert!(matches!(
+            Heartbeat::read(&[b' '; MAX_DATAGRAM + 1], "c", horizon()),
+            Err(HeartbeatError::TooLong(_))
+        ));
     }
 
     proptest! {

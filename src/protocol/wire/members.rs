@@ -1,4 +1,5 @@
-//! Wire messages for membership: member lists, failure detector probes, and registration with a bootstrap node.
+//! Wire messages for membership: member lists, failure detector probes, and registration with a
+//! bootstrap node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +13,8 @@ use crate::model::ids::NodeId;
 use crate::model::member::{Member, MemberError, is_base_url};
 use crate::model::summary::Root;
 
-/// Opens an exchange of members. The receiver merges the claims and answers with a [`MemberList`] of the same extent.
+/// Opens an exchange of members. The receiver merges the claims and answers with a [`MemberList`]
+/// of the same extent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembersRequest {
     /// The claims: all of the sender's, or those that changed in the last minute.
@@ -63,18 +65,29 @@ impl Rules for Probed {}
 
 impl Rules for Probe {
     fn validate(&self, _: Horizon) -> Result<(), BodyError> {
-        if is_base_url(&self.address) { Ok(()) } else { Err(MemberError::InvalidAddress.into()) }
+        if is_base_url(&self.address) {
+            Ok(())
+        } else {
+            Err(MemberError::InvalidAddress.into())
+        }
     }
 }
 
 /// Checks that no claim breaks a rule, and that there are at most `bound`.
-pub(super) fn validate_members(members: &[Member], bound: usize, horizon: Horizon) -> Result<(), BodyError> {
+pub(super) fn validate_members(
+    members: &[Member],
+    bound: usize,
+    horizon: Horizon,
+) -> Result<(), BodyError> {
     at_most(members.len(), bound)?;
-    Ok(members.iter().try_for_each(|member| member.validate(horizon))?)
+    Ok(members
+        .iter()
+        .try_for_each(|member| member.validate(horizon))?)
 }
 
-/// Every running node sends a [`Join`] to each of its bootstrap nodes within this time, whether or not they answer. So
-/// a bootstrap node that has listened for this long has heard of every log whose members can reach it.
+/// Every running node sends a [`Join`] to each of its bootstrap nodes within this time, whether or
+/// not they answer. So a bootstrap node that has listened for this long has heard of every log
+/// whose members can reach it.
 pub const JOIN_PERIOD: Duration = Duration::from_secs(10);
 
 /// A node introduces itself to a bootstrap node, and does so again every few seconds.
@@ -94,7 +107,8 @@ pub struct Join {
     /// Messages delivered at it.
     #[serde(default)]
     pub messages: u64,
-    /// Figures for users. The program around the core adds them, because the core does not need them.
+    /// Figures for users. The program around the core adds them, because the core does not need
+    /// them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub program: Option<Program>,
     /// The nodes it exchanged with since the last time.
@@ -102,8 +116,8 @@ pub struct Join {
     /// The log that it belongs to.
     #[serde(default, skip_serializing_if = "Option::is_none", rename = "history")]
     pub log: Option<Uuid>,
-    /// The node would found a log if it were named: it belongs to none, and it asks the first bootstrap node of its
-    /// list.
+    /// The node would found a log if it were named: it belongs to none, and it asks the first
+    /// bootstrap node of its list.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_found: bool,
 }
@@ -123,7 +137,8 @@ impl Program {
 
     /// Whether the version is a short word that can be shown to users.
     pub fn is_plain(&self) -> bool {
-        self.version.len() <= Self::MAX_VERSION && self.version.bytes().all(|byte| byte.is_ascii_graphic())
+        self.version.len() <= Self::MAX_VERSION
+            && self.version.bytes().all(|byte| byte.is_ascii_graphic())
     }
 }
 
@@ -132,7 +147,8 @@ impl Program {
 pub struct Introduction {
     /// Members to talk to.
     pub members: Vec<Member>,
-    /// The bootstrap node names the node that asked: it founds the network's log, unless it belongs to one.
+    /// The bootstrap node names the node that asked: it founds the network's log, unless it belongs
+    /// to one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub founder: bool,
 }

@@ -1,4 +1,5 @@
-//! Encodes a list of fixed-size values as one base64 string, which is a third larger than the raw bytes.
+//! Encodes a list of fixed-size values as one base64 string, which is a third larger than the raw
+//! bytes.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -19,17 +20,28 @@ pub(super) trait Packed: Sized {
     fn unpack(bytes: &[u8]) -> Self;
 }
 
-pub(super) fn serialize<T: Packed, S: Serializer>(list: &[T], serializer: S) -> Result<S::Ok, S::Error> {
+pub(super) fn serialize<T: Packed, S: Serializer>(
+    list: &[T],
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     let mut bytes = Vec::with_capacity(list.len() * T::LENGTH);
     list.iter().for_each(|one| one.pack(&mut bytes));
     serializer.serialize_str(&STANDARD_NO_PAD.encode(bytes))
 }
 
-pub(super) fn deserialize<'de, T: Packed, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
+pub(super) fn deserialize<'de, T: Packed, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<T>, D::Error> {
     let text = std::borrow::Cow::<'de, str>::deserialize(deserializer)?;
-    let bytes = STANDARD_NO_PAD.decode(text.as_bytes()).map_err(serde::de::Error::custom)?;
+    let bytes = STANDARD_NO_PAD
+        .decode(text.as_bytes())
+        .map_err(serde::de::Error::custom)?;
     if !bytes.len().is_multiple_of(T::LENGTH) {
-        return Err(serde::de::Error::custom(format_args!("list size {} is not a multiple of {} bytes", bytes.len(), T::LENGTH)));
+        return Err(serde::de::Error::custom(format_args!(
+            "list size {} is not a multiple of {} bytes",
+            bytes.len(),
+            T::LENGTH
+        )));
     }
     Ok(bytes.chunks_exact(T::LENGTH).map(T::unpack).collect())
 }
@@ -62,7 +74,11 @@ impl Packed for Cell {
 
     fn unpack(bytes: &[u8]) -> Self {
         let (items, checks, count) = (first(bytes), first(&bytes[16..]), first(&bytes[24..]));
-        Self { items: u128::from_be_bytes(items), checks: u64::from_be_bytes(checks), count: u16::from_be_bytes(count) }
+        Self {
+            items: u128::from_be_bytes(items),
+            checks: u64::from_be_bytes(checks),
+            count: u16::from_be_bytes(count),
+        }
     }
 }
 
@@ -75,7 +91,10 @@ impl Packed for Root {
     }
 
     fn unpack(bytes: &[u8]) -> Self {
-        Self { sum: u128::from_be_bytes(first(bytes)), count: u64::from_be_bytes(first(&bytes[16..])) }
+        Self {
+            sum: u128::from_be_bytes(first(bytes)),
+            count: u64::from_be_bytes(first(&bytes[16..])),
+        }
     }
 }
 

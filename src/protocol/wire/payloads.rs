@@ -1,5 +1,5 @@
-//! Wire messages for replicating payloads (file contents): acknowledging a write, asking whether a peer has a payload,
-//! and downloading it.
+//! Wire messages for replicating payloads (file contents): acknowledging a write, asking whether a
+//! peer has a payload, and downloading it.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,8 +16,8 @@ pub struct Ack {
     pub id: BlobId,
     /// The version.
     pub version: VersionId,
-    /// The block that the ack promises besides the record. Without this, it promises the block of a version that has
-    /// only one. The blocks of other versions were acknowledged with their parts.
+    /// The block that the ack promises besides the record. Without this, it promises the block of a
+    /// version that has only one. The blocks of other versions were acknowledged with their parts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub block: Option<ContentHash>,
 }
@@ -25,13 +25,21 @@ pub struct Ack {
 impl Ack {
     /// The ack that a write waits for.
     pub fn of(id: BlobId, version: VersionId) -> Self {
-        Self { id, version, block: None }
+        Self {
+            id,
+            version,
+            block: None,
+        }
     }
 
     /// The block that it promises, if that version is live or covers its own.
     pub fn block_of(&self, version: &Version) -> Option<Block> {
         let payload = version.content.payload()?;
-        payload.only_block().or_else(|| payload.blocks().find(|block| Some(block.hash) == self.block))
+        payload.only_block().or_else(|| {
+            payload
+                .blocks()
+                .find(|block| Some(block.hash) == self.block)
+        })
     }
 }
 
@@ -48,7 +56,8 @@ pub struct Acks {
 pub struct Holds {
     /// The payload.
     pub hash: ContentHash,
-    /// The record that lists its blocks, if it has several. The question is then about the receiver's share of them.
+    /// The record that lists its blocks, if it has several. The question is then about the
+    /// receiver's share of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub list: Option<BlobId>,
 }
@@ -60,7 +69,8 @@ pub struct HoldsAnswer {
     pub holds: bool,
 }
 
-/// Asks a holder for a range of one payload, encoded with its hash tree. Answered by bytes, not JSON.
+/// Asks a holder for a range of one payload, encoded with its hash tree. Answered by bytes, not
+/// JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PayloadRequest {
     /// The payload.
@@ -71,8 +81,8 @@ pub struct PayloadRequest {
     pub end: u64,
 }
 
-/// Asks a holder for several small payloads. The answer has a frame for each, in the order asked: the length (4 bytes,
-/// big-endian; all ones if the holder lacks the payload), then the bytes.
+/// Asks a holder for several small payloads. The answer has a frame for each, in the order asked:
+/// the length (4 bytes, big-endian; all ones if the holder lacks the payload), then the bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PayloadsRequest {
     /// The payloads, at most [`crate::placement::transfer::MAX_BATCH`].

@@ -1,5 +1,5 @@
-//! Wire messages for replica placement: counting replicas, handing off a surplus replica, and exchanging the cluster
-//! map (the layout).
+//! Wire messages for replica placement: counting replicas, handing off a surplus replica, and
+//! exchanging the cluster map (the layout).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,8 @@ use crate::model::layout::{Layout, MAX_ZONE, SuspectCause};
 
 /// Most payloads in one question.
 pub const MAX_COUNTED: usize = 256;
-/// Most shards of one block that a node reports. It has several only while the code or the keepers change.
+/// Most shards of one block that a node reports. It has several only while the code or the keepers
+/// change.
 pub const MAX_REPORTED_SHARDS: usize = 32;
 
 /// In a request, payloads that the receiver may keep. In an answer, those that it does keep.
@@ -47,8 +48,18 @@ impl Keeps {
 
     /// The pieces of a payload in an answer.
     pub fn pieces(&self, hash: ContentHash) -> impl Iterator<Item = Piece> {
-        let shards = self.shards.get(&hash).into_iter().flatten().copied().map(Piece::Shard);
-        self.hashes.contains(&hash).then_some(Piece::Whole).into_iter().chain(shards)
+        let shards = self
+            .shards
+            .get(&hash)
+            .into_iter()
+            .flatten()
+            .copied()
+            .map(Piece::Shard);
+        self.hashes
+            .contains(&hash)
+            .then_some(Piece::Whole)
+            .into_iter()
+            .chain(shards)
     }
 }
 
@@ -61,8 +72,17 @@ pub struct HandoffRequest {
 
 impl Rules for Keeps {
     fn validate(&self, _: Horizon) -> Result<(), BodyError> {
-        at_most(self.hashes.len().max(self.shards.len()).max(self.cached.len()).max(self.suspects.len()), MAX_COUNTED)?;
-        self.shards.values().try_for_each(|shards| at_most(shards.len(), MAX_REPORTED_SHARDS))
+        at_most(
+            self.hashes
+                .len()
+                .max(self.shards.len())
+                .max(self.cached.len())
+                .max(self.suspects.len()),
+            MAX_COUNTED,
+        )?;
+        self.shards
+            .values()
+            .try_for_each(|shards| at_most(shards.len(), MAX_REPORTED_SHARDS))
     }
 }
 
@@ -75,7 +95,15 @@ impl Rules for HandoffRequest {
 impl Rules for Layout {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         at_most(self.offers.len(), MAX_MEMBERS)?;
-        horizon.counts(self.offers.values().map(|offer| offer.serial).chain(self.settings.map(|settings| settings.serial)))?;
-        self.offers.values().flat_map(|offer| &offer.zone).try_for_each(|zone| at_most(zone.len(), MAX_ZONE))
+        horizon.counts(
+            self.offers
+                .values()
+                .map(|offer| offer.serial)
+                .chain(self.settings.map(|settings| settings.serial)),
+        )?;
+        self.offers
+            .values()
+            .flat_map(|offer| &offer.zone)
+            .try_for_each(|zone| at_most(zone.len(), MAX_ZONE))
     }
 }

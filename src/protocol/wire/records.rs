@@ -1,9 +1,12 @@
-//! Wire messages for anti-entropy: the hashes that two nodes compare, and the requests that find and exchange the
-//! records that differ.
+//! Wire messages for anti-entropy: the hashes that two nodes compare, and the requests that find
+//! and exchange the records that differ.
 
 use serde::{Deserialize, Serialize};
 
-use super::{BodyError, FIRST_CELLS, MAX_CELLS_SENT, MAX_ITEMS, MAX_RECORDS, RecordEntry, Rules, at_most, packed, validate_entries};
+use super::{
+    BodyError, FIRST_CELLS, MAX_CELLS_SENT, MAX_ITEMS, MAX_RECORDS, RecordEntry, Rules, at_most,
+    packed, validate_entries,
+};
 use crate::log::rpc::Head;
 use crate::model::horizon::Horizon;
 use crate::model::item::{Item, KeyHash};
@@ -25,7 +28,8 @@ pub struct Digest {
     /// Fingerprint of the log; absent if the node belongs to none.
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
     pub log: Option<u64>,
-    /// The sender reconciles with another node, or waits before it asks again, so it has no use for cells.
+    /// The sender reconciles with another node, or waits before it asks again, so it has no use for
+    /// cells.
     #[serde(rename = "o", default, skip_serializing_if = "std::ops::Not::not")]
     pub occupied: bool,
 }
@@ -39,7 +43,8 @@ pub struct Compared {
     /// The answering node's log, if the fingerprints differ.
     #[serde(rename = "h", default, skip_serializing_if = "Option::is_none")]
     pub log: Option<Head>,
-    /// The fingerprint of the answering node's ledger, if that has entries and the caller has the same owner.
+    /// The fingerprint of the answering node's ledger, if that has entries and the caller has the
+    /// same owner.
     #[serde(rename = "g", default, skip_serializing_if = "Option::is_none")]
     pub grants: Option<u64>,
     /// The fingerprint of its layout in the same case, unless the layout has the default settings.
@@ -48,14 +53,15 @@ pub struct Compared {
     /// The answering node's root at the instant of the cells, if it differs.
     #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
     pub root: Option<Root>,
-    /// The number of the sketch that the answering node keeps as it is now; absent if it serves others, or if no cells
-    /// were wanted.
+    /// The number of the sketch that the answering node keeps as it is now; absent if it serves
+    /// others, or if no cells were wanted.
     #[serde(rename = "s", default, skip_serializing_if = "Option::is_none")]
     pub sketch: Option<u32>,
     /// Its first [`FIRST_CELLS`] cells.
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "packed")]
     pub cells: Vec<Cell>,
-    /// The latest call from the answering node to the asking one has failed, so that may need a relay.
+    /// The latest call from the answering node to the asking one has failed, so that may need a
+    /// relay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unreached: bool,
     /// The time on the answering node's own clock. Earlier builds do not send it.
@@ -120,8 +126,8 @@ pub struct SketchesRequest {
     pub cells: usize,
 }
 
-/// Sketches of the first of the partitions asked for, as many as the answering node can read at once. Empty if the
-/// first one alone is too large.
+/// Sketches of the first of the partitions asked for, as many as the answering node can read at
+/// once. Empty if the first one alone is too large.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SketchesAnswer {
     /// The cells of the sketches, one after the other.
@@ -181,11 +187,19 @@ pub struct RecordsAnswer {
 }
 
 fn ordered(ordered: bool) -> Result<(), BodyError> {
-    if ordered { Ok(()) } else { Err(BodyError::Unordered) }
+    if ordered {
+        Ok(())
+    } else {
+        Err(BodyError::Unordered)
+    }
 }
 
 fn exactly(found: usize, bound: usize) -> Result<(), BodyError> {
-    if found == bound { Ok(()) } else { Err(BodyError::TooMany { found, bound }) }
+    if found == bound {
+        Ok(())
+    } else {
+        Err(BodyError::TooMany { found, bound })
+    }
 }
 
 impl Rules for Digest {
@@ -196,11 +210,20 @@ impl Rules for Digest {
 
 impl Rules for Option<Completeness> {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
-        let Some(Completeness { slot, floors, .. }) = self else { return Ok(()) };
+        let Some(Completeness { slot, floors, .. }) = self else {
+            return Ok(());
+        };
         horizon.counts([*slot, floors.slot])?;
         at_most(floors.stamps.len(), MAX_FLOORS)?;
-        let is_plausible = floors.stamps.iter().all(|(log, stamp)| log.is_log() && horizon.reaches(*stamp));
-        if is_plausible { Ok(()) } else { Err(Malformed::StampBeyondHorizon.into()) }
+        let is_plausible = floors
+            .stamps
+            .iter()
+            .all(|(log, stamp)| log.is_log() && horizon.reaches(*stamp));
+        if is_plausible {
+            Ok(())
+        } else {
+            Err(Malformed::StampBeyondHorizon.into())
+        }
     }
 }
 
@@ -209,7 +232,14 @@ impl Rules for PartitionsRequest {}
 impl Rules for Compared {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         horizon.counts(self.root.map(|root| root.count))?;
-        exactly(self.cells.len(), if self.root.is_some() && self.sketch.is_some() { FIRST_CELLS } else { 0 })
+        exactly(
+            self.cells.len(),
+            if self.root.is_some() && self.sketch.is_some() {
+                FIRST_CELLS
+            } else {
+                0
+            },
+        )
     }
 }
 

@@ -1,4 +1,5 @@
-//! Wire messages for finding, reading and checking the shards of a block. They do not pass through the protocol core.
+//! Wire messages for finding, reading and checking the shards of a block. They do not pass through
+//! the protocol core.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -16,14 +17,16 @@ pub const MAX_STRIPES: u64 = 16;
 pub struct Inventory {
     /// Whether it has all of it, kept or as cache.
     pub is_whole: bool,
-    /// Its shards, each with the hashes of all shards of that code. A shard that was found on a disk has none.
+    /// Its shards, each with the hashes of all shards of that code. A shard that was found on a
+    /// disk has none.
     pub shards: BTreeMap<Shard, Vec<ContentHash>>,
     /// Its suspect pieces, which only an [`UnverifiedRequest`] reads.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub suspects: BTreeSet<Piece>,
 }
 
-/// Asks for what a piece has of one stripe, whether it is intact or not. Answered by bytes, which the caller verifies.
+/// Asks for what a piece has of one stripe, whether it is intact or not. Answered by bytes, which
+/// the caller verifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnverifiedRequest {
     /// The block.
@@ -36,8 +39,8 @@ pub struct UnverifiedRequest {
     pub stripe: u64,
 }
 
-/// Asks for what a shard has of some stripes. A node without that shard computes it from its whole copy. Answered by
-/// bytes, not JSON.
+/// Asks for what a shard has of some stripes. A node without that shard computes it from its whole
+/// copy. Answered by bytes, not JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StripesRequest {
     /// The block.
@@ -50,10 +53,12 @@ pub struct StripesRequest {
     pub stripes: Range<u64>,
 }
 
-/// Asks a node to compute the hashes of all shards of a block. It fetches the block first, if necessary.
+/// Asks a node to compute the hashes of all shards of a block. It fetches the block first, if
+/// necessary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HashesRequest {
-    /// The node that is asked. Another one at its address refuses, or it could count as two witnesses.
+    /// The node that is asked. Another one at its address refuses, or it could count as two
+    /// witnesses.
     pub witness: NodeId,
     /// The block.
     pub hash: ContentHash,
@@ -66,7 +71,15 @@ pub struct HashesRequest {
 impl Inventory {
     /// Its pieces, as many as a node may report.
     pub fn pieces(&self) -> impl Iterator<Item = Piece> {
-        let shards = self.shards.keys().copied().map(Piece::Shard).take(super::MAX_REPORTED_SHARDS);
-        self.is_whole.then_some(Piece::Whole).into_iter().chain(shards)
+        let shards = self
+            .shards
+            .keys()
+            .copied()
+            .map(Piece::Shard)
+            .take(super::MAX_REPORTED_SHARDS);
+        self.is_whole
+            .then_some(Piece::Whole)
+            .into_iter()
+            .chain(shards)
     }
 }

@@ -1,4 +1,5 @@
-//! Wire messages for the initial sync, in which a new node copies a peer's metadata records in bulk (a snapshot).
+//! Wire messages for the initial sync, in which a new node copies a peer's metadata records in bulk
+//! (a snapshot).
 
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +24,8 @@ pub struct SnapshotRequest {
 pub struct SnapshotAnswer {
     /// At most [`SNAPSHOT_PAGE`].
     pub give: Vec<RecordEntry>,
-    /// The last record looked at; the next page continues after it. Absent at the end of the last partition.
+    /// The last record looked at; the next page continues after it. Absent at the end of the last
+    /// partition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<BlobId>,
     /// Present if the sender is complete.
@@ -33,7 +35,11 @@ pub struct SnapshotAnswer {
 
 impl Rules for SnapshotRequest {
     fn validate(&self, _: Horizon) -> Result<(), BodyError> {
-        if self.first <= self.last { Ok(()) } else { Err(BodyError::Unordered) }
+        if self.first <= self.last {
+            Ok(())
+        } else {
+            Err(BodyError::Unordered)
+        }
     }
 }
 

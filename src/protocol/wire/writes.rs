@@ -1,4 +1,5 @@
-//! The calls of ordered writes: pins, requests to the coordinator, read barriers, garbage, and recovery.
+//! The calls of ordered writes: pins, requests to the coordinator, read barriers, garbage, and
+//! recovery.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,11 +26,14 @@ use crate::model::version::{Content, MAX_SIZE, Malformed};
 pub const MAX_PINS: usize = 16_384;
 /// Most pins in one call: as many small payloads as one transfer carries.
 pub const MAX_PINS_ASKED: usize = 128;
-/// Most bytes of a payload that travels with its pin. The thread of the core encodes them, so they must be few.
+/// Most bytes of a payload that travels with its pin. The thread of the core encodes them, so they
+/// must be few.
 const MAX_ENCLOSURE: usize = 16 << 10;
-/// Most bytes of such payloads in one call. The slowest link that nodes accept carries them within the time of a call.
+/// Most bytes of such payloads in one call. The slowest link that nodes accept carries them within
+/// the time of a call.
 const MAX_ENCLOSED: u64 = 128 << 10;
-/// Largest request for an ordered write without its lists, in bytes of JSON. A usual one has about a thousand.
+/// Largest request for an ordered write without its lists, in bytes of JSON. A usual one has about
+/// a thousand.
 pub const MAX_REQUEST_BYTES: usize = 1 << 20;
 /// The bytes of JSON of a source.
 const SOURCE_BYTES: usize = 52;
@@ -46,7 +50,8 @@ pub struct WriteRequest {
     pub period: u64,
     /// The new content of the blob.
     pub content: Content,
-    /// The records that must be live, and must name all blocks of the content. If there are any, nobody has a pin.
+    /// The records that must be live, and must name all blocks of the content. If there are any,
+    /// nobody has a pin.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<BlobId>,
     /// The preconditions.
@@ -55,8 +60,8 @@ pub struct WriteRequest {
     /// The settings of the blob's bucket, if they must be live.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<BlobId>,
-    /// The requester's versions of the blob and of these settings that this log did not write. Gossip may not have
-    /// brought them to the coordinator yet.
+    /// The requester's versions of the blob and of these settings that this log did not write.
+    /// Gossip may not have brought them to the coordinator yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub seen: Vec<RecordEntry>,
     /// The requester's signature, where a guest may vote.
@@ -77,15 +82,32 @@ fn is_unconditional(condition: &Condition) -> bool {
 impl WriteRequest {
     /// About how many bytes of JSON it takes; never too few.
     pub fn weight(&self) -> usize {
-        let seen: usize = self.seen.iter().map(|entry| record_size(&entry.versions)).sum();
+        let seen: usize = self
+            .seen
+            .iter()
+            .map(|entry| record_size(&entry.versions))
+            .sum();
         let frame = 256 + SOURCE_BYTES * self.sources.len();
-        frame + content_size(&self.content) + self.condition.weight() + seen + self.edit.as_deref().map_or(0, Edit::weight)
+        frame
+            + content_size(&self.content)
+            + self.condition.weight()
+            + seen
+            + self.edit.as_deref().map_or(0, Edit::weight)
     }
 
     /// The same without what grows with the size of a file. That has limits of its own.
     pub fn weight_without_lists(&self) -> usize {
-        let seen = self.seen.iter().filter(|entry| entry.id == self.id.blob).take(1).flat_map(|entry| entry.versions.versions());
-        let lists: usize = seen.map(|version| &version.content).chain([&self.content]).map(list_size).sum();
+        let seen = self
+            .seen
+            .iter()
+            .filter(|entry| entry.id == self.id.blob)
+            .take(1)
+            .flat_map(|entry| entry.versions.versions());
+        let lists: usize = seen
+            .map(|version| &version.content)
+            .chain([&self.content])
+            .map(list_size)
+            .sum();
         self.weight() - lists - SOURCE_BYTES * self.sources.len()
     }
 }
@@ -114,8 +136,8 @@ pub struct Submitted {
     pub coordinator: Option<NodeId>,
 }
 
-/// Asks a node to fetch payloads from the sender, and to pin them. The answer comes when all are durable or have
-/// failed, and after a second at the latest.
+/// Asks a node to fetch payloads from the sender, and to pin them. The answer comes when all are
+/// durable or have failed, and after a second at the latest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PinRequest {
     /// The log that is to decide the writes.
@@ -123,8 +145,9 @@ pub struct PinRequest {
     pub log: Uuid,
     /// The pins.
     pub pins: Vec<WantedPin>,
-    /// The bytes of all pins in their order, or of none. They save the receiver the round trip of a transfer. The core
-    /// has no bytes, so whoever makes the call adds them, with [`Self::enclose`].
+    /// The bytes of all pins in their order, or of none. They save the receiver the round trip of a
+    /// transfer. The core has no bytes, so whoever makes the call adds them, with
+    /// [`Self::enclose`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub enclosed: Vec<Enclosure>,
 }
@@ -137,8 +160,14 @@ impl PinRequest {
     /// Adds the bytes of the pins, if they are small enough and `read` finds all of them.
     pub fn enclose(&mut self, mut read: impl FnMut(ContentHash) -> Option<Vec<u8>>) {
         let sizes = || self.pins.iter().map(|pin| pin.size);
-        if sizes().all(|size| size <= MAX_ENCLOSURE as u64) && sizes().sum::<u64>() <= MAX_ENCLOSED {
-            self.enclosed = self.pins.iter().map(|pin| read(pin.hash).map(Enclosure)).collect::<Option<_>>().unwrap_or_default();
+        if sizes().all(|size| size <= MAX_ENCLOSURE as u64) && sizes().sum::<u64>() <= MAX_ENCLOSED
+        {
+            self.enclosed = self
+                .pins
+                .iter()
+                .map(|pin| read(pin.hash).map(Enclosure))
+                .collect::<Option<_>>()
+                .unwrap_or_default();
         }
     }
 }
@@ -188,15 +217,16 @@ pub struct LastVoteRequest {
 /// The answer to a [`LastVoteRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastVote {
-    /// The greatest slot that the receiver has accepted or decided. Absent if it belongs to another log, or may
-    /// have forgotten a vote.
+    /// The greatest slot that the receiver has accepted or decided. Absent if it belongs to another
+    /// log, or may have forgotten a vote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot: Option<u64>,
     /// The time on the receiver's clock.
     pub time: WallTime,
 }
 
-/// In a request, payloads that the sender would like to collect. In an answer, those that no live version names.
+/// In a request, payloads that the sender would like to collect. In an answer, those that no live
+/// version names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Garbage {
     /// The log that both nodes belong to.
@@ -211,7 +241,8 @@ pub struct Garbage {
 pub struct Freeze {
     /// The first log of the line that is recovered. A node of another line goes on voting.
     pub ancestor: Option<Uuid>,
-    /// The sender's timeline. A node of a later one goes on voting too, because the call may arrive after the recovery.
+    /// The sender's timeline. A node of a later one goes on voting too, because the call may arrive
+    /// after the recovery.
     pub timeline: u16,
     /// The recovery has failed, so the receiver votes again.
     pub is_over: bool,
@@ -247,7 +278,10 @@ impl Rules for Submission {
             at_most(request.sources.len(), MAX_BLOCKS + 1)?;
             validate_entries(&request.seen, 2, horizon)?;
             request.content.validate()?;
-            request.content.fits(request.id.blob).map_err(Malformed::from)?;
+            request
+                .content
+                .fits(request.id.blob)
+                .map_err(Malformed::from)?;
         }
         Ok(())
     }
@@ -257,9 +291,15 @@ impl Rules for PinRequest {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         at_most(self.pins.len(), MAX_PINS_ASKED)?;
         at_most(self.enclosed.len(), self.pins.len())?;
-        self.enclosed.iter().try_for_each(|Enclosure(bytes)| at_most(bytes.len(), MAX_ENCLOSURE))?;
+        self.enclosed
+            .iter()
+            .try_for_each(|Enclosure(bytes)| at_most(bytes.len(), MAX_ENCLOSURE))?;
         horizon.counts(self.pins.iter().map(|pin| pin.period))?;
-        if self.pins.iter().any(|pin| pin.size > MAX_SIZE) { Err(Malformed::TooLarge.into()) } else { Ok(()) }
+        if self.pins.iter().any(|pin| pin.size > MAX_SIZE) {
+            Err(Malformed::TooLarge.into())
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -293,14 +333,33 @@ impl Rules for Freeze {}
 mod tests {
     use super::*;
 
-    /// How many payloads of these sizes travel with their pins, if the sender has lost those of `lost` bytes.
+    /// How many payloads of these sizes travel with their pins, if the sender has lost those of
+    /// `lost` bytes.
     fn enclosed(sizes: &[u64], lost: Option<u64>) -> usize {
         let hash = |size: u64| ContentHash::of(&size.to_le_bytes());
-        let request = RequestId { blob: BlobId(Uuid::nil()), name: Uuid::nil() };
-        let pins = sizes.iter().map(|&size| WantedPin { request, period: 0, hash: hash(size), size }).collect();
-        let mut call = PinRequest { log: Uuid::nil(), pins, enclosed: Vec::new() };
+        let request = RequestId {
+            blob: BlobId(Uuid::nil()),
+            name: Uuid::nil(),
+        };
+        let pins = sizes
+            .iter()
+            .map(|&size| WantedPin {
+                request,
+                period: 0,
+                hash: hash(size),
+                size,
+            })
+            .collect();
+        let mut call = PinRequest {
+            log: Uuid::nil(),
+            pins,
+            enclosed: Vec::new(),
+        };
         call.enclose(|asked| (Some(asked) != lost.map(hash)).then(|| asked.0.to_vec()));
-        assert_eq!(serde_json::from_slice::<PinRequest>(&serde_json::to_vec(&call).unwrap()).unwrap(), call);
+        assert_eq!(
+            serde_json::from_slice::<PinRequest>(&serde_json::to_vec(&call).unwrap()).unwrap(),
+            call
+        );
         call.enclosed.len()
     }
 

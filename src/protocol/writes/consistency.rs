@@ -1,10 +1,11 @@
-//! Decides whether a blob is in a strong bucket, where writes are ordered by the log and reads pass a barrier.
+//! Decides whether a blob is in a strong bucket, where writes are ordered by the log and reads pass
+//! a barrier.
 //!
-//! 1. A bucket is strong unless this node's record of its settings says that it is eventual. So a bucket that the node
-//!    has not heard of is strong.
+//! 1. A bucket is strong unless this node's record of its settings says that it is eventual. So a
+//!    bucket that the node has not heard of is strong.
 //! 2. The mode also holds for a request that names a key by its GUID.
-//! 3. Only the buckets of the node's own owner can be strong at that node, and only if the owner may vote. So a guest
-//!    without a vote keeps working while the founder is away.
+//! 3. Only the buckets of the node's own owner can be strong at that node, and only if the owner
+//!    may vote. So a guest without a vote keeps working while the founder is away.
 
 use crate::model::bucket::BucketSettings;
 use crate::model::error::StoreError;
@@ -15,24 +16,33 @@ use crate::planted::{Bug, is_planted};
 
 /// Whether a record of a bucket's settings makes it eventual.
 pub fn is_eventual(settings: &Record) -> bool {
-    BucketSettings::is_eventual(settings) || settings.winner().is_none() && is_planted(Bug::UnknownBucketEventual)
+    BucketSettings::is_eventual(settings)
+        || settings.winner().is_none() && is_planted(Bug::UnknownBucketEventual)
 }
 
 /// Whether `blob` is a key of a strong bucket.
 ///
-/// `voting_owner` is this node's owner, or `None` if that is a guest without a vote. `bucket` is the name of the
-/// blob's bucket, if the request gives it. `record` reads this node's record of a blob, which is empty if there is none.
+/// `voting_owner` is this node's owner, or `None` if that is a guest without a vote. `bucket` is
+/// the name of the blob's bucket, if the request gives it. `record` reads this node's record of a
+/// blob, which is empty if there is none.
 pub fn is_strong(
     voting_owner: Option<OwnerId>,
     blob: BlobId,
     bucket: Option<&str>,
     record: impl Fn(BlobId) -> Result<Record, StoreError>,
 ) -> Result<bool, StoreError> {
-    let Some(owner) = blob.owner().filter(|owner| blob.is_of_key() && voting_owner == Some(*owner)) else { return Ok(false) };
+    let Some(owner) = blob
+        .owner()
+        .filter(|owner| blob.is_of_key() && voting_owner == Some(*owner))
+    else {
+        return Ok(false);
+    };
     let settings = match bucket {
         Some(bucket) => Some(BlobId::of_key(owner, bucket, "")),
         None if is_planted(Bug::GuidBypassesMode) => return Ok(false),
-        None => record(blob)?.place().map(|(bucket, _)| BlobId::of_key(owner, bucket, "")),
+        None => record(blob)?
+            .place()
+            .map(|(bucket, _)| BlobId::of_key(owner, bucket, "")),
     };
     // The settings themselves are strong in every bucket.
     match settings.filter(|settings| *settings != blob) {

@@ -1,8 +1,9 @@
-//! Holds the requests for ordered writes in memory until they are decided, and forwards them to the coordinator.
+//! Holds the requests for ordered writes in memory until they are decided, and forwards them to the
+//! coordinator.
 //!
 //! 1. The requester repeats a request every second. A voter forgets one that is no longer repeated.
-//! 2. A voter passes on only what came from the requester itself, so no request circulates. It keeps a copy, because it
-//!    becomes the coordinator if the present one stays silent.
+//! 2. A voter passes on only what came from the requester itself, so no request circulates. It
+//!    keeps a copy, because it becomes the coordinator if the present one stays silent.
 //! 3. The requests of other nodes are limited in number and size, and a guest gets a share of that.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,8 @@ use crate::model::time::Instant;
 use crate::store::Store;
 use crate::wire::{Request, Submission, Submitted, WriteRequest};
 
-/// Another node's request, or its demand for a slot, is forgotten if it is not repeated for this long.
+/// Another node's request, or its demand for a slot, is forgotten if it is not repeated for this
+/// long.
 const TTL: Duration = Duration::from_secs(3);
 /// How long requests go through other voters after a call to the coordinator has failed.
 const DETOUR: Duration = Duration::from_secs(2);
@@ -88,10 +90,26 @@ impl Queue {
     }
 
     /// A client of this node waits for a request until then.
-    pub(super) fn add_own(&mut self, cx: &Context<'_, impl Store>, request: WriteRequest, is_bare: bool, expires: Instant) {
+    pub(super) fn add_own(
+        &mut self,
+        cx: &Context<'_, impl Store>,
+        request: WriteRequest,
+        is_bare: bool,
+        expires: Instant,
+    ) {
         self.remove(request.id);
         let weight = request.weight();
-        self.insert(Queued { request, is_bare, account: cx.me(), weight, expires, sent: cx.now.instant }, !is_bare);
+        self.insert(
+            Queued {
+                request,
+                is_bare,
+                account: cx.me(),
+                weight,
+                expires,
+                sent: cx.now.instant,
+            },
+            !is_bare,
+        );
     }
 
     fn insert(&mut self, queued: Queued, is_to_send: bool) {
@@ -103,12 +121,18 @@ impl Queue {
     }
 
     pub(super) fn remove(&mut self, id: RequestId) {
-        let Some(number) = self.numbers.remove(&id) else { return };
+        let Some(number) = self.numbers.remove(&id) else {
+            return;
+        };
         self.unsent.remove(&number);
-        self.bytes -= self.waiting.remove(&number).map_or(0, |queued| queued.weight);
+        self.bytes -= self
+            .waiting
+            .remove(&number)
+            .map_or(0, |queued| queued.weight);
     }
 
-    /// Asks that a slot be decided, even if it is empty. `is_own` says whether this node waits for it itself.
+    /// Asks that a slot be decided, even if it is empty. `is_own` says whether this node waits for
+    /// it itself.
     pub(super) fn want_slot(&mut self, cx: &Context<'_, impl Store>, slot: u64, is_own: bool) {
         // A node that still waits after the next slot asks again.
         if slot > cx.log.decided() {
@@ -118,37 +142,81 @@ impl Queue {
     }
 
     /// Another node submits requests. The caller has checked that it may.
-    pub(super) fn on_submission(&mut self, cx: &Context<'_, impl Store>, from: NodeId, submission: Submission) -> Submitted {
+    pub(super) fn on_submission(
+        &mut self,
+        cx: &Context<'_, impl Store>,
+        from: NodeId,
+        submission: Submission,
+    ) -> Submitted {
         if cx.log_id() != Some(submission.log) || !cx.log.may_judge() {
-            return Submitted { taken: false, coordinator: None };
+            return Submitted {
+                taken: false,
+                coordinator: None,
+            };
         }
         let (now, account) = (cx.now.instant, cx.members.account(from));
-        let mut room = (MAX_WAITING.0.saturating_sub(self.waiting.len()), MAX_WAITING.1.saturating_sub(self.bytes));
+        let mut room = (
+            MAX_WAITING.0.saturating_sub(self.waiting.len()),
+            MAX_WAITING.1.saturating_sub(self.bytes),
+        );
         if !cx.members.trusts(from) {
-            let (count, bytes) =
-                self.iter().filter(|queued| queued.account == account).fold((0, 0), |(n, sum), its| (n + 1, sum + its.weight));
-            room = (room.0.min(MAX_OF_GUEST.0.saturating_sub(count)), room.1.min(MAX_OF_GUEST.1.saturating_sub(bytes)));
+            let (count, bytes) = self
+                .iter()
+                .filter(|queued| queued.account == account)
+                .fold((0, 0), |(n, sum), its| (n + 1, sum + its.weight));
+            room = (
+                room.0.min(MAX_OF_GUEST.0.saturating_sub(count)),
+                room.1.min(MAX_OF_GUEST.1.saturating_sub(bytes)),
+            );
         }
         for request in submission.requests {
             let (is_direct, weight) = (request.requester == from, request.weight());
             // A requester sees every outcome of its request's period by itself.
-            let is_decided = cx.log.tail().outcome_of(request.id).is_some_and(|decided| decided.period >= request.period);
-            let known = self.numbers.get(&request.id).and_then(|number| Some((*number, self.waiting.get_mut(number)?)));
-            if let Some((number, queued)) = known.filter(|(_, queued)| queued.request.period >= request.period && !queued.is_bare) {
+            let is_decided = cx
+                .log
+                .tail()
+                .outcome_of(request.id)
+                .is_some_and(|decided| decided.period >= request.period);
+            let known = self
+                .numbers
+                .get(&request.id)
+                .and_then(|number| Some((*number, self.waiting.get_mut(number)?)));
+            if let Some((number, queued)) = known
+                .filter(|(_, queued)| queued.request.period >= request.period && !queued.is_bare)
+            {
                 queued.expires = queued.expires.max(now + TTL);
                 self.unsent.extend(is_direct.then_some(number));
             } else if !is_decided && room.0 > 0 && room.1 >= weight {
                 room = (room.0 - 1, room.1 - weight);
                 self.remove(request.id);
-                self.insert(Queued { request, is_bare: false, account, weight, expires: now + TTL, sent: now }, is_direct);
+                self.insert(
+                    Queued {
+                        request,
+                        is_bare: false,
+                        account,
+                        weight,
+                        expires: now + TTL,
+                        sent: now,
+                    },
+                    is_direct,
+                );
             }
         }
-        submission.slot.into_iter().for_each(|slot| self.want_slot(cx, slot, false));
-        Submitted { taken: true, coordinator: cx.log.coordinator() }
+        submission
+            .slot
+            .into_iter()
+            .for_each(|slot| self.want_slot(cx, slot, false));
+        Submitted {
+            taken: true,
+            coordinator: cx.log.coordinator(),
+        }
     }
 
     pub(super) fn on_decided(&mut self, outcomes: &Outcomes) {
-        outcomes.list.iter().for_each(|outcome| self.remove(outcome.request));
+        outcomes
+            .list
+            .iter()
+            .for_each(|outcome| self.remove(outcome.request));
     }
 
     /// Forgets what is no longer repeated, and marks this node's own requests that are due again.
@@ -158,40 +226,71 @@ impl Queue {
             return;
         }
         self.check_at = now + CHECK_INTERVAL;
-        self.wanted.take_if(|(slot, until)| *until <= now || *slot <= cx.log.decided());
-        let expired: Vec<RequestId> = self.iter().filter(|queued| queued.expires <= now).map(|queued| queued.request.id).collect();
+        self.wanted
+            .take_if(|(slot, until)| *until <= now || *slot <= cx.log.decided());
+        let expired: Vec<RequestId> = self
+            .iter()
+            .filter(|queued| queued.expires <= now)
+            .map(|queued| queued.request.id)
+            .collect();
         expired.into_iter().for_each(|id| self.remove(id));
         self.repeat(cx.me(), |sent| now.since(sent) >= ELECTION_TIMEOUT);
     }
 
     fn repeat(&mut self, me: NodeId, is_due: impl Fn(Instant) -> bool) {
-        let own = self.waiting.iter().filter(|(_, queued)| queued.account == me && !queued.is_bare && is_due(queued.sent));
+        let own = self
+            .waiting
+            .iter()
+            .filter(|(_, queued)| queued.account == me && !queued.is_bare && is_due(queued.sent));
         self.unsent.extend(own.map(|(number, _)| *number));
     }
 
-    /// Sends what is due to the coordinator. If this node knows none, it picks a voter, which knows one or becomes one.
+    /// Sends what is due to the coordinator. If this node knows none, it picks a voter, which knows
+    /// one or becomes one.
     pub(super) fn send(&mut self, cx: &mut Context<'_, impl Store>) {
         let followed = cx.log.coordinator();
         if std::mem::replace(&mut self.followed, followed) != followed {
-            (self.target, self.paused_until, self.detour_until) = (followed, Instant(0), Instant(0));
+            (self.target, self.paused_until, self.detour_until) =
+                (followed, Instant(0), Instant(0));
             self.repeat(cx.me(), |_| true);
             self.is_slot_request_unsent = true;
         }
         if followed.is_some() && self.detour_until <= cx.now.instant {
             self.target = followed;
         }
-        let Some(log) = cx.log_id().filter(|_| self.paused_until <= cx.now.instant) else { return };
+        let Some(log) = cx.log_id().filter(|_| self.paused_until <= cx.now.instant) else {
+            return;
+        };
         if followed == Some(cx.me()) && cx.log.may_judge() {
             return;
         }
         self.is_slot_request_unsent &= self.wants_slot(cx.log.decided());
         while self.calls < MAX_CALLS && (!self.unsent.is_empty() || self.is_slot_request_unsent) {
-            let is_usable = |voter: &NodeId| cx.members.is_live(*voter) && cx.members.speaks_for_log(*voter);
-            let any = || cx.log.voters().voters.iter().copied().filter(is_usable).choose(cx.rng);
-            let Some(target) = self.target.filter(is_usable).or_else(any) else { return };
-            let slot = self.wanted.map(|(slot, _)| slot).filter(|_| std::mem::take(&mut self.is_slot_request_unsent));
-            let submission = Submission { log, requests: self.take_unsent(cx.now.instant), slot };
-            self.calls += usize::from(cx.call(target, Request::Submit(submission), WritePurpose::Submit));
+            let is_usable =
+                |voter: &NodeId| cx.members.is_live(*voter) && cx.members.speaks_for_log(*voter);
+            let any = || {
+                cx.log
+                    .voters()
+                    .voters
+                    .iter()
+                    .copied()
+                    .filter(is_usable)
+                    .choose(cx.rng)
+            };
+            let Some(target) = self.target.filter(is_usable).or_else(any) else {
+                return;
+            };
+            let slot = self
+                .wanted
+                .map(|(slot, _)| slot)
+                .filter(|_| std::mem::take(&mut self.is_slot_request_unsent));
+            let submission = Submission {
+                log,
+                requests: self.take_unsent(cx.now.instant),
+                slot,
+            };
+            self.calls +=
+                usize::from(cx.call(target, Request::Submit(submission), WritePurpose::Submit));
         }
     }
 
@@ -200,7 +299,10 @@ impl Queue {
         let (mut requests, mut bytes) = (Vec::new(), 0);
         while requests.len() < MAX_BATCH
             && bytes < BATCH_BUDGET
-            && let Some(queued) = self.unsent.pop_first().and_then(|number| self.waiting.get_mut(&number))
+            && let Some(queued) = self
+                .unsent
+                .pop_first()
+                .and_then(|number| self.waiting.get_mut(&number))
         {
             queued.sent = now;
             bytes += queued.weight;
@@ -213,11 +315,22 @@ impl Queue {
     pub(super) fn on_submitted(&mut self, peer: NodeId, answer: Option<Submitted>, now: Instant) {
         self.calls = self.calls.saturating_sub(1);
         match answer {
-            // If this node follows a coordinator and asked another voter, it could not reach the coordinator.
-            Some(Submitted { taken: true, coordinator }) => self.target = coordinator.filter(|_| self.followed.is_none()).or(Some(peer)),
+            // If this node follows a coordinator and asked another voter, it could not reach the
+            // coordinator.
+            Some(Submitted {
+                taken: true,
+                coordinator,
+            }) => {
+                self.target = coordinator
+                    .filter(|_| self.followed.is_none())
+                    .or(Some(peer))
+            }
             Some(Submitted { taken: false, .. }) | None => {
-                (self.target, self.paused_until, self.detour_until) = (None, now + CHECK_INTERVAL / 2, now + DETOUR);
-                self.waiting.values_mut().for_each(|queued| queued.sent = Instant(0));
+                (self.target, self.paused_until, self.detour_until) =
+                    (None, now + CHECK_INTERVAL / 2, now + DETOUR);
+                self.waiting
+                    .values_mut()
+                    .for_each(|queued| queued.sent = Instant(0));
                 self.is_slot_request_unsent = true;
             }
         }

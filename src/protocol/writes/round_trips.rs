@@ -22,11 +22,27 @@ impl RoundTrips {
     /// A call that was made at `asked` has ended.
     pub(super) fn note(&mut self, peer: NodeId, asked: Instant, has_succeeded: bool, now: Instant) {
         if now.since(self.since) >= MEMORY {
-            *self = Self { times: BTreeMap::new(), since: now };
+            *self = Self {
+                times: BTreeMap::new(),
+                since: now,
+            };
         }
         let took = now.since(asked);
-        let average = |before: &Duration| if *before < UNANSWERED { (*before * 3 + took) / 4 } else { took };
-        self.times.insert(peer, if has_succeeded { self.times.get(&peer).map_or(took, average) } else { UNANSWERED });
+        let average = |before: &Duration| {
+            if *before < UNANSWERED {
+                (*before * 3 + took) / 4
+            } else {
+                took
+            }
+        };
+        self.times.insert(
+            peer,
+            if has_succeeded {
+                self.times.get(&peer).map_or(took, average)
+            } else {
+                UNANSWERED
+            },
+        );
     }
 
     /// How long a peer takes. An unknown one counts as near, so that it is tried.

@@ -9,7 +9,9 @@ use gossip_cdn_protocol::calls::{ClientCall, OwnCall, PeerCall, Target};
 use gossip_cdn_protocol::io::{Fetch, Refusal, WriteError};
 use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_protocol::wire::{Answer, Envelope, Heartbeat, Join, Request};
-use gossip_cdn_protocol::{self as protocol, Command, Event, Input, NetworkTime, Node, Now, Output, Reply, StoreError};
+use gossip_cdn_protocol::{
+    self as protocol, Command, Event, Input, NetworkTime, Node, Now, Output, Reply, StoreError,
+};
 use gossip_cdn_store::{Generation, Store};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -33,7 +35,10 @@ pub(super) enum Message {
     /// Asks how long the oldest unfinished disk write has taken.
     DiskDelay(oneshot::Sender<Duration>),
     /// A peer's request, and where to send the answer.
-    Request(Envelope<Request>, oneshot::Sender<Result<Envelope<Answer>, Refusal>>),
+    Request(
+        Envelope<Request>,
+        oneshot::Sender<Result<Envelope<Answer>, Refusal>>,
+    ),
 }
 
 /// An output of the core that needs the network, or reads payloads.
@@ -72,7 +77,13 @@ pub(super) struct Core {
 }
 
 impl Core {
-    pub(super) fn new(node: Node<Store>, clock: Clock, store: &Store, changes: Changes, outlets: Outlets) -> Self {
+    pub(super) fn new(
+        node: Node<Store>,
+        clock: Clock,
+        store: &Store,
+        changes: Changes,
+        outlets: Outlets,
+    ) -> Self {
         outlets.published.routes.update(node.membership());
         *outlets.published.missed.write() = node.missed_restrictions();
         Self {
@@ -102,20 +113,29 @@ impl Core {
 
     /// Ticks the core if its deadline has passed.
     pub(super) fn tick(&mut self) {
-        if self.deadline.is_some_and(|deadline| self.clock.until(deadline).is_zero()) {
+        if self
+            .deadline
+            .is_some_and(|deadline| self.clock.until(deadline).is_zero())
+        {
             self.handle(Input::Tick);
         }
     }
 
-    /// Whether the core needs a new key: another node has its key, and its store has not failed meanwhile.
+    /// Whether the core needs a new key: another node has its key, and its store has not failed
+    /// meanwhile.
     pub(super) fn is_to_take_key(&self) -> bool {
         self.key_taken && !self.failed
     }
 
     /// When the driver has to wake up, even if no input arrives.
     pub(super) fn due(&self) -> Instant {
-        let tick = Instant::now() + self.deadline.map_or(LONGEST_SLEEP, |deadline| self.clock.until(deadline));
-        self.persists.deadline().map_or(tick, |waiting| waiting.min(tick))
+        let tick = Instant::now()
+            + self
+                .deadline
+                .map_or(LONGEST_SLEEP, |deadline| self.clock.until(deadline));
+        self.persists
+            .deadline()
+            .map_or(tick, |waiting| waiting.min(tick))
     }
 
     /// Ends the core because its store failed. The core answers all calls that wait.
@@ -130,7 +150,9 @@ impl Core {
     pub(super) fn let_go(&mut self) {
         self.tasks.clear();
         self.persists.let_go();
-        self.outlets.log_persists.send_modify(|log_persists| log_persists.done = log_persists.asked);
+        self.outlets
+            .log_persists
+            .send_modify(|log_persists| log_persists.done = log_persists.asked);
     }
 
     /// The same, but also drops the calls that still wait.
@@ -145,17 +167,26 @@ impl Core {
     pub(super) fn succeed(&mut self, node: Node<Store>, generation: Generation) {
         self.changes.me = node.id();
         self.outlets.published.routes.update(node.membership());
-        (self.node, self.generation, self.failed, self.key_taken) = (node, generation, false, false);
+        (self.node, self.generation, self.failed, self.key_taken) =
+            (node, generation, false, false);
         self.handle(Input::Tick);
     }
 
     /// Tells the core which persists are durable and which have failed.
     pub(super) fn take_written(&mut self) {
         while self.goes_on()
-            && let Some((Writing { token, log, events, .. }, result)) = self.persists.written()
+            && let Some((
+                Writing {
+                    token, log, events, ..
+                },
+                result,
+            )) = self.persists.written()
         {
-            self.changes.announce(events.into_iter().filter(|_| result.is_ok()));
-            self.outlets.log_persists.send_modify(|log_persists| log_persists.done += log);
+            self.changes
+                .announce(events.into_iter().filter(|_| result.is_ok()));
+            self.outlets
+                .log_persists
+                .send_modify(|log_persists| log_persists.done += log);
             self.handle(Input::Persisted(token, result));
         }
     }
@@ -167,7 +198,9 @@ impl Core {
                 let command = *command;
                 let call = ClientCall(self.next_call);
                 if generation.is_some_and(|generation| generation != self.generation) {
-                    let fault = StoreError("a storage error interrupted the upload; upload the data again".to_owned());
+                    let fault = StoreError(
+                        "a storage error interrupted the upload; upload the data again".to_owned(),
+                    );
                     // The client may be gone.
                     reply.send(Reply::Write(Err(WriteError::Store(fault)))).ok();
                     return;
@@ -184,7 +217,10 @@ impl Core {
                 self.requests.insert(call, answer);
                 self.handle(Input::Request(call, request));
             }
-            Message::Look(look) => look(&self.node, self.node.network_time().correct(self.clock.now())),
+            Message::Look(look) => look(
+                &self.node,
+                self.node.network_time().correct(self.clock.now()),
+            ),
             Message::DiskDelay(reply) => _ = reply.send(self.persists.delay()),
         }
     }
@@ -198,12 +234,20 @@ impl Core {
     }
 
     fn perform_all(&mut self, mut outputs: Vec<Output>) {
-        // Count these before any answer goes out: a client that then reads the history waits for what the answer relies
-        // on.
-        let changes = |output: &Output| if let Output::Persist(persist) = output { persist.log.len() as u64 } else { 0 };
+        // Count these before any answer goes out: a client that then reads the history waits for
+        // what the answer relies on.
+        let changes = |output: &Output| {
+            if let Output::Persist(persist) = output {
+                persist.log.len() as u64
+            } else {
+                0
+            }
+        };
         let asked: u64 = outputs.iter().map(changes).sum();
         if asked > 0 {
-            self.outlets.log_persists.send_modify(|log_persists| log_persists.asked += asked);
+            self.outlets
+                .log_persists
+                .send_modify(|log_persists| log_persists.asked += asked);
         }
         self.publish(&outputs);
         outputs.drain(..).for_each(|output| self.perform(output));
@@ -212,12 +256,29 @@ impl Core {
     }
 
     fn publish(&self, outputs: &[Output]) {
-        let Published { is_alone, is_accepted, is_called, routes, needs_no_barrier, early_versions, missed, time: _, names: _ } =
-            &*self.outlets.published;
+        let Published {
+            is_alone,
+            is_accepted,
+            is_called,
+            routes,
+            needs_no_barrier,
+            early_versions,
+            missed,
+            time: _,
+            names: _,
+        } = &*self.outlets.published;
         is_alone.store(self.node.membership().live_count() == 0, Ordering::Relaxed);
-        is_accepted.store(self.node.acceptance() == Acceptance::Accepted, Ordering::Relaxed);
+        is_accepted.store(
+            self.node.acceptance() == Acceptance::Accepted,
+            Ordering::Relaxed,
+        );
         is_called.store(self.node.reachability().is_called(), Ordering::Relaxed);
-        let changes_routes = |output: &Output| matches!(output, Output::Event(Event::MemberChanged(..) | Event::RelaysChanged(_)));
+        let changes_routes = |output: &Output| {
+            matches!(
+                output,
+                Output::Event(Event::MemberChanged(..) | Event::RelaysChanged(_))
+            )
+        };
         if self.node.network().is_some() && outputs.iter().any(changes_routes) {
             routes.update(self.node.membership());
         }
@@ -238,14 +299,22 @@ impl Core {
             log_time(before.unwrap_or_default(), time);
         }
         if known.is_none_or(|known| known.time != time || known.is_outdated(own)) {
-            *published.write() = Some(KnownTime { time, clock: self.clock, own });
+            *published.write() = Some(KnownTime {
+                time,
+                clock: self.clock,
+                own,
+            });
         }
     }
 
     fn perform(&mut self, output: Output) {
         match output {
-            Output::Call(call, target, request) => self.tasks.push(Task::Call(call, target, request)),
-            Output::Join(call, address, join) => self.tasks.push(Task::Join(call, address, Box::new(join))),
+            Output::Call(call, target, request) => {
+                self.tasks.push(Task::Call(call, target, request))
+            }
+            Output::Join(call, address, join) => {
+                self.tasks.push(Task::Join(call, address, Box::new(join)))
+            }
             Output::Inspect(call, hashes) => self.tasks.push(Task::Inspect(call, hashes)),
             Output::Fetch(fetch) => self.tasks.push(Task::Fetch(fetch)),
             Output::FetchShard(fetch) => self.tasks.push(Task::FetchShard(fetch)),
@@ -282,8 +351,8 @@ impl Core {
             }
             Output::IdentityTaken(conflict) => {
                 tracing::warn!(
-                    "{conflict}: the data folder was copied or put back without `gossip-cdn restore --in-place`; generating \
-                     a new key for this node (its blobs are kept)"
+                    "{conflict}: the data folder was copied or put back without `gossip-cdn \
+                     restore --in-place`; generating a new key for this node (its blobs are kept)"
                 );
                 self.key_taken = true;
             }
@@ -295,13 +364,24 @@ impl Core {
 fn log_time(before: NetworkTime, after: NetworkTime) {
     match (before, after) {
         (_, NetworkTime::Doubted(doubt)) => {
-            tracing::warn!(?doubt, "the time is in doubt, so nothing expires and no retention ends; run `gossip-cdn doctor`");
+            tracing::warn!(
+                ?doubt,
+                "the time is in doubt, so nothing expires and no retention ends; run `gossip-cdn \
+                 doctor`"
+            );
         }
-        (NetworkTime::Doubted(_), NetworkTime::Own | NetworkTime::Agreed(_)) => tracing::info!("the time is no longer in doubt"),
+        (NetworkTime::Doubted(_), NetworkTime::Own | NetworkTime::Agreed(_)) => {
+            tracing::info!("the time is no longer in doubt")
+        }
         (_, NetworkTime::Unknown) => {
-            tracing::info!("no majority of the voters is known to agree on the time; nothing expires, and no retention begins or ends");
+            tracing::info!(
+                "no majority of the voters is known to agree on the time; nothing expires, and no \
+                 retention begins or ends"
+            );
         }
-        (NetworkTime::Unknown, NetworkTime::Agreed(_)) => tracing::info!("a majority of the voters agrees on the time"),
+        (NetworkTime::Unknown, NetworkTime::Agreed(_)) => {
+            tracing::info!("a majority of the voters agrees on the time")
+        }
         (_, NetworkTime::Own | NetworkTime::Agreed(_) | NetworkTime::Measuring(_)) => {}
     }
 }

@@ -1,7 +1,7 @@
 //! Writes the protocol core's events to the log, with a rate limit.
 //!
-//! Untrusted peers can trigger many of these events repeatedly and fill the disk, so logging is rate-limited to
-//! [`MOST`] lines for each kind of event per [`SPAN`].
+//! Untrusted peers can trigger many of these events repeatedly and fill the disk, so logging is
+//! rate-limited to [`MOST`] lines for each kind of event per [`SPAN`].
 
 use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};
@@ -25,7 +25,10 @@ pub(super) struct EventLog {
 
 impl EventLog {
     pub(super) fn new() -> Self {
-        Self { since: Instant::now(), counts: HashMap::new() }
+        Self {
+            since: Instant::now(),
+            counts: HashMap::new(),
+        }
     }
 
     pub(super) fn write(&mut self, event: &Event, names: &Names) {
@@ -34,7 +37,10 @@ impl EventLog {
         match self.count(event) {
             ..=MOST => log(event, names),
             count if count == MOST + 1 && !is_quiet => {
-                tracing::warn!("too many similar log messages; suppressing them for up to {} s", SPAN.as_secs())
+                tracing::warn!(
+                    "too many similar log messages; suppressing them for up to {} s",
+                    SPAN.as_secs()
+                )
             }
             _ => {}
         }
@@ -57,30 +63,56 @@ fn log(event: &Event, names: &Names) {
             tracing::info!(member = %id, "the peer {} is alive again", names.label(*id));
         }
         // The first meeting is logged when the name is known.
-        Event::MemberChanged(id, MemberState::Alive) => tracing::debug!(member = %id, "a peer is alive"),
-        Event::MemberChanged(id, MemberState::Left) => tracing::info!(member = %id, "the peer {} has left", names.label(*id)),
+        Event::MemberChanged(id, MemberState::Alive) => {
+            tracing::debug!(member = %id, "a peer is alive")
+        }
+        Event::MemberChanged(id, MemberState::Left) => {
+            tracing::info!(member = %id, "the peer {} has left", names.label(*id))
+        }
         Event::MemberChanged(id, MemberState::Forgotten) => {
             tracing::warn!(member = %id, "the peer {} was removed from the network (forgotten or expelled)", names.label(*id))
         }
-        Event::MemberChanged(id, state) => tracing::warn!(member = %id, "the peer {} is {}", names.label(*id), state.name()),
-        Event::Conflict(blob) => tracing::info!(%blob, "a blob was written concurrently; reads return one version, but all are kept"),
-        Event::Misbehaved(sender, kind, what) => tracing::warn!(%sender, kind = kind.name(), "peer misbehaved: {what}"),
-        Event::Refuted(incarnation) => tracing::info!(incarnation, "this node was wrongly reported as down and has corrected the report"),
+        Event::MemberChanged(id, state) => {
+            tracing::warn!(member = %id, "the peer {} is {}", names.label(*id), state.name())
+        }
+        Event::Conflict(blob) => {
+            tracing::info!(%blob, "a blob was written concurrently; reads return one version, but all are kept")
+        }
+        Event::Misbehaved(sender, kind, what) => {
+            tracing::warn!(%sender, kind = kind.name(), "peer misbehaved: {what}")
+        }
+        Event::Refuted(incarnation) => tracing::info!(
+            incarnation,
+            "this node was wrongly reported as down and has corrected the report"
+        ),
         Event::RelaysChanged(relays) if relays.is_empty() => {
             tracing::info!("other members can connect to this node, so it needs no relay any more")
         }
         Event::RelaysChanged(relays) => tracing::info!(
             relays = Vec::from_iter(relays.iter().map(ToString::to_string)).join(","),
-            "some members cannot connect to this node, probably because of NAT or a firewall; they will use relays"
+            "some members cannot connect to this node, probably because of NAT or a firewall; \
+             they will use relays"
         ),
         Event::Reachability(Reachability::Unreachable) => tracing::error!(
-            "no member can connect to this node, so it accepts no writes and takes no vote; run `gossip-cdn doctor` for advice"
+            "no member can connect to this node, so it accepts no writes and takes no vote; run \
+             `gossip-cdn doctor` for advice"
         ),
-        Event::Reachability(now) => tracing::info!(reachability = now.name(), "this node no longer counts as unreachable"),
-        Event::NoHolder(hash) => tracing::debug!(%hash, "cannot fetch a payload: no node with a copy responds; will retry"),
-        Event::Delivered(place) => tracing::debug!(message = %place.id, index = place.index, "message delivered"),
+        Event::Reachability(now) => tracing::info!(
+            reachability = now.name(),
+            "this node no longer counts as unreachable"
+        ),
+        Event::NoHolder(hash) => {
+            tracing::debug!(%hash, "cannot fetch a payload: no node with a copy responds; will retry")
+        }
+        Event::Delivered(place) => {
+            tracing::debug!(message = %place.id, index = place.index, "message delivered")
+        }
         Event::LogJoined(founding) => {
-            let what = if founding.descent.is_some() { "joined a history that a recovery founded" } else { "joined a message history" };
+            let what = if founding.descent.is_some() {
+                "joined a history that a recovery founded"
+            } else {
+                "joined a message history"
+            };
             tracing::info!(history = %founding.id, founder = %founding.founder, timeline = founding.timeline(), "{what}");
         }
         Event::LogsApart(member, founding) => tracing::warn!(
@@ -89,27 +121,37 @@ fn log(event: &Event, names: &Names) {
              `gossip-cdn message adopt` on the nodes that have the other history"
         ),
         Event::FloorLost => {
-            tracing::warn!("no surviving node had all records, so objects that were deleted may return after this recovery")
+            tracing::warn!(
+                "no surviving node had all records, so objects that were deleted may return after \
+                 this recovery"
+            )
         }
         Event::LogForked(fork) => tracing::error!(
             member = %fork.node, slot = fork.slot, ballot = fork.ballot.map(|ballot| format!("{} of {}", ballot.round, ballot.node)),
             "the message history has forked: a member's ordered messages differ from this node's; run `gossip-cdn doctor` for advice"
         ),
-        Event::Silent(member) => tracing::info!(%member, "no heartbeat from a member for half a second; checking whether it is down"),
-        Event::NotTaken(address, why) => tracing::warn!(address, "the node at this address rejects this node's requests: {why}"),
+        Event::Silent(member) => {
+            tracing::info!(%member, "no heartbeat from a member for half a second; checking whether it is down")
+        }
+        Event::NotTaken(address, why) => tracing::warn!(
+            address,
+            "the node at this address rejects this node's requests: {why}"
+        ),
         Event::EntranceSilent(address) => tracing::warn!(
             address,
-            "cannot join yet: a member through which this node enters does not answer; if it is behind NAT, run \
-             `gossip-cdn member introduce URL` there, with the URL of this node"
+            "cannot join yet: a member through which this node enters does not answer; if it is \
+             behind NAT, run `gossip-cdn member introduce URL` there, with the URL of this node"
         ),
         Event::ForeignCaller(address) => tracing::error!(
             address,
-            "this node has created a new network, but a member of another closed network expects one of its nodes here; if this \
-             node has lost its data folder, run `gossip-cdn doctor` for advice"
+            "this node has created a new network, but a member of another closed network expects \
+             one of its nodes here; if this node has lost its data folder, run `gossip-cdn \
+             doctor` for advice"
         ),
         Event::Expelled => {
             tracing::error!(
-                "this node was expelled from its closed network: other nodes refuse its requests, and its data is no longer updated"
+                "this node was expelled from its closed network: other nodes refuse its requests, \
+                 and its data is no longer updated"
             );
         }
         Event::AddressTaken(member, found) => {

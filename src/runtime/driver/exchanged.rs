@@ -1,7 +1,8 @@
-//! Remembers which nodes this node has recently gossiped with, so that the network map can show the traffic.
+//! Remembers which nodes this node has recently gossiped with, so that the network map can show the
+//! traffic.
 //!
-//! 1. An outgoing gossip call is recorded when its response arrives. An incoming call is recorded when its request
-//!    arrives.
+//! 1. An outgoing gossip call is recorded when its response arrives. An incoming call is recorded
+//!    when its request arrives.
 //! 2. Only the latest [`MOST`] calls are kept, so memory is bounded no matter how many nodes call.
 
 use std::collections::BTreeMap;
@@ -12,7 +13,8 @@ use gossip_cdn_protocol::NodeId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Most exchanges remembered: enough for two minutes, if each second this node starts one and answers one.
+/// Most exchanges remembered: enough for two minutes, if each second this node starts one and
+/// answers one.
 const MOST: usize = 256;
 /// How long an exchange is shown; the same as on a bootstrap node's map.
 const RETENTION: Duration = Duration::from_secs(60);
@@ -27,7 +29,13 @@ impl Exchanged {
         let mut known = self.0.lock();
         known.insert((from, to), Instant::now());
         while known.len() > MOST {
-            let Some(oldest) = known.iter().min_by_key(|(_, at)| **at).map(|(pair, _)| *pair) else { return };
+            let Some(oldest) = known
+                .iter()
+                .min_by_key(|(_, at)| **at)
+                .map(|(pair, _)| *pair)
+            else {
+                return;
+            };
             known.remove(&oldest);
         }
     }
@@ -35,7 +43,11 @@ impl Exchanged {
     /// The exchanges of the last minute.
     pub(super) fn shown(&self) -> Vec<(NodeId, NodeId, Instant)> {
         let known = self.0.lock();
-        known.iter().filter(|(_, at)| at.elapsed() < RETENTION).map(|((from, to), at)| (*from, *to, *at)).collect()
+        known
+            .iter()
+            .filter(|(_, at)| at.elapsed() < RETENTION)
+            .map(|((from, to), at)| (*from, *to, *at))
+            .collect()
     }
 }
 
@@ -57,9 +69,20 @@ mod tests {
         }
         let shown = exchanged.shown();
         assert_eq!(shown.len(), MOST);
-        assert!((10..MOST + 10).all(|number| shown.iter().any(|(from, to, _)| (*from, *to) == (caller(number), me))));
+        assert!((10..MOST + 10).all(|number| {
+            shown
+                .iter()
+                .any(|(from, to, _)| (*from, *to) == (caller(number), me))
+        }));
         tokio::time::advance(RETENTION).await;
         exchanged.note(me, caller(3));
-        assert_eq!(exchanged.shown().iter().map(|(from, to, _)| (*from, *to)).collect::<Vec<_>>(), [(me, caller(3))]);
+        assert_eq!(
+            exchanged
+                .shown()
+                .iter()
+                .map(|(from, to, _)| (*from, *to))
+                .collect::<Vec<_>>(),
+            [(me, caller(3))]
+        );
     }
 }

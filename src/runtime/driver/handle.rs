@@ -1,5 +1,5 @@
-//! [`Handle`] lets the rest of the node call the protocol core, which runs on the driver's thread. Calls go through a
-//! bounded channel, so callers wait when the core is overloaded (backpressure).
+//! [`Handle`] lets the rest of the node call the protocol core, which runs on the driver's thread.
+//! Calls go through a bounded channel, so callers wait when the core is overloaded (backpressure).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,8 +8,9 @@ use std::time::Duration;
 use gossip_cdn_platform::clock::Clock;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::{
-    AdoptError, Barrier, CallError, ConfirmTimeError, Counting, ForgetError, Holders, MemberView, NoHolder, RecoverError, Refusal, Said,
-    Say, SayError, Status, Unavailable, Write, WriteError, Written,
+    AdoptError, Barrier, CallError, ConfirmTimeError, Counting, ForgetError, Holders, MemberView,
+    NoHolder, RecoverError, Refusal, Said, Say, SayError, Status, Unavailable, Write, WriteError,
+    Written,
 };
 use gossip_cdn_protocol::log::disk::Founding;
 use gossip_cdn_protocol::log::message::{self, MessageId};
@@ -21,7 +22,8 @@ use gossip_cdn_protocol::node::{Acceptance, MissedRestrictions};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{Ack, Answer, Envelope, MAX_COUNTED, Request};
 use gossip_cdn_protocol::{
-    BlobId, Command, ContentHash, Member, NetworkTime, Node, NodeId, Now, Reachability, Reply, StoreError, WallTime,
+    BlobId, Command, ContentHash, Member, NetworkTime, Node, NodeId, Now, Reachability, Reply,
+    StoreError, WallTime,
 };
 use gossip_cdn_schema::events::EventData;
 use gossip_cdn_server::events::Feed;
@@ -78,24 +80,55 @@ pub fn channel(store: Store) -> (Handle, Inbox) {
     let (send_joined, joined) = watch::channel(());
     let (count_persists, log_persists) = watch::channel(LogPersists::default());
     let (feed, exchanged, published) = (Feed::default(), Exchanged::default(), Arc::default());
-    let changes = Changes { feed: feed.clone(), exchanged: exchanged.clone(), me: store.identity().id };
-    let outlets =
-        Outlets { delivered: send_delivered, joined: send_joined, log_persists: count_persists, published: Arc::clone(&published) };
-    let handle = Handle { store, messages: sender, delivered, joined, log_persists, changes: feed, exchanged, published };
-    (handle, Inbox { messages: receiver, changes, outlets })
+    let changes = Changes {
+        feed: feed.clone(),
+        exchanged: exchanged.clone(),
+        me: store.identity().id,
+    };
+    let outlets = Outlets {
+        delivered: send_delivered,
+        joined: send_joined,
+        log_persists: count_persists,
+        published: Arc::clone(&published),
+    };
+    let handle = Handle {
+        store,
+        messages: sender,
+        delivered,
+        joined,
+        log_persists,
+        changes: feed,
+        exchanged,
+        published,
+    };
+    (
+        handle,
+        Inbox {
+            messages: receiver,
+            changes,
+            outlets,
+        },
+    )
 }
 
 impl Handle {
-    /// Sends a message, which `message` makes around the sender of its answer. Waits for room in the inbox, and for the
-    /// answer.
-    async fn ask<T>(&self, message: impl FnOnce(oneshot::Sender<T>) -> Message) -> Result<T, Stopped> {
+    /// Sends a message, which `message` makes around the sender of its answer. Waits for room in
+    /// the inbox, and for the answer.
+    async fn ask<T>(
+        &self,
+        message: impl FnOnce(oneshot::Sender<T>) -> Message,
+    ) -> Result<T, Stopped> {
         let (sender, receiver) = oneshot::channel();
-        self.messages.send(message(sender)).await.map_err(|_| Stopped)?;
+        self.messages
+            .send(message(sender))
+            .await
+            .map_err(|_| Stopped)?;
         receiver.await.map_err(|_| Stopped)
     }
 
     async fn command(&self, command: Command) -> Result<Reply, Stopped> {
-        self.ask(|reply| Message::Command(Box::new(command), None, reply)).await
+        self.ask(|reply| Message::Command(Box::new(command), None, reply))
+            .await
     }
 
     /// Whether the core knows no other live member.
@@ -105,25 +138,38 @@ impl Handle {
 
     /// What the core knows of the network's time, and what this node's own clocks show.
     pub fn network_time(&self) -> (NetworkTime, Now) {
-        let Some(known) = *self.published.time.read() else { return (NetworkTime::Measuring(None), Clock::new().now()) };
+        let Some(known) = *self.published.time.read() else {
+            return (NetworkTime::Measuring(None), Clock::new().now());
+        };
         let own = known.clock.now();
-        // The core notices a jump only with its next input, and nothing may expire by the new time before that.
-        (if known.time == NetworkTime::Own && known.is_outdated(own) { NetworkTime::Measuring(None) } else { known.time }, own)
+        // The core notices a jump only with its next input, and nothing may expire by the new time
+        // before that.
+        (
+            if known.time == NetworkTime::Own && known.is_outdated(own) {
+                NetworkTime::Measuring(None)
+            } else {
+                known.time
+            },
+            own,
+        )
     }
 
-    /// The network's time or, without that, the time on this node's clock. Credentials and dates use it.
+    /// The network's time or, without that, the time on this node's clock. Credentials and dates
+    /// use it.
     pub fn now(&self) -> WallTime {
         let (time, own) = self.network_time();
         time.correct(own).wall
     }
 
-    /// The network's time; `None` if it is unknown. Only this time may end a lock or make something expire.
+    /// The network's time; `None` if it is unknown. Only this time may end a lock or make something
+    /// expire.
     pub fn reached_time(&self) -> Option<WallTime> {
         let (time, own) = self.network_time();
         time.reached(own)
     }
 
-    /// Ends this node's doubt about the time, if the voters have that time. Returns whether there was a doubt.
+    /// Ends this node's doubt about the time, if the voters have that time. Returns whether there
+    /// was a doubt.
     pub async fn confirm_time(&self, time: WallTime) -> Result<bool, ConfirmTimeError> {
         match self.command(Command::ConfirmTime(time)).await {
             Ok(Reply::ConfirmTime(result)) => result,
@@ -139,7 +185,8 @@ impl Handle {
         self.look(|node, _| node.acceptance()).await
     }
 
-    /// Whether other members can call this node; `None`, without a message, if they do or it is alone.
+    /// Whether other members can call this node; `None`, without a message, if they do or it is
+    /// alone.
     pub async fn doubtful_reachability(&self) -> Result<Option<Reachability>, Stopped> {
         if self.published.is_called.load(Ordering::Relaxed) || self.is_alone() {
             return Ok(None);
@@ -169,13 +216,16 @@ impl Handle {
     }
 
     /// Passes a request of another node to the core and returns the answer.
-    pub async fn request(&self, request: Envelope<Request>) -> Result<Result<Envelope<Answer>, Refusal>, Stopped> {
+    pub async fn request(
+        &self,
+        request: Envelope<Request>,
+    ) -> Result<Result<Envelope<Answer>, Refusal>, Stopped> {
         self.ask(|answer| Message::Request(request, answer)).await
     }
 
-    /// Takes a message into the history. Resolves when the message is durable here. If `say` asks to wait, it resolves
-    /// when the message is delivered or ordered (a majority has the decision, and readers here wait for the delivery),
-    /// or at the timeout.
+    /// Takes a message into the history. Resolves when the message is durable here. If `say` asks
+    /// to wait, it resolves when the message is delivered or ordered (a majority has the decision,
+    /// and readers here wait for the delivery), or at the timeout.
     pub async fn say(&self, say: Say) -> Result<Said, SayError> {
         match self.command(Command::Say(say)).await {
             Ok(Reply::Say(result)) => result,
@@ -183,24 +233,35 @@ impl Handle {
         }
     }
 
-    /// Writes, deletes or restores a blob. Resolves when the write is durable on as many nodes as it asks for, or at
-    /// its timeout. `generation` is the generation of the store in which the payload was stored here. In a later
-    /// generation the write fails, because the payload may be missing.
-    pub async fn write(&self, write: Write, generation: Option<Generation>) -> Result<Written, WriteError> {
-        match self.ask(|reply| Message::Command(Box::new(Command::Write(write)), generation, reply)).await {
+    /// Writes, deletes or restores a blob. Resolves when the write is durable on as many nodes as
+    /// it asks for, or at its timeout. `generation` is the generation of the store in which the
+    /// payload was stored here. In a later generation the write fails, because the payload may be
+    /// missing.
+    pub async fn write(
+        &self,
+        write: Write,
+        generation: Option<Generation>,
+    ) -> Result<Written, WriteError> {
+        match self
+            .ask(|reply| Message::Command(Box::new(Command::Write(write)), generation, reply))
+            .await
+        {
             Ok(Reply::Write(result)) => result,
             Ok(_) | Err(Stopped) => Err(WriteError::Store(StoreError(Stopped.to_string()))),
         }
     }
 
-    /// Waits until the store has every ordered write that was acknowledged anywhere before this call. Returns
-    /// [`Handle::early_versions`] as of the start of the barrier. An only voter returns at once.
+    /// Waits until the store has every ordered write that was acknowledged anywhere before this
+    /// call. Returns [`Handle::early_versions`] as of the start of the barrier. An only voter
+    /// returns at once.
     pub async fn barrier(&self, kind: Barrier) -> Result<u64, Unavailable> {
         let early_versions = self.early_versions();
         if self.needs_no_barrier() {
             return Ok(early_versions);
         }
-        let Ok(Reply::Barrier(result)) = self.command(Command::Barrier(kind)).await else { return Err(Unavailable::Stopping) };
+        let Ok(Reply::Barrier(result)) = self.command(Command::Barrier(kind)).await else {
+            return Err(Unavailable::Stopping);
+        };
         result
     }
 
@@ -209,14 +270,15 @@ impl Handle {
         self.published.needs_no_barrier.load(Ordering::SeqCst)
     }
 
-    /// How many ordered versions have reached the records ahead of their log slots. A page of a list is the state after
-    /// one slot if this number, read after the page, is still the one that its barrier returned.
+    /// How many ordered versions have reached the records ahead of their log slots. A page of a
+    /// list is the state after one slot if this number, read after the page, is still the one that
+    /// its barrier returned.
     pub fn early_versions(&self) -> u64 {
         self.published.early_versions.load(Ordering::SeqCst)
     }
 
-    /// Founds the next timeline of the log, with the live trusted nodes as voters, after a majority of the voters
-    /// was lost.
+    /// Founds the next timeline of the log, with the live trusted nodes as voters, after a majority
+    /// of the voters was lost.
     pub async fn recover(&self) -> Result<Founding, RecoverError> {
         match self.command(Command::Recover).await {
             Ok(Reply::Recover(result)) => result,
@@ -224,41 +286,78 @@ impl Handle {
         }
     }
 
-    /// Waits until the live members serve this node's record of a blob. Returns whether all of them said so in time.
+    /// Waits until the live members serve this node's record of a blob. Returns whether all of them
+    /// said so in time.
     pub async fn make_visible(&self, blob: BlobId) -> bool {
-        self.is_alone() || self.command(Command::MakeVisible(blob)).await == Ok(Reply::Visible(true))
+        self.is_alone()
+            || self.command(Command::MakeVisible(blob)).await == Ok(Reply::Visible(true))
     }
 
-    /// Waits for a second durable copy of a version. Returns on how many nodes it is known to be durable, or `None` if
-    /// a live node would keep a copy, but none confirmed it.
+    /// Waits for a second durable copy of a version. Returns on how many nodes it is known to be
+    /// durable, or `None` if a live node would keep a copy, but none confirmed it.
     pub async fn replicate(&self, ack: Ack) -> Option<usize> {
         if self.is_alone() {
             return Some(1);
         }
-        if let Ok(Reply::Replicated(copies)) = self.command(Command::Replicate(ack)).await { copies } else { None }
+        if let Ok(Reply::Replicated(copies)) = self.command(Command::Replicate(ack)).await {
+            copies
+        } else {
+            None
+        }
     }
 
-    /// Fetches a payload ahead of others. Resolves when it is durable here, or when no holder answered.
+    /// Fetches a payload ahead of others. Resolves when it is durable here, or when no holder
+    /// answered.
     ///
-    /// The outer future ends when the request is queued. The core gets it even if the inner one is dropped.
-    pub async fn want(&self, missing: Missing) -> impl Future<Output = Result<(), NoHolder>> + use<> {
+    /// The outer future ends when the request is queued. The core gets it even if the inner one is
+    /// dropped.
+    pub async fn want(
+        &self,
+        missing: Missing,
+    ) -> impl Future<Output = Result<(), NoHolder>> + use<> {
         let (sender, reply) = oneshot::channel();
         // If the node has stopped, the reply fails.
-        drop(self.messages.send(Message::Command(Box::new(Command::Want(missing)), None, sender)).await);
-        async { if let Ok(Reply::Want(result)) = reply.await { result } else { Err(NoHolder) } }
+        drop(
+            self.messages
+                .send(Message::Command(
+                    Box::new(Command::Want(missing)),
+                    None,
+                    sender,
+                ))
+                .await,
+        );
+        async {
+            if let Ok(Reply::Want(result)) = reply.await {
+                result
+            } else {
+                Err(NoHolder)
+            }
+        }
     }
 
     /// The nodes that hold the winner's payload durably; `None` if the blob has no payload.
     pub async fn holders(&self, blob: BlobId) -> Result<Option<Holders>, Stopped> {
-        let Reply::Holders(holders) = self.command(Command::Holders(blob)).await? else { return Err(Stopped) };
+        let Reply::Holders(holders) = self.command(Command::Holders(blob)).await? else {
+            return Err(Stopped);
+        };
         Ok(holders)
     }
 
     /// On how many live nodes each payload is kept.
-    pub async fn count(&self, payloads: &[Missing], counting: Counting) -> Result<CopyCounts, Stopped> {
-        let mut counts = CopyCounts { is_complete: true, ..CopyCounts::default() };
+    pub async fn count(
+        &self,
+        payloads: &[Missing],
+        counting: Counting,
+    ) -> Result<CopyCounts, Stopped> {
+        let mut counts = CopyCounts {
+            is_complete: true,
+            ..CopyCounts::default()
+        };
         for page in payloads.chunks(MAX_COUNTED) {
-            let Reply::Count(Some(counted)) = self.command(Command::Count(page.to_vec(), counting)).await? else {
+            let Reply::Count(Some(counted)) = self
+                .command(Command::Count(page.to_vec(), counting))
+                .await?
+            else {
                 return Err(Stopped);
             };
             counts.payloads.extend(counted.payloads);
@@ -267,42 +366,74 @@ impl Handle {
         Ok(counts)
     }
 
-    /// The nodes at which placement may have put a payload, then its writer; `None` if this node is to keep everything.
-    pub async fn likely_holders(&self, hash: ContentHash, size: u64, writer: NodeId) -> Result<Option<Vec<Member>>, Stopped> {
+    /// The nodes at which placement may have put a payload, then its writer; `None` if this node is
+    /// to keep everything.
+    pub async fn likely_holders(
+        &self,
+        hash: ContentHash,
+        size: u64,
+        writer: NodeId,
+    ) -> Result<Option<Vec<Member>>, Stopped> {
         self.look(move |node, _| {
-            let ids = node.likely_holders(hash, size)?.into_iter().chain(node.membership().is_live(writer).then_some(writer));
-            Some(ids.filter_map(|id| node.membership().member(id).cloned()).collect())
+            let ids = node
+                .likely_holders(hash, size)?
+                .into_iter()
+                .chain(node.membership().is_live(writer).then_some(writer));
+            Some(
+                ids.filter_map(|id| node.membership().member(id).cloned())
+                    .collect(),
+            )
         })
         .await
     }
 
     /// Changes the settings of the network, or drains this node.
     pub async fn change_layout(&self, change: LayoutChange) -> Result<(), LayoutError> {
-        let Ok(Reply::Layout(result)) = self.command(Command::Layout(change)).await else { return Err(LayoutError::Stopped) };
+        let Ok(Reply::Layout(result)) = self.command(Command::Layout(change)).await else {
+            return Err(LayoutError::Stopped);
+        };
         result
     }
 
     /// Introduces this node and the node at that address to each other.
     pub async fn introduce(&self, address: String) -> Result<Result<Member, CallError>, Stopped> {
-        let Reply::Introduce(result) = self.command(Command::Introduce(address)).await? else { return Err(Stopped) };
+        let Reply::Introduce(result) = self.command(Command::Introduce(address)).await? else {
+            return Err(Stopped);
+        };
         Ok(result)
     }
 
-    /// Contacts the member with that claim, which a listed peer has shown. Fails if the claim does not hold.
+    /// Contacts the member with that claim, which a listed peer has shown. Fails if the claim does
+    /// not hold.
     pub async fn meet(&self, claim: Member) -> Result<Result<Member, CallError>, Stopped> {
-        let Reply::Introduce(result) = self.command(Command::Meet(Box::new(claim))).await? else { return Err(Stopped) };
+        let Reply::Introduce(result) = self.command(Command::Meet(Box::new(claim))).await? else {
+            return Err(Stopped);
+        };
         Ok(result)
     }
 
     /// Issues, revokes or charges an access key.
-    pub async fn change_ledger(&self, change: LedgerChange) -> Result<Result<(), LedgerError>, Stopped> {
-        let Reply::Ledger(result) = self.command(Command::Ledger(change)).await? else { return Err(Stopped) };
+    pub async fn change_ledger(
+        &self,
+        change: LedgerChange,
+    ) -> Result<Result<(), LedgerError>, Stopped> {
+        let Reply::Ledger(result) = self.command(Command::Ledger(change)).await? else {
+            return Err(Stopped);
+        };
         Ok(result)
     }
 
     /// Runs a function that reads the core, after the messages that are queued already.
-    pub async fn look<T: Send + 'static>(&self, look: impl FnOnce(&Node<Store>, Now) -> T + Send + 'static) -> Result<T, Stopped> {
-        self.ask(|sender| Message::Look(Box::new(move |node, now| drop(sender.send(look(node, now)))))).await
+    pub async fn look<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&Node<Store>, Now) -> T + Send + 'static,
+    ) -> Result<T, Stopped> {
+        self.ask(|sender| {
+            Message::Look(Box::new(move |node, now| {
+                drop(sender.send(look(node, now)))
+            }))
+        })
+        .await
     }
 
     /// The status of this node.
@@ -317,7 +448,13 @@ impl Handle {
 
     /// The access keys of this node's owner, each with the result of checking it now.
     pub async fn access_keys(&self) -> Result<Vec<(LedgerEntry, Result<(), Invalid>)>, Stopped> {
-        self.look(|node, now| node.ledger().entries().map(|entry| (entry.clone(), node.check_key(&entry.key, now))).collect()).await
+        self.look(|node, now| {
+            node.ledger()
+                .entries()
+                .map(|entry| (entry.clone(), node.check_key(&entry.key, now)))
+                .collect()
+        })
+        .await
     }
 
     /// The members that this node knows, itself included.
@@ -325,32 +462,55 @@ impl Handle {
         self.look(Node::members).await
     }
 
-    /// At most `limit` messages that are known here but not delivered, after `after` in the order of their names.
-    pub async fn undelivered(&self, after: Option<MessageId>, limit: usize) -> Result<Vec<message::Message>, Stopped> {
-        self.look(move |node, _| node.log().undelivered(after, limit)).await
+    /// At most `limit` messages that are known here but not delivered, after `after` in the order
+    /// of their names.
+    pub async fn undelivered(
+        &self,
+        after: Option<MessageId>,
+        limit: usize,
+    ) -> Result<Vec<message::Message>, Stopped> {
+        self.look(move |node, _| node.log().undelivered(after, limit))
+            .await
     }
 
     /// Forgets a member that is dead or has left.
     pub async fn forget(&self, id: NodeId) -> Result<Result<Member, ForgetError>, Stopped> {
-        let Reply::Forget(result) = self.command(Command::Forget(id)).await? else { return Err(Stopped) };
+        let Reply::Forget(result) = self.command(Command::Forget(id)).await? else {
+            return Err(Stopped);
+        };
         Ok(result)
     }
 
     /// Expels a member from this closed network, or all nodes of its owner.
-    pub async fn expel(&self, id: NodeId, expulsion: Expulsion) -> Result<Result<Member, ForgetError>, Stopped> {
-        let Reply::Forget(result) = self.command(Command::Expel(id, expulsion)).await? else { return Err(Stopped) };
+    pub async fn expel(
+        &self,
+        id: NodeId,
+        expulsion: Expulsion,
+    ) -> Result<Result<Member, ForgetError>, Stopped> {
+        let Reply::Forget(result) = self.command(Command::Expel(id, expulsion)).await? else {
+            return Err(Stopped);
+        };
         Ok(result)
     }
 
     /// Whether this node trusts the member with that key; an error if no member has it.
     pub async fn trusts(&self, key: NodeId) -> Result<Result<bool, NotAdmitted>, Stopped> {
-        self.look(move |node, _| node.member_with(key).map(|id| node.membership().trusts(id))).await
+        self.look(move |node, _| node.member_with(key).map(|id| node.membership().trusts(id)))
+            .await
     }
 
-    /// The node that has connected with that key, if it is a member and belongs to this node's owner.
-    pub(crate) async fn own_caller(&self, key: NodeId, for_secrets: bool) -> Result<Option<Target>, Stopped> {
+    /// The node that has connected with that key, if it is a member and belongs to this node's
+    /// owner.
+    pub(crate) async fn own_caller(
+        &self,
+        key: NodeId,
+        for_secrets: bool,
+    ) -> Result<Option<Target>, Stopped> {
         self.look(move |node, _| {
-            let id = node.member_with(key).ok().filter(|id| node.membership().is_own(*id))?;
+            let id = node
+                .member_with(key)
+                .ok()
+                .filter(|id| node.membership().is_own(*id))?;
             let id = Some(id).filter(|id| !for_secrets || node.membership().shares_secrets(*id))?;
             node.membership().target(id)
         })
@@ -375,12 +535,17 @@ impl Handle {
         self.joined.clone()
     }
 
-    /// The message history of this node, if it has one. Waits until everything that was acknowledged so far is on disk.
+    /// The message history of this node, if it has one. Waits until everything that was
+    /// acknowledged so far is on disk.
     pub async fn message_history(&self) -> Result<Option<Log>, StoreError> {
         let mut log_persists = self.log_persists.clone();
         let asked = log_persists.borrow().asked;
         // A driver that has ended asks for nothing more.
-        drop(log_persists.wait_for(|log_persists| log_persists.done >= asked).await);
+        drop(
+            log_persists
+                .wait_for(|log_persists| log_persists.done >= asked)
+                .await,
+        );
         self.store.log()
     }
 
@@ -394,8 +559,8 @@ impl Handle {
         self.exchanged.shown()
     }
 
-    /// Lets no client wait for other nodes any more, because this node is about to stop. Resolves when the ordered
-    /// writes under way have ended.
+    /// Lets no client wait for other nodes any more, because this node is about to stop. Resolves
+    /// when the ordered writes under way have ended.
     pub async fn conclude(&self) -> Result<(), Stopped> {
         self.command(Command::Conclude).await.map(|_| ())
     }

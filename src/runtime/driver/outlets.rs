@@ -21,8 +21,8 @@ pub(super) struct Outlets {
     pub(super) published: Arc<Published>,
 }
 
-/// Facts about the core that handles read without a message. The driver updates them after every input, before it
-/// performs the outputs of that input.
+/// Facts about the core that handles read without a message. The driver updates them after every
+/// input, before it performs the outputs of that input.
 #[derive(Debug, Default)]
 pub(super) struct Published {
     /// Whether the core knows no other live member.
@@ -61,8 +61,8 @@ impl KnownTime {
     }
 }
 
-/// How many changes of the log the core asked the disk for, and how many of them are durable or have
-/// failed.
+/// How many changes of the log the core asked the disk for, and how many of them are durable or
+/// have failed.
 ///
 /// Uploads do not count, so a reader of messages does not wait for them.
 #[derive(Debug, Clone, Copy, Default)]

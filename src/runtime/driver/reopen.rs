@@ -10,7 +10,8 @@ use tokio::time::Instant;
 
 /// The pause before the second try. Later pauses double.
 const SHORTEST: Duration = Duration::from_secs(1);
-/// The longest pause. A guess: long enough for a disk that is being repaired, short enough for waiting clients.
+/// The longest pause. A guess: long enough for a disk that is being repaired, short enough for
+/// waiting clients.
 const LONGEST: Duration = Duration::from_secs(30);
 /// If the store worked for so long, the next failure counts as a new one.
 const WELL: Duration = Duration::from_secs(60);
@@ -27,8 +28,14 @@ pub(super) struct Backoff {
 impl Backoff {
     /// The pause before a try that begins now.
     pub(super) fn next(&mut self) -> Duration {
-        let is_another = self.tried.is_none_or(|tried| tried.elapsed() > WELL + self.pause);
-        self.pause = if is_another { Duration::ZERO } else { (self.pause * 2).clamp(SHORTEST, LONGEST) };
+        let is_another = self
+            .tried
+            .is_none_or(|tried| tried.elapsed() > WELL + self.pause);
+        self.pause = if is_another {
+            Duration::ZERO
+        } else {
+            (self.pause * 2).clamp(SHORTEST, LONGEST)
+        };
         self.tried = Some(Instant::now());
         self.pause
     }

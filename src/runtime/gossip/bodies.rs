@@ -1,14 +1,15 @@
-//! Receives and parses the bodies of peer messages within a memory budget, so that peers cannot exhaust this node's
-//! memory.
+//! Receives and parses the bodies of peer messages within a memory budget, so that peers cannot
+//! exhaust this node's memory.
 //!
-//! 1. A body of up to [`SMALL`] bytes does not count against the budget, so probes and small queries keep working under
-//!    any load.
-//! 2. In a larger body, the remaining bytes count against the budget until the message is answered. The budget is
-//!    [`MOST`] bytes, and one IP address may use at most half of it. When the budget is exhausted, the sender is told
-//!    to retry later (load shedding).
-//! 3. A body that takes longer than [`BULK_CALL`] to arrive is abandoned, because its sender has timed out by then.
-//! 4. Large messages are parsed off the HTTP worker threads, [`READERS`] at a time, so that they do not block other
-//!    requests.
+//! 1. A body of up to [`SMALL`] bytes does not count against the budget, so probes and small
+//!    queries keep working under any load.
+//! 2. In a larger body, the remaining bytes count against the budget until the message is answered.
+//!    The budget is [`MOST`] bytes, and one IP address may use at most half of it. When the budget
+//!    is exhausted, the sender is told to retry later (load shedding).
+//! 3. A body that takes longer than [`BULK_CALL`] to arrive is abandoned, because its sender has
+//!    timed out by then.
+//! 4. Large messages are parsed off the HTTP worker threads, [`READERS`] at a time, so that they do
+//!    not block other requests.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -51,17 +52,28 @@ pub(super) struct Share<'a> {
 
 impl Default for Bodies {
     fn default() -> Self {
-        Self { taken: Arc::default(), readers: Arc::new(Semaphore::new(READERS)) }
+        Self {
+            taken: Arc::default(),
+            readers: Arc::new(Semaphore::new(READERS)),
+        }
     }
 }
 
 impl Bodies {
     /// Receives a whole body. Its memory counts until its share is dropped.
-    pub(super) async fn receive<P>(&self, from: Option<IpAddr>, body: &mut P) -> Result<(Vec<u8>, Share<'_>), Problem>
+    pub(super) async fn receive<P>(
+        &self,
+        from: Option<IpAddr>,
+        body: &mut P,
+    ) -> Result<(Vec<u8>, Share<'_>), Problem>
     where
         P: Stream<Item = Result<Bytes, PayloadError>> + Unpin,
     {
-        let mut share = Share { of: self, from, bytes: 0 };
+        let mut share = Share {
+            of: self,
+            from,
+            bytes: 0,
+        };
         let receiving = async {
             let mut bytes = Vec::new();
             while let Some(piece) = body.next().await {
@@ -70,13 +82,17 @@ impl Bodies {
                     return Err(errors::message_too_large(MAX_BODY));
                 }
                 if !share.grow((bytes.len() + piece.len()).saturating_sub(SMALL)) {
-                    return Err(errors::busy("this node is receiving too many large messages; retry later"));
+                    return Err(errors::busy(
+                        "this node is receiving too many large messages; retry later",
+                    ));
                 }
                 bytes.extend_from_slice(&piece);
             }
             Ok(bytes)
         };
-        let bytes = timeout(BULK_CALL, receiving).await.unwrap_or_else(|_| Err(errors::stalled()))?;
+        let bytes = timeout(BULK_CALL, receiving)
+            .await
+            .unwrap_or_else(|_| Err(errors::stalled()))?;
         Ok((bytes, share))
     }
 
@@ -91,7 +107,9 @@ impl Bodies {
         }
         // The semaphore is never closed.
         let _reader = self.readers.acquire().await.map_err(Problem::internal)?;
-        spawn_blocking(move || read(&json)).await.map_err(Problem::internal)
+        spawn_blocking(move || read(&json))
+            .await
+            .map_err(Problem::internal)
     }
 }
 
@@ -102,7 +120,10 @@ impl Share<'_> {
             return true;
         }
         let (mut taken, more) = (self.of.taken.lock(), bytes - self.bytes);
-        let (all, own) = (taken.values().sum::<usize>(), taken.get(&self.from).copied().unwrap_or(0));
+        let (all, own) = (
+            taken.values().sum::<usize>(),
+            taken.get(&self.from).copied().unwrap_or(0),
+        );
         let fits = all + more <= MOST && own + more <= MOST / 2;
         if fits {
             taken.insert(self.from, own + more);
@@ -142,13 +163,23 @@ mod tests {
         let unfinished = |from: u8| {
             let (bodies, from) = (bodies.clone(), Some(IpAddr::from([10, 0, 0, from])));
             tokio::spawn(async move {
-                bodies.receive(from, &mut pieces(63).chain(stream::pending())).await.map(drop).map_err(|why| why.status_code().as_u16())
+                bodies
+                    .receive(from, &mut pieces(63).chain(stream::pending()))
+                    .await
+                    .map(drop)
+                    .map_err(|why| why.status_code().as_u16())
             })
         };
         let calls: Vec<_> = (0..20).map(|n| unfinished(n / 10)).collect();
         tokio::task::yield_now().await;
         let taken: Vec<usize> = bodies.taken.lock().values().copied().collect();
-        assert!(taken.len() == 2 && taken.iter().all(|taken| (MOST / 2 - MAX_BODY..=MOST / 2).contains(taken)), "{taken:?}");
+        assert!(
+            taken.len() == 2
+                && taken
+                    .iter()
+                    .all(|taken| (MOST / 2 - MAX_BODY..=MOST / 2).contains(taken)),
+            "{taken:?}"
+        );
         let large = bodies.receive(None, &mut pieces(63)).await;
         assert_eq!(large.unwrap_err().status_code().as_u16(), 503);
         let mut small = stream::iter([Ok(Bytes::from_static(b"{}"))]);
@@ -158,13 +189,19 @@ mod tests {
             ended.push(call.await.unwrap().unwrap_err());
         }
         ended.sort_unstable();
-        assert!(ended.iter().all(|status| [408, 503].contains(status)) && ended[0] == 408, "{ended:?}");
+        assert!(
+            ended.iter().all(|status| [408, 503].contains(status)) && ended[0] == 408,
+            "{ended:?}"
+        );
         assert!(bodies.taken.lock().is_empty(), "everything is given back");
     }
 
     #[tokio::test]
     async fn a_body_beyond_the_bound_is_refused() {
-        let refused = Bodies::default().receive(None, &mut pieces((MAX_BODY >> 16) + 1)).await.unwrap_err();
+        let refused = Bodies::default()
+            .receive(None, &mut pieces((MAX_BODY >> 16) + 1))
+            .await
+            .unwrap_err();
         assert_eq!(refused.status_code().as_u16(), 413);
     }
 }

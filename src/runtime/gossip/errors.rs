@@ -25,13 +25,19 @@ pub(super) fn refused(refusal: &Refusal) -> Problem {
     if let Refusal::Busy { retry_after } = refusal {
         problem = problem.header("Retry-After", retry_after);
     }
-    // RFC 9110 section 15.5.22 requires this header, and the caller learns this node's version from it.
-    if status == StatusCode::UPGRADE_REQUIRED { problem.header("upgrade", format!("gossip-cdn/{VERSION}")) } else { problem }
+    // RFC 9110 section 15.5.22 requires this header, and the caller learns this node's version from
+    // it.
+    if status == StatusCode::UPGRADE_REQUIRED {
+        problem.header("upgrade", format!("gossip-cdn/{VERSION}"))
+    } else {
+        problem
+    }
 }
 
 /// The caller has not connected with a node's key.
 pub(super) fn no_node() -> Problem {
-    let detail = "This route is only for other nodes, which authenticate with mutual TLS. Use the HTTP API or the command line instead.";
+    let detail = "This route is only for other nodes, which authenticate with mutual TLS. Use the \
+                  HTTP API or the command line instead.";
     Problem::new(StatusCode::FORBIDDEN, "no-node", detail)
 }
 
@@ -42,48 +48,82 @@ pub(super) fn other_owner(detail: &'static str) -> Problem {
 
 /// A node of an open network is greeted.
 pub(super) fn open_network() -> Problem {
-    Problem::new(StatusCode::FORBIDDEN, "not-admitted", "That node belongs to an open network, and has no network secret.")
+    Problem::new(
+        StatusCode::FORBIDDEN,
+        "not-admitted",
+        "That node belongs to an open network, and has no network secret.",
+    )
 }
 
 /// A greeting comes from a node that has neither this network's secret nor an admission by it.
 pub(super) fn other_secret() -> Problem {
-    Problem::new(StatusCode::FORBIDDEN, "not-admitted", "That node has another network secret. Run `gossip-cdn secret` on its machine.")
+    Problem::new(
+        StatusCode::FORBIDDEN,
+        "not-admitted",
+        "That node has another network secret. Run `gossip-cdn secret` on its machine.",
+    )
 }
 
 /// A peer's message whose media type is not JSON.
 pub(super) fn not_json() -> Problem {
-    Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported-media-type", "peer messages must have the Content-Type application/json")
+    Problem::new(
+        StatusCode::UNSUPPORTED_MEDIA_TYPE,
+        "unsupported-media-type",
+        "peer messages must have the Content-Type application/json",
+    )
 }
 
 /// A message of a peer of more than `most` bytes.
 pub(super) fn message_too_large(most: usize) -> Problem {
-    Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", format!("peer messages are limited to {most} bytes"))
+    Problem::new(
+        StatusCode::PAYLOAD_TOO_LARGE,
+        "too-large",
+        format!("peer messages are limited to {most} bytes"),
+    )
 }
 
 /// A peer sent something that is no message of the protocol.
 pub(super) fn no_message(fault: &dyn std::fmt::Display) -> Problem {
-    Problem::new(StatusCode::BAD_REQUEST, "malformed", format!("not a valid protocol message: {fault}"))
+    Problem::new(
+        StatusCode::BAD_REQUEST,
+        "malformed",
+        format!("not a valid protocol message: {fault}"),
+    )
 }
 
 /// A peer asked for a payload that is not here.
 pub(super) fn no_payload(hash: ContentHash) -> Problem {
-    Problem::new(StatusCode::NOT_FOUND, "no-payload", format!("this node has no copy of payload {hash}"))
+    Problem::new(
+        StatusCode::NOT_FOUND,
+        "no-payload",
+        format!("this node has no copy of payload {hash}"),
+    )
 }
 
-/// A peer asked for bytes that the payload does not have, because it believes a record with another size.
+/// A peer asked for bytes that the payload does not have, because it believes a record with another
+/// size.
 pub(super) fn no_range(offset: u64, end: u64, size: u64) -> Problem {
-    let detail = format!("the byte range {offset} to {end} is outside the payload, which has {size} bytes");
+    let detail =
+        format!("the byte range {offset} to {end} is outside the payload, which has {size} bytes");
     Problem::new(StatusCode::RANGE_NOT_SATISFIABLE, "no-such-range", detail)
 }
 
 /// The body of a message came too slowly.
 pub(super) fn stalled() -> Problem {
-    Problem::new(StatusCode::REQUEST_TIMEOUT, "body-stalled", "the request body arrived too slowly")
+    Problem::new(
+        StatusCode::REQUEST_TIMEOUT,
+        "body-stalled",
+        "the request body arrived too slowly",
+    )
 }
 
 /// This node is stopping, or its store fails.
 pub(super) fn unable(fault: &dyn std::fmt::Display) -> Problem {
-    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unable", "this node is stopping, or its storage is failing")
-        .private(fault)
-        .header("Retry-After", 5)
+    Problem::new(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "unable",
+        "this node is stopping, or its storage is failing",
+    )
+    .private(fault)
+    .header("Retry-After", 5)
 }

@@ -18,15 +18,38 @@ use crate::greeting::{Credential, Greeting, Health, Presence, SignedStanding, St
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Answers at a running node.
-pub(super) async fn on_greeting(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
+pub(super) async fn on_greeting(
+    request: HttpRequest,
+    body: Payload,
+    context: Data<PeerContext>,
+) -> Result<HttpResponse, Problem> {
     let (caller, head) = (caller(&request, &context)?, request.head());
     let (json, _) = read(head, caller, body, &context).await?;
-    let Envelope { sender, body: greeting, .. }: Envelope<Greeting> =
-        ours(head, &context, caller, with_head(&json, serde_json::from_slice(&json)))?;
-    let credentials = context.store.identity().credentials().ok_or_else(errors::open_network)?;
+    let Envelope {
+        sender,
+        body: greeting,
+        ..
+    }: Envelope<Greeting> = ours(
+        head,
+        &context,
+        caller,
+        with_head(&json, serde_json::from_slice(&json)),
+    )?;
+    let credentials = context
+        .store
+        .identity()
+        .credentials()
+        .ok_or_else(errors::open_network)?;
     let network = credentials.node.network;
-    let seen = context.driver.look(move |node, _| (Presence::of(node), node.admits(sender), node.settings().copies.number() != Some(1)));
-    let (presence, is_member, has_spare_copies) = seen.await.map_err(|stopped| errors::unable(&stopped))?;
+    let seen = context.driver.look(move |node, _| {
+        (
+            Presence::of(node),
+            node.admits(sender),
+            node.settings().copies.number() != Some(1),
+        )
+    });
+    let (presence, is_member, has_spare_copies) =
+        seen.await.map_err(|stopped| errors::unable(&stopped))?;
     if !is_member && !greeting.credential.holds(sender, network.key) {
         return Err(errors::other_secret());
     }
@@ -38,10 +61,20 @@ pub(super) async fn on_greeting(request: HttpRequest, body: Payload, context: Da
     }
     let mut health = None;
     if greeting.wants_health {
-        let has_majority = matches!(timeout(TIMEOUT, context.driver.barrier(Barrier::Quorum)).await, Ok(Ok(_)));
-        health = Some(Health { has_majority, has_spare_copies });
+        let has_majority = matches!(
+            timeout(TIMEOUT, context.driver.barrier(Barrier::Quorum)).await,
+            Ok(Ok(_))
+        );
+        health = Some(Health {
+            has_majority,
+            has_spare_copies,
+        });
     }
-    respond(&greeting, &Standing::Member(Box::new(presence.ok_or_else(errors::open_network)?), health), &credentials.key)
+    respond(
+        &greeting,
+        &Standing::Member(Box::new(presence.ok_or_else(errors::open_network)?), health),
+        &credentials.key,
+    )
 }
 
 /// Answers at a node of that cluster that has the secret, but serves no network.
@@ -53,20 +86,35 @@ pub async fn on_greeting_while_waiting(
     standing: impl FnOnce() -> Option<Standing>,
 ) -> Result<HttpResponse, Problem> {
     let caller = caller_of(request).ok_or_else(errors::no_node)?;
-    let json = timeout(TIMEOUT, body.to_bytes_limited(bodies::SMALL)).await.map_err(|_| errors::stalled())?;
-    let json = json.map_err(|_| errors::message_too_large(bodies::SMALL))?.map_err(|error| errors::no_message(&error))?;
-    let envelope: Envelope<Greeting> = serde_json::from_slice(&json).map_err(|error| errors::no_message(&error))?;
-    check_version(envelope.version).map_err(|error| errors::refused(&Refusal::Incompatible(error)))?;
+    let json = timeout(TIMEOUT, body.to_bytes_limited(bodies::SMALL))
+        .await
+        .map_err(|_| errors::stalled())?;
+    let json = json
+        .map_err(|_| errors::message_too_large(bodies::SMALL))?
+        .map_err(|error| errors::no_message(&error))?;
+    let envelope: Envelope<Greeting> =
+        serde_json::from_slice(&json).map_err(|error| errors::no_message(&error))?;
+    check_version(envelope.version)
+        .map_err(|error| errors::refused(&Refusal::Incompatible(error)))?;
     if envelope.cluster != cluster {
-        return Err(errors::refused(&Refusal::OtherCluster { ours: cluster.to_owned(), theirs: envelope.cluster }));
+        return Err(errors::refused(&Refusal::OtherCluster {
+            ours: cluster.to_owned(),
+            theirs: envelope.cluster,
+        }));
     }
     if !envelope.body.credential.holds(caller, secret.network_key()) {
         return Err(errors::other_secret());
     }
-    let standing = standing().ok_or_else(|| errors::busy("this node has data that it cannot read yet"))?;
+    let standing =
+        standing().ok_or_else(|| errors::busy("this node has data that it cannot read yet"))?;
     respond(&envelope.body, &standing, secret.key())
 }
 
-fn respond(greeting: &Greeting, standing: &Standing, key: &SecretKey) -> Result<HttpResponse, Problem> {
-    Ok(HttpResponse::Ok().json(SignedStanding::new(standing, greeting.nonce, key).map_err(Problem::internal)?))
+fn respond(
+    greeting: &Greeting,
+    standing: &Standing,
+    key: &SecretKey,
+) -> Result<HttpResponse, Problem> {
+    Ok(HttpResponse::Ok()
+        .json(SignedStanding::new(standing, greeting.nonce, key).map_err(Problem::internal)?))
 }

@@ -1,15 +1,15 @@
-//! Applies a rate limit to TLS handshakes from unknown IP addresses, so that outsiders cannot exhaust the CPU of a node
-//! in a closed network (denial of service).
+//! Applies a rate limit to TLS handshakes from unknown IP addresses, so that outsiders cannot
+//! exhaust the CPU of a node in a closed network (denial of service).
 //!
-//! The limit is per address because the caller is identified only at the end of the handshake, when most of the CPU
-//! time has already been spent.
+//! The limit is per address because the caller is identified only at the end of the handshake, when
+//! most of the CPU time has already been spent.
 //!
-//! 1. Each address, or each /64 subnet of IPv6, may start [`MOST`] handshakes per [`SPAN`]. Further connections are
-//!    closed after their TLS hello.
-//! 2. An address from which a member of the network has called is exempt. Otherwise an attacker behind the same NAT or
-//!    proxy could use up the limit and lock the member out.
-//! 3. Loopback addresses are exempt too, as are addresses from which the admin key was used. The command line makes a
-//!    handshake for each command, and a script may run many.
+//! 1. Each address, or each /64 subnet of IPv6, may start [`MOST`] handshakes per [`SPAN`]. Further
+//!    connections are closed after their TLS hello.
+//! 2. An address from which a member of the network has called is exempt. Otherwise an attacker
+//!    behind the same NAT or proxy could use up the limit and lock the member out.
+//! 3. Loopback addresses are exempt too, as are addresses from which the admin key was used. The
+//!    command line makes a handshake for each command, and a script may run many.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -44,7 +44,9 @@ impl Handshakes {
         if from.to_canonical().is_loopback() || callers.members.contains(&from) {
             return true;
         }
-        if callers.since.is_none_or(|since| since.elapsed() >= SPAN) || callers.strangers.len() >= MAX_ADDRESSES {
+        if callers.since.is_none_or(|since| since.elapsed() >= SPAN)
+            || callers.strangers.len() >= MAX_ADDRESSES
+        {
             (callers.strangers, callers.since) = (BTreeMap::new(), Some(Instant::now()));
         }
         let count = callers.strangers.entry(subnet_of(from)).or_default();
@@ -68,12 +70,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_address_has_its_own_limit_until_a_member_calls_from_it() {
-        let (handshakes, [one, other]) = (Handshakes::default(), [1, 2].map(|last| IpAddr::from([10, 0, 0, last])));
+        let (handshakes, [one, other]) = (
+            Handshakes::default(),
+            [1, 2].map(|last| IpAddr::from([10, 0, 0, last])),
+        );
         let admitted = |from| (0..100).filter(|_| handshakes.admit(from)).count();
         assert_eq!([admitted(one), admitted(other), admitted(one)], [20, 20, 0]);
         handshakes.on_member(other);
         assert_eq!([admitted(one), admitted(other)], [0, 100]);
         tokio::time::advance(SPAN).await;
-        assert_eq!([admitted(one), admitted(IpAddr::from([127, 0, 0, 1]))], [20, 100]);
+        assert_eq!(
+            [admitted(one), admitted(IpAddr::from([127, 0, 0, 1]))],
+            [20, 100]
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The peer routes for the pieces of a block: which ones this node has, their bytes, and their hashes.
+//! The peer routes for the pieces of a block: which ones this node has, their bytes, and their
+//! hashes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,41 +39,111 @@ impl AsRef<[u8]> for Unsent {
     }
 }
 
-pub(super) async fn on_inventory(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
+pub(super) async fn on_inventory(
+    request: HttpRequest,
+    body: Payload,
+    context: Data<PeerContext>,
+) -> Result<HttpResponse, Problem> {
     let (hash, _permit) = ask::<ContentHash>(&request, body, &context, |_| 0).await?;
-    Ok(HttpResponse::Ok().json(context.store.inventory(hash).map_err(|error| errors::unable(&error))?))
+    Ok(HttpResponse::Ok().json(
+        context
+            .store
+            .inventory(hash)
+            .map_err(|error| errors::unable(&error))?,
+    ))
 }
 
-pub(super) async fn on_stripes(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
+pub(super) async fn on_stripes(
+    request: HttpRequest,
+    body: Payload,
+    context: Data<PeerContext>,
+) -> Result<HttpResponse, Problem> {
     let count = |asked: &StripesRequest| asked.stripes.end.saturating_sub(asked.stripes.start);
-    let length = |asked: &StripesRequest| Stripe::start_of(count(asked).min(MAX_STRIPES)) / asked.shard.code().data() as u64;
+    let length = |asked: &StripesRequest| {
+        Stripe::start_of(count(asked).min(MAX_STRIPES)) / asked.shard.code().data() as u64
+    };
     let (asked, _permit) = ask(&request, body, &context, length).await?;
     if !(1..=MAX_STRIPES).contains(&count(&asked)) {
-        return Err(malformed(request.head(), &context, &format!("the request must ask for 1 to {MAX_STRIPES} stripes")));
+        return Err(malformed(
+            request.head(),
+            &context,
+            &format!("the request must ask for 1 to {MAX_STRIPES} stripes"),
+        ));
     }
-    let StripesRequest { hash, size, shard, stripes } = asked;
+    let StripesRequest {
+        hash,
+        size,
+        shard,
+        stripes,
+    } = asked;
     let store = context.store.clone();
     store.on_peer_request(hash);
-    let read = spawn_blocking(move || store.read_shard(Block { hash, size }, shard, stripes).map(|bytes| Unsent { bytes, _permit }));
-    let read = read.await.map_err(Problem::internal)?.inspect_err(|error| tracing::debug!(%hash, %shard, %error, "cannot send a shard"));
-    Ok(HttpResponse::Ok().insert_header(ContentType::octet_stream()).body(Bytes::from_owner(read.map_err(|_| errors::no_payload(hash))?)))
+    let read = spawn_blocking(move || {
+        store
+            .read_shard(Block { hash, size }, shard, stripes)
+            .map(|bytes| Unsent { bytes, _permit })
+    });
+    let read = read
+        .await
+        .map_err(Problem::internal)?
+        .inspect_err(|error| tracing::debug!(%hash, %shard, %error, "cannot send a shard"));
+    Ok(HttpResponse::Ok()
+        .insert_header(ContentType::octet_stream())
+        .body(Bytes::from_owner(
+            read.map_err(|_| errors::no_payload(hash))?,
+        )))
 }
 
-pub(super) async fn on_unverified(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
+pub(super) async fn on_unverified(
+    request: HttpRequest,
+    body: Payload,
+    context: Data<PeerContext>,
+) -> Result<HttpResponse, Problem> {
     let length = |asked: &UnverifiedRequest| asked.size.min(MAX_UNVERIFIED);
-    let (UnverifiedRequest { hash, size, piece, stripe }, _permit) = ask(&request, body, &context, length).await?;
+    let (
+        UnverifiedRequest {
+            hash,
+            size,
+            piece,
+            stripe,
+        },
+        _permit,
+    ) = ask(&request, body, &context, length).await?;
     // A faulty disk may have put the bytes of any other file into this one.
     if !is_trusted(caller(&request, &context)?, &context).await? {
-        return Err(errors::other_owner("only trusted nodes may read bytes that are not verified"));
+        return Err(errors::other_owner(
+            "only trusted nodes may read bytes that are not verified",
+        ));
     }
     let store = context.store.clone();
-    let read = spawn_blocking(move || store.read_unverified(Block { hash, size }, piece, stripe).map(|bytes| Unsent { bytes, _permit }));
-    let part = read.await.map_err(Problem::internal)?.map_err(|_| errors::no_payload(hash))?;
-    Ok(HttpResponse::Ok().insert_header(ContentType::octet_stream()).body(Bytes::from_owner(part)))
+    let read = spawn_blocking(move || {
+        store
+            .read_unverified(Block { hash, size }, piece, stripe)
+            .map(|bytes| Unsent { bytes, _permit })
+    });
+    let part = read
+        .await
+        .map_err(Problem::internal)?
+        .map_err(|_| errors::no_payload(hash))?;
+    Ok(HttpResponse::Ok()
+        .insert_header(ContentType::octet_stream())
+        .body(Bytes::from_owner(part)))
 }
 
-pub(super) async fn on_witness(request: HttpRequest, body: Payload, context: Data<PeerContext>) -> Result<HttpResponse, Problem> {
-    let (HashesRequest { witness, hash, size, code }, _) = ask(&request, body, &context, |_| 0).await?;
+pub(super) async fn on_witness(
+    request: HttpRequest,
+    body: Payload,
+    context: Data<PeerContext>,
+) -> Result<HttpResponse, Problem> {
+    let (
+        HashesRequest {
+            witness,
+            hash,
+            size,
+            code,
+        },
+        _,
+    ) = ask(&request, body, &context, |_| 0).await?;
     if !is_trusted(caller(&request, &context)?, &context).await? {
         return Err(errors::other_owner("only the founder's nodes keep shards"));
     }
@@ -80,16 +151,45 @@ pub(super) async fn on_witness(request: HttpRequest, body: Payload, context: Dat
         return Err(errors::no_payload(hash));
     }
     let busy = || errors::busy("this node is still computing shards; retry later");
-    let permit = Arc::clone(&context.witnessing).try_acquire_owned().map_err(|_| busy())?;
-    let work = compute_hashes(context.store.clone(), context.driver.clone(), Striping { block: Block { hash, size }, code }, permit);
-    let hashes = timeout(WITNESS_WAIT, context.tasks.spawn(work)).await.map_err(|_| busy())?;
-    Ok(HttpResponse::Ok().json(hashes.ok().flatten().ok_or_else(|| errors::no_payload(hash))?))
+    let permit = Arc::clone(&context.witnessing)
+        .try_acquire_owned()
+        .map_err(|_| busy())?;
+    let work = compute_hashes(
+        context.store.clone(),
+        context.driver.clone(),
+        Striping {
+            block: Block { hash, size },
+            code,
+        },
+        permit,
+    );
+    let hashes = timeout(WITNESS_WAIT, context.tasks.spawn(work))
+        .await
+        .map_err(|_| busy())?;
+    Ok(HttpResponse::Ok().json(
+        hashes
+            .ok()
+            .flatten()
+            .ok_or_else(|| errors::no_payload(hash))?,
+    ))
 }
 
 /// Fetches a block into the cache unless it is here, and computes the hashes of its shards.
-async fn compute_hashes(store: Store, driver: Handle, striping: Striping, _permit: OwnedSemaphorePermit) -> Option<Vec<ContentHash>> {
+async fn compute_hashes(
+    store: Store,
+    driver: Handle,
+    striping: Striping,
+    _permit: OwnedSemaphorePermit,
+) -> Option<Vec<ContentHash>> {
     let _pin = store.pin_for_reader(striping.block.hash);
-    let key = store.claimants(striping.block.hash, KeyHash(0), 1).ok()?.pop()?;
-    driver.want(Missing::new(striping.block, key)).await.await.ok()?;
+    let key = store
+        .claimants(striping.block.hash, KeyHash(0), 1)
+        .ok()?
+        .pop()?;
+    driver
+        .want(Missing::new(striping.block, key))
+        .await
+        .await
+        .ok()?;
     store.shard_hashes(striping).await.ok()
 }

@@ -1,4 +1,5 @@
-//! Tells other nodes which blocks a reader has yet to read, so that they keep them even if their file is overwritten.
+//! Tells other nodes which blocks a reader has yet to read, so that they keep them even if their
+//! file is overwritten.
 
 use std::rc::Rc;
 
@@ -18,14 +19,28 @@ pub const MAX_ANNOUNCED: usize = 4096;
 pub type Announcement = AbortOnDropHandle<()>;
 
 impl Peers {
-    /// Announces the blocks to those members. A call that fails is not repeated, because the next announcement follows.
-    pub fn announce_read(&self, members: Vec<Member>, blocks: Envelope<Vec<ContentHash>>) -> Announcement {
+    /// Announces the blocks to those members. A call that fails is not repeated, because the next
+    /// announcement follows.
+    pub fn announce_read(
+        &self,
+        members: Vec<Member>,
+        blocks: Envelope<Vec<ContentHash>>,
+    ) -> Announcement {
         let nodes = Rc::clone(&self.nodes);
         spawn(async move {
             let sender = blocks.sender;
-            let Ok(body) = json(&blocks.unnamed()) else { return };
-            let request = |member: &Member| nodes.request(Method::POST, sender, &member.target(), "/gossip/reading");
-            join_all(members.iter().map(|member| post(request(member), body.clone(), SMALL_CALL))).await;
+            let Ok(body) = json(&blocks.unnamed()) else {
+                return;
+            };
+            let request = |member: &Member| {
+                nodes.request(Method::POST, sender, &member.target(), "/gossip/reading")
+            };
+            join_all(
+                members
+                    .iter()
+                    .map(|member| post(request(member), body.clone(), SMALL_CALL)),
+            )
+            .await;
         })
     }
 }

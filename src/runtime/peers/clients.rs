@@ -1,8 +1,9 @@
 //! The connection pools for calls to other nodes.
 //!
-//! Connections to a hidden node can all die at once, and silently: when a relay vanishes, or its router gets a new
-//! address. Finding that out with one timeout for each would take minutes. So each hidden node has a pool of its own,
-//! which is dropped as a whole when the node's route is renewed.
+//! Connections to a hidden node can all die at once, and silently: when a relay vanishes, or its
+//! router gets a new address. Finding that out with one timeout for each would take minutes. So
+//! each hidden node has a pool of its own, which is dropped as a whole when the node's route is
+//! renewed.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -33,7 +34,13 @@ pub(super) struct Clients {
 impl Clients {
     pub(super) fn new(own: &OwnKey, routes: Routes, most: usize) -> Rc<Self> {
         let dialer = Dialer::new(own, routes.clone());
-        Rc::new(Self { direct: client(&dialer, most), dialer, routes, most, hidden: RefCell::default() })
+        Rc::new(Self {
+            direct: client(&dialer, most),
+            dialer,
+            routes,
+            most,
+            hidden: RefCell::default(),
+        })
     }
 
     /// The client for that node.
@@ -42,18 +49,31 @@ impl Clients {
             // A new client has no pooled connection, and the dialer opens none.
             return client(&self.dialer, self.most);
         }
-        let Some((key, generation)) = target.key.and_then(|key| Some((key, self.routes.generation(key)?))) else {
+        let Some((key, generation)) = target
+            .key
+            .and_then(|key| Some((key, self.routes.generation(key)?)))
+        else {
             return self.direct.clone();
         };
         let mut hidden = self.hidden.borrow_mut();
         if hidden.get(&key).is_none_or(|(held, _)| *held != generation) {
             hidden.retain(|key, (held, _)| self.routes.generation(*key) == Some(*held));
         }
-        hidden.entry(key).or_insert_with(|| (generation, client(&self.dialer, self.most))).1.clone()
+        hidden
+            .entry(key)
+            .or_insert_with(|| (generation, client(&self.dialer, self.most)))
+            .1
+            .clone()
     }
 
     /// A request from the node `from` for a path at that node.
-    pub(super) fn request(&self, method: Method, from: NodeId, to: &Target, path: &str) -> ClientRequest {
+    pub(super) fn request(
+        &self,
+        method: Method,
+        from: NodeId,
+        to: &Target,
+        path: &str,
+    ) -> ClientRequest {
         self.to(to).request(method, url(from, to, path))
     }
 }

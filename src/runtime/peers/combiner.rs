@@ -1,6 +1,7 @@
 //! Reads a block from the good parts of all its pieces, suspect or not, at this node and at others.
 //!
-//! This is the last resort of readers and repairs. It takes a round trip for each stripe that this node lacks.
+//! This is the last resort of readers and repairs. It takes a round trip for each stripe that this
+//! node lacks.
 
 use std::cell::RefCell;
 use std::io;
@@ -19,7 +20,8 @@ use tokio::task::spawn_blocking;
 
 use super::shard_reader::{ShardReader, TIMEOUT};
 
-/// Most pieces that are read from one node. It has several only while the code or the keepers change.
+/// Most pieces that are read from one node. It has several only while the code or the keepers
+/// change.
 const MAX_PIECES_OF_NODE: usize = 4;
 /// How many pieces at other nodes are read at once.
 const IN_FLIGHT: usize = 4;
@@ -34,7 +36,10 @@ pub struct Combiner {
 
 impl Combiner {
     pub(super) fn new(nodes: Rc<ShardReader>) -> Self {
-        Self { nodes, pieces: Rc::default() }
+        Self {
+            nodes,
+            pieces: Rc::default(),
+        }
     }
 
     /// Looks for the pieces. Returns those that are not suspect.
@@ -43,7 +48,9 @@ impl Combiner {
         let mut intact = Holdings::default();
         let mut inventories = self.nodes.inventories();
         while let Some((node, inventory)) = inventories.next().await {
-            intact.0.extend(inventory.pieces().map(|piece| (node, piece)));
+            intact
+                .0
+                .extend(inventory.pieces().map(|piece| (node, piece)));
             let all = inventory.pieces().chain(inventory.suspects.iter().copied());
             pieces.extend(all.take(MAX_PIECES_OF_NODE).map(|piece| (node, piece)));
         }
@@ -51,18 +58,24 @@ impl Combiner {
         intact
     }
 
-    /// The verified stripe with that number. Fails if a group of it is right in no copy, and in too few shards.
+    /// The verified stripe with that number. Fails if a group of it is right in no copy, and in too
+    /// few shards.
     pub async fn stripe(&self, number: u64) -> io::Result<Stripe> {
         let block = self.nodes.block;
-        self.combine(number, move |parts| Stripe::combine(block, number, parts)).await
+        self.combine(number, move |parts| Stripe::combine(block, number, parts))
+            .await
     }
 
-    /// The verified bytes from the start of a range, to its end or to that of their stripe. The range is not empty.
+    /// The verified bytes from the start of a range, to its end or to that of their stripe. The
+    /// range is not empty.
     pub async fn next(&self, range: Range<u64>) -> io::Result<Bytes> {
         let block = self.nodes.block;
         let number = Stripe::covering(&range).start;
         let end = range.end.min(Stripe::start_of(number + 1));
-        self.combine(number, move |parts| Stripe::combine_range(block, &(range.start..end), parts)).await
+        self.combine(number, move |parts| {
+            Stripe::combine_range(block, &(range.start..end), parts)
+        })
+        .await
     }
 
     /// All verified bytes of a short range.
@@ -76,8 +89,8 @@ impl Combiner {
         Ok(bytes.into())
     }
 
-    /// Gives `make` more and more parts of a stripe, until it succeeds. If the known pieces do not suffice, looks for
-    /// them again.
+    /// Gives `make` more and more parts of a stripe, until it succeeds. If the known pieces do not
+    /// suffice, looks for them again.
     async fn combine<T, F>(&self, number: u64, make: F) -> io::Result<T>
     where
         T: Send + 'static,
@@ -97,24 +110,51 @@ impl Combiner {
                 }
             }
         }
-        Err(io::Error::other("no node that answers can supply this part of the file"))
+        Err(io::Error::other(
+            "no node that answers can supply this part of the file",
+        ))
     }
 
-    /// What the known pieces have of a stripe. Other nodes are asked only after this node's own parts were taken.
+    /// What the known pieces have of a stripe. Other nodes are asked only after this node's own
+    /// parts were taken.
     fn parts(&self, number: u64) -> impl Stream<Item = (Piece, Bytes)> {
-        let (own, others): (Vec<_>, Vec<_>) = self.pieces.borrow().iter().partition(|(node, _)| *node == self.nodes.head.sender);
+        let (own, others): (Vec<_>, Vec<_>) = self
+            .pieces
+            .borrow()
+            .iter()
+            .partition(|(node, _)| *node == self.nodes.head.sender);
         let read = move |(node, piece)| self.read_part(node, piece, number);
-        stream::iter(own).then(read).chain(stream::iter(others).map(read).buffer_unordered(IN_FLIGHT)).filter_map(std::future::ready)
+        stream::iter(own)
+            .then(read)
+            .chain(stream::iter(others).map(read).buffer_unordered(IN_FLIGHT))
+            .filter_map(std::future::ready)
     }
 
     async fn read_part(&self, node: NodeId, piece: Piece, stripe: u64) -> Option<(Piece, Bytes)> {
         let block @ Block { hash, size } = self.nodes.block;
         let store = self.nodes.store.clone();
         if node == self.nodes.head.sender {
-            let part = spawn_blocking(move || store.read_unverified(block, piece, stripe)).await.ok()?.ok()?;
+            let part = spawn_blocking(move || store.read_unverified(block, piece, stripe))
+                .await
+                .ok()?
+                .ok()?;
             return Some((piece, part));
         }
-        let part = self.nodes.call(node, "/gossip/unverified", UnverifiedRequest { hash, size, piece, stripe }, TIMEOUT).await.ok()?;
+        let part = self
+            .nodes
+            .call(
+                node,
+                "/gossip/unverified",
+                UnverifiedRequest {
+                    hash,
+                    size,
+                    piece,
+                    stripe,
+                },
+                TIMEOUT,
+            )
+            .await
+            .ok()?;
         store.received(part.len());
         Some((piece, part))
     }

@@ -26,23 +26,52 @@ pub struct Greeter {
 impl Greeter {
     /// A greeter for the node with that key and that head of its messages.
     pub fn new(own: &OwnKey, head: Envelope<()>, network_key: PublicKey) -> Self {
-        Self { clients: Clients::new(own, Routes::default(), MOST), head, network_key, wants_health: false }
+        Self {
+            clients: Clients::new(own, Routes::default(), MOST),
+            head,
+            network_key,
+            wants_health: false,
+        }
     }
 
     /// The same, and members are asked for the health of their network.
     #[must_use]
     pub fn wanting_health(self) -> Self {
-        Self { wants_health: true, ..self }
+        Self {
+            wants_health: true,
+            ..self
+        }
     }
 
     /// Greets the node at that address.
-    pub async fn greet(&self, address: SocketAddr, credential: &Credential) -> Result<Standing, CallError> {
+    pub async fn greet(
+        &self,
+        address: SocketAddr,
+        credential: &Credential,
+    ) -> Result<Standing, CallError> {
         let nonce = ContentHash(clock::entropy().map_err(|_| CallError::Busy)?);
-        let greeting = Greeting { nonce, credential: credential.clone(), wants_health: self.wants_health };
+        let greeting = Greeting {
+            nonce,
+            credential: credential.clone(),
+            wants_health: self.wants_health,
+        };
         let target = Target::new(None, format!("http://{address}"));
-        let request = self.clients.request(Method::POST, self.head.sender, &target, &format!("/gossip/{ROUTE}"));
-        let answer = post(request, json(&self.head.saying(greeting).unnamed())?, SMALL_CALL).await?;
-        let signed = serde_json::from_slice::<SignedStanding>(&answer).map_err(|error| CallError::Malformed(error.to_string()))?;
-        signed.open(nonce, self.network_key).ok_or_else(|| CallError::Malformed("the answer has a wrong signature".to_owned()))
+        let request = self.clients.request(
+            Method::POST,
+            self.head.sender,
+            &target,
+            &format!("/gossip/{ROUTE}"),
+        );
+        let answer = post(
+            request,
+            json(&self.head.saying(greeting).unnamed())?,
+            SMALL_CALL,
+        )
+        .await?;
+        let signed = serde_json::from_slice::<SignedStanding>(&answer)
+            .map_err(|error| CallError::Malformed(error.to_string()))?;
+        signed
+            .open(nonce, self.network_key)
+            .ok_or_else(|| CallError::Malformed("the answer has a wrong signature".to_owned()))
     }
 }

@@ -1,12 +1,13 @@
-//! The UDP sockets that send and receive heartbeats on the local network (`--lan`). The protocol core interprets the
-//! heartbeats.
+//! The UDP sockets that send and receive heartbeats on the local network (`--lan`). The protocol
+//! core interprets the heartbeats.
 //!
-//! 1. The receiving socket is bound to the multicast group or broadcast address, not only to the port, so it receives
-//!    only datagrams sent to that address.
+//! 1. The receiving socket is bound to the multicast group or broadcast address, not only to the
+//!    port, so it receives only datagrams sent to that address.
 //! 2. Several nodes on one machine share the address, and each receives every heartbeat.
-//! 3. Nothing leaves the network segment: multicast has a TTL of 1, and routers do not forward broadcasts.
-//! 4. Sending never blocks. A datagram that the operating system rejects is treated as packet loss. The error is logged
-//!    once, and not again until a send has succeeded.
+//! 3. Nothing leaves the network segment: multicast has a TTL of 1, and routers do not forward
+//!    broadcasts.
+//! 4. Sending never blocks. A datagram that the operating system rejects is treated as packet loss.
+//!    The error is logged once, and not again until a send has succeeded.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -27,8 +28,8 @@ pub struct Segment {
 }
 
 impl Segment {
-    /// The segment of the interface that a node listens on. If the node listens on every interface, the segment of the
-    /// advertised one.
+    /// The segment of the interface that a node listens on. If the node listens on every interface,
+    /// the segment of the advertised one.
     ///
     /// `None` if the node listens on IPv6 only, which has no broadcast.
     pub fn of(address: SocketAddrV4, listening: SocketAddr, advertised: &str) -> Option<Self> {
@@ -37,7 +38,9 @@ impl Segment {
             IpAddr::V6(ip) if !ip.is_unspecified() => ip.to_ipv4_mapped()?,
             IpAddr::V4(_) | IpAddr::V6(_) => {
                 // A name does not tell the interface.
-                host_of(advertised).and_then(|host| host.parse().ok()).unwrap_or(Ipv4Addr::UNSPECIFIED)
+                host_of(advertised)
+                    .and_then(|host| host.parse().ok())
+                    .unwrap_or(Ipv4Addr::UNSPECIFIED)
             }
         };
         Some(Self { address, interface })
@@ -74,19 +77,35 @@ impl Lan {
         }
         // This sends nothing, but fails if the interface does not lead to the address.
         sending.connect(SocketAddr::V4(address))?;
-        Ok(Self { segment, hearing, sending })
+        Ok(Self {
+            segment,
+            hearing,
+            sending,
+        })
     }
 
     /// Registers the sockets with the current runtime.
     pub fn start(self) -> io::Result<RunningLan> {
         let hearing = UdpSocket::from_std(self.hearing)?;
-        Ok(RunningLan { segment: self.segment, hearing, sending: self.sending, is_failing: false, buffer: vec![0; MAX_DATAGRAM + 1] })
+        Ok(RunningLan {
+            segment: self.segment,
+            hearing,
+            sending: self.sending,
+            is_failing: false,
+            buffer: vec![0; MAX_DATAGRAM + 1],
+        })
     }
 }
 
 fn datagram_socket() -> io::Result<std::net::UdpSocket> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    Ok(socket_with(AddressFamily::INET, SocketType::DGRAM, flags, Some(ipproto::UDP))?.into())
+    Ok(socket_with(
+        AddressFamily::INET,
+        SocketType::DGRAM,
+        flags,
+        Some(ipproto::UDP),
+    )?
+    .into())
 }
 
 /// The sockets of a running node on its segment.
@@ -104,7 +123,9 @@ pub struct RunningLan {
 impl RunningLan {
     /// Sends a heartbeat. If the system does not take it at once, it is lost.
     pub fn send(&mut self, heartbeat: &Heartbeat) {
-        let sent = serde_json::to_vec(heartbeat).map_err(io::Error::other).and_then(|datagram| self.sending.send(&datagram));
+        let sent = serde_json::to_vec(heartbeat)
+            .map_err(io::Error::other)
+            .and_then(|datagram| self.sending.send(&datagram));
         match sent {
             Ok(_) => self.is_failing = false,
             Err(error) => {
@@ -142,7 +163,11 @@ mod tests {
 
     /// A port that is free now; several sockets share it from then on.
     fn free_port() -> u16 {
-        std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+        std::net::UdpSocket::bind("127.0.0.1:0")
+            .unwrap()
+            .local_addr()
+            .unwrap()
+            .port()
     }
 
     fn heartbeat() -> Heartbeat {
@@ -160,37 +185,72 @@ mod tests {
 
     #[tokio::test]
     async fn everybody_on_the_segment_hears_a_heartbeat_the_sender_too() {
-        for ip in [Ipv4Addr::new(239, 255, 77, 2), Ipv4Addr::new(127, 255, 255, 255)] {
-            let segment = Segment { address: SocketAddrV4::new(ip, free_port()), interface: Ipv4Addr::LOCALHOST };
-            let mut nodes: Vec<_> = (0..3).map(|_| Lan::open(segment).unwrap().start().unwrap()).collect();
+        for ip in [
+            Ipv4Addr::new(239, 255, 77, 2),
+            Ipv4Addr::new(127, 255, 255, 255),
+        ] {
+            let segment = Segment {
+                address: SocketAddrV4::new(ip, free_port()),
+                interface: Ipv4Addr::LOCALHOST,
+            };
+            let mut nodes: Vec<_> = (0..3)
+                .map(|_| Lan::open(segment).unwrap().start().unwrap())
+                .collect();
             nodes[0].send(&heartbeat());
             for node in &mut nodes {
-                let datagram = tokio::time::timeout(Duration::from_secs(30), node.hear()).await.unwrap();
-                assert_eq!(Heartbeat::read(&datagram, "c", Horizon::at(WallTime(0))).unwrap(), heartbeat());
+                let datagram = tokio::time::timeout(Duration::from_secs(30), node.hear())
+                    .await
+                    .unwrap();
+                assert_eq!(
+                    Heartbeat::read(&datagram, "c", Horizon::at(WallTime(0))).unwrap(),
+                    heartbeat()
+                );
             }
         }
     }
 
     #[tokio::test]
     async fn a_datagram_that_is_too_long_is_heard_as_that() {
-        let segment =
-            Segment { address: SocketAddrV4::new(Ipv4Addr::new(127, 255, 255, 255), free_port()), interface: Ipv4Addr::LOCALHOST };
+        let segment = Segment {
+            address: SocketAddrV4::new(Ipv4Addr::new(127, 255, 255, 255), free_port()),
+            interface: Ipv4Addr::LOCALHOST,
+        };
         let mut node = Lan::open(segment).unwrap().start().unwrap();
         node.sending.send(&[b' '; 3000]).unwrap();
-        let datagram = tokio::time::timeout(Duration::from_secs(30), node.hear()).await.unwrap();
-        assert!(Heartbeat::read(&datagram, "c", Horizon::at(WallTime(0))).unwrap_err().to_string().contains("bytes"));
+        let datagram = tokio::time::timeout(Duration::from_secs(30), node.hear())
+            .await
+            .unwrap();
+        assert!(
+            Heartbeat::read(&datagram, "c", Horizon::at(WallTime(0)))
+                .unwrap_err()
+                .to_string()
+                .contains("bytes")
+        );
     }
 
     #[test]
     fn the_interface_follows_from_where_a_node_listens() {
         let address = "239.255.77.1:7799".parse().unwrap();
         let interface = |listening: &str, advertised: &str| {
-            Segment::of(address, listening.parse().unwrap(), advertised).map(|segment| segment.interface.to_string())
+            Segment::of(address, listening.parse().unwrap(), advertised)
+                .map(|segment| segment.interface.to_string())
         };
-        assert_eq!(interface("127.0.0.1:1", "http://10.0.0.7:1").as_deref(), Some("127.0.0.1"));
-        assert_eq!(interface("0.0.0.0:1", "http://10.0.0.7:1").as_deref(), Some("10.0.0.7"));
-        assert_eq!(interface("[::]:1", "http://10.0.0.7:1").as_deref(), Some("10.0.0.7"));
-        assert_eq!(interface("0.0.0.0:1", "http://cdn.example.org").as_deref(), Some("0.0.0.0"));
+        assert_eq!(
+            interface("127.0.0.1:1", "http://10.0.0.7:1").as_deref(),
+            Some("127.0.0.1")
+        );
+        assert_eq!(
+            interface("0.0.0.0:1", "http://10.0.0.7:1").as_deref(),
+            Some("10.0.0.7")
+        );
+        assert_eq!(
+            interface("[::]:1", "http://10.0.0.7:1").as_deref(),
+            Some("10.0.0.7")
+        );
+        assert_eq!(
+            interface("0.0.0.0:1", "http://cdn.example.org").as_deref(),
+            Some("0.0.0.0")
+        );
         assert_eq!(interface("[::1]:1", "http://[::1]:1"), None);
     }
 }

@@ -1,10 +1,11 @@
 //! The names of the members, for text that people read: the log, and the explanation of a conflict.
 //!
-//! A name is a field of a node's status, and is not gossiped. So a node asks each member for its status after they have
-//! first been in contact, and again after that member has restarted.
+//! A name is a field of a node's status, and is not gossiped. So a node asks each member for its
+//! status after they have first been in contact, and again after that member has restarted.
 //!
 //! 1. Only members that this node has heard from are asked, so a forged address gets no request.
-//! 2. A member is asked at most `ATTEMPTS` times in each incarnation, so an idle network sends nothing for names.
+//! 2. A member is asked at most `ATTEMPTS` times in each incarnation, so an idle network sends
+//!    nothing for names.
 //! 3. A name decides nothing. Any member can choose any name.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,8 @@ use parking_lot::RwLock;
 use super::Peers;
 use super::reports::report_of;
 
-/// How often a member is asked for its name. A newcomer is refused until the member has admitted it.
+/// How often a member is asked for its name. A newcomer is refused until the member has admitted
+/// it.
 const ATTEMPTS: u8 = 3;
 /// Most members that are asked at once.
 const AT_ONCE: usize = 16;
@@ -40,25 +42,42 @@ struct Entry {
 }
 
 impl Names {
-    /// What people call a node: its name if no other member has the same one, or else its address. A node that is not
-    /// a member is called by its id.
+    /// What people call a node: its name if no other member has the same one, or else its address.
+    /// A node that is not a member is called by its id.
     pub fn label(&self, id: NodeId) -> String {
         let entries = self.0.read();
-        let Some(entry) = entries.get(&id) else { return id.to_string() };
-        let is_unique = entries.values().filter(|other| other.name == entry.name).count() == 1;
-        entry.name.clone().filter(|_| is_unique).unwrap_or_else(|| entry.address.clone())
+        let Some(entry) = entries.get(&id) else {
+            return id.to_string();
+        };
+        let is_unique = entries
+            .values()
+            .filter(|other| other.name == entry.name)
+            .count()
+            == 1;
+        entry
+            .name
+            .clone()
+            .filter(|_| is_unique)
+            .unwrap_or_else(|| entry.address.clone())
     }
 
     /// Whether the name of a member is known.
     pub(crate) fn knows(&self, id: NodeId) -> bool {
-        self.0.read().get(&id).is_some_and(|entry| entry.name.is_some())
+        self.0
+            .read()
+            .get(&id)
+            .is_some_and(|entry| entry.name.is_some())
     }
 
-    /// Asks the members whose names may be new, and logs the first meeting with each. `own` and `own_name` are this
-    /// node's, and `peers` belongs to the calling thread.
+    /// Asks the members whose names may be new, and logs the first meeting with each. `own` and
+    /// `own_name` are this node's, and `peers` belongs to the calling thread.
     pub async fn learn(&self, own: NodeId, own_name: &str, peers: &Peers, members: &[MemberView]) {
         let due = self.due(own_name, members);
-        let statuses = join_all(due.iter().map(async |member| peers.status(own, &member.target(), TIMEOUT).await)).await;
+        let statuses = join_all(
+            due.iter()
+                .map(async |member| peers.status(own, &member.target(), TIMEOUT).await),
+        )
+        .await;
         for (member, status) in due.into_iter().zip(statuses) {
             if let Some(name) = status.and_then(|body| report_of(member.id, &body)?.name) {
                 self.on_answer(member, name);
@@ -72,8 +91,16 @@ impl Names {
         let ids: BTreeSet<NodeId> = members.iter().map(|view| view.member.id).collect();
         entries.retain(|id, _| ids.contains(id));
         let mut due = Vec::new();
-        for MemberView { member, is_self, last_heard } in members {
-            let entry = entries.entry(member.id).or_insert_with(|| Entry { attempts_left: ATTEMPTS, ..Entry::default() });
+        for MemberView {
+            member,
+            is_self,
+            last_heard,
+        } in members
+        {
+            let entry = entries.entry(member.id).or_insert_with(|| Entry {
+                attempts_left: ATTEMPTS,
+                ..Entry::default()
+            });
             entry.address.clone_from(&member.address);
             if entry.incarnation != member.incarnation {
                 entry.incarnation = member.incarnation;
@@ -92,7 +119,9 @@ impl Names {
 
     fn on_answer(&self, member: &Member, name: String) {
         let mut entries = self.0.write();
-        let Some(entry) = entries.get_mut(&member.id) else { return };
+        let Some(entry) = entries.get_mut(&member.id) else {
+            return;
+        };
         if entry.name.is_none() {
             tracing::info!(member = %member.id, "met the peer {name} at {}", member.address);
         }
@@ -112,8 +141,19 @@ mod tests {
         let key = [number; 32];
         let address = format!("http://10.0.0.{number}:7701");
         let id = NodeId::from_public_key(&key);
-        let member = Member { id, address, incarnation: 1, state: MemberState::Alive, key: PublicKey(key), proof: None };
-        MemberView { member, is_self: number == 1, last_heard: Some(Duration::ZERO) }
+        let member = Member {
+            id,
+            address,
+            incarnation: 1,
+            state: MemberState::Alive,
+            key: PublicKey(key),
+            proof: None,
+        };
+        MemberView {
+            member,
+            is_self: number == 1,
+            last_heard: Some(Duration::ZERO),
+        }
     }
 
     #[test]
@@ -124,18 +164,39 @@ mod tests {
         names.on_answer(&members[1].member, "attic".into());
         names.on_answer(&members[2].member, "laptop".into());
         let labels = members.each_ref().map(|view| names.label(view.member.id));
-        assert_eq!(labels, ["http://10.0.0.1:7701", "attic", "http://10.0.0.3:7701", "http://10.0.0.4:7701"]);
+        assert_eq!(
+            labels,
+            [
+                "http://10.0.0.1:7701",
+                "attic",
+                "http://10.0.0.3:7701",
+                "http://10.0.0.4:7701"
+            ]
+        );
 
         names.due("laptop", &members[..1]);
         assert_eq!(names.label(members[0].member.id), "laptop");
-        assert_eq!(names.label(members[1].member.id), members[1].member.id.to_string());
+        assert_eq!(
+            names.label(members[1].member.id),
+            members[1].member.id.to_string()
+        );
     }
 
     #[test]
     fn a_member_is_asked_only_after_contact_and_a_few_times_in_each_incarnation() {
         let names = Names::default();
-        let mut members = [view(1), MemberView { last_heard: None, ..view(2) }];
-        let requests = |members: &[MemberView]| (0..10).map(|_| names.due("a", members).len()).sum::<usize>();
+        let mut members = [
+            view(1),
+            MemberView {
+                last_heard: None,
+                ..view(2)
+            },
+        ];
+        let requests = |members: &[MemberView]| {
+            (0..10)
+                .map(|_| names.due("a", members).len())
+                .sum::<usize>()
+        };
         assert_eq!(requests(&members), 0);
         members[1] = view(2);
         assert_eq!(requests(&members), usize::from(ATTEMPTS));

@@ -1,10 +1,11 @@
 //! Reads ranges of a payload from other nodes, without storing them.
 //!
 //! 1. Each range is verified before any of its bytes are returned.
-//! 2. A read that has begun outlasts the restart of a holder or a relay, because its client can no longer be told to
-//!    try again.
+//! 2. A read that has begun outlasts the restart of a holder or a relay, because its client can no
+//!    longer be told to try again.
 //! 3. If a holder has only shards, the payload is read from those of all holders.
-//! 4. If a read has begun and no holder can continue it, the good parts of their suspect pieces are combined.
+//! 4. If a read has begun and no holder can continue it, the good parts of their suspect pieces are
+//!    combined.
 
 use std::cell::Cell;
 use std::io;
@@ -27,7 +28,8 @@ use super::{Answered, Combiner, ONLY_SHARDS, Peers, fault_of, json, send};
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// For how long the holders are asked again while one of them is busy.
 const WHILE_BUSY: Duration = Duration::from_secs(2);
-/// The same after any failure, once bytes have arrived. It outlasts a [`TIMEOUT`] and the change of a relay.
+/// The same after any failure, once bytes have arrived. It outlasts a [`TIMEOUT`] and the change of
+/// a relay.
 const ONCE_BEGUN: Duration = Duration::from_secs(15);
 /// The pause between two rounds.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -47,9 +49,28 @@ pub struct RemotePayload {
 
 impl RemotePayload {
     /// A payload of which nothing has been read yet.
-    pub fn new(peers: Peers, head: Envelope<()>, store: Store, holders: Vec<Member>, block: Block) -> Self {
-        let shards = ShardReader::new(Rc::clone(&peers.nodes), head.clone(), store, block, holders.iter().map(Member::target).collect());
-        Self { peers, head, holders, sender: Rc::default(), block, shards: Rc::new(shards) }
+    pub fn new(
+        peers: Peers,
+        head: Envelope<()>,
+        store: Store,
+        holders: Vec<Member>,
+        block: Block,
+    ) -> Self {
+        let shards = ShardReader::new(
+            Rc::clone(&peers.nodes),
+            head.clone(),
+            store,
+            block,
+            holders.iter().map(Member::target).collect(),
+        );
+        Self {
+            peers,
+            head,
+            holders,
+            sender: Rc::default(),
+            block,
+            shards: Rc::new(shards),
+        }
     }
 
     /// A reader that also uses the suspect pieces of this node and of the holders.
@@ -67,7 +88,11 @@ impl RemotePayload {
             match self.ask_each(&groups).await {
                 Ok(bytes) => return Ok(bytes.slice(wanted)),
                 Err(patience) if began.elapsed() < patience => tokio::time::sleep(PAUSE).await,
-                Err(_) => return Err(io::Error::other("cannot fetch the payload from any node that holds it")),
+                Err(_) => {
+                    return Err(io::Error::other(
+                        "cannot fetch the payload from any node that holds it",
+                    ));
+                }
             }
         }
     }
@@ -79,9 +104,18 @@ impl RemotePayload {
             return Ok(bytes);
         }
         let mut patience = Duration::ZERO;
-        let holders = self.holders.iter().enumerate().cycle().skip(self.sender.get().unwrap_or(0));
+        let holders = self
+            .holders
+            .iter()
+            .enumerate()
+            .cycle()
+            .skip(self.sender.get().unwrap_or(0));
         for (place, holder) in holders.take(self.holders.len()) {
-            match self.ask(holder, groups).await.map(|encoded| Some(decode(self.block.hash, self.block.size, groups, &encoded?))) {
+            match self
+                .ask(holder, groups)
+                .await
+                .map(|encoded| Some(decode(self.block.hash, self.block.size, groups, &encoded?)))
+            {
                 Ok(None) => {
                     if !std::mem::replace(&mut has_tried_shards, true)
                         && let Some(bytes) = Box::pin(self.read_shards(groups)).await
@@ -94,10 +128,16 @@ impl RemotePayload {
                     self.sender.set(Some(place));
                     return Ok(bytes.into());
                 }
-                Ok(Some(Err(fault))) => tracing::warn!(holder = %holder.id, hash = %self.block.hash, "a node sent corrupt data: {fault}"),
+                Ok(Some(Err(fault))) => {
+                    tracing::warn!(holder = %holder.id, hash = %self.block.hash, "a node sent corrupt data: {fault}")
+                }
                 Err(fault) => {
                     tracing::debug!(holder = %holder.id, "cannot fetch part of a payload from a peer: {fault:?}");
-                    patience = patience.max(if fault == CallError::Busy { WHILE_BUSY } else { Duration::ZERO });
+                    patience = patience.max(if fault == CallError::Busy {
+                        WHILE_BUSY
+                    } else {
+                        Duration::ZERO
+                    });
                 }
             }
         }
@@ -108,7 +148,9 @@ impl RemotePayload {
         if is_any_busy {
             return Err(ONCE_BEGUN);
         }
-        Box::pin(self.combiner().read(groups.clone())).await.map_err(|_| ONCE_BEGUN)
+        Box::pin(self.combiner().read(groups.clone()))
+            .await
+            .map_err(|_| ONCE_BEGUN)
     }
 
     async fn read_shards(&self, groups: &Range<u64>) -> Option<Bytes> {
@@ -119,16 +161,35 @@ impl RemotePayload {
         let place = |at: u64| usize::try_from(at - Stripe::start_of(stripes.start)).ok();
         let wanted = place(groups.start)?..place(groups.end)?;
         let block = self.block;
-        let verified = self.shards.read(stripes, move |stripe| stripe.verified(block).map_err(|_| ReceiveError::WrongBytes)).await.ok()?;
+        let verified = self
+            .shards
+            .read(stripes, move |stripe| {
+                stripe.verified(block).map_err(|_| ReceiveError::WrongBytes)
+            })
+            .await
+            .ok()?;
         Some(Bytes::from(verified.concat()).slice(wanted))
     }
 
     /// The encoding of a range; `None` if the holder has only shards.
     async fn ask(&self, holder: &Member, range: &Range<u64>) -> Result<Option<Bytes>, CallError> {
-        let request = self.head.saying(PayloadRequest { hash: self.block.hash, offset: range.start, end: range.end });
-        let http = self.peers.nodes.request(Method::POST, self.head.sender, &holder.target(), "/gossip/payload");
+        let request = self.head.saying(PayloadRequest {
+            hash: self.block.hash,
+            offset: range.start,
+            end: range.end,
+        });
+        let http = self.peers.nodes.request(
+            Method::POST,
+            self.head.sender,
+            &holder.target(),
+            "/gossip/payload",
+        );
         let http = http.content_type("application/json").no_decompress();
-        let Answered { status, content_type, body } = send(http, json(&request.unnamed())?, TIMEOUT, MAX_BODY).await?;
+        let Answered {
+            status,
+            content_type,
+            body,
+        } = send(http, json(&request.unnamed())?, TIMEOUT, MAX_BODY).await?;
         match status {
             StatusCode::OK => Ok(Some(body)),
             ONLY_SHARDS => Ok(None),

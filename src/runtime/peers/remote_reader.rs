@@ -1,11 +1,13 @@
-//! Reads a payload at other nodes from start to end, with several chunks in flight, so that the distance to those nodes
-//! does not limit the rate (read-ahead).
+//! Reads a payload at other nodes from start to end, with several chunks in flight, so that the
+//! distance to those nodes does not limit the rate (read-ahead).
 //!
-//! 1. A reader always has one chunk in flight. Further ones share [`BUDGET`] with all other readers.
-//! 2. The bytes in flight grow while chunks arrive quickly, and are halved when one is slow (AIMD, as in TCP). So on a
-//!    narrow link no chunk runs into its timeout.
-//! 3. Chunks are fetched by tasks of their own, and are dropped if the client does not take them in time. A client that
-//!    stalls therefore holds neither a connection to another node nor a share of the budget.
+//! 1. A reader always has one chunk in flight. Further ones share [`BUDGET`] with all other
+//!    readers.
+//! 2. The bytes in flight grow while chunks arrive quickly, and are halved when one is slow (AIMD,
+//!    as in TCP). So on a narrow link no chunk runs into its timeout.
+//! 3. Chunks are fetched by tasks of their own, and are dropped if the client does not take them in
+//!    time. A client that stalls therefore holds neither a connection to another node nor a share
+//!    of the budget.
 
 use std::collections::VecDeque;
 use std::io;
@@ -25,14 +27,16 @@ const CHUNK: u64 = 1 << 20;
 const FIRST_CHUNK: u64 = 128 << 10;
 /// Fewest bytes of one reader in flight.
 const MIN_WINDOW: u64 = 64 << 10;
-/// Most bytes of one reader in flight. It is twice what Linux lets one TCP connection have by default.
+/// Most bytes of one reader in flight. It is twice what Linux lets one TCP connection have by
+/// default.
 const MAX_WINDOW: u64 = 8 * CHUNK;
 /// A chunk that takes longer is slow: a tenth of its timeout.
 const SLOW: Duration = Duration::from_secs(1);
 /// How long a chunk that has arrived waits for its client.
 const MAX_UNCLAIMED: Duration = Duration::from_secs(2);
 
-/// The chunks that all readers may have in flight besides their first. They use half of what one holder sends at once.
+/// The chunks that all readers may have in flight besides their first. They use half of what one
+/// holder sends at once.
 static BUDGET: Semaphore = Semaphore::const_new(16);
 
 /// A reader of a payload at other nodes. Use it on a thread with a local task set.
@@ -59,37 +63,70 @@ struct Chunk {
 /// A clone has no chunks in flight, so it can read another range.
 impl Clone for RemoteReader {
     fn clone(&self) -> Self {
-        Self { payload: self.payload.clone(), first: self.first.clone(), ahead: VecDeque::new(), ..*self }
+        Self {
+            payload: self.payload.clone(),
+            first: self.first.clone(),
+            ahead: VecDeque::new(),
+            ..*self
+        }
     }
 }
 
 impl RemoteReader {
     /// Reads the first chunk of a range. Fails if no holder sends it.
     pub async fn open(payload: RemotePayload, range: &Range<u64>) -> io::Result<Self> {
-        let (end, began) = (if range.end - range.start <= CHUNK { range.end } else { range.start + FIRST_CHUNK }, Instant::now());
+        let (end, began) = (
+            if range.end - range.start <= CHUNK {
+                range.end
+            } else {
+                range.start + FIRST_CHUNK
+            },
+            Instant::now(),
+        );
         let first = payload.read(range.start..end).await?;
-        let window = if began.elapsed() < SLOW { 2 * CHUNK } else { MIN_WINDOW };
-        Ok(Self { payload, first: Some((range.start, first)), ahead: VecDeque::new(), window, max_window: MAX_WINDOW })
+        let window = if began.elapsed() < SLOW {
+            2 * CHUNK
+        } else {
+            MIN_WINDOW
+        };
+        Ok(Self {
+            payload,
+            first: Some((range.start, first)),
+            ahead: VecDeque::new(),
+            window,
+            max_window: MAX_WINDOW,
+        })
     }
 
     /// The same, but it begins at once, before its result is awaited.
-    pub fn open_ahead(payload: RemotePayload, range: Range<u64>) -> impl Future<Output = io::Result<Self>> {
+    pub fn open_ahead(
+        payload: RemotePayload,
+        range: Range<u64>,
+    ) -> impl Future<Output = io::Result<Self>> {
         let task = spawn(async move { Self::open(payload, &range).await });
         async { task.await? }
     }
 
-    /// The first bytes of `rest`, which is not empty. The next call must be for the bytes of `rest` after those.
+    /// The first bytes of `rest`, which is not empty. The next call must be for the bytes of `rest`
+    /// after those.
     pub async fn next(&mut self, rest: Range<u64>) -> io::Result<Bytes> {
-        let fits = |(offset, bytes): &(u64, Bytes)| *offset == rest.start && (1..=rest.end - rest.start).contains(&(bytes.len() as u64));
+        let fits = |(offset, bytes): &(u64, Bytes)| {
+            *offset == rest.start && (1..=rest.end - rest.start).contains(&(bytes.len() as u64))
+        };
         if let Some((_, first)) = self.first.take().filter(fits) {
             return Ok(first);
         }
         loop {
             self.request_more(&rest);
-            let Chunk { claim, task, .. } = self.ahead.pop_front().ok_or(io::ErrorKind::UnexpectedEof)?;
+            let Chunk { claim, task, .. } =
+                self.ahead.pop_front().ok_or(io::ErrorKind::UnexpectedEof)?;
             drop(claim);
             if let Some((bytes, took)) = task.await? {
-                let window = if took < SLOW { self.window + self.window.min(CHUNK) } else { self.window / 2 };
+                let window = if took < SLOW {
+                    self.window + self.window.min(CHUNK)
+                } else {
+                    self.window / 2
+                };
                 self.window = window.clamp(MIN_WINDOW, self.max_window);
                 return bytes;
             }
@@ -106,12 +143,20 @@ impl RemoteReader {
             if start == end || end - rest.start > self.window {
                 return;
             }
-            let Ok(permit) = (!self.ahead.is_empty()).then(|| BUDGET.try_acquire()).transpose() else { return };
+            let Ok(permit) = (!self.ahead.is_empty())
+                .then(|| BUDGET.try_acquire())
+                .transpose()
+            else {
+                return;
+            };
             let (payload, (claim, claimed)) = (self.payload.clone(), oneshot::channel());
             let task = spawn(async move {
                 let (_permit, began) = (permit, Instant::now());
                 let fetched = (payload.read(start..end).await, began.elapsed());
-                timeout(MAX_UNCLAIMED, claimed).await.is_ok().then_some(fetched)
+                timeout(MAX_UNCLAIMED, claimed)
+                    .await
+                    .is_ok()
+                    .then_some(fetched)
             });
             self.ahead.push_back(Chunk { end, claim, task });
             start = end;
@@ -119,7 +164,10 @@ impl RemoteReader {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the task ends when its handle is dropped")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the task ends when its handle is dropped"
+)]
 pub(super) fn spawn<T: 'static>(work: impl Future<Output = T> + 'static) -> AbortOnDropHandle<T> {
     AbortOnDropHandle::new(tokio::task::spawn_local(work))
 }

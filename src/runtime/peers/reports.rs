@@ -1,11 +1,13 @@
 //! Fetches status reports from other nodes on demand, when a client views the network.
 //!
-//! A report is a summary of a node's `/-/status`. Reports are not gossiped. This keeps the gossip messages of an idle
-//! network small, and nodes are polled only while someone is watching.
+//! A report is a summary of a node's `/-/status`. Reports are not gossiped. This keeps the gossip
+//! messages of an idle network small, and nodes are polled only while someone is watching.
 //!
-//! 1. Polling has a rate limit: at most one round starts per `PAUSE`, no matter how many clients are watching. A round
-//!    polls at most `AT_ONCE` members, least recently polled first, and times out after `TIMEOUT`.
-//! 2. A report contains only numbers and short identifiers. It is accepted only from the member that it describes.
+//! 1. Polling has a rate limit: at most one round starts per `PAUSE`, no matter how many clients
+//!    are watching. A round polls at most `AT_ONCE` members, least recently polled first, and times
+//!    out after `TIMEOUT`.
+//! 2. A report contains only numbers and short identifiers. It is accepted only from the member
+//!    that it describes.
 //! 3. Reports of nodes that are no longer members are dropped.
 
 use std::collections::BTreeMap;
@@ -29,7 +31,8 @@ use super::Peers;
 
 /// How long after a round the next one may begin: half the interval at which a page asks.
 const PAUSE: Duration = Duration::from_secs(2);
-/// Most members asked in a round: in a network of 200, a page gets each report anew every half a minute.
+/// Most members asked in a round: in a network of 200, a page gets each report anew every half a
+/// minute.
 const AT_ONCE: usize = 32;
 /// How long a round may take.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -54,37 +57,62 @@ struct Known {
 }
 
 impl Reports {
-    /// Asks living members if a round is due, and returns the reports of all members. `own` is this node's id, and
-    /// `peers` belongs to the calling thread.
-    pub async fn survey(&self, own: NodeId, peers: &Peers, members: &[MemberView]) -> BTreeMap<NodeId, Said> {
+    /// Asks living members if a round is due, and returns the reports of all members. `own` is this
+    /// node's id, and `peers` belongs to the calling thread.
+    pub async fn survey(
+        &self,
+        own: NodeId,
+        peers: &Peers,
+        members: &[MemberView],
+    ) -> BTreeMap<NodeId, Said> {
         let due = self.due(members);
-        let asked = due.into_iter().map(async |(id, target)| (id, peers.status(own, &target, TIMEOUT).await));
+        let asked = due
+            .into_iter()
+            .map(async |(id, target)| (id, peers.status(own, &target, TIMEOUT).await));
         for (id, answer) in join_all(asked).await {
             if let Some(report) = answer.as_deref().and_then(|body| report_of(id, body)) {
                 self.0.lock().members.entry(id).or_default().said = Some((report, Instant::now()));
             }
         }
         let heard = self.0.lock();
-        heard.members.iter().filter_map(|(id, known)| Some((*id, known.said.clone()?))).collect()
+        heard
+            .members
+            .iter()
+            .filter_map(|(id, known)| Some((*id, known.said.clone()?)))
+            .collect()
     }
 
     /// Begins a round if one is due. Returns the members to ask, with their addresses.
     fn due(&self, members: &[MemberView]) -> Vec<(NodeId, Target)> {
         let now = Instant::now();
         let mut heard = self.0.lock();
-        heard.members.retain(|id, _| members.iter().any(|view| view.member.id == *id));
-        if heard.round.is_some_and(|round| now.duration_since(round) < PAUSE) {
+        heard
+            .members
+            .retain(|id, _| members.iter().any(|view| view.member.id == *id));
+        if heard
+            .round
+            .is_some_and(|round| now.duration_since(round) < PAUSE)
+        {
             return Vec::new();
         }
         heard.round = Some(now);
-        let alive = members.iter().filter(|view| !view.is_self && view.member.state == MemberState::Alive);
+        let alive = members
+            .iter()
+            .filter(|view| !view.is_self && view.member.state == MemberState::Alive);
         let mut due: Vec<&MemberView> = alive.collect();
-        due.sort_by_key(|view| heard.members.get(&view.member.id).and_then(|known| known.asked));
+        due.sort_by_key(|view| {
+            heard
+                .members
+                .get(&view.member.id)
+                .and_then(|known| known.asked)
+        });
         due.truncate(AT_ONCE);
         for view in &due {
             heard.members.entry(view.member.id).or_default().asked = Some(now);
         }
-        due.into_iter().map(|view| (view.member.id, view.member.target())).collect()
+        due.into_iter()
+            .map(|view| (view.member.id, view.member.target()))
+            .collect()
     }
 }
 
@@ -112,8 +140,18 @@ pub(super) fn report_of(id: NodeId, body: &[u8]) -> Option<Report> {
     struct Epoch {
         history: Option<Uuid>,
     }
-    let Status { id: said, name, program, protocol, payload_bytes, root, wanted, history, epoch, unready } =
-        serde_json::from_slice(body).ok()?;
+    let Status {
+        id: said,
+        name,
+        program,
+        protocol,
+        payload_bytes,
+        root,
+        wanted,
+        history,
+        epoch,
+        unready,
+    } = serde_json::from_slice(body).ok()?;
     (said == id && program.is_plain()).then(|| Report {
         name: name.filter(|name| is_node_name(name)),
         version: Some(program.version),
@@ -141,9 +179,19 @@ mod tests {
     fn view(number: u8, address: &str) -> MemberView {
         let key = [number; 32];
         let id = NodeId::from_public_key(&key);
-        let member =
-            Member { id, address: address.to_owned(), incarnation: 1, state: MemberState::Alive, key: PublicKey(key), proof: None };
-        MemberView { member, is_self: number == 0, last_heard: None }
+        let member = Member {
+            id,
+            address: address.to_owned(),
+            incarnation: 1,
+            state: MemberState::Alive,
+            key: PublicKey(key),
+            proof: None,
+        };
+        MemberView {
+            member,
+            is_self: number == 0,
+            last_heard: None,
+        }
     }
 
     fn status(id: NodeId) -> serde_json::Value {
@@ -161,42 +209,95 @@ mod tests {
 
     #[test]
     fn only_what_names_the_member_and_is_plain_is_passed_on() {
-        let (id, other) = (NodeId::from_public_key(&[1; 32]), NodeId::from_public_key(&[2; 32]));
+        let (id, other) = (
+            NodeId::from_public_key(&[1; 32]),
+            NodeId::from_public_key(&[2; 32]),
+        );
         let report = parsed(id, |_| ()).unwrap();
-        assert_eq!((report.version.as_deref(), report.blobs, report.records), (Some("1.2.3"), Some(7), Some(9)));
-        assert_eq!((report.payload_bytes, report.wanted, report.messages), (Some(4096), Some(2), Some(3)));
-        assert_eq!((report.root, report.history), (Some(Root { sum: 5, count: 9 }.to_string()), Some(Uuid::from_u128(1))));
-        assert_eq!(parsed(id, |status| status["id"] = other.to_string().into()), None);
+        assert_eq!(
+            (report.version.as_deref(), report.blobs, report.records),
+            (Some("1.2.3"), Some(7), Some(9))
+        );
+        assert_eq!(
+            (report.payload_bytes, report.wanted, report.messages),
+            (Some(4096), Some(2), Some(3))
+        );
+        assert_eq!(
+            (report.root, report.history),
+            (
+                Some(Root { sum: 5, count: 9 }.to_string()),
+                Some(Uuid::from_u128(1))
+            )
+        );
+        assert_eq!(
+            parsed(id, |status| status["id"] = other.to_string().into()),
+            None
+        );
         for version in ["1.2 <b>", "\u{202e}1", &"1".repeat(33)] {
-            assert_eq!(parsed(id, |status| status["version"] = version.into()), None, "{version}");
+            assert_eq!(
+                parsed(id, |status| status["version"] = version.into()),
+                None,
+                "{version}"
+            );
         }
         assert_eq!(report.name, None, "a node without a name still reports");
-        for (name, is_plain) in [("eu-1.example", true), ("a b", false), ("\u{1b}[2J", false), (&"a".repeat(65), false)] {
-            assert_eq!(parsed(id, |status| status["name"] = name.into()).unwrap().name.is_some(), is_plain, "{name}");
+        for (name, is_plain) in [
+            ("eu-1.example", true),
+            ("a b", false),
+            ("\u{1b}[2J", false),
+            (&"a".repeat(65), false),
+        ] {
+            assert_eq!(
+                parsed(id, |status| status["name"] = name.into())
+                    .unwrap()
+                    .name
+                    .is_some(),
+                is_plain,
+                "{name}"
+            );
         }
         assert_eq!(parsed(id, |status| status["root"] = "secret".into()), None);
-        assert!(parsed(id, |status| status["epoch"]["history"] = serde_json::Value::Null).is_some_and(|report| report.history.is_none()));
+        assert!(
+            parsed(id, |status| status["epoch"]["history"] =
+                serde_json::Value::Null)
+            .is_some_and(|report| report.history.is_none())
+        );
         assert_eq!(report_of(id, b"<html>another server</html>"), None);
     }
 
     #[tokio::test(start_paused = true)]
     async fn members_are_asked_in_turns_however_many_look() {
         let reports = Reports::default();
-        let mut members: Vec<MemberView> = (0..=100).map(|number| view(number, "http://127.0.0.1:1")).collect();
+        let mut members: Vec<MemberView> = (0..=100)
+            .map(|number| view(number, "http://127.0.0.1:1"))
+            .collect();
         let mut asked = BTreeMap::new();
         for _ in 0..4 {
             let due = reports.due(&members);
             assert_eq!(due.len(), AT_ONCE);
-            due.into_iter().for_each(|(id, _)| *asked.entry(id).or_insert(0) += 1);
-            assert_eq!(reports.due(&members), [], "another reader, at the same time");
+            due.into_iter()
+                .for_each(|(id, _)| *asked.entry(id).or_insert(0) += 1);
+            assert_eq!(
+                reports.due(&members),
+                [],
+                "another reader, at the same time"
+            );
             tokio::time::advance(PAUSE).await;
         }
-        assert_eq!(asked.len(), 100, "everybody but the node itself, before anybody a third time");
+        assert_eq!(
+            asked.len(),
+            100,
+            "everybody but the node itself, before anybody a third time"
+        );
         assert!(asked.values().all(|times| *times <= 2));
         members.truncate(3);
         members[2].member.state = MemberState::Dead;
         assert_eq!(reports.due(&members).len(), 1, "the dead are not asked");
-        assert_eq!(reports.0.lock().members.len(), 2, "nothing is kept of who is no member any more");
+        assert_eq!(
+            reports.0.lock().members.len(),
+            2,
+            "nothing is kept of who is no member any more"
+        );
     }
 
     #[actix_web::test]
@@ -205,7 +306,9 @@ mod tests {
         let answers = move || {
             let well = web::get().to(move || async move { HttpResponse::Ok().json(status(id)) });
             let never = web::get().to(std::future::pending::<HttpResponse>);
-            App::new().route("/-/status", well).route("/never/-/status", never)
+            App::new()
+                .route("/-/status", well)
+                .route("/never/-/status", never)
         };
         let address = serve(answers);
         let (reports, peers) = (Reports::default(), Peers::new(&own(), Default::default()));
@@ -215,7 +318,12 @@ mod tests {
             view
         });
         // Member 2 is not the node that answers at its address.
-        let members = [view(0, &address), theirs(&address), view(2, &address), view(3, &format!("{address}/never"))];
+        let members = [
+            view(0, &address),
+            theirs(&address),
+            view(2, &address),
+            view(3, &format!("{address}/never")),
+        ];
         let said = reports.survey(me, &peers, &members).await;
         assert_eq!(said.keys().collect::<Vec<_>>(), [&id]);
         let gone = [view(0, &address), theirs("http://127.0.0.1:1")];

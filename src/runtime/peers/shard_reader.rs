@@ -1,9 +1,11 @@
 //! Reads a block from its shards, which are at other nodes and perhaps at this one.
 //!
-//! 1. A read asks as many holders as the code has data shards. It asks a further one as soon as one fails or is slow.
-//!    The holders whose units were used are asked first the next time.
-//! 2. Stripes are verified against the hash of their block. If they do not match, other combinations of shards are tried.
-//! 3. If the known holders no longer suffice, it looks for the shards again. So a read outlasts their handoff.
+//! 1. A read asks as many holders as the code has data shards. It asks a further one as soon as one
+//!    fails or is slow. The holders whose units were used are asked first the next time.
+//! 2. Stripes are verified against the hash of their block. If they do not match, other
+//!    combinations of shards are tried.
+//! 3. If the known holders no longer suffice, it looks for the shards again. So a read outlasts
+//!    their handoff.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -63,8 +65,22 @@ pub(super) struct ShardReader {
 }
 
 impl ShardReader {
-    pub(super) fn new(clients: Rc<Clients>, head: Envelope<()>, store: Store, block: Block, peers: Vec<Target>) -> Self {
-        Self { clients, head, store, block, peers, locations: RefCell::default(), searching: Mutex::default() }
+    pub(super) fn new(
+        clients: Rc<Clients>,
+        head: Envelope<()>,
+        store: Store,
+        block: Block,
+        peers: Vec<Target>,
+    ) -> Self {
+        Self {
+            clients,
+            head,
+            store,
+            block,
+            peers,
+            locations: RefCell::default(),
+            searching: Mutex::default(),
+        }
     }
 
     /// Whether enough shards were found at the last search.
@@ -72,9 +88,14 @@ impl ShardReader {
         !self.locations.borrow().is_empty()
     }
 
-    /// Reads stripes, and gives each to `verify` on the blocking pool. That must fail with [`ReceiveError::WrongBytes`] for
-    /// a wrong one. Fails with [`ReceiveError::Ended`] if too few intact shards can be reached.
-    pub(super) async fn read<T, V>(&self, stripes: Range<u64>, verify: V) -> Result<Vec<T>, ReceiveError>
+    /// Reads stripes, and gives each to `verify` on the blocking pool. That must fail with
+    /// [`ReceiveError::WrongBytes`] for a wrong one. Fails with [`ReceiveError::Ended`] if too few
+    /// intact shards can be reached.
+    pub(super) async fn read<T, V>(
+        &self,
+        stripes: Range<u64>,
+        verify: V,
+    ) -> Result<Vec<T>, ReceiveError>
     where
         T: Send + 'static,
         V: Fn(Stripe) -> Result<T, ReceiveError> + Send + Sync + 'static,
@@ -95,23 +116,48 @@ impl ShardReader {
     /// The inventories of this node and of the peers, as they arrive.
     pub(super) fn inventories(&self) -> impl Stream<Item = (NodeId, Inventory)> + Unpin {
         let ask = async |peer: &Target| {
-            let answer = self.call(peer.id?, "/gossip/inventory", self.block.hash, SMALL_CALL).await.ok()?;
+            let answer = self
+                .call(peer.id?, "/gossip/inventory", self.block.hash, SMALL_CALL)
+                .await
+                .ok()?;
             Some((peer.id?, serde_json::from_slice(&answer).ok()?))
         };
-        let own = self.store.inventory(self.block.hash).ok().map(|own| (self.head.sender, own));
-        let calls = Vec::from_iter(self.peers.iter().map(move |peer| async move { ask(peer).await }));
-        stream::iter(own).chain(stream::iter(calls).buffer_unordered(ASKED_AT_ONCE).filter_map(std::future::ready))
+        let own = self
+            .store
+            .inventory(self.block.hash)
+            .ok()
+            .map(|own| (self.head.sender, own));
+        let calls = Vec::from_iter(
+            self.peers
+                .iter()
+                .map(move |peer| async move { ask(peer).await }),
+        );
+        stream::iter(own).chain(
+            stream::iter(calls)
+                .buffer_unordered(ASKED_AT_ONCE)
+                .filter_map(std::future::ready),
+        )
     }
 
     /// Finds the shards. Once there are enough, it waits only for `linger` for each further answer.
     async fn locate(&self, linger: Duration) -> Result<(), ReceiveError> {
         let mut holdings = Holdings::default();
         let mut inventories = self.inventories();
-        while let Ok(Some((node, has))) = timeout(holdings.readable_code().map_or(TIMEOUT, |_| linger), inventories.next()).await {
+        while let Ok(Some((node, has))) = timeout(
+            holdings.readable_code().map_or(TIMEOUT, |_| linger),
+            inventories.next(),
+        )
+        .await
+        {
             holdings.0.extend(has.pieces().map(|piece| (node, piece)));
         }
         let code = holdings.readable_code();
-        let shards = holdings.0.iter().filter_map(|(node, piece)| Some((*node, piece.shard().filter(|shard| Some(shard.code()) == code)?)));
+        let shards = holdings.0.iter().filter_map(|(node, piece)| {
+            Some((
+                *node,
+                piece.shard().filter(|shard| Some(shard.code()) == code)?,
+            ))
+        });
         let mut locations = Vec::from_iter(shards);
         locations.sort_by_key(|(node, shard)| (*node != self.head.sender, *shard));
         // The second holder of a shard is a spare, like parity.
@@ -123,15 +169,30 @@ impl ShardReader {
         code.map(drop).ok_or(ReceiveError::Ended)
     }
 
-    async fn read_located<T, V>(&self, stripes: &Range<u64>, verify: &Arc<V>) -> Result<Vec<T>, ReceiveError>
+    async fn read_located<T, V>(
+        &self,
+        stripes: &Range<u64>,
+        verify: &Arc<V>,
+    ) -> Result<Vec<T>, ReceiveError>
     where
         T: Send + 'static,
         V: Fn(Stripe) -> Result<T, ReceiveError> + Send + Sync + 'static,
     {
         let mut unasked = self.locations.borrow().clone().into_iter();
-        let striping = Striping { block: self.block, code: unasked.as_slice().first().ok_or(ReceiveError::Ended)?.1.code() };
-        let ask = |(node, shard): Location| async move { ((node, shard), self.span(node, shard, stripes.clone()).await) };
-        let mut running = FuturesUnordered::from_iter(unasked.by_ref().take(striping.code.data()).map(ask));
+        let striping = Striping {
+            block: self.block,
+            code: unasked
+                .as_slice()
+                .first()
+                .ok_or(ReceiveError::Ended)?
+                .1
+                .code(),
+        };
+        let ask = |(node, shard): Location| async move {
+            ((node, shard), self.span(node, shard, stripes.clone()).await)
+        };
+        let mut running =
+            FuturesUnordered::from_iter(unasked.by_ref().take(striping.code.data()).map(ask));
         let mut spans = Vec::new();
         let began = Instant::now();
         let mut slow_at = began + SILENT;
@@ -154,9 +215,15 @@ impl ShardReader {
                     continue;
                 }
                 let (stripes, spans, verify) = (stripes.clone(), spans.clone(), Arc::clone(verify));
-                let combining = spawn_blocking(move || combine(striping, stripes, &spans, &*verify));
-                if let Some((used, verified)) = combining.await.map_err(|error| ReceiveError::Local(error.into()))?? {
-                    self.locations.borrow_mut().sort_by_key(|location| !used.contains(location));
+                let combining =
+                    spawn_blocking(move || combine(striping, stripes, &spans, &*verify));
+                if let Some((used, verified)) = combining
+                    .await
+                    .map_err(|error| ReceiveError::Local(error.into()))??
+                {
+                    self.locations
+                        .borrow_mut()
+                        .sort_by_key(|location| !used.contains(location));
                     return Ok(verified);
                 }
             }
@@ -164,26 +231,69 @@ impl ShardReader {
         }
     }
 
-    /// What a shard has of some stripes, according to one node. It has the right length, but is not verified.
-    pub(super) async fn span(&self, node: NodeId, shard: Shard, stripes: Range<u64>) -> Option<Bytes> {
+    /// What a shard has of some stripes, according to one node. It has the right length, but is not
+    /// verified.
+    pub(super) async fn span(
+        &self,
+        node: NodeId,
+        shard: Shard,
+        stripes: Range<u64>,
+    ) -> Option<Bytes> {
         let block @ Block { hash, size } = self.block;
         if node == self.head.sender {
             let store = self.store.clone();
-            return spawn_blocking(move || store.read_shard(block, shard, stripes)).await.ok()?.ok();
+            return spawn_blocking(move || store.read_shard(block, shard, stripes))
+                .await
+                .ok()?
+                .ok();
         }
-        let (_, length) = Striping { block, code: shard.code() }.span(&stripes)?;
-        let span = self.call(node, "/gossip/stripes", StripesRequest { hash, size, shard, stripes }, TIMEOUT).await.ok()?;
+        let (_, length) = Striping {
+            block,
+            code: shard.code(),
+        }
+        .span(&stripes)?;
+        let span = self
+            .call(
+                node,
+                "/gossip/stripes",
+                StripesRequest {
+                    hash,
+                    size,
+                    shard,
+                    stripes,
+                },
+                TIMEOUT,
+            )
+            .await
+            .ok()?;
         self.store.received(span.len());
         (span.len() == length).then_some(span)
     }
 
     /// Calls one of the peers, and again while it is busy.
-    pub(super) async fn call(&self, node: NodeId, path: &str, body: impl Serialize, limit: Duration) -> Result<Bytes, CallError> {
-        let peer = self.peers.iter().find(|peer| peer.id == Some(node)).ok_or(CallError::Unreachable)?;
+    pub(super) async fn call(
+        &self,
+        node: NodeId,
+        path: &str,
+        body: impl Serialize,
+        limit: Duration,
+    ) -> Result<Bytes, CallError> {
+        let peer = self
+            .peers
+            .iter()
+            .find(|peer| peer.id == Some(node))
+            .ok_or(CallError::Unreachable)?;
         let body = json(&self.head.saying(body).unnamed())?;
         let began = Instant::now();
         loop {
-            match post(self.clients.request(Method::POST, self.head.sender, peer, path), body.clone(), limit).await {
+            match post(
+                self.clients
+                    .request(Method::POST, self.head.sender, peer, path),
+                body.clone(),
+                limit,
+            )
+            .await
+            {
                 Err(CallError::Busy) if began.elapsed() < limit => sleep(PAUSE).await,
                 answer => return answer,
             }
@@ -194,7 +304,8 @@ impl ShardReader {
 /// The shards that gave the right stripes, and what was made of those.
 type Combined<T> = (Vec<Location>, Vec<T>);
 
-/// Tries the combinations of enough spans that include the last one. `None` if all of them are wrong. Blocks.
+/// Tries the combinations of enough spans that include the last one. `None` if all of them are
+/// wrong. Blocks.
 fn combine<T>(
     striping: Striping,
     stripes: Range<u64>,
@@ -202,12 +313,32 @@ fn combine<T>(
     verify: impl Fn(Stripe) -> Result<T, ReceiveError>,
 ) -> Result<Option<Combined<T>>, ReceiveError> {
     let with_last = (1_u32 << (spans.len() - 1)..1 << spans.len()).rev();
-    for mask in with_last.filter(|mask| mask.count_ones() as usize == striping.code.data()).take(MAX_COMBINATIONS) {
-        let chosen = || spans.iter().enumerate().filter(|(place, _)| mask & 1 << place != 0).map(|(_, span)| span);
+    for mask in with_last
+        .filter(|mask| mask.count_ones() as usize == striping.code.data())
+        .take(MAX_COMBINATIONS)
+    {
+        let chosen = || {
+            spans
+                .iter()
+                .enumerate()
+                .filter(|(place, _)| mask & 1 << place != 0)
+                .map(|(_, span)| span)
+        };
         let shards = Vec::from_iter(chosen().map(|((_, shard), span)| (*shard, span.clone())));
-        match striping.join(stripes.clone(), &shards).map(|stripe| verify(stripe.map_err(|_| ReceiveError::WrongBytes)?)).collect() {
-            Ok(verified) => return Ok(Some((chosen().map(|(location, _)| *location).collect(), verified))),
-            Err(ReceiveError::WrongBytes) => tracing::warn!(hash = %striping.block.hash, "some shards do not match their block"),
+        match striping
+            .join(stripes.clone(), &shards)
+            .map(|stripe| verify(stripe.map_err(|_| ReceiveError::WrongBytes)?))
+            .collect()
+        {
+            Ok(verified) => {
+                return Ok(Some((
+                    chosen().map(|(location, _)| *location).collect(),
+                    verified,
+                )));
+            }
+            Err(ReceiveError::WrongBytes) => {
+                tracing::warn!(hash = %striping.block.hash, "some shards do not match their block")
+            }
             Err(error) => return Err(error),
         }
     }
@@ -217,5 +348,7 @@ fn combine<T>(
 /// Divides stripes into runs of at most `most`.
 pub(super) fn runs(stripes: Range<u64>, most: u64) -> impl Iterator<Item = Range<u64>> {
     let starts = std::iter::successors(Some(stripes.start), move |start| Some(start + most));
-    starts.take_while(move |start| *start < stripes.end).map(move |start| start..stripes.end.min(start + most))
+    starts
+        .take_while(move |start| *start < stripes.end)
+        .map(move |start| start..stripes.end.min(start + most))
 }

@@ -1,9 +1,9 @@
-//! Limits the total bandwidth of repairs, the background downloads that restore missing replicas. This rate limit is
-//! called the repair rate.
+//! Limits the total bandwidth of repairs, the background downloads that restore missing replicas.
+//! This rate limit is called the repair rate.
 //!
-//! The limiter is a leaky bucket. A download requests one part of a file at a time. Before each request, it waits until
-//! the bucket is empty and then adds the part's size to the bucket. So a burst is at most one part, and no connection
-//! is held while a download waits.
+//! The limiter is a leaky bucket. A download requests one part of a file at a time. Before each
+//! request, it waits until the bucket is empty and then adds the part's size to the bucket. So a
+//! burst is at most one part, and no connection is held while a download waits.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -11,7 +11,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-/// A part may begin this much too early. Otherwise timers, which fire late, would lower the rate of small parts.
+/// A part may begin this much too early. Otherwise timers, which fire late, would lower the rate of
+/// small parts.
 const TOLERANCE: Duration = Duration::from_millis(10);
 
 /// Bytes a second; `None` for full speed.
@@ -26,7 +27,10 @@ impl LeakyBucket {
     }
 
     pub(super) fn throttle(&self, rate: watch::Receiver<Rate>) -> Throttle {
-        Throttle { empty_at: self.0.clone(), rate }
+        Throttle {
+            empty_at: self.0.clone(),
+            rate,
+        }
     }
 }
 
@@ -57,13 +61,21 @@ impl Throttle {
         }
     }
 
-    /// Fetches a part of that many bytes, and counts it. A part that fails does not count, because its size may be a
-    /// lie.
-    pub(super) async fn count<E>(&self, bytes: u64, part: impl Future<Output = Result<(), E>>) -> Result<(), E> {
-        let Some(rate) = *self.rate.borrow() else { return part.await };
+    /// Fetches a part of that many bytes, and counts it. A part that fails does not count, because
+    /// its size may be a lie.
+    pub(super) async fn count<E>(
+        &self,
+        bytes: u64,
+        part: impl Future<Output = Result<(), E>>,
+    ) -> Result<(), E> {
+        let Some(rate) = *self.rate.borrow() else {
+            return part.await;
+        };
         let worth = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
-        self.empty_at.send_modify(|at| *at = Instant::now().max(*at) + worth);
-        part.await.inspect_err(|_| self.empty_at.send_modify(|at| *at -= worth))
+        self.empty_at
+            .send_modify(|at| *at = Instant::now().max(*at) + worth);
+        part.await
+            .inspect_err(|_| self.empty_at.send_modify(|at| *at -= worth))
     }
 }
 
@@ -80,13 +92,22 @@ mod tests {
             let mut throttle = bucket.throttle(watch::channel(NonZeroU64::new(rate)).1);
             for _ in 0..5 {
                 throttle.turn().await;
-                assert_eq!(throttle.count(2000, tokio::time::sleep(TOLERANCE).map(|()| result)).await, result);
+                assert_eq!(
+                    throttle
+                        .count(2000, tokio::time::sleep(TOLERANCE).map(|()| result))
+                        .await,
+                    result
+                );
             }
             throttle.turn().await;
             start.elapsed().as_secs()
         };
-        let (_, one, other, hurried) =
-            tokio::join!(transfer(1000, Err(())), transfer(1000, Ok(())), transfer(1000, Ok(())), transfer(0, Ok(())));
+        let (_, one, other, hurried) = tokio::join!(
+            transfer(1000, Err(())),
+            transfer(1000, Ok(())),
+            transfer(1000, Ok(())),
+            transfer(0, Ok(()))
+        );
         assert_eq!((one.max(other), hurried), (20, 0));
     }
 }

@@ -1,16 +1,18 @@
-//! Downloads payloads (blob contents) from other nodes into the store. A *holder* is a node that has the payload, and a
-//! *transfer* is a download from one holder. The protocol core decides what to fetch from which holder.
+//! Downloads payloads (blob contents) from other nodes into the store. A *holder* is a node that
+//! has the payload, and a *transfer* is a download from one holder. The protocol core decides what
+//! to fetch from which holder.
 //!
-//! A large payload arrives with its Merkle proof (Bao encoding), and every group of 16 KiB is verified before it is
-//! written. If its holder fails, the next transfer continues from there. Small payloads are batched in one response,
-//! and each is verified as a whole. If the holder has only a shard, the payload is put together from several.
+//! A large payload arrives with its Merkle proof (Bao encoding), and every group of 16 KiB is
+//! verified before it is written. If its holder fails, the next transfer continues from there.
+//! Small payloads are batched in one response, and each is verified as a whole. If the holder has
+//! only a shard, the payload is put together from several.
 //!
-//! If this node has no space for a payload, the payload is not requested. This does not count as a failure of the
-//! holder, and is logged periodically rather than each time.
+//! If this node has no space for a payload, the payload is not requested. This does not count as a
+//! failure of the holder, and is logged periodically rather than each time.
 //!
-//! A transfer is aborted if its holder stalls or falls below the minimum rate ([`Pace`]). A background repair pauses
-//! between its parts to stay within its rate limit ([`Throttle`]). The core lifts this limit when, for example, a
-//! client needs the payload.
+//! A transfer is aborted if its holder stalls or falls below the minimum rate ([`Pace`]). A
+//! background repair pauses between its parts to stay within its rate limit ([`Throttle`]). The
+//! core lifts this limit when, for example, a client needs the payload.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -31,7 +33,9 @@ use gossip_cdn_protocol::calls::{Target, TransferId};
 use gossip_cdn_protocol::io::{Fetch, FetchError, ShardFetch};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES, SMALL};
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::wire::{Enclosure, Envelope, MAX_STRIPES, PayloadRequest, PayloadsRequest};
+use gossip_cdn_protocol::wire::{
+    Enclosure, Envelope, MAX_STRIPES, PayloadRequest, PayloadsRequest,
+};
 use gossip_cdn_store::{Next, Part, PutError, ReceiveError, Store, Stripe};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -46,10 +50,11 @@ use crate::relays::Routes;
 
 /// How long a holder may send nothing.
 const IDLE: Duration = Duration::from_secs(10);
-/// The lowest speed of a transfer, in bytes a second. A guess: a quarter of the slowest link that a node of a blob
-/// network could live on.
+/// The lowest speed of a transfer, in bytes a second. A guess: a quarter of the slowest link that a
+/// node of a blob network could live on.
 pub(super) const SLOWEST: u64 = 64 << 10;
-/// The time that any transfer gets in addition: for distance, and for a holder that is busy at first.
+/// The time that any transfer gets in addition: for distance, and for a holder that is busy at
+/// first.
 const GRACE: Duration = Duration::from_secs(30);
 /// How often to log that there is no room.
 const SAID: Duration = Duration::from_secs(600);
@@ -60,9 +65,11 @@ const FRAME_HEAD: usize = 4;
 /// The length that stands for a payload that is not here.
 const ABSENT: u32 = u32::MAX;
 
-/// How fast a transfer must be, on either side: it may take `GRACE`, and the time that its bytes take at `SLOWEST`.
+/// How fast a transfer must be, on either side: it may take `GRACE`, and the time that its bytes
+/// take at `SLOWEST`.
 ///
-/// The bytes that have come count, not those that were announced, because a record may lie about its size.
+/// The bytes that have come count, not those that were announced, because a record may lie about
+/// its size.
 #[derive(Debug, Clone, Copy)]
 pub struct Pace {
     /// When the next bytes must have passed.
@@ -72,12 +79,17 @@ pub struct Pace {
 impl Pace {
     /// The pace of a transfer that begins now.
     pub fn start() -> Self {
-        Self { deadline: Instant::now() + GRACE }
+        Self {
+            deadline: Instant::now() + GRACE,
+        }
     }
 
     /// Extends the deadline, because that many more bytes have passed.
     pub fn passed(&mut self, bytes: usize) {
-        let micros = u64::try_from(bytes).unwrap_or(u64::MAX).saturating_mul(1_000_000) / SLOWEST;
+        let micros = u64::try_from(bytes)
+            .unwrap_or(u64::MAX)
+            .saturating_mul(1_000_000)
+            / SLOWEST;
         self.deadline += Duration::from_micros(micros);
     }
 }
@@ -112,20 +124,39 @@ pub struct TransferWorker {
 impl Transfers {
     /// Makes the handle and its courier, for a node of that cluster.
     pub fn new(store: Store, cluster: String, routes: Routes) -> (Self, TransferWorker) {
-        let (sender, receiver) = mpsc::channel(gossip_cdn_protocol::placement::transfer::MAX_RUNNING);
-        (Self { rates: BTreeMap::new(), orders: sender }, TransferWorker { orders: receiver, store, cluster, routes })
+        let (sender, receiver) =
+            mpsc::channel(gossip_cdn_protocol::placement::transfer::MAX_RUNNING);
+        (
+            Self {
+                rates: BTreeMap::new(),
+                orders: sender,
+            },
+            TransferWorker {
+                orders: receiver,
+                store,
+                cluster,
+                routes,
+            },
+        )
     }
 
     /// Fetches payloads; resolves when each is durable here or has failed.
     pub fn fetch(&mut self, fetch: Fetch) -> impl Future<Output = Results> + use<> {
         self.rates.retain(|_, rate| !rate.is_closed());
-        let rate = self.rates.entry(fetch.transfer).or_insert(watch::Sender::new(fetch.rate)).subscribe();
+        let rate = self
+            .rates
+            .entry(fetch.transfer)
+            .or_insert(watch::Sender::new(fetch.rate))
+            .subscribe();
         self.order(refused(&fetch), Cargo::Payloads(fetch, rate))
     }
 
     /// The same for a shard.
     pub fn fetch_shard(&self, fetch: ShardFetch) -> impl Future<Output = Results> + use<> {
-        self.order(vec![(fetch.block.hash, Err(FetchError::Local))], Cargo::Shard(fetch))
+        self.order(
+            vec![(fetch.block.hash, Err(FetchError::Local))],
+            Cargo::Shard(fetch),
+        )
     }
 
     fn order(&self, failed: Results, cargo: Cargo) -> impl Future<Output = Results> + use<> {
@@ -148,8 +179,8 @@ impl Transfers {
 }
 
 impl TransferWorker {
-    /// Whether there is room for the payloads. If the disk's room is unknown, says yes; a write then shows whether it
-    /// is full.
+    /// Whether there is room for the payloads. If the disk's room is unknown, says yes; a write
+    /// then shows whether it is full.
     fn has_room(&self, fetch: &Fetch) -> bool {
         self.store.room_to_fetch(&fetch.wants).unwrap_or(true)
     }
@@ -188,13 +219,25 @@ impl TransferWorker {
 
 /// The results if this node can store nothing.
 fn refused(fetch: &Fetch) -> Results {
-    fetch.wants.iter().map(|missing| (missing.hash, Err(FetchError::Local))).collect()
+    fetch
+        .wants
+        .iter()
+        .map(|missing| (missing.hash, Err(FetchError::Local)))
+        .collect()
 }
 
-/// A disk that the remote tier is about to empty makes this node busy, not full. Then a writer waits for it.
+/// A disk that the remote tier is about to empty makes this node busy, not full. Then a writer
+/// waits for it.
 fn unless_offloading(store: &Store, fetch: &Fetch, mut results: Results) -> Results {
-    let bytes = fetch.wants.iter().map(|missing| missing.size).fold(0, u64::saturating_add);
-    for (_, result) in results.iter_mut().filter(|(_, result)| *result == Err(FetchError::Local) && store.expects_room_for(bytes)) {
+    let bytes = fetch
+        .wants
+        .iter()
+        .map(|missing| missing.size)
+        .fold(0, u64::saturating_add);
+    for (_, result) in results
+        .iter_mut()
+        .filter(|(_, result)| *result == Err(FetchError::Local) && store.expects_room_for(bytes))
+    {
         *result = Err(FetchError::Busy);
     }
     results
@@ -207,12 +250,25 @@ struct Route {
     holder: Target,
 }
 
-async fn carry(route: Route, store: Store, throttle: Throttle, fetch: Fetch, mut done: oneshot::Sender<Results>) {
+async fn carry(
+    route: Route,
+    store: Store,
+    throttle: Throttle,
+    fetch: Fetch,
+    mut done: oneshot::Sender<Results>,
+) {
     let results = async {
         // Other transfers may have taken the room. The payloads that are left out count as failed.
         let (mut wants, mut bookings) = (Vec::new(), Vec::new());
         for missing in &fetch.wants {
-            if let Ok(booking) = store.book(missing.hash, missing.size, fetch.cache.contains(&missing.hash)).await {
+            if let Ok(booking) = store
+                .book(
+                    missing.hash,
+                    missing.size,
+                    fetch.cache.contains(&missing.hash),
+                )
+                .await
+            {
                 wants.push(missing.clone());
                 bookings.push(booking);
             }
@@ -227,12 +283,21 @@ async fn carry(route: Route, store: Store, throttle: Throttle, fetch: Fetch, mut
                     missing.block(),
                     fetch.shard_holders.clone(),
                 );
-                vec![(missing.hash, fetch_large(&route, &shards, throttle, missing).await)]
+                vec![(
+                    missing.hash,
+                    fetch_large(&route, &shards, throttle, missing).await,
+                )]
             }
-            wants => match fetch.enclosed.as_ref().filter(|enclosed| enclosed.len() == wants.len()) {
+            wants => match fetch
+                .enclosed
+                .as_ref()
+                .filter(|enclosed| enclosed.len() == wants.len())
+            {
                 Some(enclosed) => {
                     store.received(enclosed.iter().map(|Enclosure(bytes)| bytes.len()).sum());
-                    let frames = enclosed.iter().map(|Enclosure(bytes)| Some(Bytes::copy_from_slice(bytes)));
+                    let frames = enclosed
+                        .iter()
+                        .map(|Enclosure(bytes)| Some(Bytes::copy_from_slice(bytes)));
                     store_small(&store, wants, frames.collect(), FetchError::ShortBody).await
                 }
                 None => fetch_small(&route, &store, wants).await,
@@ -253,7 +318,15 @@ async fn carry_shard(reader: ShardReader, fetch: ShardFetch, mut done: oneshot::
     }
 }
 
-async fn post(Route { clients, head, holder }: &Route, path: &str, body: impl Serialize) -> Result<ClientResponse, FetchError> {
+async fn post(
+    Route {
+        clients,
+        head,
+        holder,
+    }: &Route,
+    path: &str,
+    body: impl Serialize,
+) -> Result<ClientResponse, FetchError> {
     let json = serde_json::to_vec(&head.saying(body).unnamed()).map_err(|_| FetchError::Local)?;
     let begun = Instant::now();
     let request = clients
@@ -262,7 +335,10 @@ async fn post(Route { clients, head, holder }: &Route, path: &str, body: impl Se
         .no_decompress()
         .timeout(IDLE)
         .send_body(json);
-    let response = request.await.inspect_err(|_| clients.routes.on_unanswered(holder, begun)).map_err(|_| FetchError::Unreachable)?;
+    let response = request
+        .await
+        .inspect_err(|_| clients.routes.on_unanswered(holder, begun))
+        .map_err(|_| FetchError::Unreachable)?;
     match response.status() {
         StatusCode::OK | ONLY_SHARDS => Ok(response),
         StatusCode::NOT_FOUND => Err(FetchError::Absent),
@@ -271,18 +347,23 @@ async fn post(Route { clients, head, holder }: &Route, path: &str, body: impl Se
     }
 }
 
-/// The next piece of a body; `None` at its end, even if that comes too early: if the holder closes the connection, awc
-/// ends the body without an error. [`FetchError::Unreachable`] if no piece comes for [`IDLE`], or the pace is not kept.
+/// The next piece of a body; `None` at its end, even if that comes too early: if the holder closes
+/// the connection, awc ends the body without an error. [`FetchError::Unreachable`] if no piece
+/// comes for [`IDLE`], or the pace is not kept.
 async fn next<S>(body: &mut S, pace: &mut Pace) -> Result<Option<Bytes>, FetchError>
 where
     S: Stream<Item = Result<Bytes, PayloadError>> + Unpin,
 {
     let now = Instant::now();
-    // Check the deadline before the body: a holder that always has one more byte ready must not outrun it.
+    // Check the deadline before the body: a holder that always has one more byte ready must not
+    // outrun it.
     if now >= pace.deadline {
         return Err(FetchError::Unreachable);
     }
-    match timeout_at(pace.deadline.min(now + IDLE), body.next()).await.map_err(|_| FetchError::Unreachable)? {
+    match timeout_at(pace.deadline.min(now + IDLE), body.next())
+        .await
+        .map_err(|_| FetchError::Unreachable)?
+    {
         Some(Err(fault)) => {
             tracing::debug!("a download from another node was interrupted: {fault}");
             Ok(None)
@@ -295,11 +376,18 @@ where
     }
 }
 
-async fn fetch_large(route: &Route, shards: &ShardReader, mut throttle: Throttle, missing: &Missing) -> Result<(), FetchError> {
+async fn fetch_large(
+    route: &Route,
+    shards: &ShardReader,
+    mut throttle: Throttle,
+    missing: &Missing,
+) -> Result<(), FetchError> {
     let (begun, Missing { hash, size, .. }) = (shards.store.clone(), missing.clone());
     // This blocks while it reads what an earlier run left of the payload.
     let incoming = spawn_blocking(move || (!begun.adopt(hash)).then(|| begun.incoming(hash, size)));
-    let Some(incoming) = incoming.await.map_err(|_| FetchError::Local)? else { return Ok(()) };
+    let Some(incoming) = incoming.await.map_err(|_| FetchError::Local)? else {
+        return Ok(());
+    };
     let incoming = incoming.map_err(|fault| local(missing, &fault))?;
     incoming.comes_from(route.holder.id);
     loop {
@@ -308,7 +396,13 @@ async fn fetch_large(route: &Route, shards: &ShardReader, mut throttle: Throttle
             Next::Part(part) => part,
             Next::Whole => {
                 // If a disk has failed, the next transfer chooses another one.
-                let failed = |error| if matches!(error, PutError::Incomplete) { FetchError::Busy } else { local(missing, &error) };
+                let failed = |error| {
+                    if matches!(error, PutError::Incomplete) {
+                        FetchError::Busy
+                    } else {
+                        local(missing, &error)
+                    }
+                };
                 return incoming.finish().await.map_err(failed);
             }
             // The payload came another way, or is no longer needed. The holder is not at fault.
@@ -316,7 +410,12 @@ async fn fetch_large(route: &Route, shards: &ShardReader, mut throttle: Throttle
         };
         let fetching = async {
             throttle.turn().await;
-            throttle.count(part.range().end - part.range().start, fetch_part(route, shards, missing, part)).await
+            throttle
+                .count(
+                    part.range().end - part.range().start,
+                    fetch_part(route, shards, missing, part),
+                )
+                .await
         };
         tokio::select! {
             fetched = fetching => fetched?,
@@ -325,18 +424,32 @@ async fn fetch_large(route: &Route, shards: &ShardReader, mut throttle: Throttle
     }
 }
 
-async fn fetch_part(route: &Route, shards: &ShardReader, missing: &Missing, part: Part) -> Result<(), FetchError> {
+async fn fetch_part(
+    route: &Route,
+    shards: &ShardReader,
+    missing: &Missing,
+    part: Part,
+) -> Result<(), FetchError> {
     if shards.is_located() {
         return join_part(shards, missing, part).await;
     }
-    let request = PayloadRequest { hash: missing.hash, offset: part.range().start, end: part.range().end };
+    let request = PayloadRequest {
+        hash: missing.hash,
+        offset: part.range().start,
+        end: part.range().end,
+    };
     let mut pace = Pace::start();
     let mut response = post(route, "/gossip/payload", request).await?;
     if response.status() == ONLY_SHARDS {
         return join_part(shards, missing, part).await;
     }
     let (pieces, received) = mpsc::channel(PIECES);
-    let receiving = spawn_blocking(move || part.receive(Pieces { received, rest: Bytes::new() }));
+    let receiving = spawn_blocking(move || {
+        part.receive(Pieces {
+            received,
+            rest: Bytes::new(),
+        })
+    });
     let cut = loop {
         match next(&mut response, &mut pace).await {
             Err(silent) => break silent,
@@ -351,7 +464,10 @@ async fn fetch_part(route: &Route, shards: &ShardReader, missing: &Missing, part
         }
     };
     drop(pieces);
-    receiving.await.map_err(|_| FetchError::Local)?.map_err(|error| failure_of(missing, error, cut))
+    receiving
+        .await
+        .map_err(|_| FetchError::Local)?
+        .map_err(|error| failure_of(missing, error, cut))
 }
 
 /// Puts the beginning of a part together from shards.
@@ -361,7 +477,10 @@ async fn join_part(shards: &ShardReader, missing: &Missing, part: Part) -> Resul
         let part = Arc::clone(&part);
         shards.read(stripes, move |stripe| part.receive_stripe(&stripe))
     });
-    try_join_all(reads).await.map(drop).map_err(|error| failure_of(missing, error, FetchError::Absent))
+    try_join_all(reads)
+        .await
+        .map(drop)
+        .map_err(|error| failure_of(missing, error, FetchError::Absent))
 }
 
 /// `cut` is why the bytes have ended, if they have.
@@ -402,7 +521,9 @@ impl io::Read for Pieces {
 async fn fetch_small(route: &Route, store: &Store, wants: &[Missing]) -> Results {
     let hashes: Vec<ContentHash> = wants.iter().map(|missing| missing.hash).collect();
     let all = |fault| hashes.iter().map(|hash| (*hash, Err(fault))).collect();
-    let request = PayloadsRequest { hashes: hashes.clone() };
+    let request = PayloadsRequest {
+        hashes: hashes.clone(),
+    };
     let pace = Pace::start();
     let mut response = match post(route, "/gossip/payloads", request).await {
         Ok(response) => response,
@@ -413,8 +534,14 @@ async fn fetch_small(route: &Route, store: &Store, wants: &[Missing]) -> Results
     store_small(store, wants, frames(body), cut).await
 }
 
-/// Verifies and stores what a holder has sent for each of `wants`. `cut` is why the last ones have no frame.
-async fn store_small(store: &Store, wants: &[Missing], frames: Vec<Option<Bytes>>, cut: FetchError) -> Results {
+/// Verifies and stores what a holder has sent for each of `wants`. `cut` is why the last ones have
+/// no frame.
+async fn store_small(
+    store: &Store,
+    wants: &[Missing],
+    frames: Vec<Option<Bytes>>,
+    cut: FetchError,
+) -> Results {
     let found = frames.into_iter().map(Some).chain(std::iter::repeat(None));
     let puts = wants.iter().zip(found).map(|(Missing { hash, .. }, frame)| async move {
         let result = match frame {
@@ -434,8 +561,8 @@ async fn store_small(store: &Store, wants: &[Missing], frames: Vec<Option<Bytes>
     join_all(puts.collect::<Vec<_>>()).await
 }
 
-/// Reads the answer to a [`PayloadsRequest`] to its end or its limit. Also returns the fault for the payloads that are
-/// not in it.
+/// Reads the answer to a [`PayloadsRequest`] to its end or its limit. Also returns the fault for
+/// the payloads that are not in it.
 async fn read_batch<S>(response: &mut S, mut pace: Pace) -> (Bytes, FetchError)
 where
     S: Stream<Item = Result<Bytes, PayloadError>> + Unpin,
@@ -455,8 +582,8 @@ where
     (body.freeze(), cut)
 }
 
-/// Splits the framed answer to a [`PayloadsRequest`]: for each payload its bytes, or `None` if the holder lacks it. A
-/// frame that was cut short is left out.
+/// Splits the framed answer to a [`PayloadsRequest`]: for each payload its bytes, or `None` if the
+/// holder lacks it. A frame that was cut short is left out.
 fn frames(mut body: Bytes) -> Vec<Option<Bytes>> {
     let mut frames = Vec::new();
     while body.len() >= FRAME_HEAD {
@@ -471,10 +598,13 @@ fn frames(mut body: Bytes) -> Vec<Option<Bytes>> {
     frames
 }
 
-/// The head of a payload's frame; `None` is for a payload that is not here. A payload too long for a frame counts as
-/// not here.
+/// The head of a payload's frame; `None` is for a payload that is not here. A payload too long for
+/// a frame counts as not here.
 pub fn frame_head(bytes: Option<&Bytes>) -> [u8; FRAME_HEAD] {
-    bytes.and_then(|bytes| u32::try_from(bytes.len()).ok()).unwrap_or(ABSENT).to_be_bytes()
+    bytes
+        .and_then(|bytes| u32::try_from(bytes.len()).ok())
+        .unwrap_or(ABSENT)
+        .to_be_bytes()
 }
 
 #[cfg(test)]
@@ -498,7 +628,11 @@ mod tests {
     }
 
     /// A body of pieces of that size, one at each interval.
-    fn body(piece: usize, every: Duration, count: usize) -> impl Stream<Item = Result<Bytes, PayloadError>> + Unpin {
+    fn body(
+        piece: usize,
+        every: Duration,
+        count: usize,
+    ) -> impl Stream<Item = Result<Bytes, PayloadError>> + Unpin {
         let pieces = futures_util::stream::unfold(0, move |n| async move {
             tokio::time::sleep(every).await;
             (n < count).then(|| (Ok(Bytes::from(vec![0; piece])), n + 1))
@@ -508,20 +642,46 @@ mod tests {
 
     #[actix_web::test]
     async fn a_holder_that_refuses_is_busy_and_one_that_is_silent_unreachable() {
-        let (server, clients) = (super::super::tests::server(), Clients::new(&super::super::tests::own(), Routes::default(), MOST));
+        let (server, clients) = (
+            super::super::tests::server(),
+            Clients::new(&super::super::tests::own(), Routes::default(), MOST),
+        );
         let sender = NodeId::from_public_key(&[1; 32]);
-        let head = Envelope { version: 1, cluster: "test".into(), sender, incarnation: 1, body: () };
-        let route = |address| Route { clients: Rc::clone(&clients), head: head.clone(), holder: Target::new(None, address) };
+        let head = Envelope {
+            version: 1,
+            cluster: "test".into(),
+            sender,
+            incarnation: 1,
+            body: (),
+        };
+        let route = |address| Route {
+            clients: Rc::clone(&clients),
+            head: head.clone(),
+            holder: Target::new(None, address),
+        };
         let ask = async |address: String| post(&route(address), "/gossip/payload", ()).await.err();
-        for (status, fault) in [(404, FetchError::Absent), (429, FetchError::Busy), (503, FetchError::Busy), (409, FetchError::Busy)] {
-            assert_eq!(ask(format!("{server}/{status}")).await, Some(fault), "{status}");
+        for (status, fault) in [
+            (404, FetchError::Absent),
+            (429, FetchError::Busy),
+            (503, FetchError::Busy),
+            (409, FetchError::Busy),
+        ] {
+            assert_eq!(
+                ask(format!("{server}/{status}")).await,
+                Some(fault),
+                "{status}"
+            );
         }
-        assert_eq!(ask("http://127.0.0.1:1".to_owned()).await, Some(FetchError::Unreachable));
+        assert_eq!(
+            ask("http://127.0.0.1:1".to_owned()).await,
+            Some(FetchError::Unreachable)
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_holder_that_dribbles_is_given_up_and_a_slow_one_is_not() {
-        let (mut pace, mut dribble, start) = (Pace::start(), body(1, IDLE / 2, usize::MAX), Instant::now());
+        let (mut pace, mut dribble, start) =
+            (Pace::start(), body(1, IDLE / 2, usize::MAX), Instant::now());
         let fault = loop {
             match next(&mut dribble, &mut pace).await {
                 Ok(piece) => assert!(piece.is_some()),
@@ -531,7 +691,11 @@ mod tests {
         assert_eq!(fault, FetchError::Unreachable);
         assert_eq!(start.elapsed().as_secs(), GRACE.as_secs());
 
-        let (mut pace, mut slow, mut bytes) = (Pace::start(), body(64 << 10, Duration::from_secs(1), 1000), 0);
+        let (mut pace, mut slow, mut bytes) = (
+            Pace::start(),
+            body(64 << 10, Duration::from_secs(1), 1000),
+            0,
+        );
         while let Some(piece) = next(&mut slow, &mut pace).await.unwrap() {
             bytes += piece.len();
         }
@@ -540,7 +704,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_a_silent_holder_sent_of_a_batch_is_taken_and_the_rest_is_no_misbehaviour() {
-        let (mut batch, start) = (body(40, Duration::from_secs(1), 3).chain(body(40, 2 * IDLE, 1)), Instant::now());
+        let (mut batch, start) = (
+            body(40, Duration::from_secs(1), 3).chain(body(40, 2 * IDLE, 1)),
+            Instant::now(),
+        );
         let (bytes, cut) = read_batch(&mut batch, Pace::start()).await;
         assert_eq!((bytes.len(), cut), (120, FetchError::Unreachable));
         assert_eq!(start.elapsed().as_secs(), 3 + IDLE.as_secs());

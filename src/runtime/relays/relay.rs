@@ -18,18 +18,22 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{CONNECTED, RelayRequest, SPLICE_KEEPALIVE, STANDBY_KEEPALIVE, STANDBY_LIFETIME, towards_target, with_keepalive};
+use super::{
+    CONNECTED, RelayRequest, SPLICE_KEEPALIVE, STANDBY_KEEPALIVE, STANDBY_LIFETIME, towards_target,
+    with_keepalive,
+};
 use crate::driver::Handle;
 use crate::peers::CONNECT_TIMEOUT;
 
-/// The most connections of callers and standby connections together. A guess: enough for thirty hidden nodes that all
-/// call each other.
+/// The most connections of callers and standby connections together. A guess: enough for thirty
+/// hidden nodes that all call each other.
 const MAX_CONNECTIONS: usize = 4096;
 /// The most bytes that a connection buffers in each direction. An idle connection has no buffer.
 const CHUNK: usize = 16 << 10;
 /// A member may be this far ahead of its rate. Otherwise timers, which fire late, would lower it.
 const BURST: Duration = Duration::from_millis(50);
-/// A message of at most so many bytes may be [`SMALL_BURST`] ahead, so that probes pass transfers at a low rate.
+/// A message of at most so many bytes may be [`SMALL_BURST`] ahead, so that probes pass transfers
+/// at a low rate.
 const SMALL: usize = 2 << 10;
 const SMALL_BURST: Duration = Duration::from_secs(2);
 
@@ -53,24 +57,37 @@ impl Standbys {
     /// Keeps a connection until it is taken or expires.
     async fn keep(&self, key: NodeId, tcp: std::net::TcpStream) {
         let (lease, taken) = oneshot::channel();
-        self.waiting.lock().entry(key).or_default().push(Standby { tcp, lease });
+        self.waiting
+            .lock()
+            .entry(key)
+            .or_default()
+            .push(Standby { tcp, lease });
         self.arrived.notify_waiters();
         drop(timeout(STANDBY_LIFETIME, taken).await);
         let mut waiting = self.waiting.lock();
-        waiting.entry(key).or_default().retain(|standby| !standby.lease.is_closed());
+        waiting
+            .entry(key)
+            .or_default()
+            .retain(|standby| !standby.lease.is_closed());
         if waiting.get(&key).is_some_and(Vec::is_empty) {
             waiting.remove(&key);
         }
     }
 
-    /// Waits for a connection to the node that has this key. The newest is the most likely to be intact.
+    /// Waits for a connection to the node that has this key. The newest is the most likely to be
+    /// intact.
     pub(crate) async fn take(&self, key: NodeId) -> io::Result<TcpStream> {
         loop {
             let arrived = self.arrived.notified();
             let newest = self.waiting.lock().get_mut(&key).and_then(Vec::pop);
             match newest {
-                // A node sends nothing on a standby connection, so there is something to read only if it is closed.
-                Some(Standby { tcp, .. }) if tcp.peek(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) => {
+                // A node sends nothing on a standby connection, so there is something to read only
+                // if it is closed.
+                Some(Standby { tcp, .. })
+                    if tcp
+                        .peek(&mut [0])
+                        .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) =>
+                {
                     return towards_target(TcpStream::from_std(tcp)?);
                 }
                 Some(_) => {}
@@ -86,7 +103,8 @@ pub struct Relay {
     driver: Handle,
     /// Bytes a second for each caller; `None` for no limit.
     rate: Option<NonZeroU64>,
-    /// The leaky bucket of each caller that has used its rate lately: the time at which it is empty.
+    /// The leaky bucket of each caller that has used its rate lately: the time at which it is
+    /// empty.
     buckets: Mutex<BTreeMap<NodeId, Instant>>,
     /// The connections that members have open to this relay.
     pub connections: Pool,
@@ -94,10 +112,17 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// A relay that passes at most `rate` bytes a second for each calling member, or any amount if that is 0.
+    /// A relay that passes at most `rate` bytes a second for each calling member, or any amount if
+    /// that is 0.
     pub fn new(driver: Handle, rate: u64) -> Arc<Self> {
         let connections = Pool::new(MAX_CONNECTIONS);
-        Arc::new(Self { driver, rate: NonZeroU64::new(rate), buckets: Mutex::default(), connections, bytes: AtomicU64::new(0) })
+        Arc::new(Self {
+            driver,
+            rate: NonZeroU64::new(rate),
+            buckets: Mutex::default(),
+            connections,
+            bytes: AtomicU64::new(0),
+        })
     }
 
     /// The bytes that were relayed since the start, in both directions.
@@ -105,7 +130,8 @@ impl Relay {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Serves a connection whose TLS hello has named [`super::PROTOCOL`], until it is closed or taken over.
+    /// Serves a connection whose TLS hello has named [`super::PROTOCOL`], until it is closed or
+    /// taken over.
     pub async fn serve(self: Arc<Self>, stream: Stream) {
         if let Err(error) = self.try_serve(stream).await {
             tracing::debug!("a connection to this relay has ended: {error}");
@@ -117,12 +143,24 @@ impl Relay {
         let (account, _permit) = self.admit(key).await?;
         let standbys = &self.driver.routes().standbys;
         match timeout(CONNECT_TIMEOUT, RelayRequest::read(&mut stream)).await?? {
-            RelayRequest::Standby => standbys.keep(key, with_keepalive(stream.into_tcp(), STANDBY_KEEPALIVE)?.into_std()?).await,
+            RelayRequest::Standby => {
+                standbys
+                    .keep(
+                        key,
+                        with_keepalive(stream.into_tcp(), STANDBY_KEEPALIVE)?.into_std()?,
+                    )
+                    .await
+            }
             RelayRequest::Connect(target) => {
                 let target = timeout(CONNECT_TIMEOUT, standbys.take(target)).await??;
                 stream.write_u8(CONNECTED).await?;
                 stream.flush().await?;
-                self.splice(account, with_keepalive(stream.into_tcp(), SPLICE_KEEPALIVE)?, target).await?;
+                self.splice(
+                    account,
+                    with_keepalive(stream.into_tcp(), SPLICE_KEEPALIVE)?,
+                    target,
+                )
+                .await?;
             }
         }
         Ok(())
@@ -130,15 +168,33 @@ impl Relay {
 
     /// The account of the member that has this key, and a permit for one of its connections.
     async fn admit(&self, key: NodeId) -> io::Result<(NodeId, Permit)> {
-        let account = self.driver.look(move |node, _| node.account_of(key)).await.map_err(io::Error::other)?;
-        let account = account.ok_or_else(|| io::Error::other("the caller is not a member of this closed network"))?;
+        let account = self
+            .driver
+            .look(move |node, _| node.account_of(key))
+            .await
+            .map_err(io::Error::other)?;
+        let account = account
+            .ok_or_else(|| io::Error::other("the caller is not a member of this closed network"))?;
         let permit = self.connections.take(Client::Node(account), 1);
-        Ok((account, permit.ok_or_else(|| io::Error::other("the caller has used up its share of the connections"))?))
+        Ok((
+            account,
+            permit.ok_or_else(|| {
+                io::Error::other("the caller has used up its share of the connections")
+            })?,
+        ))
     }
 
-    /// Copies bytes both ways until either end closes. An idle connection in a caller's pool would never close its half.
-    async fn splice(&self, account: NodeId, mut caller: TcpStream, mut target: TcpStream) -> io::Result<()> {
-        self.buckets.lock().retain(|_, empty_at| empty_at.elapsed().is_zero());
+    /// Copies bytes both ways until either end closes. An idle connection in a caller's pool would
+    /// never close its half.
+    async fn splice(
+        &self,
+        account: NodeId,
+        mut caller: TcpStream,
+        mut target: TcpStream,
+    ) -> io::Result<()> {
+        self.buckets
+            .lock()
+            .retain(|_, empty_at| empty_at.elapsed().is_zero());
         let ((from_caller, to_caller), (from_target, to_target)) = (caller.split(), target.split());
         tokio::select! {
             ended = self.copy(account, from_caller, to_target) => ended,
@@ -146,7 +202,12 @@ impl Relay {
         }
     }
 
-    async fn copy(&self, account: NodeId, from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
+    async fn copy(
+        &self,
+        account: NodeId,
+        from: ReadHalf<'_>,
+        mut to: WriteHalf<'_>,
+    ) -> io::Result<()> {
         loop {
             from.readable().await?;
             let mut chunk = Vec::with_capacity(CHUNK);
@@ -167,7 +228,9 @@ impl Relay {
     /// Counts bytes, and returns how long they must wait.
     fn charge(&self, account: NodeId, bytes: usize) -> Duration {
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        let Some(rate) = self.rate else { return Duration::ZERO };
+        let Some(rate) = self.rate else {
+            return Duration::ZERO;
+        };
         let (now, mut buckets) = (Instant::now(), self.buckets.lock());
         let empty_at = buckets.entry(account).or_insert(now);
         *empty_at = now.max(*empty_at) + Duration::from_nanos(bytes as u64 * 1_000_000_000 / rate);
@@ -199,10 +262,20 @@ mod tests {
     async fn a_caller_gets_an_open_connection_of_its_target_and_the_others_expire() {
         let standbys = Standbys::default();
         let [(open, far), (closed, _), (other, _other_far)] = [(); 3].map(|()| connection());
-        let mut kept = [(1, open), (1, closed), (2, other)].map(|(key, tcp)| Box::pin(standbys.keep(id(key), tcp)));
-        assert!(kept.iter_mut().all(|keeping| keeping.now_or_never().is_none()));
-        assert_eq!(standbys.take(id(1)).await.unwrap().peer_addr().unwrap(), far.local_addr().unwrap());
-        assert!(standbys.take(id(1)).now_or_never().is_none() && standbys.take(id(3)).now_or_never().is_none());
+        let mut kept = [(1, open), (1, closed), (2, other)]
+            .map(|(key, tcp)| Box::pin(standbys.keep(id(key), tcp)));
+        assert!(
+            kept.iter_mut()
+                .all(|keeping| keeping.now_or_never().is_none())
+        );
+        assert_eq!(
+            standbys.take(id(1)).await.unwrap().peer_addr().unwrap(),
+            far.local_addr().unwrap()
+        );
+        assert!(
+            standbys.take(id(1)).now_or_never().is_none()
+                && standbys.take(id(3)).now_or_never().is_none()
+        );
         futures_util::future::join_all(kept).await;
         assert!(standbys.waiting.lock().is_empty());
     }
@@ -213,7 +286,13 @@ mod tests {
         let (store, _writer) = Store::open(dir.path(), Options::small("test", [7; 32])).unwrap();
         let relay = Relay::new(crate::driver::channel(store).0, CHUNK as u64);
         assert_eq!(relay.charge(id(1), CHUNK) + BURST, Duration::from_secs(1));
-        assert_eq!([relay.charge(id(1), 100), relay.charge(id(2), CHUNK) + BURST], [Duration::ZERO, Duration::from_secs(1)]);
-        assert!((0..100).any(|_| !relay.charge(id(1), SMALL).is_zero()), "small messages are limited too");
+        assert_eq!(
+            [relay.charge(id(1), 100), relay.charge(id(2), CHUNK) + BURST],
+            [Duration::ZERO, Duration::from_secs(1)]
+        );
+        assert!(
+            (0..100).any(|_| !relay.charge(id(1), SMALL).is_zero()),
+            "small messages are limited too"
+        );
     }
 }

@@ -1,12 +1,13 @@
-//! The routing table: the relays of each hidden member, and the path that has last led to it. The driver writes the
-//! table, and every thread that calls other nodes reads it.
+//! The routing table: the relays of each hidden member, and the path that has last led to it. The
+//! driver writes the table, and every thread that calls other nodes reads it.
 //!
-//! 1. A caller races all paths to a member, but gives one of them a head start (as in RFC 8305, "Happy Eyeballs").
-//! 2. That is the direct path, unless a relay has won in the last [`RELAY_PREFERENCE`]. So two hidden nodes in one
-//!    office talk directly.
+//! 1. A caller races all paths to a member, but gives one of them a head start (as in RFC 8305,
+//!    "Happy Eyeballs").
+//! 2. That is the direct path, unless a relay has won in the last [`RELAY_PREFERENCE`]. So two
+//!    hidden nodes in one office talk directly.
 //! 3. A route is renewed when one of its relays becomes unusable, or a call gets no answer.
-//! 4. If only guests relay for a member, the direct path always goes first. Any guest can make itself a relay, and
-//!    must not gain a hold on the traffic between nodes that do not need it.
+//! 4. If only guests relay for a member, the direct path always goes first. Any guest can make
+//!    itself a relay, and must not gain a hold on the traffic between nodes that do not need it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -68,7 +69,10 @@ struct Generation {
 impl Generation {
     fn next() -> Self {
         static NUMBERS: AtomicU64 = AtomicU64::new(0);
-        Self { number: NUMBERS.fetch_add(1, Ordering::Relaxed), since: Instant::now() }
+        Self {
+            number: NUMBERS.fetch_add(1, Ordering::Relaxed),
+            since: Instant::now(),
+        }
     }
 }
 
@@ -97,33 +101,75 @@ impl Routes {
     /// Takes the routes from the member list.
     pub(crate) fn update(&self, members: &Membership) {
         let me = members.me();
-        let hidden = members.others().map(|(member, _)| member).filter(|member| !member.relays().is_empty());
-        self.replace(me.id, hidden.map(|member| (member.key_id(), members.relays_to(member), members.is_hidden(member.id))));
+        let hidden = members
+            .others()
+            .map(|(member, _)| member)
+            .filter(|member| !member.relays().is_empty());
+        self.replace(
+            me.id,
+            hidden.map(|member| {
+                (
+                    member.key_id(),
+                    members.relays_to(member),
+                    members.is_hidden(member.id),
+                )
+            }),
+        );
         let own = (Some(me.key_id()), members.own_relays());
-        self.own.send_if_modified(|held| std::mem::replace(held, own) != *held);
+        self.own
+            .send_if_modified(|held| std::mem::replace(held, own) != *held);
     }
 
-    pub(crate) fn replace(&self, me: NodeId, routes: impl Iterator<Item = (NodeId, Vec<Target>, bool)>) {
+    pub(crate) fn replace(
+        &self,
+        me: NodeId,
+        routes: impl Iterator<Item = (NodeId, Vec<Target>, bool)>,
+    ) {
         let mut table = self.table.write();
         let mut before = std::mem::take(&mut *table);
         for (key, relays, has_trusted_relay) in routes {
-            let relays =
-                Vec::from_iter(relays.into_iter().map(|relay| if relay.id == Some(me) { Path::Standby } else { Path::Relay(relay) }));
-            let kept = before.remove(&key).filter(|route| route.relays.iter().all(|relay| relays.contains(relay)));
-            let (generation, winner) = kept.map_or_else(|| (Generation::next(), None), |route| (route.generation, route.winner));
-            table.insert(key, Route { relays, generation, has_trusted_relay, winner });
+            let relays = Vec::from_iter(relays.into_iter().map(|relay| {
+                if relay.id == Some(me) {
+                    Path::Standby
+                } else {
+                    Path::Relay(relay)
+                }
+            }));
+            let kept = before
+                .remove(&key)
+                .filter(|route| route.relays.iter().all(|relay| relays.contains(relay)));
+            let (generation, winner) = kept.map_or_else(
+                || (Generation::next(), None),
+                |route| (route.generation, route.winner),
+            );
+            table.insert(
+                key,
+                Route {
+                    relays,
+                    generation,
+                    has_trusted_relay,
+                    winner,
+                },
+            );
         }
     }
 
     /// The generation of the route to the node that has this key; `None` if it has no relays.
     pub(crate) fn generation(&self, key: NodeId) -> Option<u64> {
-        self.table.read().get(&key).map(|route| route.generation.number)
+        self.table
+            .read()
+            .get(&key)
+            .map(|route| route.generation.number)
     }
 
     /// A call to that node, which has begun at that time, has got no answer.
     pub(crate) fn on_unanswered(&self, target: &Target, begun: Instant) {
         let mut table = self.table.write();
-        if let Some(route) = target.key.and_then(|key| table.get_mut(&key)).filter(|route| route.generation.since <= begun) {
+        if let Some(route) = target
+            .key
+            .and_then(|key| table.get_mut(&key))
+            .filter(|route| route.generation.since <= begun)
+        {
             (route.generation, route.winner) = (Generation::next(), None);
         }
     }
@@ -132,19 +178,39 @@ impl Routes {
     pub(crate) fn plan(&self, key: NodeId) -> Option<Plan> {
         let table = self.table.read();
         let Route { relays, winner, .. } = table.get(&key)?;
-        let winner = winner.as_ref().filter(|winner| winner.since.elapsed() < RELAY_PREFERENCE);
+        let winner = winner
+            .as_ref()
+            .filter(|winner| winner.since.elapsed() < RELAY_PREFERENCE);
         let first = winner.map_or(Path::Direct, |winner| winner.path.clone());
-        let head_start = winner.map_or(HEAD_START, |winner| (winner.took * 2).clamp(HEAD_START, MAX_HEAD_START));
-        let others = relays.iter().chain([&Path::Direct]).filter(|path| **path != first).cloned().collect();
-        Some(Plan { first, head_start, others })
+        let head_start = winner.map_or(HEAD_START, |winner| {
+            (winner.took * 2).clamp(HEAD_START, MAX_HEAD_START)
+        });
+        let others = relays
+            .iter()
+            .chain([&Path::Direct])
+            .filter(|path| **path != first)
+            .cloned()
+            .collect();
+        Some(Plan {
+            first,
+            head_start,
+            others,
+        })
     }
 
     /// That path has led to the node first, and took so long.
     pub(crate) fn on_connected(&self, key: NodeId, path: Path, took: Duration) {
         if let Some(route) = self.table.write().get_mut(&key) {
-            let since = route.winner.as_ref().map(|winner| winner.since).filter(|since| since.elapsed() < RELAY_PREFERENCE);
-            route.winner =
-                (path != Path::Direct && route.has_trusted_relay).then(|| Winner { path, since: since.unwrap_or_else(Instant::now), took });
+            let since = route
+                .winner
+                .as_ref()
+                .map(|winner| winner.since)
+                .filter(|since| since.elapsed() < RELAY_PREFERENCE);
+            route.winner = (path != Path::Direct && route.has_trusted_relay).then(|| Winner {
+                path,
+                since: since.unwrap_or_else(Instant::now),
+                took,
+            });
         }
     }
 }
@@ -161,10 +227,17 @@ mod tests {
         let first = || routes.plan(hidden).map(|plan| plan.first);
         assert_eq!(first(), None);
 
-        routes.replace(me, [(hidden, vec![relay(me), relay(other)], true)].into_iter());
+        routes.replace(
+            me,
+            [(hidden, vec![relay(me), relay(other)], true)].into_iter(),
+        );
         assert_eq!(
             routes.plan(hidden),
-            Some(Plan { first: Path::Direct, head_start: HEAD_START, others: vec![Path::Standby, through.clone()] })
+            Some(Plan {
+                first: Path::Direct,
+                head_start: HEAD_START,
+                others: vec![Path::Standby, through.clone()]
+            })
         );
         for expected in [through.clone(), Path::Direct] {
             routes.on_connected(hidden, through.clone(), HEAD_START);
@@ -177,13 +250,22 @@ mod tests {
         routes.replace(me, [(hidden, vec![relay(me)], false)].into_iter());
         assert_eq!(first(), Some(Path::Direct));
         routes.on_connected(hidden, Path::Standby, HEAD_START);
-        assert_eq!(first(), Some(Path::Direct), "a guest's relay never goes first");
-        assert_ne!(routes.generation(hidden), generation, "pooled connections through the other relay are not used any more");
+        assert_eq!(
+            first(),
+            Some(Path::Direct),
+            "a guest's relay never goes first"
+        );
+        assert_ne!(
+            routes.generation(hidden),
+            generation,
+            "pooled connections through the other relay are not used any more"
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn calls_that_fail_together_renew_a_route_once() {
-        let [me, hidden] = [1, 2].map(|key| Target::new(Some(NodeId::from_public_key(&[key; 32])), "http://a".into()));
+        let [me, hidden] = [1, 2]
+            .map(|key| Target::new(Some(NodeId::from_public_key(&[key; 32])), "http://a".into()));
         let (routes, key, begun) = (Routes::default(), hidden.key.unwrap(), Instant::now());
         routes.replace(me.id.unwrap(), [(key, vec![me], true)].into_iter());
         let first = routes.generation(key);

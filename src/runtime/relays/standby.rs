@@ -1,8 +1,8 @@
-//! The hidden node's side: keeps standby connections open to its relays, and passes those that get a caller to its
-//! server.
+//! The hidden node's side: keeps standby connections open to its relays, and passes those that get
+//! a caller to its server.
 //!
-//! Each connection that is used is replaced by two, up to [`MAX_STANDBYS`], so that a burst of callers need not wait.
-//! Those that are not needed expire at the relay.
+//! Each connection that is used is replaced by two, up to [`MAX_STANDBYS`], so that a burst of
+//! callers need not wait. Those that are not needed expire at the relay.
 
 use std::io;
 use std::time::Duration;
@@ -26,8 +26,9 @@ const MAX_STANDBYS: usize = 32;
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
-/// Keeps standby connections to the relays of this node, whichever they are at the time. Sends to `server` each
-/// connection on which a caller has arrived. Ends with the server. Must run on a thread with a local task set.
+/// Keeps standby connections to the relays of this node, whichever they are at the time. Sends to
+/// `server` each connection on which a caller has arrived. Ends with the server. Must run on a
+/// thread with a local task set.
 pub async fn keep_standbys(own: OwnKey, routes: Routes, server: mpsc::Sender<std::net::TcpStream>) {
     let mut changes = routes.own.subscribe();
     let dialer = Dialer::new(&own, routes);
@@ -53,23 +54,40 @@ async fn stand_by(dialer: &Dialer, relay: &Target, server: &mpsc::Sender<std::ne
                 drop(server.send(called).await);
                 (wanted, pause) = (MAX_STANDBYS.min(wanted + 1), Duration::ZERO);
             }
-            Some(Ok(None)) | None => (wanted, pause) = (MIN_STANDBYS.max(wanted - 1), Duration::ZERO),
+            Some(Ok(None)) | None => {
+                (wanted, pause) = (MIN_STANDBYS.max(wanted - 1), Duration::ZERO)
+            }
             Some(Err(error)) => {
-                tracing::debug!(relay = relay.address, "cannot keep a connection to a relay: {error}");
+                tracing::debug!(
+                    relay = relay.address,
+                    "cannot keep a connection to a relay: {error}"
+                );
                 (wanted, pause) = (MIN_STANDBYS, (pause * 2).clamp(MIN_PAUSE, MAX_PAUSE));
             }
         }
     }
 }
 
-/// Opens a standby connection after `pause`, and returns it when the first byte of a caller arrives. `None` if it expires.
-async fn wait_for_caller(dialer: &Dialer, relay: &Target, pause: Duration) -> io::Result<Option<std::net::TcpStream>> {
+/// Opens a standby connection after `pause`, and returns it when the first byte of a caller
+/// arrives. `None` if it expires.
+async fn wait_for_caller(
+    dialer: &Dialer,
+    relay: &Target,
+    pause: Duration,
+) -> io::Result<Option<std::net::TcpStream>> {
     sleep(pause).await;
-    let tcp = timeout(CONNECT_TIMEOUT, dialer.ask_relay(relay, RelayRequest::Standby)).await??;
+    let tcp = timeout(
+        CONNECT_TIMEOUT,
+        dialer.ask_relay(relay, RelayRequest::Standby),
+    )
+    .await??;
     let opened = Instant::now();
     match timeout(STANDBY_LIFETIME + CONNECT_TIMEOUT, tcp.peek(&mut [0])).await {
         Ok(Ok(1..)) => with_keepalive(tcp, SPLICE_KEEPALIVE)?.into_std().map(Some),
         _ if opened.elapsed() >= STANDBY_LIFETIME / 2 => Ok(None),
-        _ => Err(io::Error::new(io::ErrorKind::ConnectionRefused, "the relay has closed the connection")),
+        _ => Err(io::Error::new(
+            io::ErrorKind::ConnectionRefused,
+            "the relay has closed the connection",
+        )),
     }
 }

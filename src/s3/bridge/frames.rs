@@ -1,8 +1,10 @@
-//! Splits the unsigned chunks (frames) of an `aws-chunked` request body into shorter frames, to bound memory use.
+//! Splits the unsigned chunks (frames) of an `aws-chunked` request body into shorter frames, to
+//! bound memory use.
 //!
-//! The `s3s` crate buffers each frame completely before it passes the frame on, and a client may send a whole object as
-//! one frame. A frame consists of a line with its length in hexadecimal digits, then its bytes, then a line end. The
-//! last frame has length 0, and is followed by the trailers.
+//! The `s3s` crate buffers each frame completely before it passes the frame on, and a client may
+//! send a whole object as one frame. A frame consists of a line with its length in hexadecimal
+//! digits, then its bytes, then a line end. The last frame has length 0, and is followed by the
+//! trailers.
 
 use bytes::Bytes;
 
@@ -22,7 +24,11 @@ pub(super) enum Reframer {
 impl Reframer {
     /// Begins a body. One without unsigned frames stays as it is.
     pub(super) fn new(has_frames: bool) -> Self {
-        if has_frames { Self::Line(Vec::new()) } else { Self::Done }
+        if has_frames {
+            Self::Line(Vec::new())
+        } else {
+            Self::Done
+        }
     }
 
     /// Takes the next bytes, and returns them in frames that end within them.
@@ -34,8 +40,14 @@ impl Reframer {
                 Self::Done => out.extend_from_slice(&std::mem::take(&mut chunk)),
                 Self::Frame(left) => {
                     let bytes = chunk.split_to(chunk.len().min(*left));
-                    [format!("{:x}\r\n", bytes.len()).as_bytes(), &bytes, b"\r\n"].iter().for_each(|piece| out.extend_from_slice(piece));
-                    *self = if *left == bytes.len() { Self::Line(Vec::new()) } else { Self::Frame(*left - bytes.len()) };
+                    [format!("{:x}\r\n", bytes.len()).as_bytes(), &bytes, b"\r\n"]
+                        .iter()
+                        .for_each(|piece| out.extend_from_slice(piece));
+                    *self = if *left == bytes.len() {
+                        Self::Line(Vec::new())
+                    } else {
+                        Self::Frame(*left - bytes.len())
+                    };
                 }
                 Self::Line(line) => {
                     line.extend_from_slice(&chunk.split_to(1));
@@ -65,8 +77,24 @@ mod tests {
     #[test]
     fn a_frame_ends_where_the_bytes_that_arrived_end() {
         let mut reframer = Reframer::new(true);
-        let passed = ["A\r", "\n0123", "\r\n6789\r", "\n1\r\nx\r\n0\r\nsum:", "1\r\n\r\n"].map(|chunk| reframer.pass(chunk.into()));
-        assert_eq!(passed, ["", "4\r\n0123\r\n", "6\r\n\r\n6789\r\n", "1\r\nx\r\n0\r\nsum:", "1\r\n\r\n"]);
+        let passed = [
+            "A\r",
+            "\n0123",
+            "\r\n6789\r",
+            "\n1\r\nx\r\n0\r\nsum:",
+            "1\r\n\r\n",
+        ]
+        .map(|chunk| reframer.pass(chunk.into()));
+        assert_eq!(
+            passed,
+            [
+                "",
+                "4\r\n0123\r\n",
+                "6\r\n\r\n6789\r\n",
+                "1\r\nx\r\n0\r\nsum:",
+                "1\r\n\r\n"
+            ]
+        );
         assert_eq!(Reframer::new(false).pass("A\r\n0".into()), "A\r\n0");
     }
 }

@@ -37,22 +37,34 @@ impl Call {
         self.own_acl().or_else(|| self.header_or_query("x-amz-acl"))
     }
 
-    /// Whether the request's canned ACL is public or private; `None` if it has none, or one that changes nothing.
+    /// Whether the request's canned ACL is public or private; `None` if it has none, or one that
+    /// changes nothing.
     pub(super) fn wants_public(&self, config: &BucketConfig) -> Result<Option<bool>, ApiError> {
         match self.canned_acl() {
             None | Some("" | "bucket-owner-full-control" | "bucket-owner-read") => Ok(None),
             Some("private") => Ok(Some(false)),
-            Some("public-read" | "public-read-write" | "authenticated-read") if config.access_block().block_acls => {
+            Some("public-read" | "public-read-write" | "authenticated-read")
+                if config.access_block().block_acls =>
+            {
                 Err(Denial::PublicAccessBlocked.into())
             }
             Some("public-read") => Ok(Some(true)),
-            Some("public-read-write" | "authenticated-read" | "aws-exec-read" | "log-delivery-write") => Err(unsupported()),
-            Some(other) => Err(api_error!(InvalidArgument, "{other:?} is not a canned ACL. Use private or public-read.")),
+            Some(
+                "public-read-write" | "authenticated-read" | "aws-exec-read" | "log-delivery-write",
+            ) => Err(unsupported()),
+            Some(other) => Err(api_error!(
+                InvalidArgument,
+                "{other:?} is not a canned ACL. Use private or public-read."
+            )),
         }
     }
 
     /// The same for a request that sets an ACL, which may also list its grants.
-    fn sets_public(&self, config: &BucketConfig, policy: Option<dto::AccessControlPolicy>) -> Result<Option<bool>, ApiError> {
+    fn sets_public(
+        &self,
+        config: &BucketConfig,
+        policy: Option<dto::AccessControlPolicy>,
+    ) -> Result<Option<bool>, ApiError> {
         let is_public = match policy {
             Some(policy) => Some(self.grants_public(policy)?),
             None => self.wants_public(config)?,
@@ -61,7 +73,8 @@ impl Call {
         if is_public == Some(true) && self.is_acl_ignored(config) {
             return Err(api_error!(
                 NotImplemented,
-                "This bucket ignores ACLs. `gossip-cdn bucket set BUCKET --ignore-acls false` changes that."
+                "This bucket ignores ACLs. `gossip-cdn bucket set BUCKET --ignore-acls false` \
+                 changes that."
             ));
         }
         Ok(is_public)
@@ -70,38 +83,86 @@ impl Call {
     /// Whether a list of grants lets everybody read.
     fn grants_public(&self, policy: dto::AccessControlPolicy) -> Result<bool, ApiError> {
         if self.canned_acl().is_some_and(|canned| !canned.is_empty()) {
-            return Err(api_error!(InvalidRequest, "A request may have a canned ACL or a list of grants, but not both."));
+            return Err(api_error!(
+                InvalidRequest,
+                "A request may have a canned ACL or a list of grants, but not both."
+            ));
         }
-        if policy.owner.and_then(|owner| owner.id).is_some_and(|id| !id.is_empty() && Some(id) != self.owner().id) {
+        if policy
+            .owner
+            .and_then(|owner| owner.id)
+            .is_some_and(|id| !id.is_empty() && Some(id) != self.owner().id)
+        {
             return Err(api_error!(AccessDenied, "An ACL cannot change the owner."));
         }
         let grants = policy.grants.unwrap_or_default();
         let is_to = |grant: &dto::Grant, permission, is_meant: &dyn Fn(&dto::Grantee) -> bool| {
-            grant.permission.as_ref().is_some_and(|given| given.as_str() == permission) && grant.grantee.as_ref().is_some_and(is_meant)
+            grant
+                .permission
+                .as_ref()
+                .is_some_and(|given| given.as_str() == permission)
+                && grant.grantee.as_ref().is_some_and(is_meant)
         };
-        let is_owner = |to: &dto::Grantee| to.type_.as_str() == dto::Type::CANONICAL_USER && to.id == self.owner().id;
-        let (own, others): (Vec<_>, Vec<_>) = grants.iter().partition(|grant| is_to(grant, "FULL_CONTROL", &is_owner));
-        let is_supported = !own.is_empty() && others.iter().all(|grant| is_to(grant, "READ", &|to| to.uri.as_deref() == Some(EVERYBODY)));
-        if is_supported { Ok(!others.is_empty()) } else { Err(unsupported()) }
+        let is_owner = |to: &dto::Grantee| {
+            to.type_.as_str() == dto::Type::CANONICAL_USER && to.id == self.owner().id
+        };
+        let (own, others): (Vec<_>, Vec<_>) = grants
+            .iter()
+            .partition(|grant| is_to(grant, "FULL_CONTROL", &is_owner));
+        let is_supported = !own.is_empty()
+            && others
+                .iter()
+                .all(|grant| is_to(grant, "READ", &|to| to.uri.as_deref() == Some(EVERYBODY)));
+        if is_supported {
+            Ok(!others.is_empty())
+        } else {
+            Err(unsupported())
+        }
     }
 
     fn grants(&self, is_public: bool) -> Option<Vec<dto::Grant>> {
         let grant = |kind, dto::Owner { display_name, id }, uri, permission| dto::Grant {
-            grantee: Some(dto::Grantee { type_: dto::Type::from_static(kind), display_name, id, uri, email_address: None }),
+            grantee: Some(dto::Grantee {
+                type_: dto::Type::from_static(kind),
+                display_name,
+                id,
+                uri,
+                email_address: None,
+            }),
             permission: Some(dto::Permission::from_static(permission)),
         };
-        let public = is_public.then(|| grant("Group", dto::Owner::default(), Some(EVERYBODY.to_owned()), "READ"));
-        Some(public.into_iter().chain([grant("CanonicalUser", self.owner(), None, "FULL_CONTROL")]).collect())
+        let public = is_public.then(|| {
+            grant(
+                "Group",
+                dto::Owner::default(),
+                Some(EVERYBODY.to_owned()),
+                "READ",
+            )
+        });
+        Some(
+            public
+                .into_iter()
+                .chain([grant("CanonicalUser", self.owner(), None, "FULL_CONTROL")])
+                .collect(),
+        )
     }
 }
 
 /// The ACL that makes an object public or private.
 fn object_acl(is_public: bool) -> Acl {
-    if is_public { Acl::PublicRead } else { Acl::Private }
+    if is_public {
+        Acl::PublicRead
+    } else {
+        Acl::Private
+    }
 }
 
 fn unsupported() -> ApiError {
-    api_error!(NotImplemented, "Only the ACLs private and public-read are supported. To give others more rights, issue keys.")
+    api_error!(
+        NotImplemented,
+        "Only the ACLs private and public-read are supported. To give others more rights, issue \
+         keys."
+    )
 }
 
 /// Applies the ACL of a bucket. As in S3, a public one allows listing.
@@ -110,83 +171,172 @@ pub(super) fn apply(config: &mut BucketConfig, is_public: bool) {
     config.is_listable = is_public;
 }
 
-pub(crate) async fn get_bucket_acl(call: &Call, input: dto::GetBucketAclInput) -> Answer<dto::GetBucketAclOutput> {
-    let grants = call.grants(call.bucket(&input.bucket).await?.config.has_public_prefix(""));
-    Ok(S3Response::new(dto::GetBucketAclOutput { grants, owner: Some(call.owner()) }))
+pub(crate) async fn get_bucket_acl(
+    call: &Call,
+    input: dto::GetBucketAclInput,
+) -> Answer<dto::GetBucketAclOutput> {
+    let grants = call.grants(
+        call.bucket(&input.bucket)
+            .await?
+            .config
+            .has_public_prefix(""),
+    );
+    Ok(S3Response::new(dto::GetBucketAclOutput {
+        grants,
+        owner: Some(call.owner()),
+    }))
 }
 
-pub(crate) async fn put_bucket_acl(call: &Call, input: dto::PutBucketAclInput) -> Answer<dto::PutBucketAclOutput> {
-    let is_public = call.sets_public(&call.bucket(&input.bucket).await?.config, input.access_control_policy)?;
+pub(crate) async fn put_bucket_acl(
+    call: &Call,
+    input: dto::PutBucketAclInput,
+) -> Answer<dto::PutBucketAclOutput> {
+    let is_public = call.sets_public(
+        &call.bucket(&input.bucket).await?.config,
+        input.access_control_policy,
+    )?;
     let is_public = is_public.ok_or_else(unsupported)?;
-    call.configure(&input.bucket, format!("public={is_public}"), |config| apply(config, is_public)).await
+    call.configure(&input.bucket, format!("public={is_public}"), |config| {
+        apply(config, is_public)
+    })
+    .await
 }
 
-pub(crate) async fn get_object_acl(call: &Call, input: dto::GetObjectAclInput) -> Answer<dto::GetObjectAclOutput> {
+pub(crate) async fn get_object_acl(
+    call: &Call,
+    input: dto::GetObjectAclInput,
+) -> Answer<dto::GetObjectAclOutput> {
     let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
-    let grants = call.grants(is_public(&call.bucket(&input.bucket).await?.config, &object));
+    let grants = call.grants(is_public(
+        &call.bucket(&input.bucket).await?.config,
+        &object,
+    ));
     let own = match object.acl {
         Some(Acl::Private) => "private",
         Some(Acl::PublicRead) => "public-read",
         None => "none",
     };
     call.set_header(OWN_ACL, own);
-    Ok(S3Response::new(dto::GetObjectAclOutput { grants, owner: Some(call.owner()), request_charged: None }))
+    Ok(S3Response::new(dto::GetObjectAclOutput {
+        grants,
+        owner: Some(call.owner()),
+        request_charged: None,
+    }))
 }
 
-pub(crate) async fn put_object_acl(call: &Call, input: dto::PutObjectAclInput) -> Answer<dto::PutObjectAclOutput> {
-    call.service.barriers.before_read(call.freshness(), Resource::Bucket(&input.bucket)).await?;
+pub(crate) async fn put_object_acl(
+    call: &Call,
+    input: dto::PutObjectAclInput,
+) -> Answer<dto::PutObjectAclOutput> {
+    call.service
+        .barriers
+        .before_read(call.freshness(), Resource::Bucket(&input.bucket))
+        .await?;
     let bucket = call.bucket(&input.bucket).await?;
-    let acl = call.sets_public(&bucket.config, input.access_control_policy)?.map(object_acl);
+    let acl = call
+        .sets_public(&bucket.config, input.access_control_policy)?
+        .map(object_acl);
     let version = version_id(&input.key, input.version_id.as_deref())?;
-    let current = call.service.buckets.object(&input.bucket, &input.key)?.and_then(|(_, payload)| Some(payload.object()?.version_id()));
+    let current = call
+        .service
+        .buckets
+        .object(&input.bucket, &input.key)?
+        .and_then(|(_, payload)| Some(payload.object()?.version_id()));
     if current.is_none() && version.is_none() {
         return Err(ApiError::no_key());
     }
     if version.is_some() && version != current && acl == Some(Acl::PublicRead) {
-        return Err(api_error!(NotImplemented, "An earlier version cannot be public. Copy it to a key of its own."));
+        return Err(api_error!(
+            NotImplemented,
+            "An earlier version cannot be public. Copy it to a key of its own."
+        ));
     }
     let Some(acl) = acl else {
         // The bucket's owner has full control of every object anyway.
-        call.header_or_query("x-amz-acl")
-            .ok_or_else(|| api_error!(InvalidRequest, "The request needs a canned ACL or a list of grants."))?;
+        call.header_or_query("x-amz-acl").ok_or_else(|| {
+            api_error!(
+                InvalidRequest,
+                "The request needs a canned ACL or a list of grants."
+            )
+        })?;
         return Ok(S3Response::new(Default::default()));
     };
     // Even where ACLs are ignored, `private` closes an object that an earlier ACL has opened.
     if call.is_acl_ignored(&bucket.config) {
         let id = version.or(current).ok_or_else(ApiError::no_key)?;
-        let (_, stored) = call.service.buckets.version(&input.bucket, &input.key, id)?.ok_or_else(ApiError::no_version)?;
-        if stored.object().is_some_and(|object| object.acl != Some(Acl::PublicRead)) {
+        let (_, stored) = call
+            .service
+            .buckets
+            .version(&input.bucket, &input.key, id)?
+            .ok_or_else(ApiError::no_version)?;
+        if stored
+            .object()
+            .is_some_and(|object| object.acl != Some(Acl::PublicRead))
+        {
             return Ok(S3Response::new(Default::default()));
         }
     }
     call.audit(format!("public={}", acl == Acl::PublicRead));
-    let action = Action::Annotate { version, annotation: Annotation::Acl(acl) };
+    let action = Action::Annotate {
+        version,
+        annotation: Annotation::Acl(acl),
+    };
     call.annotate(&bucket, &input.key, action).await
 }
 
-pub(crate) async fn get_public_access_block(call: &Call, input: dto::GetPublicAccessBlockInput) -> Answer<dto::GetPublicAccessBlockOutput> {
+pub(crate) async fn get_public_access_block(
+    call: &Call,
+    input: dto::GetPublicAccessBlockInput,
+) -> Answer<dto::GetPublicAccessBlockOutput> {
     let block = call.bucket(&input.bucket).await?.config.public_access_block;
-    let block = block.ok_or_else(|| missing("NoSuchPublicAccessBlockConfiguration", "public access block"))?;
+    let block = block.ok_or_else(|| {
+        missing(
+            "NoSuchPublicAccessBlockConfiguration",
+            "public access block",
+        )
+    })?;
     let configuration = dto::PublicAccessBlockConfiguration {
         block_public_acls: Some(block.block_acls),
         block_public_policy: Some(block.block_policy),
         ignore_public_acls: Some(block.ignore_acls),
         restrict_public_buckets: Some(block.ignore_policy),
     };
-    Ok(S3Response::new(dto::GetPublicAccessBlockOutput { public_access_block_configuration: Some(configuration) }))
+    Ok(S3Response::new(dto::GetPublicAccessBlockOutput {
+        public_access_block_configuration: Some(configuration),
+    }))
 }
 
-pub(crate) async fn put_public_access_block(call: &Call, input: dto::PutPublicAccessBlockInput) -> Answer<dto::PutPublicAccessBlockOutput> {
+pub(crate) async fn put_public_access_block(
+    call: &Call,
+    input: dto::PutPublicAccessBlockInput,
+) -> Answer<dto::PutPublicAccessBlockOutput> {
     let wanted = input.public_access_block_configuration;
-    let flags = [wanted.block_public_acls, wanted.ignore_public_acls, wanted.block_public_policy, wanted.restrict_public_buckets];
-    let [block_acls, ignore_acls, block_policy, ignore_policy] = flags.map(Option::unwrap_or_default);
-    let block = PublicAccessBlock { block_acls, ignore_acls, block_policy, ignore_policy };
-    call.store(&input.bucket, "access-block", Some(block), |config| &mut config.public_access_block).await
+    let flags = [
+        wanted.block_public_acls,
+        wanted.ignore_public_acls,
+        wanted.block_public_policy,
+        wanted.restrict_public_buckets,
+    ];
+    let [block_acls, ignore_acls, block_policy, ignore_policy] =
+        flags.map(Option::unwrap_or_default);
+    let block = PublicAccessBlock {
+        block_acls,
+        ignore_acls,
+        block_policy,
+        ignore_policy,
+    };
+    call.store(&input.bucket, "access-block", Some(block), |config| {
+        &mut config.public_access_block
+    })
+    .await
 }
 
 pub(crate) async fn delete_public_access_block(
     call: &Call,
     input: dto::DeletePublicAccessBlockInput,
 ) -> Answer<dto::DeletePublicAccessBlockOutput> {
-    call.store(&input.bucket, "access-block", None, |config| &mut config.public_access_block).await
+    call.store(&input.bucket, "access-block", None, |config| {
+        &mut config.public_access_block
+    })
+    .await
 }

@@ -1,5 +1,5 @@
-//! Answers requests for server-side encryption. A node encrypts nothing itself, so it accepts them only if the
-//! operator has declared that the disks are encrypted.
+//! Answers requests for server-side encryption. A node encrypts nothing itself, so it accepts them
+//! only if the operator has declared that the disks are encrypted.
 
 use s3s::{S3Response, dto};
 
@@ -14,42 +14,81 @@ pub(crate) const AES256: &str = "AES256";
 /// Checks that the node can honour a request for that algorithm.
 pub(crate) fn check(call: &Call, algorithm: &str) -> Result<(), ApiError> {
     if algorithm != AES256 {
-        Err(api_error!(NotImplemented, "The only supported server-side encryption is {AES256}; nothing was changed."))
+        Err(api_error!(
+            NotImplemented,
+            "The only supported server-side encryption is {AES256}; nothing was changed."
+        ))
     } else if call.service.settings.encrypted_disks {
         Ok(())
     } else {
         Err(api_error!(
             NotImplemented,
-            "This node does not encrypt objects itself; nothing was changed. If the disks of all nodes are encrypted, start the nodes with \
-             --encrypted-disks. Otherwise turn off server-side encryption in the client."
+            "This node does not encrypt objects itself; nothing was changed. If the disks of all \
+             nodes are encrypted, start the nodes with --encrypted-disks. Otherwise turn off \
+             server-side encryption in the client."
         ))
     }
 }
 
-pub(crate) async fn get_bucket_encryption(call: &Call, input: dto::GetBucketEncryptionInput) -> Answer<dto::GetBucketEncryptionOutput> {
-    if !call.bucket(&input.bucket).await?.config.wants_encryption || !call.service.settings.encrypted_disks {
-        return Err(missing("ServerSideEncryptionConfigurationNotFoundError", "default encryption"));
+pub(crate) async fn get_bucket_encryption(
+    call: &Call,
+    input: dto::GetBucketEncryptionInput,
+) -> Answer<dto::GetBucketEncryptionOutput> {
+    if !call.bucket(&input.bucket).await?.config.wants_encryption
+        || !call.service.settings.encrypted_disks
+    {
+        return Err(missing(
+            "ServerSideEncryptionConfigurationNotFoundError",
+            "default encryption",
+        ));
     }
-    let default =
-        dto::ServerSideEncryptionByDefault { kms_master_key_id: None, sse_algorithm: dto::ServerSideEncryption::from_static(AES256) };
-    let rules = vec![dto::ServerSideEncryptionRule { apply_server_side_encryption_by_default: Some(default), bucket_key_enabled: None }];
+    let default = dto::ServerSideEncryptionByDefault {
+        kms_master_key_id: None,
+        sse_algorithm: dto::ServerSideEncryption::from_static(AES256),
+    };
+    let rules = vec![dto::ServerSideEncryptionRule {
+        apply_server_side_encryption_by_default: Some(default),
+        bucket_key_enabled: None,
+    }];
     Ok(S3Response::new(dto::GetBucketEncryptionOutput {
-        server_side_encryption_configuration: Some(dto::ServerSideEncryptionConfiguration { rules }),
+        server_side_encryption_configuration: Some(dto::ServerSideEncryptionConfiguration {
+            rules,
+        }),
     }))
 }
 
-pub(crate) async fn put_bucket_encryption(call: &Call, input: dto::PutBucketEncryptionInput) -> Answer<dto::PutBucketEncryptionOutput> {
+pub(crate) async fn put_bucket_encryption(
+    call: &Call,
+    input: dto::PutBucketEncryptionInput,
+) -> Answer<dto::PutBucketEncryptionOutput> {
     for rule in input.server_side_encryption_configuration.rules {
-        let default =
-            rule.apply_server_side_encryption_by_default.filter(|default| default.kms_master_key_id.as_deref().is_none_or(str::is_empty));
-        check(call, default.as_ref().map_or("", |default| default.sse_algorithm.as_str()))?;
+        let default = rule
+            .apply_server_side_encryption_by_default
+            .filter(|default| {
+                default
+                    .kms_master_key_id
+                    .as_deref()
+                    .is_none_or(str::is_empty)
+            });
+        check(
+            call,
+            default
+                .as_ref()
+                .map_or("", |default| default.sse_algorithm.as_str()),
+        )?;
     }
-    call.store(&input.bucket, "encryption", true, |config| &mut config.wants_encryption).await
+    call.store(&input.bucket, "encryption", true, |config| {
+        &mut config.wants_encryption
+    })
+    .await
 }
 
 pub(crate) async fn delete_bucket_encryption(
     call: &Call,
     input: dto::DeleteBucketEncryptionInput,
 ) -> Answer<dto::DeleteBucketEncryptionOutput> {
-    call.store(&input.bucket, "encryption", false, |config| &mut config.wants_encryption).await
+    call.store(&input.bucket, "encryption", false, |config| {
+        &mut config.wants_encryption
+    })
+    .await
 }

@@ -1,4 +1,5 @@
-//! Implements bucket policies, as far as they let everybody read or list. Any other policy is refused.
+//! Implements bucket policies, as far as they let everybody read or list. Any other policy is
+//! refused.
 
 use gossip_cdn_protocol::model::bucket::policy::Policy;
 use s3s::{S3Response, dto};
@@ -6,9 +7,19 @@ use s3s::{S3Response, dto};
 use crate::errors::{api_error, missing};
 use crate::{Answer, Call};
 
-pub(crate) async fn get_bucket_policy(call: &Call, input: dto::GetBucketPolicyInput) -> Answer<dto::GetBucketPolicyOutput> {
-    let policy = call.bucket(&input.bucket).await?.config.policy.ok_or_else(|| missing("NoSuchBucketPolicy", "policy"))?;
-    Ok(S3Response::new(dto::GetBucketPolicyOutput { policy: Some(policy.text) }))
+pub(crate) async fn get_bucket_policy(
+    call: &Call,
+    input: dto::GetBucketPolicyInput,
+) -> Answer<dto::GetBucketPolicyOutput> {
+    let policy = call
+        .bucket(&input.bucket)
+        .await?
+        .config
+        .policy
+        .ok_or_else(|| missing("NoSuchBucketPolicy", "policy"))?;
+    Ok(S3Response::new(dto::GetBucketPolicyOutput {
+        policy: Some(policy.text),
+    }))
 }
 
 pub(crate) async fn get_bucket_policy_status(
@@ -16,21 +27,35 @@ pub(crate) async fn get_bucket_policy_status(
     input: dto::GetBucketPolicyStatusInput,
 ) -> Answer<dto::GetBucketPolicyStatusOutput> {
     let config = call.bucket(&input.bucket).await?.config;
-    let is_public = Some(!config.public_prefixes().is_empty() || *config.policy_in_force() != Policy::default());
-    Ok(S3Response::new(dto::GetBucketPolicyStatusOutput { policy_status: Some(dto::PolicyStatus { is_public }) }))
+    let is_public = Some(
+        !config.public_prefixes().is_empty() || *config.policy_in_force() != Policy::default(),
+    );
+    Ok(S3Response::new(dto::GetBucketPolicyStatusOutput {
+        policy_status: Some(dto::PolicyStatus { is_public }),
+    }))
 }
 
-pub(crate) async fn put_bucket_policy(call: &Call, input: dto::PutBucketPolicyInput) -> Answer<dto::PutBucketPolicyOutput> {
+pub(crate) async fn put_bucket_policy(
+    call: &Call,
+    input: dto::PutBucketPolicyInput,
+) -> Answer<dto::PutBucketPolicyOutput> {
     let policy = Policy::parse(&input.bucket, &input.policy).map_err(|why| {
         api_error!(
             MalformedPolicy,
-            "The policy was not stored: {why}. A policy may only allow everybody s3:GetObject, s3:GetObjectVersion and s3:ListBucket. To give \
-             others more rights, issue keys."
+            "The policy was not stored: {why}. A policy may only allow everybody s3:GetObject, \
+             s3:GetObjectVersion and s3:ListBucket. To give others more rights, issue keys."
         )
     })?;
-    call.store(&input.bucket, "policy", Some(policy), |config| &mut config.policy).await
+    call.store(&input.bucket, "policy", Some(policy), |config| {
+        &mut config.policy
+    })
+    .await
 }
 
-pub(crate) async fn delete_bucket_policy(call: &Call, input: dto::DeleteBucketPolicyInput) -> Answer<dto::DeleteBucketPolicyOutput> {
-    call.store(&input.bucket, "policy", None, |config| &mut config.policy).await
+pub(crate) async fn delete_bucket_policy(
+    call: &Call,
+    input: dto::DeleteBucketPolicyInput,
+) -> Answer<dto::DeleteBucketPolicyOutput> {
+    call.store(&input.bucket, "policy", None, |config| &mut config.policy)
+        .await
 }

@@ -1,7 +1,8 @@
 //! Passes all ten checksums of S3 through `s3s`, whose types have fields for only the first five.
 //!
-//! Inside `s3s`, a newer checksum is in the field of SHA-256 with its name before it, as in `MD5:1B2M2Y8A`. No real
-//! checksum has a colon. This module converts headers and XML to and from that form.
+//! Inside `s3s`, a newer checksum is in the field of SHA-256 with its name before it, as in
+//! `MD5:1B2M2Y8A`. No real checksum has a colon. This module converts headers and XML to and from
+//! that form.
 
 use gossip_cdn_protocol::model::object::checksum::{Algorithm, Checksum};
 
@@ -14,7 +15,10 @@ const END: &str = "</ChecksumSHA256>";
 pub(crate) fn of(checksum: Option<&Checksum>) -> [Option<String>; FIELDS] {
     let mut fields = [const { None }; FIELDS];
     if let Some(checksum) = checksum {
-        match Algorithm::ALL[..FIELDS].iter().position(|known| *known == checksum.algorithm) {
+        match Algorithm::ALL[..FIELDS]
+            .iter()
+            .position(|known| *known == checksum.algorithm)
+        {
             Some(index) => fields[index] = Some(checksum.to_string()),
             None => fields[FIELDS - 1] = Some(format!("{}:{checksum}", checksum.algorithm.name())),
         }
@@ -25,13 +29,24 @@ pub(crate) fn of(checksum: Option<&Checksum>) -> [Option<String>; FIELDS] {
 /// The algorithm and the text of a newer checksum in the field of SHA-256.
 fn newer(field: &str) -> Option<(Algorithm, &str)> {
     let (name, text) = field.split_once(':')?;
-    Some((Algorithm::ALL.into_iter().find(|known| known.name() == name)?, text))
+    Some((
+        Algorithm::ALL
+            .into_iter()
+            .find(|known| known.name() == name)?,
+        text,
+    ))
 }
 
 /// A header of `s3s`, as the client gets it.
 pub(crate) fn outgoing_header<'a>(name: &'a str, value: &'a [u8]) -> (&'a str, &'a [u8]) {
-    let found = if name == Algorithm::Sha256.header() { str::from_utf8(value).ok().and_then(newer) } else { None };
-    found.map_or((name, value), |(algorithm, text)| (algorithm.header(), text.as_bytes()))
+    let found = if name == Algorithm::Sha256.header() {
+        str::from_utf8(value).ok().and_then(newer)
+    } else {
+        None
+    };
+    found.map_or((name, value), |(algorithm, text)| {
+        (algorithm.header(), text.as_bytes())
+    })
 }
 
 /// The XML of `s3s`, as the client gets it; `None` if it needs no change.
@@ -49,8 +64,13 @@ pub(crate) fn outgoing_xml(xml: &[u8]) -> Option<String> {
 /// The XML of a client, as `s3s` can parse it; `None` if it needs no change.
 pub(crate) fn incoming_xml(xml: &[u8]) -> Option<String> {
     let mut changed = str::from_utf8(xml).ok()?.to_owned();
-    for name in Algorithm::ALL[FIELDS..].iter().map(|algorithm| algorithm.name()) {
-        changed = changed.replace(&format!("<Checksum{name}>"), &format!("{START}{name}:")).replace(&format!("</Checksum{name}>"), END);
+    for name in Algorithm::ALL[FIELDS..]
+        .iter()
+        .map(|algorithm| algorithm.name())
+    {
+        changed = changed
+            .replace(&format!("<Checksum{name}>"), &format!("{START}{name}:"))
+            .replace(&format!("</Checksum{name}>"), END);
     }
     (changed.as_bytes() != xml).then_some(changed)
 }

@@ -32,8 +32,15 @@ impl<T> Hasher for Adapter<T> {
     }
 }
 
-fn adapt<T: Default + 'static>(update: fn(&mut T, &[u8]), finish: fn(T) -> Vec<u8>) -> Box<dyn Hasher> {
-    Box::new(Adapter { state: T::default(), update, finish })
+fn adapt<T: Default + 'static>(
+    update: fn(&mut T, &[u8]),
+    finish: fn(T) -> Vec<u8>,
+) -> Box<dyn Hasher> {
+    Box::new(Adapter {
+        state: T::default(),
+        update,
+        finish,
+    })
 }
 
 fn of_s3s<T: crypto::Checksum + Default + 'static>() -> Box<dyn Hasher> {
@@ -48,10 +55,19 @@ fn hasher(algorithm: Algorithm) -> Box<dyn Hasher> {
         Algorithm::Sha1 => of_s3s::<crypto::Sha1>(),
         Algorithm::Sha256 => of_s3s::<crypto::Sha256>(),
         Algorithm::Md5 => of_s3s::<crypto::Md5>(),
-        Algorithm::Sha512 => adapt(|state: &mut Sha512, bytes| state.update(bytes), |state| state.finalize().to_vec()),
-        Algorithm::XxHash64 => adapt(XxHash64::write, |state| state.finish().to_be_bytes().to_vec()),
-        Algorithm::XxHash3 => adapt(XxHash3_64::write, |state| state.finish().to_be_bytes().to_vec()),
-        Algorithm::XxHash128 => adapt(XxHash3_128::write, |state| state.finish_128().to_be_bytes().to_vec()),
+        Algorithm::Sha512 => adapt(
+            |state: &mut Sha512, bytes| state.update(bytes),
+            |state| state.finalize().to_vec(),
+        ),
+        Algorithm::XxHash64 => adapt(XxHash64::write, |state| {
+            state.finish().to_be_bytes().to_vec()
+        }),
+        Algorithm::XxHash3 => adapt(XxHash3_64::write, |state| {
+            state.finish().to_be_bytes().to_vec()
+        }),
+        Algorithm::XxHash128 => adapt(XxHash3_128::write, |state| {
+            state.finish_128().to_be_bytes().to_vec()
+        }),
     }
 }
 
@@ -68,6 +84,7 @@ impl Checksummer {
 
     /// The checksum, if there is an algorithm.
     pub(crate) fn finish(self) -> Option<Checksum> {
-        self.0.map(|(algorithm, hasher)| Checksum::new(algorithm, Digest(hasher.finish())))
+        self.0
+            .map(|(algorithm, hasher)| Checksum::new(algorithm, Digest(hasher.finish())))
     }
 }

@@ -2,9 +2,10 @@
 //!
 //! The types of `s3s` cannot express that order, but clients depend on it:
 //!
-//! 1. The fields that describe a page come before its entries. Some clients continue after the last element.
-//! 2. Versions and delete markers are one sequence, sorted by key and then from the newest to the oldest. A client that
-//!    meets a key twice acts on it twice.
+//! 1. The fields that describe a page come before its entries. Some clients continue after the last
+//!    element.
+//! 2. Versions and delete markers are one sequence, sorted by key and then from the newest to the
+//!    oldest. A client that meets a key twice acts on it twice.
 
 use gossip_cdn_service::Error;
 use s3s::xml::{SerResult, Serializer};
@@ -40,12 +41,15 @@ pub(super) struct VersionEntry {
     pub(super) fields: dto::ObjectVersion,
 }
 
-/// Answers with `list` in a root element of that name. The empty output that `s3s` gets is not sent.
+/// Answers with `list` in a root element of that name. The empty output that `s3s` gets is not
+/// sent.
 pub(crate) fn answer<T: Default>(call: &Call, root: &str, list: &impl Element) -> Answer<T> {
     let mut xml = Vec::new();
     let mut writer = Serializer::new(&mut xml);
     writer.decl().map_err(Error::internal)?;
-    writer.element_with_ns(root, NAMESPACE, |writer| list.write_content(writer)).map_err(Error::internal)?;
+    writer
+        .element_with_ns(root, NAMESPACE, |writer| list.write_content(writer))
+        .map_err(Error::internal)?;
     call.document.set(Some(xml.into()));
     Ok(S3Response::new(T::default()))
 }
@@ -61,8 +65,8 @@ macro_rules! texts {
     };
 }
 
-/// Implements [`Element`] for structures, given their children in order. A field that is `None` is left out, and a
-/// `repeated` one becomes an element for each of its items.
+/// Implements [`Element`] for structures, given their children in order. A field that is `None` is
+/// left out, and a `repeated` one becomes an element for each of its items.
 macro_rules! structures {
     ($($type:ident { $($name:ident: $field:ident),* } $(repeated { $($item:ident: $list:ident),* })?;)*) => {
         $(impl Element for dto::$type {
@@ -75,14 +79,28 @@ macro_rules! structures {
     };
 }
 
-fn write_all<'a, T: Element + 'a>(name: &str, values: impl IntoIterator<Item = &'a T>, writer: &mut Writer<'_>) -> SerResult {
+fn write_all<'a, T: Element + 'a>(
+    name: &str,
+    values: impl IntoIterator<Item = &'a T>,
+    writer: &mut Writer<'_>,
+) -> SerResult {
     for value in values {
         value.write(name, writer)?;
     }
     Ok(())
 }
 
-texts!(String, bool, i32, i64, dto::ETag, dto::EncodingType, dto::StorageClass, dto::ObjectStorageClass, dto::ObjectVersionStorageClass);
+texts!(
+    String,
+    bool,
+    i32,
+    i64,
+    dto::ETag,
+    dto::EncodingType,
+    dto::StorageClass,
+    dto::ObjectStorageClass,
+    dto::ObjectVersionStorageClass
+);
 
 structures! {
     ListBucketsOutput { Owner: owner, Buckets: buckets, ContinuationToken: continuation_token, Prefix: prefix };
@@ -132,7 +150,8 @@ structures! {
 impl Element for dto::Timestamp {
     fn write_content(&self, writer: &mut Writer<'_>) -> SerResult {
         let mut text = Vec::new();
-        self.format(dto::TimestampFormat::DateTime, &mut text).expect("the dates of a list end with the year 9999");
+        self.format(dto::TimestampFormat::DateTime, &mut text)
+            .expect("the dates of a list end with the year 9999");
         writer.write_raw_text(&String::from_utf8_lossy(&text))
     }
 }
@@ -147,8 +166,19 @@ impl Element for VersionList {
     fn write_content(&self, writer: &mut Writer<'_>) -> SerResult {
         self.page.write_content(writer)?;
         for entry in &self.entries {
-            entry.fields.write(if entry.is_marker { "DeleteMarker" } else { "Version" }, writer)?;
+            entry.fields.write(
+                if entry.is_marker {
+                    "DeleteMarker"
+                } else {
+                    "Version"
+                },
+                writer,
+            )?;
         }
-        write_all("CommonPrefixes", self.page.common_prefixes.iter().flatten(), writer)
+        write_all(
+            "CommonPrefixes",
+            self.page.common_prefixes.iter().flatten(),
+            writer,
+        )
     }
 }

@@ -1,7 +1,7 @@
 //! Checks an XML document against the elements that its operation understands.
 //!
-//! `s3s` skips some unknown elements, all text between elements, and CDATA sections. A lifecycle rule that lost its
-//! prefix that way would expire every object, so all three are refused.
+//! `s3s` skips some unknown elements, all text between elements, and CDATA sections. A lifecycle
+//! rule that lost its prefix that way would expire every object, so all three are refused.
 
 use quick_xml::Reader;
 use quick_xml::events::Event;
@@ -10,19 +10,35 @@ use super::{Parameter, Parameters, Place, all, unsupported};
 use crate::errors::{ApiError, api_error};
 
 /// How the names of the elements end that hold a number.
-const NUMBERS: [&str; 8] = ["Days", "Initiation", "Number", "Seconds", "Size", "Than", "Versions", "Years"];
+const NUMBERS: [&str; 8] = [
+    "Days",
+    "Initiation",
+    "Number",
+    "Seconds",
+    "Size",
+    "Than",
+    "Versions",
+    "Years",
+];
 
-/// Refuses a document with anything but the declared elements. `s3s` checks the name of its root element.
+/// Refuses a document with anything but the declared elements. `s3s` checks the name of its root
+/// element.
 pub(crate) fn check(xml: &[u8], parameters: Parameters) -> Result<(), ApiError> {
-    let declared: Vec<&Parameter> = all(parameters).filter(|parameter| parameter.place == Place::Element).collect();
+    let declared: Vec<&Parameter> = all(parameters)
+        .filter(|parameter| parameter.place == Place::Element)
+        .collect();
     let mut reader = Reader::from_reader(xml);
     reader.config_mut().expand_empty_elements = true;
-    // The paths of the open elements. That of the root element is empty. An unknown path ends the loop, so they are few.
+    // The paths of the open elements. That of the root element is empty. An unknown path ends the
+    // loop, so they are few.
     let mut open: Vec<String> = Vec::new();
     // The text since the last tag, with its references still escaped.
     let mut text = String::new();
     loop {
-        match reader.read_event().map_err(|_| api_error!(MalformedXML, "The request body is not well-formed XML."))? {
+        match reader
+            .read_event()
+            .map_err(|_| api_error!(MalformedXML, "The request body is not well-formed XML."))?
+        {
             Event::Start(tag) => {
                 if !open.is_empty() {
                     check_blank(&text)?;
@@ -33,7 +49,11 @@ pub(crate) fn check(xml: &[u8], parameters: Parameters) -> Result<(), ApiError> 
                     Some("") => name.into_owned(),
                     Some(parent) => format!("{parent}/{name}"),
                 };
-                if !open.is_empty() && !declared.iter().any(|element| is_within(element.name, &path)) {
+                if !open.is_empty()
+                    && !declared
+                        .iter()
+                        .any(|element| is_within(element.name, &path))
+                {
                     return Err(unsupported("XML element", &path));
                 }
                 open.push(path);
@@ -51,9 +71,16 @@ pub(crate) fn check(xml: &[u8], parameters: Parameters) -> Result<(), ApiError> 
             Event::Text(piece) => text.push_str(&String::from_utf8_lossy(&piece)),
             Event::GeneralRef(name) => text.extend(["&", &String::from_utf8_lossy(&name), ";"]),
             Event::CData(_) => {
-                return Err(api_error!(NotImplemented, "This node does not support CDATA sections. Escape the text instead."));
+                return Err(api_error!(
+                    NotImplemented,
+                    "This node does not support CDATA sections. Escape the text instead."
+                ));
             }
-            Event::Empty(_) | Event::Comment(_) | Event::Decl(_) | Event::PI(_) | Event::DocType(_) => {}
+            Event::Empty(_)
+            | Event::Comment(_)
+            | Event::Decl(_)
+            | Event::PI(_)
+            | Event::DocType(_) => {}
             Event::Eof => return Ok(()),
         }
     }
@@ -69,7 +96,8 @@ fn check_number(path: &str, text: &str) -> Result<(), ApiError> {
 
 /// Whether `path` is `ancestor`, or is below it.
 fn is_within(path: &str, ancestor: &str) -> bool {
-    path.strip_prefix(ancestor).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    path.strip_prefix(ancestor)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Checks text that stands where only elements belong. Some encoders escape the line breaks there.
@@ -77,7 +105,10 @@ fn check_blank(text: &str) -> Result<(), ApiError> {
     if quick_xml::escape::unescape(text).is_ok_and(|text| text.trim().is_empty()) {
         Ok(())
     } else {
-        Err(api_error!(MalformedXML, "The request body has text where only elements are allowed."))
+        Err(api_error!(
+            MalformedXML,
+            "The request body has text where only elements are allowed."
+        ))
     }
 }
 
@@ -96,33 +127,65 @@ mod tests {
     #[test]
     fn a_filter_that_would_be_lost_is_refused() {
         for (filter, expected) in [
-            ("<Filter>\n  <Prefix>a&amp;b/</Prefix>&#xA;<!-- logs --></Filter>", "accepted"),
+            (
+                "<Filter>\n  <Prefix>a&amp;b/</Prefix>&#xA;<!-- logs --></Filter>",
+                "accepted",
+            ),
             ("<Filter/>", "accepted"),
-            ("<Filter><Prefix><![CDATA[logs/]]></Prefix></Filter>", "NotImplemented"),
+            (
+                "<Filter><Prefix><![CDATA[logs/]]></Prefix></Filter>",
+                "NotImplemented",
+            ),
             ("<Filter><Suffix/></Filter>", "NotImplemented"),
             ("<Filter><Pre>logs/</Pre></Filter>", "NotImplemented"),
-            ("<Filter><Prefix><Prefix>logs/</Prefix></Prefix></Filter>", "NotImplemented"),
+            (
+                "<Filter><Prefix><Prefix>logs/</Prefix></Prefix></Filter>",
+                "NotImplemented",
+            ),
             ("<Filter>logs/</Filter>", "MalformedXML"),
             ("<Filter>logs/<Prefix/></Filter>", "MalformedXML"),
             ("<Filter></Prefix>", "MalformedXML"),
         ] {
-            let xml = format!("<?xml version=\"1.0\"?>\n<LifecycleConfiguration><Rule>{filter}</Rule></LifecycleConfiguration>");
-            assert_eq!(verdict("PutBucketLifecycleConfiguration", &xml), expected, "{filter}");
+            let xml = format!(
+                "<?xml version=\"1.0\"?>\n<LifecycleConfiguration><Rule>{filter}</Rule></\
+                 LifecycleConfiguration>"
+            );
+            assert_eq!(
+                verdict("PutBucketLifecycleConfiguration", &xml),
+                expected,
+                "{filter}"
+            );
         }
     }
 
     /// `s3s` 0.14.1 reads each of the malformed numbers as 1.
     #[test]
     fn a_number_is_read_whole_or_refused() {
-        for (days, expected) in [("1000", "accepted"), ("1 000", "MalformedXML"), ("1e3", "MalformedXML"), ("1,000", "MalformedXML")] {
-            let xml = format!("<LifecycleConfiguration><Rule><Expiration><Days>{days}</Days></Expiration></Rule></LifecycleConfiguration>");
-            assert_eq!(verdict("PutBucketLifecycleConfiguration", &xml), expected, "{days}");
+        for (days, expected) in [
+            ("1000", "accepted"),
+            ("1 000", "MalformedXML"),
+            ("1e3", "MalformedXML"),
+            ("1,000", "MalformedXML"),
+        ] {
+            let xml = format!(
+                "<LifecycleConfiguration><Rule><Expiration><Days>{days}</Days></Expiration></\
+                 Rule></LifecycleConfiguration>"
+            );
+            assert_eq!(
+                verdict("PutBucketLifecycleConfiguration", &xml),
+                expected,
+                "{days}"
+            );
         }
     }
 
     #[test]
     fn an_element_may_ask_for_what_the_node_does_anyway() {
-        for (value, expected) in [("OFF", "accepted"), ("ON", "NotImplemented"), ("O<!-- -->N", "NotImplemented")] {
+        for (value, expected) in [
+            ("OFF", "accepted"),
+            ("ON", "NotImplemented"),
+            ("O<!-- -->N", "NotImplemented"),
+        ] {
             let xml = format!("<Retention><EventHold>{value}</EventHold></Retention>");
             assert_eq!(verdict("PutObjectRetention", &xml), expected, "{value}");
         }

@@ -1,7 +1,9 @@
-//! The parameters that each operation understands. Add one here only together with the code that honours it.
+//! The parameters that each operation understands. Add one here only together with the code that
+//! honours it.
 //!
-//! Standard HTTP headers such as `Range` and `If-Match` need no entry, unless they may also come in a query.
-//! `tests/s3/test_model.py` compares what a node accepts with the newest model of the S3 API.
+//! Standard HTTP headers such as `Range` and `If-Match` need no entry, unless they may also come in
+//! a query. `tests/s3/test_model.py` compares what a node accepts with the newest model of the S3
+//! API.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -15,75 +17,266 @@ use crate::buckets::lifecycle::TRANSITION_MINIMUM;
 
 /// An operation that is not listed has only the [`COMMON`] parameters.
 const TABLE: &[(&str, Parameters)] = &[
-    ("ListBuckets", &[&[query("prefix"), query("max-buckets"), query("continuation-token"), query("bucket-region").only(&[REGION])]]),
+    (
+        "ListBuckets",
+        &[&[
+            query("prefix"),
+            query("max-buckets"),
+            query("continuation-token"),
+            query("bucket-region").only(&[REGION]),
+        ]],
+    ),
     ("CreateBucket", &[CHECKSUM, NEW_BUCKET]),
     ("GetBucketLocation", &[&[query("location")]]),
     ("GetBucketAcl", &[&[query("acl")]]),
     ("PutBucketAcl", &[&[query("acl")], CHECKSUM, ACL]),
     ("GetObjectAcl", &[&[query("acl"), VERSION]]),
-    ("PutObjectAcl", &[IMPORT, &[query("acl"), VERSION, header(OWN_ACL)], CHECKSUM, ACL]),
+    (
+        "PutObjectAcl",
+        &[
+            IMPORT,
+            &[query("acl"), VERSION, header(OWN_ACL)],
+            CHECKSUM,
+            ACL,
+        ],
+    ),
     ("GetPublicAccessBlock", &[&[query("publicAccessBlock")]]),
-    ("PutPublicAccessBlock", &[&[query("publicAccessBlock")], CHECKSUM, ACCESS_BLOCK]),
+    (
+        "PutPublicAccessBlock",
+        &[&[query("publicAccessBlock")], CHECKSUM, ACCESS_BLOCK],
+    ),
     ("DeletePublicAccessBlock", &[&[query("publicAccessBlock")]]),
     ("GetBucketPolicy", &[&[query("policy")]]),
     // No policy takes a right away from a key.
-    ("PutBucketPolicy", &[&[query("policy"), no_effect("x-amz-confirm-remove-self-bucket-access")], CHECKSUM]),
+    (
+        "PutBucketPolicy",
+        &[
+            &[
+                query("policy"),
+                no_effect("x-amz-confirm-remove-self-bucket-access"),
+            ],
+            CHECKSUM,
+        ],
+    ),
     ("DeleteBucketPolicy", &[&[query("policy")]]),
     ("GetBucketPolicyStatus", &[&[query("policyStatus")]]),
     ("GetBucketCors", &[&[query("cors")]]),
     ("PutBucketCors", &[&[query("cors")], CHECKSUM, CORS]),
     ("DeleteBucketCors", &[&[query("cors")]]),
     ("GetBucketEncryption", &[&[query("encryption")]]),
-    ("PutBucketEncryption", &[&[query("encryption")], CHECKSUM, ENCRYPTION]),
+    (
+        "PutBucketEncryption",
+        &[&[query("encryption")], CHECKSUM, ENCRYPTION],
+    ),
     ("DeleteBucketEncryption", &[&[query("encryption")]]),
     ("GetBucketLifecycleConfiguration", &[&[query("lifecycle")]]),
-    ("PutBucketLifecycleConfiguration", &[&[query("lifecycle")], CHECKSUM, LIFECYCLE]),
+    (
+        "PutBucketLifecycleConfiguration",
+        &[&[query("lifecycle")], CHECKSUM, LIFECYCLE],
+    ),
     ("DeleteBucketLifecycle", &[&[query("lifecycle")]]),
-    ("GetBucketNotificationConfiguration", &[&[query("notification")]]),
-    ("PutBucketNotificationConfiguration", &[&[query("notification")], CHECKSUM, EVENTS]),
+    (
+        "GetBucketNotificationConfiguration",
+        &[&[query("notification")]],
+    ),
+    (
+        "PutBucketNotificationConfiguration",
+        &[&[query("notification")], CHECKSUM, EVENTS],
+    ),
     ("GetBucketTagging", &[&[query("tagging")]]),
     ("PutBucketTagging", &[&[query("tagging")], CHECKSUM, TAGS]),
     ("DeleteBucketTagging", &[&[query("tagging")]]),
     ("GetObjectTagging", &[&[query("tagging"), VERSION]]),
-    ("PutObjectTagging", &[IMPORT, &[query("tagging"), VERSION], CHECKSUM, TAGS]),
+    (
+        "PutObjectTagging",
+        &[IMPORT, &[query("tagging"), VERSION], CHECKSUM, TAGS],
+    ),
     ("DeleteObjectTagging", &[&[query("tagging"), VERSION]]),
     ("GetBucketVersioning", &[&[query("versioning")]]),
     (
         "PutBucketVersioning",
-        &[&[query("versioning"), element("Status"), element("MfaDelete").only(&["Disabled", "Enabled"])], CHECKSUM, MINIO_MFA],
+        &[
+            &[
+                query("versioning"),
+                element("Status"),
+                element("MfaDelete").only(&["Disabled", "Enabled"]),
+            ],
+            CHECKSUM,
+            MINIO_MFA,
+        ],
     ),
     ("GetObjectLockConfiguration", &[&[query("object-lock")]]),
-    ("PutObjectLockConfiguration", &[&[query("object-lock")], CHECKSUM, LOCK_SETTINGS]),
+    (
+        "PutObjectLockConfiguration",
+        &[&[query("object-lock")], CHECKSUM, LOCK_SETTINGS],
+    ),
     ("GetObjectRetention", &[&[query("retention"), VERSION]]),
-    ("PutObjectRetention", &[IMPORT, &[query("retention"), VERSION, BYPASS], CHECKSUM, RETENTION]),
+    (
+        "PutObjectRetention",
+        &[
+            IMPORT,
+            &[query("retention"), VERSION, BYPASS],
+            CHECKSUM,
+            RETENTION,
+        ],
+    ),
     ("GetObjectLegalHold", &[&[query("legal-hold"), VERSION]]),
-    ("PutObjectLegalHold", &[IMPORT, &[query("legal-hold"), VERSION, element("Status")], CHECKSUM]),
-    ("ListObjects", &[&[query("list-type").only(&["1"]), query("max-keys"), query("marker")], LISTING]),
-    ("ListObjectsV2", &[&[query("list-type"), query("max-keys"), query("continuation-token"), query("start-after")], LISTING]),
-    ("ListObjectVersions", &[&[query("versions"), query("max-keys"), query("key-marker"), query("version-id-marker")], LISTING]),
-    ("ListMultipartUploads", &[&[query("uploads"), query("max-uploads"), query("key-marker"), query("upload-id-marker")], LISTING]),
+    (
+        "PutObjectLegalHold",
+        &[
+            IMPORT,
+            &[query("legal-hold"), VERSION, element("Status")],
+            CHECKSUM,
+        ],
+    ),
+    (
+        "ListObjects",
+        &[
+            &[
+                query("list-type").only(&["1"]),
+                query("max-keys"),
+                query("marker"),
+            ],
+            LISTING,
+        ],
+    ),
+    (
+        "ListObjectsV2",
+        &[
+            &[
+                query("list-type"),
+                query("max-keys"),
+                query("continuation-token"),
+                query("start-after"),
+            ],
+            LISTING,
+        ],
+    ),
+    (
+        "ListObjectVersions",
+        &[
+            &[
+                query("versions"),
+                query("max-keys"),
+                query("key-marker"),
+                query("version-id-marker"),
+            ],
+            LISTING,
+        ],
+    ),
+    (
+        "ListMultipartUploads",
+        &[
+            &[
+                query("uploads"),
+                query("max-uploads"),
+                query("key-marker"),
+                query("upload-id-marker"),
+            ],
+            LISTING,
+        ],
+    ),
     ("GetObject", &[DOWNLOAD]),
     ("HeadObject", &[DOWNLOAD]),
-    ("GetObjectAttributes", &[&[query("attributes"), VERSION], ATTRIBUTES]),
-    ("PutObject", &[IMPORT, NEW_OBJECT, CHECKSUM, FRAMES, &[no_effect("x-amz-checksum-type").only(&["FULL_OBJECT"])]]),
-    ("PostObject", &[NEW_OBJECT, CHECKSUM, &[header("x-amz-algorithm"), header("x-amz-credential")]]),
+    (
+        "GetObjectAttributes",
+        &[&[query("attributes"), VERSION], ATTRIBUTES],
+    ),
+    (
+        "PutObject",
+        &[
+            IMPORT,
+            NEW_OBJECT,
+            CHECKSUM,
+            FRAMES,
+            &[no_effect("x-amz-checksum-type").only(&["FULL_OBJECT"])],
+        ],
+    ),
+    (
+        "PostObject",
+        &[
+            NEW_OBJECT,
+            CHECKSUM,
+            &[header("x-amz-algorithm"), header("x-amz-credential")],
+        ],
+    ),
     ("CopyObject", &[NEW_OBJECT, ALGORITHM, SOURCE, DIRECTIVES]),
-    ("DeleteObject", &[IMPORT, &[VERSION, BYPASS, header("x-amz-if-match-size"), header("x-amz-if-match-last-modified-time")]]),
-    ("DeleteObjects", &[&[query("delete"), BYPASS], CHECKSUM, DELETIONS]),
-    ("CreateMultipartUpload", &[IMPORT, &[query("uploads"), CHECKSUM_TYPE], NEW_OBJECT, ALGORITHM]),
+    (
+        "DeleteObject",
+        &[
+            IMPORT,
+            &[
+                VERSION,
+                BYPASS,
+                header("x-amz-if-match-size"),
+                header("x-amz-if-match-last-modified-time"),
+            ],
+        ],
+    ),
+    (
+        "DeleteObjects",
+        &[&[query("delete"), BYPASS], CHECKSUM, DELETIONS],
+    ),
+    (
+        "CreateMultipartUpload",
+        &[
+            IMPORT,
+            &[query("uploads"), CHECKSUM_TYPE],
+            NEW_OBJECT,
+            ALGORITHM,
+        ],
+    ),
     // Some clients repeat the upload's type of checksum with each part.
-    ("UploadPart", &[&[UPLOAD, query("partNumber"), no_effect("x-amz-checksum-type")], CHECKSUM, FRAMES, REPEATED]),
-    ("UploadPartCopy", &[&[UPLOAD, query("partNumber"), header("x-amz-copy-source-range")], ALGORITHM, SOURCE, REPEATED]),
-    ("ListParts", &[&[UPLOAD, query("max-parts"), query("part-number-marker")]]),
+    (
+        "UploadPart",
+        &[
+            &[
+                UPLOAD,
+                query("partNumber"),
+                no_effect("x-amz-checksum-type"),
+            ],
+            CHECKSUM,
+            FRAMES,
+            REPEATED,
+        ],
+    ),
+    (
+        "UploadPartCopy",
+        &[
+            &[
+                UPLOAD,
+                query("partNumber"),
+                header("x-amz-copy-source-range"),
+            ],
+            ALGORITHM,
+            SOURCE,
+            REPEATED,
+        ],
+    ),
+    (
+        "ListParts",
+        &[&[UPLOAD, query("max-parts"), query("part-number-marker")]],
+    ),
     ("AbortMultipartUpload", &[&[UPLOAD]]),
-    ("CompleteMultipartUpload", &[IMPORT, &[UPLOAD, CHECKSUM_TYPE, header("x-amz-mp-object-size")], CHECKSUM, PARTS, REPEATED]),
+    (
+        "CompleteMultipartUpload",
+        &[
+            IMPORT,
+            &[UPLOAD, CHECKSUM_TYPE, header("x-amz-mp-object-size")],
+            CHECKSUM,
+            PARTS,
+            REPEATED,
+        ],
+    ),
 ];
 
 /// The other names in S3's queries. They belong to operations that a node does not have.
-const OTHER_WORDS: &str = "abac accelerate analytics annotation annotation-prefix annotationName default-storage-class \
-    intelligent-tiering inventory logging max-annotation-results max-directory-buckets metadataAnnotationTable \
-    metadataConfiguration metadataInventoryTable metadataJournalTable metadataTable metrics ownershipControls \
-    part renameObject replication requestPayment restore select select-type session torrent website";
+const OTHER_WORDS: &str = "abac accelerate analytics annotation annotation-prefix annotationName \
+                           default-storage-class intelligent-tiering inventory logging \
+                           max-annotation-results max-directory-buckets metadataAnnotationTable \
+                           metadataConfiguration metadataInventoryTable metadataJournalTable \
+                           metadataTable metrics ownershipControls part renameObject replication \
+                           requestPayment restore select select-type session torrent website";
 
 /// MinIO's SDK for .NET repeats the headers with which an upload has begun in its later requests.
 const REPEATED: &[Parameter] = &[no_effect("x-amz-meta-"), no_effect("x-amz-acl")];
@@ -108,7 +301,8 @@ pub(super) const COMMON: &[Parameter] = &[
     query("Signature"),
     // The key alone decides what a client may do.
     no_effect("x-amz-security-token"),
-    // What SDKs, proxies and pages add by themselves. `x-amz-te` offers an encoding that the server need not use.
+    // What SDKs, proxies and pages add by themselves. `x-amz-te` offers an encoding that the server
+    // need not use.
     no_effect("x-amz-api-version"),
     no_effect("x-amz-user-agent"),
     no_effect("x-amz-te"),
@@ -118,7 +312,8 @@ pub(super) const COMMON: &[Parameter] = &[
     no_effect("content-length"),
     no_effect("content-type"),
     no_effect("nocache"),
-    // Some clients send these settings with every request. Nobody is charged, and there is one owner.
+    // Some clients send these settings with every request. Nobody is charged, and there is one
+    // owner.
     header_or_query("x-amz-expected-bucket-owner"),
     header_or_query("x-amz-storage-class"),
     header_or_query("x-amz-server-side-encryption"),
@@ -134,7 +329,10 @@ const CHECKSUM_TYPE: Parameter = header_or_query("x-amz-checksum-type");
 
 const IMPORT: &[Parameter] = &[header(IMPORT_HEADER)];
 
-const ALGORITHM: &[Parameter] = &[header_or_query("x-amz-checksum-algorithm"), header_or_query("x-amz-sdk-checksum-algorithm")];
+const ALGORITHM: &[Parameter] = &[
+    header_or_query("x-amz-checksum-algorithm"),
+    header_or_query("x-amz-sdk-checksum-algorithm"),
+];
 
 const CHECKSUM: &[Parameter] = &[
     header_or_query("content-md5"),
@@ -153,7 +351,10 @@ const CHECKSUM: &[Parameter] = &[
 ];
 
 /// A body in the encoding `aws-chunked`.
-const FRAMES: &[Parameter] = &[header("x-amz-decoded-content-length"), header("x-amz-trailer")];
+const FRAMES: &[Parameter] = &[
+    header("x-amz-decoded-content-length"),
+    header("x-amz-trailer"),
+];
 
 const NEW_OBJECT: &[Parameter] = &[
     header_or_query("cache-control"),
@@ -201,7 +402,11 @@ const DOWNLOAD: &[Parameter] = &[
 ];
 
 /// The response always has all attributes.
-const ATTRIBUTES: &[Parameter] = &[header("x-amz-object-attributes"), header("x-amz-max-parts"), header("x-amz-part-number-marker")];
+const ATTRIBUTES: &[Parameter] = &[
+    header("x-amz-object-attributes"),
+    header("x-amz-max-parts"),
+    header("x-amz-part-number-marker"),
+];
 
 const LISTING: &[Parameter] = &[
     query("prefix"),
@@ -216,7 +421,8 @@ const LISTING: &[Parameter] = &[
 const NEW_BUCKET: &[Parameter] = &[
     header_or_query("x-amz-acl"),
     header("x-amz-bucket-object-lock-enabled"),
-    // Every object belongs to the owner of its bucket. The third value, BucketOwnerEnforced, would turn ACLs off.
+    // Every object belongs to the owner of its bucket. The third value, BucketOwnerEnforced, would
+    // turn ACLs off.
     no_effect("x-amz-object-ownership").only(&["BucketOwnerPreferred", "ObjectWriter"]),
     no_effect("x-amz-bucket-namespace").only(&["global"]),
     // Every name of a region stands for this network.
@@ -236,8 +442,12 @@ const ACL: &[Parameter] = &[
     element("AccessControlList/Grant/Grantee/EmailAddress").only(&[]),
 ];
 
-const ACCESS_BLOCK: &[Parameter] =
-    &[element("BlockPublicAcls"), element("IgnorePublicAcls"), element("BlockPublicPolicy"), element("RestrictPublicBuckets")];
+const ACCESS_BLOCK: &[Parameter] = &[
+    element("BlockPublicAcls"),
+    element("IgnorePublicAcls"),
+    element("BlockPublicPolicy"),
+    element("RestrictPublicBuckets"),
+];
 
 const CORS: &[Parameter] = &[
     element("CORSRule/ID"),
@@ -280,7 +490,8 @@ const LIFECYCLE: &[Parameter] = &[
     element("Rule/Transition/StorageClass"),
     element("Rule/NoncurrentVersionTransition/NoncurrentDays"),
     element("Rule/NoncurrentVersionTransition/StorageClass"),
-    header_or_query(TRANSITION_MINIMUM).only(&["all_storage_classes_128K", "varies_by_storage_class"]),
+    header_or_query(TRANSITION_MINIMUM)
+        .only(&["all_storage_classes_128K", "varies_by_storage_class"]),
 ];
 
 const EVENTS: &[Parameter] = &[
@@ -302,7 +513,11 @@ const LOCK_SETTINGS: &[Parameter] = &[
     element("Rule/DefaultRetention/Years"),
 ];
 
-const RETENTION: &[Parameter] = &[element("Mode"), element("RetainUntilDate"), element("EventHold").only(&["OFF"])];
+const RETENTION: &[Parameter] = &[
+    element("Mode"),
+    element("RetainUntilDate"),
+    element("EventHold").only(&["OFF"]),
+];
 
 const DELETIONS: &[Parameter] = &[
     element("Quiet"),
@@ -330,42 +545,75 @@ const PARTS: &[Parameter] = &[
 
 /// The parameters of an operation, apart from the common ones.
 pub(crate) fn of(operation: &str) -> Parameters {
-    TABLE.iter().find(|(name, _)| *name == operation).map_or(&[], |(_, parameters)| parameters)
+    TABLE
+        .iter()
+        .find(|(name, _)| *name == operation)
+        .map_or(&[], |(_, parameters)| parameters)
 }
 
 /// Whether any operation of S3 has that name in its query, whatever its case.
 pub(crate) fn has_query_word(name: &str) -> bool {
     static WORDS: LazyLock<BTreeSet<String>> = LazyLock::new(|| {
-        let declared = TABLE.iter().flat_map(|(_, parameters)| parameters.iter().copied().flatten());
-        let words = declared.filter(|parameter| parameter.place == Place::Query).map(|parameter| parameter.name);
-        words.chain(OTHER_WORDS.split(' ')).map(str::to_ascii_lowercase).collect()
+        let declared = TABLE
+            .iter()
+            .flat_map(|(_, parameters)| parameters.iter().copied().flatten());
+        let words = declared
+            .filter(|parameter| parameter.place == Place::Query)
+            .map(|parameter| parameter.name);
+        words
+            .chain(OTHER_WORDS.split(' '))
+            .map(str::to_ascii_lowercase)
+            .collect()
     });
     WORDS.contains(&name.to_ascii_lowercase())
 }
 
 const fn query(name: &'static str) -> Parameter {
-    Parameter { place: Place::Query, name, values: None }
+    Parameter {
+        place: Place::Query,
+        name,
+        values: None,
+    }
 }
 
 const fn header(name: &'static str) -> Parameter {
-    Parameter { place: Place::Header, name, values: None }
+    Parameter {
+        place: Place::Header,
+        name,
+        values: None,
+    }
 }
 
 const fn header_or_query(name: &'static str) -> Parameter {
-    Parameter { place: Place::HeaderOrQuery, name, values: None }
+    Parameter {
+        place: Place::HeaderOrQuery,
+        name,
+        values: None,
+    }
 }
 
 const fn no_effect(name: &'static str) -> Parameter {
-    Parameter { place: Place::Anywhere, name, values: None }
+    Parameter {
+        place: Place::Anywhere,
+        name,
+        values: None,
+    }
 }
 
 const fn element(path: &'static str) -> Parameter {
-    Parameter { place: Place::Element, name: path, values: None }
+    Parameter {
+        place: Place::Element,
+        name: path,
+        values: None,
+    }
 }
 
 impl Parameter {
     /// Refuses all other values.
     const fn only(self, values: &'static [&'static str]) -> Self {
-        Self { values: Some(values), ..self }
+        Self {
+            values: Some(values),
+            ..self
+        }
     }
 }

@@ -12,10 +12,15 @@ use utoipa::ToSchema;
 pub const IMPORT_HEADER: &str = "x-amz-gossip-import";
 /// In an admin's answer to HeadBucket, the URL from which the bucket is imported.
 pub const SOURCE_HEADER: &str = "x-amz-gossip-import-source";
-/// The headers that a node replaces in a private download, each with the one that has the stored value for an import.
-pub const STORED_HEADERS: [(&str, &str); 2] = [("cache-control", "x-gossip-cache-control"), ("expires", "x-gossip-expires")];
+/// The headers that a node replaces in a private download, each with the one that has the stored
+/// value for an import.
+pub const STORED_HEADERS: [(&str, &str); 2] = [
+    ("cache-control", "x-gossip-cache-control"),
+    ("expires", "x-gossip-expires"),
+];
 
-/// What a new version or delete marker keeps from the other server. It is empty for any other change.
+/// What a new version or delete marker keeps from the other server. It is empty for any other
+/// change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ImportHeader {

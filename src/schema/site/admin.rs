@@ -1,4 +1,5 @@
-//! The bodies of the requests that change and explain sites, and of those for the host names of the API.
+//! The bodies of the requests that change and explain sites, and of those for the host names of the
+//! API.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ pub struct HostsResponse {
     pub declared: Vec<String>,
     /// The names in the configuration of this node.
     pub configured: Vec<String>,
-    /// The undeclared names that clients have used with a valid key, each with the id of the first such key.
+    /// The undeclared names that clients have used with a valid key, each with the id of the first
+    /// such key.
     pub used: BTreeMap<String, String>,
     /// Whether this node refuses undeclared names because of a site.
     pub restricted: bool,
@@ -37,7 +39,8 @@ pub struct RolloutResponse {
     pub pending: Vec<String>,
     /// The addresses of the nodes that are down. They follow when they are back.
     pub absent: Vec<String>,
-    /// The host names whose first page does not show the release, because a rule of the site answers it.
+    /// The host names whose first page does not show the release, because a rule of the site
+    /// answers it.
     pub hidden: Vec<String>,
 }
 
@@ -63,7 +66,8 @@ pub struct ExplainResponse {
     pub access: Vec<String>,
     /// What answers the request.
     pub source: String,
-    /// For an origin: how the request is sent, what the origin has answered now, and why that is or is not stored.
+    /// For an origin: how the request is sent, what the origin has answered now, and why that is or
+    /// is not stored.
     pub caching: Vec<String>,
 }
 

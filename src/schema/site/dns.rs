@@ -1,4 +1,5 @@
-//! Request and response types of `/-/dns`: the domains of the name servers, and which nodes they name.
+//! Request and response types of `/-/dns`: the domains of the name servers, and which nodes they
+//! name.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,11 +1,13 @@
-//! The request headers that an origin believes. Visitors and the rules of releases are held to the same lists.
+//! The request headers that an origin believes. Visitors and the rules of releases are held to the
+//! same lists.
 //!
 //! All functions take a header's name in lowercase.
 
 use std::borrow::Cow;
 
-/// The headers in which a proxy describes the client or its connection. An origin believes them, so a client cannot
-/// send them. The same holds for all of `X-Forwarded-*`, and for the names with one of the [`CLIENT_ADDRESS_ENDINGS`].
+/// The headers in which a proxy describes the client or its connection. An origin believes them, so
+/// a client cannot send them. The same holds for all of `X-Forwarded-*`, and for the names with one
+/// of the [`CLIENT_ADDRESS_ENDINGS`].
 const FROM_PROXY: &[&str] = &[
     "cf-connecting-ipv6",
     "cf-pseudo-ipv4",
@@ -24,11 +26,22 @@ const FROM_PROXY: &[&str] = &[
     "x-scheme",
     "x-url-scheme",
 ];
-/// Each CDN has its own name for the client's address, such as `True-Client-IP` or `CF-Connecting-IP`.
-const CLIENT_ADDRESS_ENDINGS: &[&str] =
-    &["client-ip", "clientip", "connecting-ip", "connection-ip", "forwarded-for", "real-ip", "remote-addr", "remote-ip", "true-ip"];
+/// Each CDN has its own name for the client's address, such as `True-Client-IP` or
+/// `CF-Connecting-IP`.
+const CLIENT_ADDRESS_ENDINGS: &[&str] = &[
+    "client-ip",
+    "clientip",
+    "connecting-ip",
+    "connection-ip",
+    "forwarded-for",
+    "real-ip",
+    "remote-addr",
+    "remote-ip",
+    "true-ip",
+];
 
-/// A part of a request that some servers take from a header instead, if the request has that header.
+/// A part of a request that some servers take from a header instead, if the request has that
+/// header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Override {
     /// The host name.
@@ -46,7 +59,10 @@ impl Override {
     pub fn of(name: &str) -> Option<Self> {
         match &*as_gateways_read(name) {
             "x-host" | "x-http-host-override" | "x-original-host" => Some(Self::Host),
-            "x-http-method" | "x-http-method-override" | "x-method-override" | "x-original-method" => Some(Self::Method),
+            "x-http-method"
+            | "x-http-method-override"
+            | "x-method-override"
+            | "x-original-method" => Some(Self::Method),
             "x-original-uri" | "x-original-url" | "x-rewrite-url" => Some(Self::Path),
             "x-original-proto" => Some(Self::Scheme),
             _ => None,
@@ -57,11 +73,20 @@ impl Override {
 /// Whether only a proxy may send a header.
 pub fn is_from_proxy(name: &str) -> bool {
     let name = &*as_gateways_read(name);
-    FROM_PROXY.contains(&name) || name.starts_with("x-forwarded-") || CLIENT_ADDRESS_ENDINGS.iter().any(|ending| name.ends_with(ending))
+    FROM_PROXY.contains(&name)
+        || name.starts_with("x-forwarded-")
+        || CLIENT_ADDRESS_ENDINGS
+            .iter()
+            .any(|ending| name.ends_with(ending))
 }
 
-/// Gateways such as CGI do not distinguish a hyphen from an underscore, and some not from other punctuation either.
+/// Gateways such as CGI do not distinguish a hyphen from an underscore, and some not from other
+/// punctuation either.
 pub fn as_gateways_read(name: &str) -> Cow<'_, str> {
     let is_like_hyphen = |letter: char| letter != '-' && !letter.is_ascii_alphanumeric();
-    if name.contains(is_like_hyphen) { name.replace(is_like_hyphen, "-").into() } else { name.into() }
+    if name.contains(is_like_hyphen) {
+        name.replace(is_like_hyphen, "-").into()
+    } else {
+        name.into()
+    }
 }

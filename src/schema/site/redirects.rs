@@ -56,7 +56,9 @@ pub struct Proxy {
 impl Proxy {
     /// The path without the query.
     pub fn bare_path(&self) -> &str {
-        self.path.split_once('?').map_or(&self.path, |(path, _)| path)
+        self.path
+            .split_once('?')
+            .map_or(&self.path, |(path, _)| path)
     }
 }
 
@@ -66,12 +68,18 @@ impl Redirects {
         let mut rules = Vec::new();
         for (number, line) in rule_lines(text) {
             if rules.len() == MAX_RULES {
-                remarks.push(Remark::error(number, format!("a site can have at most {MAX_RULES} redirects")));
+                remarks.push(Remark::error(
+                    number,
+                    format!("a site can have at most {MAX_RULES} redirects"),
+                ));
                 break;
             }
             match Rule::parse(line) {
                 Ok(rule) => {
-                    remarks.extend(rule.warning.map(|why| Remark::warning(number, why.to_owned())));
+                    remarks.extend(
+                        rule.warning
+                            .map(|why| Remark::warning(number, why.to_owned())),
+                    );
                     rules.push(rule);
                 }
                 Err(why) => remarks.push(Remark::error(number, why)),
@@ -80,15 +88,24 @@ impl Redirects {
         Self(rules)
     }
 
-    /// For each proxy rule, the longest URL prefix that has all its targets. The server is in lowercase.
+    /// For each proxy rule, the longest URL prefix that has all its targets. The server is in
+    /// lowercase.
     pub fn proxy_targets(&self) -> impl Iterator<Item = String> {
-        self.0.iter().filter(|rule| rule.action == Action::Proxy).filter_map(|rule| {
-            let (server, rest) = split_url(&rule.to)?;
-            let path = rest.split(['?', '#']).next()?;
-            // A colon may begin a placeholder, and an allowed prefix cannot have the other two characters.
-            let fixed = String::from_iter(path.split_inclusive('/').skip(1).take_while(|segment| !segment.contains([':', '*', ','])));
-            Some(format!("{}/{fixed}", server.to_ascii_lowercase()))
-        })
+        self.0
+            .iter()
+            .filter(|rule| rule.action == Action::Proxy)
+            .filter_map(|rule| {
+                let (server, rest) = split_url(&rule.to)?;
+                let path = rest.split(['?', '#']).next()?;
+                // A colon may begin a placeholder, and an allowed prefix cannot have the other two
+                // characters.
+                let fixed = String::from_iter(
+                    path.split_inclusive('/')
+                        .skip(1)
+                        .take_while(|segment| !segment.contains([':', '*', ','])),
+                );
+                Some(format!("{}/{fixed}", server.to_ascii_lowercase()))
+            })
     }
 
     /// The host names to which rules are limited.
@@ -99,12 +116,19 @@ impl Redirects {
     /// Whether the route of a path may depend on the visitor's language or cookies.
     pub fn has_conditions_for(&self, asked: &Asked<'_>) -> bool {
         let request = ParsedRequest::new(asked);
-        self.0.iter().any(|rule| rule.has_conditions() && rule.from.matches(request.url()).is_some())
+        self.0
+            .iter()
+            .any(|rule| rule.has_conditions() && rule.from.matches(request.url()).is_some())
     }
 
-    /// Routes a request. It gets the first of: a forced rule; its file; a redirect; a file that is carried along from
-    /// an earlier release; a rewrite or a proxy rule.
-    pub fn route(&self, asked: &Asked<'_>, has_file: impl Fn(&str) -> bool, is_carried: impl Fn(&str) -> bool) -> Route {
+    /// Routes a request. It gets the first of: a forced rule; its file; a redirect; a file that is
+    /// carried along from an earlier release; a rewrite or a proxy rule.
+    pub fn route(
+        &self,
+        asked: &Asked<'_>,
+        has_file: impl Fn(&str) -> bool,
+        is_carried: impl Fn(&str) -> bool,
+    ) -> Route {
         let own = own_route(asked, &has_file);
         let carried = || is_carried(asked.path).then(|| Route::File(asked.path.to_owned()));
         let Some((rule, target)) = self.first_match(asked, own.is_some()) else {
@@ -112,62 +136,103 @@ impl Redirects {
         };
         let ruled = match rule.action {
             Action::Redirect(status) => return Route::Redirect(target, status),
-            Action::Rewrite(status) => file_of(&target, &has_file).map_or(Route::NotFound, |file| Route::Rewrite(file, status)),
+            Action::Rewrite(status) => file_of(&target, &has_file)
+                .map_or(Route::NotFound, |file| Route::Rewrite(file, status)),
             Action::Proxy => {
-                let (server, path) = split_url(target.split('#').next().unwrap_or_default()).unwrap_or_default();
+                let (server, path) =
+                    split_url(target.split('#').next().unwrap_or_default()).unwrap_or_default();
                 let path = format!("/{}", path.strip_prefix('/').unwrap_or(path));
-                Route::Proxy(Proxy { server: server.to_owned(), path, headers: rule.headers.clone() })
+                Route::Proxy(Proxy {
+                    server: server.to_owned(),
+                    path,
+                    headers: rule.headers.clone(),
+                })
             }
         };
         carried().filter(|_| !rule.is_forced).unwrap_or(ruled)
     }
 
-    /// The rule that applies, with its target. A rule for `https://` serves plain HTTP only if none for `http://` does.
+    /// The rule that applies, with its target. A rule for `https://` serves plain HTTP only if none
+    /// for `http://` does.
     fn first_match(&self, asked: &Asked<'_>, has_own_file: bool) -> Option<(&Rule, String)> {
         let request = ParsedRequest::new(asked);
         let rules = || self.0.iter().filter(|rule| rule.is_forced || !has_own_file);
-        let has_plain_rule = LazyCell::new(|| rules().any(|rule| rule.from.is_plain_only && rule.target(&request).is_some()));
+        let has_plain_rule = LazyCell::new(|| {
+            rules().any(|rule| rule.from.is_plain_only && rule.target(&request).is_some())
+        });
         let mut matches = rules().filter_map(|rule| Some((rule, rule.target(&request)?)));
-        matches.find(|(rule, _)| asked.is_https || rule.from.host().is_none() || rule.from.is_plain_only || !*has_plain_rule)
+        matches.find(|(rule, _)| {
+            asked.is_https
+                || rule.from.host().is_none()
+                || rule.from.is_plain_only
+                || !*has_plain_rule
+        })
     }
 }
 
-/// Whether a path or a URL without a query begins with a prefix, by whole segments: `/api` has `/api/a` but not `/apis`.
-/// The comparison is byte by byte, because a server may read another spelling as another path.
+/// Whether a path or a URL without a query begins with a prefix, by whole segments: `/api` has
+/// `/api/a` but not `/apis`. The comparison is byte by byte, because a server may read another
+/// spelling as another path.
 pub fn is_within(path: &str, prefix: &str) -> bool {
-    path.strip_prefix(prefix).is_some_and(|rest| prefix.ends_with('/') || rest.is_empty() || rest.starts_with('/'))
+    path.strip_prefix(prefix)
+        .is_some_and(|rest| prefix.ends_with('/') || rest.is_empty() || rest.starts_with('/'))
 }
 
 /// The file that the target of a rewrite names.
 fn file_of(target: &str, has_file: impl Fn(&str) -> bool) -> Option<String> {
-    let target = percent_decode_str(target.split(['?', '#']).next().unwrap_or_default()).decode_utf8_lossy();
+    let target =
+        percent_decode_str(target.split(['?', '#']).next().unwrap_or_default()).decode_utf8_lossy();
     let target = target.trim_matches('/');
-    [target.to_owned(), format!("{target}.html"), index_of(target)].into_iter().find(|file| has_file(file))
+    [
+        target.to_owned(),
+        format!("{target}.html"),
+        index_of(target),
+    ]
+    .into_iter()
+    .find(|file| has_file(file))
 }
 
 /// Adds a query to a target that has none of its own.
 fn with_query(target: String, query: &str) -> String {
     let (url, fragment) = target.split_at(target.find('#').unwrap_or(target.len()));
-    if query.is_empty() || url.contains('?') { target } else { format!("{url}?{query}{fragment}") }
+    if query.is_empty() || url.contains('?') {
+        target
+    } else {
+        format!("{url}?{query}{fragment}")
+    }
 }
 
 fn index_of(folder: &str) -> String {
-    if is_folder(folder) { format!("{folder}index.html") } else { format!("{folder}/index.html") }
+    if is_folder(folder) {
+        format!("{folder}index.html")
+    } else {
+        format!("{folder}/index.html")
+    }
 }
 
-/// `P.html` comes before the folder `P/`, because Next.js writes both. A page's relative links need the right form of its
-/// path, so the other form is redirected. The target is relative, so that no path leads to another host.
+/// `P.html` comes before the folder `P/`, because Next.js writes both. A page's relative links need
+/// the right form of its path, so the other form is redirected. The target is relative, so that no
+/// path leads to another host.
 fn own_route(asked: &Asked<'_>, has_file: impl Fn(&str) -> bool) -> Option<Route> {
     let path = asked.path;
     let redirect = |target| Route::Redirect(with_query(target, asked.query), 302);
     let found = |file: String| has_file(&file).then_some(file);
     if is_folder(path) {
         let name = path.strip_suffix('/').filter(|name| !is_folder(name));
-        let without_slash = || name.filter(|name| has_file(&format!("{name}.html"))).map(|name| format!("../{}", escaped(base_name(name))));
-        return found(index_of(path)).map(Route::File).or_else(|| without_slash().map(redirect));
+        let without_slash = || {
+            name.filter(|name| has_file(&format!("{name}.html")))
+                .map(|name| format!("../{}", escaped(base_name(name))))
+        };
+        return found(index_of(path))
+            .map(Route::File)
+            .or_else(|| without_slash().map(redirect));
     }
-    let with_slash = || found(index_of(path)).map(|_| redirect(format!("./{}/", escaped(base_name(path)))));
-    found(path.to_owned()).or_else(|| found(format!("{path}.html"))).map(Route::File).or_else(with_slash)
+    let with_slash =
+        || found(index_of(path)).map(|_| redirect(format!("./{}/", escaped(base_name(path)))));
+    found(path.to_owned())
+        .or_else(|| found(format!("{path}.html")))
+        .map(Route::File)
+        .or_else(with_slash)
 }
 
 #[cfg(test)]
@@ -178,10 +243,20 @@ mod tests {
     fn a_path_gets_a_forced_rule_its_file_a_redirect_an_old_file_or_a_rewrite() {
         let rules = "# comment\n/a.txt /x\n/beta /about 200!\n/old/* /:splat\n/u/:id https://example.org:8443/?user=:id 302 # why\n\
                      /gone /missing 410\n/moved.js /x\n/find /ü/Special:Search\n/* /index.html 200";
-        let files = ["index.html", "a.txt", "beta", "about.html", "about/index.html", "docs/index.html", "news.html"];
+        let files = [
+            "index.html",
+            "a.txt",
+            "beta",
+            "about.html",
+            "about/index.html",
+            "docs/index.html",
+            "news.html",
+        ];
         let (rules, file) = (parsed(rules), |name: &str| Route::File(name.to_owned()));
-        let (rewrite, redirect) =
-            (|name: &str| Route::Rewrite(name.to_owned(), 200), |to: &str, status| Route::Redirect(to.to_owned(), status));
+        let (rewrite, redirect) = (
+            |name: &str| Route::Rewrite(name.to_owned(), 200),
+            |to: &str, status| Route::Redirect(to.to_owned(), status),
+        );
         for (path, route) in [
             ("", file("index.html")),
             ("a.txt", file("a.txt")),
@@ -200,7 +275,14 @@ mod tests {
             ("deep/link", rewrite("index.html")),
         ] {
             assert_eq!(
-                rules.route(&Asked { path, ..Asked::default() }, |name| files.contains(&name), |name| name.ends_with(".js")),
+                rules.route(
+                    &Asked {
+                        path,
+                        ..Asked::default()
+                    },
+                    |name| files.contains(&name),
+                    |name| name.ends_with(".js")
+                ),
                 route,
                 "{path}"
             );
@@ -214,8 +296,20 @@ mod tests {
         let encoded_path = path.strip_prefix('/').unwrap();
         let path = &percent_decode_str(encoded_path).decode_utf8_lossy();
         let (is_https, host) = (base.starts_with("https"), base.split_once("//").unwrap().1);
-        let asked = Asked { host, is_https, path, encoded_path, query, languages: header, cookies: header };
-        parsed(rules).route(&asked, |name| ["index.html", "de.html"].contains(&name), |_| false)
+        let asked = Asked {
+            host,
+            is_https,
+            path,
+            encoded_path,
+            query,
+            languages: header,
+            cookies: header,
+        };
+        parsed(rules).route(
+            &asked,
+            |name| ["index.html", "de.html"].contains(&name),
+            |_| false,
+        )
     }
 
     fn parsed(text: &str) -> Redirects {
@@ -228,45 +322,102 @@ mod tests {
     #[test]
     fn each_kind_of_redirect_leads_where_its_host_documents() {
         for (rules, url, header, location) in [
-            ("https://www.a.test/* https://a.test/:splat 301!", "https://www.a.test/x?y", "", Some("https://a.test/x?y")),
-            ("https://www.a.test/* https://a.test/:splat 301!", "/x", "", None),
-            ("https://chat.a.test https://b.test", "http://chat.a.test/x", "", None),
-            ("http://a.test/* https://a.test/:splat 301!", "http://a.test/", "", Some("https://a.test/")),
+            (
+                "https://www.a.test/* https://a.test/:splat 301!",
+                "https://www.a.test/x?y",
+                "",
+                Some("https://a.test/x?y"),
+            ),
+            (
+                "https://www.a.test/* https://a.test/:splat 301!",
+                "/x",
+                "",
+                None,
+            ),
+            (
+                "https://chat.a.test https://b.test",
+                "http://chat.a.test/x",
+                "",
+                None,
+            ),
+            (
+                "http://a.test/* https://a.test/:splat 301!",
+                "http://a.test/",
+                "",
+                Some("https://a.test/"),
+            ),
             ("http://a.test/* https://a.test/:splat 301!", "/x", "", None),
             ("/l2/* /layer-2/:splat/", "/l2/a/", "", Some("/layer-2/a/")),
             ("/l2/* /layer-2/:splat/", "/l2", "", Some("/layer-2/")),
             ("/app /app/ 301", "/app?a", "", Some("/app/?a")),
             ("/app /app/ 301", "/app/", "", None),
             ("/faq* /help:splat", "/faq-old", "", Some("/help-old")),
-            ("/dl/:os/:arch /get_:os_:arch#top", "/dl/linux/arm?v=1", "", Some("/get_linux_arm?v=1#top")),
-            ("/mail mailto:team@a.test", "/mail", "", Some("mailto:team@a.test")),
-            ("/store id=:id /blog/:id", "/store?id=a%20b", "", Some("/blog/a%20b")),
+            (
+                "/dl/:os/:arch /get_:os_:arch#top",
+                "/dl/linux/arm?v=1",
+                "",
+                Some("/get_linux_arm?v=1#top"),
+            ),
+            (
+                "/mail mailto:team@a.test",
+                "/mail",
+                "",
+                Some("mailto:team@a.test"),
+            ),
+            (
+                "/store id=:id /blog/:id",
+                "/store?id=a%20b",
+                "",
+                Some("/blog/a%20b"),
+            ),
             ("/store id=:id /blog/:id", "/store?id=1&other=2", "", None),
             ("/store id=:id /blog/:id", "/store", "", None),
             ("/go to=:url /:url", "/go?to=//b.test", "", Some("/b.test")),
-            ("/p a=1 b=:b /q?c=:b", "/p?b=x%26y&a=1", "", Some("/q?c=x%26y")),
+            (
+                "/p a=1 b=:b /q?c=:b",
+                "/p?b=x%26y&a=1",
+                "",
+                Some("/q?c=x%26y"),
+            ),
             ("/p a=1 /q", "/p?a=2", "", None),
-            ("/ /de 302! Language=fr,de", "/", "de-CH,en;q=0.8", Some("/de")),
+            (
+                "/ /de 302! Language=fr,de",
+                "/",
+                "de-CH,en;q=0.8",
+                Some("/de"),
+            ),
             ("/ /de 302! Language=de", "/", "en,de;q=0.8", None),
             ("/ /de 302! Language=de", "/", "en; nf_lang=de", Some("/de")),
             ("/ /de 302! Cookie=beta", "/", "a=1; Beta=", Some("/de")),
             ("/ /de 302! Cookie=beta", "/", "a=beta", None),
         ] {
-            let found = if let Route::Redirect(location, _) = route(rules, url, header) { Some(location) } else { None };
+            let found = if let Route::Redirect(location, _) = route(rules, url, header) {
+                Some(location)
+            } else {
+                None
+            };
             assert_eq!(found.as_deref(), location, "{rules}: {url}");
         }
-        assert_eq!(route("/* index.html 200", "/a/b", ""), Route::Rewrite("index.html".into(), 200));
+        assert_eq!(
+            route("/* index.html 200", "/a/b", ""),
+            Route::Rewrite("index.html".into(), 200)
+        );
     }
 
     #[test]
     fn a_rule_for_https_serves_plain_http_unless_that_has_its_own() {
-        let rules = "https://a.test/* https://b.test/:splat\nhttp://a.test/old/* http://c.test/:splat";
+        let rules =
+            "https://a.test/* https://b.test/:splat\nhttp://a.test/old/* http://c.test/:splat";
         for (url, location) in [
             ("https://a.test/old/x", "https://b.test/old/x"),
             ("http://a.test/old/x", "http://c.test/x"),
             ("http://a.test/x", "https://b.test/x"),
         ] {
-            assert_eq!(route(rules, url, ""), Route::Redirect(location.into(), 301), "{url}");
+            assert_eq!(
+                route(rules, url, ""),
+                Route::Redirect(location.into(), 301),
+                "{url}"
+            );
         }
     }
 
@@ -280,20 +431,53 @@ mod tests {
         ] {
             let mut remarks = Vec::new();
             let rules = Redirects::parse(line, &mut remarks);
-            assert!(matches!(remarks[..], [Remark { is_error: false, .. }]), "{line}");
-            assert_eq!(rules.route(&Asked { path, ..Asked::default() }, |_| false, |_| false), expected);
+            assert!(
+                matches!(
+                    remarks[..],
+                    [Remark {
+                        is_error: false,
+                        ..
+                    }]
+                ),
+                "{line}"
+            );
+            assert_eq!(
+                rules.route(
+                    &Asked {
+                        path,
+                        ..Asked::default()
+                    },
+                    |_| false,
+                    |_| false
+                ),
+                expected
+            );
         }
-        assert_eq!(route("/*/team /people", "/de/team", ""), redirect("/people"));
+        assert_eq!(
+            route("/*/team /people", "/de/team", ""),
+            redirect("/people")
+        );
         assert_eq!(route("=/*.txt /:splat.md", "/a.txt", ""), redirect("/a.md"));
     }
 
     #[test]
     fn a_proxy_rule_passes_on_the_path_as_it_was_sent() {
-        let rules = format!("/api/* https://api.test:8443/v1/:splat 200 {}", header_word("X-From", "a b"));
+        let rules = format!(
+            "/api/* https://api.test:8443/v1/:splat 200 {}",
+            header_word("X-From", "a b")
+        );
         let headers = vec![("x-from".to_owned(), "a b".to_owned())];
-        let proxy = Proxy { server: "https://api.test:8443".into(), path: "/v1/@a%2fb?c".into(), headers };
+        let proxy = Proxy {
+            server: "https://api.test:8443".into(),
+            path: "/v1/@a%2fb?c".into(),
+            headers,
+        };
         assert_eq!(route(&rules, "/api/@a%2fb?c", ""), Route::Proxy(proxy));
-        assert!(parsed(&rules).proxy_targets().eq(["https://api.test:8443/v1/"]));
+        assert!(
+            parsed(&rules)
+                .proxy_targets()
+                .eq(["https://api.test:8443/v1/"])
+        );
     }
 
     #[test]
@@ -322,6 +506,9 @@ mod tests {
         ] {
             assert_eq!(first_line(&format!("/x /y\n\n{line}")), Some(3), "{line}");
         }
-        assert_eq!(first_line(&"/a /b\n".repeat(MAX_RULES + 1)), Some(MAX_RULES + 1));
+        assert_eq!(
+            first_line(&"/a /b\n".repeat(MAX_RULES + 1)),
+            Some(MAX_RULES + 1)
+        );
     }
 }

@@ -54,7 +54,8 @@ pub struct TailQuery {
     pub method: Option<String>,
     /// The beginning of the path.
     pub path: Option<String>,
-    /// A result of the cache, or the reason for a miss. `miss` matches all requests that have a reason.
+    /// A result of the cache, or the reason for a miss. `miss` matches all requests that have a
+    /// reason.
     pub cache: Option<String>,
     /// An address, or a range such as `10.1.0.0/16`.
     pub client: Option<String>,

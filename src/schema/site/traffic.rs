@@ -66,16 +66,18 @@ pub struct TrafficResponse {
     pub series: Vec<Counts>,
     /// The requests by their HTTP status.
     pub statuses: BTreeMap<u16, u64>,
-    /// The requests by the cache's result: `hit`, `stale`, `revalidated`, `miss`, `bypass` or `error`.
+    /// The requests by the cache's result: `hit`, `stale`, `revalidated`, `miss`, `bypass` or
+    /// `error`.
     pub results: BTreeMap<String, u64>,
     /// Why requests were misses, the most frequent reason first.
     pub reasons: Vec<ReasonResponse>,
-    /// How long the origins took until the headers of their responses, or null if none has answered.
+    /// How long the origins took until the headers of their responses, or null if none has
+    /// answered.
     pub origin_latency: Option<Latency>,
     /// For each server of the origins, the nodes that find it down now.
     pub origins: BTreeMap<String, Vec<String>>,
-    /// The most frequent `paths`, `missed_paths`, `referrers` and `networks` of a site or a bucket; for `all`, the
-    /// busiest `subjects`.
+    /// The most frequent `paths`, `missed_paths`, `referrers` and `networks` of a site or a bucket;
+    /// for `all`, the busiest `subjects`.
     pub top: BTreeMap<String, Vec<Ranked>>,
     /// How many lines are missing from the access log.
     pub dropped_log_lines: u64,

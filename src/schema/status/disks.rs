@@ -1,4 +1,5 @@
-//! The disks of a node besides its data folder: how they are named in the settings, and the response of `/-/disks`.
+//! The disks of a node besides its data folder: how they are named in the settings, and the
+//! response of `/-/disks`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,11 +29,13 @@ pub struct DiskResponse {
     pub cached: u64,
     /// The bytes that it can still take.
     pub free: u64,
-    /// Whether it has the files of an earlier node. Those that this node does not know are not deleted.
+    /// Whether it has the files of an earlier node. Those that this node does not know are not
+    /// deleted.
     pub inherited: bool,
     /// The most bytes that the node stores there, or null if only its file system limits them.
     pub limit: Option<u64>,
-    /// Whether it is on the machine's root file system, like a mount point whose disk is not mounted.
+    /// Whether it is on the machine's root file system, like a mount point whose disk is not
+    /// mounted.
     pub on_root: bool,
 }
 
@@ -53,7 +56,8 @@ pub enum DiskState {
 }
 
 impl DiskResponse {
-    /// Whether it may be a mere mount point. A size shows that the operator means to share a file system.
+    /// Whether it may be a mere mount point. A size shows that the operator means to share a file
+    /// system.
     pub fn looks_unmounted(&self) -> bool {
         self.on_root && self.limit.is_none()
     }
@@ -61,7 +65,13 @@ impl DiskResponse {
 
 impl DiskState {
     /// All states.
-    pub const ALL: [Self; 5] = [Self::Online, Self::Emptying, Self::ReadOnly, Self::Offline, Self::Unmarked];
+    pub const ALL: [Self; 5] = [
+        Self::Online,
+        Self::Emptying,
+        Self::ReadOnly,
+        Self::Offline,
+        Self::Unmarked,
+    ];
 
     /// Its name in JSON.
     pub fn name(self) -> &'static str {
@@ -78,7 +88,8 @@ impl DiskState {
 /// A disk as an operator writes it: `PATH`, or `PATH=SIZE`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiskArgument {
-    /// Its folder. The path is absolute, because a command and its node have different working folders.
+    /// Its folder. The path is absolute, because a command and its node have different working
+    /// folders.
     pub path: PathBuf,
     /// The most bytes of files.
     pub size: Option<Size>,
@@ -92,10 +103,19 @@ impl FromStr for DiskArgument {
             Some((path, size)) => (path, Some(size.parse()?)),
             None => (text, None),
         };
-        if !path.starts_with('/') || path.split('/').any(|name| name == "..") || path.contains(char::is_control) {
-            return Err(format!("{path:?} is not the absolute path of a folder: use one such as /mnt/disk1, or /mnt/disk1=4TB"));
+        if !path.starts_with('/')
+            || path.split('/').any(|name| name == "..")
+            || path.contains(char::is_control)
+        {
+            return Err(format!(
+                "{path:?} is not the absolute path of a folder: use one such as /mnt/disk1, or \
+                 /mnt/disk1=4TB"
+            ));
         }
-        Ok(Self { path: PathBuf::from(path).components().collect(), size })
+        Ok(Self {
+            path: PathBuf::from(path).components().collect(),
+            size,
+        })
     }
 }
 
@@ -105,9 +125,20 @@ mod tests {
 
     #[test]
     fn a_disk_has_an_absolute_path_in_one_spelling_and_perhaps_a_size() {
-        let read = |text: &str| text.parse().map(|DiskArgument { path, size }| (path.display().to_string(), size.map(|size| size.0)));
+        let read = |text: &str| {
+            text.parse().map(|DiskArgument { path, size }| {
+                (path.display().to_string(), size.map(|size| size.0))
+            })
+        };
         assert_eq!(read("/mnt//a/./"), Ok(("/mnt/a".to_owned(), None)));
-        assert_eq!(read("/mnt/a=b=2kB"), Ok(("/mnt/a=b".to_owned(), Some(2000))));
-        assert!(["", "a", "=1", "/mnt/a=", "/mnt/a=much", "/mnt/../a", "/a\n"].iter().all(|text| read(text).is_err()));
+        assert_eq!(
+            read("/mnt/a=b=2kB"),
+            Ok(("/mnt/a=b".to_owned(), Some(2000)))
+        );
+        assert!(
+            ["", "a", "=1", "/mnt/a=", "/mnt/a=much", "/mnt/../a", "/a\n"]
+                .iter()
+                .all(|text| read(text).is_err())
+        );
     }
 }

@@ -84,7 +84,11 @@ pub struct ReadinessProblem {
 impl ReadinessProblem {
     /// The state that the problem names.
     pub fn state(&self) -> Unreadiness {
-        let code: StrDeserializer<'_, Error> = self.r#type.strip_prefix("urn:gossip-cdn:problem:").unwrap_or_default().into_deserializer();
+        let code: StrDeserializer<'_, Error> = self
+            .r#type
+            .strip_prefix("urn:gossip-cdn:problem:")
+            .unwrap_or_default()
+            .into_deserializer();
         Unreadiness::deserialize(code).unwrap_or(Unreadiness::Other)
     }
 }
@@ -113,8 +117,15 @@ mod tests {
             Stopping,
             NoMajority,
         ] {
-            assert_eq!(state(format!("urn:gossip-cdn:problem:{}", known.code())), known);
+            assert_eq!(
+                state(format!("urn:gossip-cdn:problem:{}", known.code())),
+                known
+            );
         }
-        assert_eq!(["urn:gossip-cdn:problem:new", "urn:proxy:stopping"].map(|other| state(other.to_owned())), [Other; 2]);
+        assert_eq!(
+            ["urn:gossip-cdn:problem:new", "urn:proxy:stopping"]
+                .map(|other| state(other.to_owned())),
+            [Other; 2]
+        );
     }
 }

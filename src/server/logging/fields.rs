@@ -39,7 +39,8 @@ impl<V: Visit> Visit for Shortening<V> {
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.0.record_debug(field, &format_args!("{}", shortened(&format!("{value:?}"))));
+        self.0
+            .record_debug(field, &format_args!("{}", shortened(&format!("{value:?}"))));
     }
 }
 
@@ -60,7 +61,9 @@ pub(super) fn shorten_json(line: &[u8]) -> Cow<'_, [u8]> {
     if line.len() <= MAX_FIELD {
         return line.into();
     }
-    let Ok(mut entry) = serde_json::from_slice(line) else { return line.into() };
+    let Ok(mut entry) = serde_json::from_slice(line) else {
+        return line.into();
+    };
     shorten_value(&mut entry);
     format!("{entry}\n").into_bytes().into()
 }
@@ -81,7 +84,10 @@ mod tests {
 
     #[test]
     fn a_long_field_is_cut_between_characters() {
-        assert_eq!(shortened(&"€".repeat(MAX_FIELD)), "€".repeat(MAX_FIELD / 3) + "…");
+        assert_eq!(
+            shortened(&"€".repeat(MAX_FIELD)),
+            "€".repeat(MAX_FIELD / 3) + "…"
+        );
         assert_eq!(shortened(&"a".repeat(MAX_FIELD)), "a".repeat(MAX_FIELD));
     }
 }

@@ -1,9 +1,9 @@
 //! The queue between the threads that log and the thread that writes.
 //!
-//! 1. Nobody waits for the reader of the log. If the queue is full, a line is dropped, and a warning later says how
-//!    many were.
-//! 2. Ordinary lines may fill only half of the queue. So a flood of requests cannot displace a warning, or a line of
-//!    the audit log.
+//! 1. Nobody waits for the reader of the log. If the queue is full, a line is dropped, and a
+//!    warning later says how many were.
+//! 2. Ordinary lines may fill only half of the queue. So a flood of requests cannot displace a
+//!    warning, or a line of the audit log.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -48,11 +48,27 @@ struct Output<W> {
 
 impl Queue {
     /// Starts the thread that writes to `target`. Dropping the guard writes the last lines.
-    pub(super) fn start(target: impl Write + Send + 'static, format: LogFormat) -> (Self, WorkerGuard) {
+    pub(super) fn start(
+        target: impl Write + Send + 'static,
+        format: LogFormat,
+    ) -> (Self, WorkerGuard) {
         let counts = Arc::<Counts>::default();
-        let output = Output { target, counts: Arc::clone(&counts) };
-        let (lines, guard) = NonBlockingBuilder::default().lossy(true).buffered_lines_limit(MAX_WAITING).finish(output);
-        (Self { lines, counts, format }, guard)
+        let output = Output {
+            target,
+            counts: Arc::clone(&counts),
+        };
+        let (lines, guard) = NonBlockingBuilder::default()
+            .lossy(true)
+            .buffered_lines_limit(MAX_WAITING)
+            .finish(output);
+        (
+            Self {
+                lines,
+                counts,
+                format,
+            },
+            guard,
+        )
     }
 }
 
@@ -60,20 +76,38 @@ impl<'a> MakeWriter<'a> for Queue {
     type Writer = LineWriter<'a>;
 
     fn make_writer(&'a self) -> LineWriter<'a> {
-        LineWriter { queue: self, limit: MAX_WAITING }
+        LineWriter {
+            queue: self,
+            limit: MAX_WAITING,
+        }
     }
 
     fn make_writer_for(&'a self, line: &Metadata<'_>) -> LineWriter<'a> {
         let is_important = line.target() == AUDIT || *line.level() <= Level::WARN;
-        LineWriter { queue: self, limit: if is_important { MAX_WAITING } else { MAX_WAITING / 2 } }
+        LineWriter {
+            queue: self,
+            limit: if is_important {
+                MAX_WAITING
+            } else {
+                MAX_WAITING / 2
+            },
+        }
     }
 }
 
 impl Write for LineWriter<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let Queue { lines, counts, format } = self.queue;
+        let Queue {
+            lines,
+            counts,
+            format,
+        } = self.queue;
         let reserve = |waiting| (waiting < self.limit).then_some(waiting + 1);
-        if counts.waiting.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve).is_err() {
+        if counts
+            .waiting
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve)
+            .is_err()
+        {
             counts.dropped.fetch_add(1, Ordering::Relaxed);
         } else if *format == LogFormat::Json {
             lines.clone().write_all(&fields::shorten_json(line))?;
@@ -116,14 +150,24 @@ mod tests {
         let (reader, pipe) = io::pipe().unwrap();
         let (queue, _guard) = Queue::start(pipe, LogFormat::Pretty);
         let counts = Arc::clone(&queue.counts);
-        tracing::subscriber::with_default(tracing_subscriber::fmt().with_writer(queue).finish(), || {
-            for _ in 0..2 * MAX_WAITING {
-                tracing::info!("an ordinary line");
-            }
-            tracing::info!(target: AUDIT, "an audited action");
-        });
+        tracing::subscriber::with_default(
+            tracing_subscriber::fmt().with_writer(queue).finish(),
+            || {
+                for _ in 0..2 * MAX_WAITING {
+                    tracing::info!("an ordinary line");
+                }
+                tracing::info!(target: AUDIT, "an audited action");
+            },
+        );
         let dropped = counts.dropped.load(Ordering::Relaxed);
-        let last = BufReader::new(reader).lines().nth(2 * MAX_WAITING - dropped).unwrap().unwrap();
-        assert!(dropped > 0 && last.ends_with("an audited action"), "{dropped} dropped before {last}");
+        let last = BufReader::new(reader)
+            .lines()
+            .nth(2 * MAX_WAITING - dropped)
+            .unwrap()
+            .unwrap();
+        assert!(
+            dropped > 0 && last.ends_with("an audited action"),
+            "{dropped} dropped before {last}"
+        );
     }
 }

@@ -1,10 +1,12 @@
 //! Counts requests, their duration and their bytes for `/metrics`.
 //!
-//! 1. Each worker thread counts in tables of its own, and a scrape adds them up. So workers never wait for each other,
-//!    and only the first request of a kind allocates memory.
-//! 2. A client cannot choose a label. The API and the operation are constants in the code, and a bucket is named only
-//!    after a request to it has succeeded. At most [`MAX_BUCKETS`] buckets are named; later ones share `_other`.
-//! 3. The bytes of a response are counted as they are sent, so an aborted download does not count in full.
+//! 1. Each worker thread counts in tables of its own, and a scrape adds them up. So workers never
+//!    wait for each other, and only the first request of a kind allocates memory.
+//! 2. A client cannot choose a label. The API and the operation are constants in the code, and a
+//!    bucket is named only after a request to it has succeeded. At most [`MAX_BUCKETS`] buckets are
+//!    named; later ones share `_other`.
+//! 3. The bytes of a response are counted as they are sent, so an aborted download does not count
+//!    in full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -20,12 +22,27 @@ use super::note;
 use crate::exposition::{Labels, Samples};
 use crate::serve::Connection;
 
-/// Most buckets that have series of their own. A guess: a few thousand series are little for Prometheus.
+/// Most buckets that have series of their own. A guess: a few thousand series are little for
+/// Prometheus.
 pub const MAX_BUCKETS: usize = 1000;
 /// The label of all further buckets. It is not a valid bucket name.
 const OVERFLOW: &str = "_other";
-/// The upper bounds of the histogram of durations, in microseconds: from a cached read to a large upload.
-const BOUNDS: [u64; 12] = [250, 1000, 2500, 10_000, 25_000, 100_000, 250_000, 1_000_000, 2_500_000, 10_000_000, 60_000_000, u64::MAX];
+/// The upper bounds of the histogram of durations, in microseconds: from a cached read to a large
+/// upload.
+const BOUNDS: [u64; 12] = [
+    250,
+    1000,
+    2500,
+    10_000,
+    25_000,
+    100_000,
+    250_000,
+    1_000_000,
+    2_500_000,
+    10_000_000,
+    60_000_000,
+    u64::MAX,
+];
 
 /// What kind of request this is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,11 +56,18 @@ pub struct RequestKind {
 impl RequestKind {
     /// A request to that API for an unknown operation, or for one that has no name of its own.
     pub const fn other(api: &'static str) -> Self {
-        Self { api, operation: "other" }
+        Self {
+            api,
+            operation: "other",
+        }
     }
 
     fn labels(self, status: (&'static str, String)) -> Labels {
-        vec![("api", self.api.to_owned()), ("operation", self.operation.to_owned()), status]
+        vec![
+            ("api", self.api.to_owned()),
+            ("operation", self.operation.to_owned()),
+            status,
+        ]
     }
 }
 
@@ -112,17 +136,32 @@ impl SentBytes {
 
 /// Counts the bodies of a request and of its response for a bucket, if the request has succeeded.
 pub fn count_for_bucket(request: &HttpRequest, status: StatusCode, bucket: &str) {
-    let Some(recorder) = request.app_data::<Recorder>().filter(|_| status.is_success()) else { return };
+    let Some(recorder) = request
+        .app_data::<Recorder>()
+        .filter(|_| status.is_success())
+    else {
+        return;
+    };
     let BucketBytes { received, sent } = recorder.bucket(bucket);
-    received.inc_by(request.conn_data::<Rc<Connection>>().map_or(0, |connection| connection.body_bytes.get()));
+    received.inc_by(
+        request
+            .conn_data::<Rc<Connection>>()
+            .map_or(0, |connection| connection.body_bytes.get()),
+    );
     note(request, |details| details.sent.bucket = Some(sent));
 }
 
 /// Counts the body of a response for a site. The name must come from the node's configuration.
 pub fn count_for_site(request: &HttpRequest, site: &str) {
-    let Some(recorder) = request.app_data::<Recorder>() else { return };
+    let Some(recorder) = request.app_data::<Recorder>() else {
+        return;
+    };
     let mut tables = recorder.tables.lock();
-    let sent = tables.sites.get(site).cloned().unwrap_or_else(|| tables.sites.entry(site.to_owned()).or_default().clone());
+    let sent = tables
+        .sites
+        .get(site)
+        .cloned()
+        .unwrap_or_else(|| tables.sites.entry(site.to_owned()).or_default().clone());
     note(request, |details| details.sent.site = Some(sent));
 }
 
@@ -137,7 +176,11 @@ impl Recorder {
 
     fn bucket(&self, name: &str) -> BucketBytes {
         let mut tables = self.tables.lock();
-        if let Some(bytes) = tables.buckets.get(name).or_else(|| tables.buckets.get(OVERFLOW)) {
+        if let Some(bytes) = tables
+            .buckets
+            .get(name)
+            .or_else(|| tables.buckets.get(OVERFLOW))
+        {
             return bytes.clone();
         }
         let mut shared = self.all.shared.lock();
@@ -151,7 +194,11 @@ impl Recorder {
         for named in &shared.buckets {
             tables.buckets.entry(named.clone()).or_default();
         }
-        tables.buckets.entry(OVERFLOW.to_owned()).or_default().clone()
+        tables
+            .buckets
+            .entry(OVERFLOW.to_owned())
+            .or_default()
+            .clone()
     }
 }
 
@@ -160,45 +207,109 @@ impl RequestMetrics {
     pub fn recorder(&self) -> Recorder {
         let tables = Arc::default();
         self.shared.lock().workers.push(Arc::clone(&tables));
-        Recorder { tables, all: self.clone() }
+        Recorder {
+            tables,
+            all: self.clone(),
+        }
     }
 
     /// Adds the present counts of all workers to a registry.
     pub fn register(&self, registry: &mut Registry) {
         let (requests, durations) = self.requests();
-        registry.register("requests", "Answered requests, by API, operation and HTTP status", requests);
-        registry.register("request_duration_seconds", "Time from the headers of a request to the headers of its response", durations);
-        let received = self.sum("bucket", |tables| tables.buckets.iter().map(|(name, bytes)| (name, &bytes.received)).collect());
-        registry.register("bucket_received_bytes", "Bytes in the bodies of successful requests, by bucket", received);
-        let sent = self.sum("bucket", |tables| tables.buckets.iter().map(|(name, bytes)| (name, &bytes.sent)).collect());
-        registry.register("bucket_sent_bytes", "Bytes sent in the bodies of successful responses, by bucket", sent);
+        registry.register(
+            "requests",
+            "Answered requests, by API, operation and HTTP status",
+            requests,
+        );
+        registry.register(
+            "request_duration_seconds",
+            "Time from the headers of a request to the headers of its response",
+            durations,
+        );
+        let received = self.sum("bucket", |tables| {
+            tables
+                .buckets
+                .iter()
+                .map(|(name, bytes)| (name, &bytes.received))
+                .collect()
+        });
+        registry.register(
+            "bucket_received_bytes",
+            "Bytes in the bodies of successful requests, by bucket",
+            received,
+        );
+        let sent = self.sum("bucket", |tables| {
+            tables
+                .buckets
+                .iter()
+                .map(|(name, bytes)| (name, &bytes.sent))
+                .collect()
+        });
+        registry.register(
+            "bucket_sent_bytes",
+            "Bytes sent in the bodies of successful responses, by bucket",
+            sent,
+        );
         let sent = self.sum("site", |tables| tables.sites.iter().collect());
-        registry.register("site_sent_bytes", "Bytes sent in the bodies of all responses, by the host name of the site", sent);
+        registry.register(
+            "site_sent_bytes",
+            "Bytes sent in the bodies of all responses, by the host name of the site",
+            sent,
+        );
     }
 
-    /// Visits the tables of each worker. The shared lock is released first, because a worker takes it after its own.
+    /// Visits the tables of each worker. The shared lock is released first, because a worker takes
+    /// it after its own.
     fn visit(&self, mut visit: impl FnMut(&Tables)) {
         let workers = self.shared.lock().workers.clone();
         workers.iter().for_each(|tables| visit(&tables.lock()));
     }
 
-    /// The counts by status, and the durations by class of status, because each histogram has many series.
+    /// The counts by status, and the durations by class of status, because each histogram has many
+    /// series.
     fn requests(&self) -> (Samples, Samples) {
         let mut rows = Vec::new();
-        self.visit(|tables| rows.extend(tables.requests.iter().map(|(key, durations)| (*key, *durations))));
+        self.visit(|tables| {
+            rows.extend(
+                tables
+                    .requests
+                    .iter()
+                    .map(|(key, durations)| (*key, *durations)),
+            )
+        });
         let (mut counts, mut histograms) = (BTreeMap::new(), BTreeMap::new());
-        let empty = BOUNDS.map(|bound| (if bound == u64::MAX { f64::INFINITY } else { seconds(bound) }, 0));
+        let empty = BOUNDS.map(|bound| {
+            (
+                if bound == u64::MAX {
+                    f64::INFINITY
+                } else {
+                    seconds(bound)
+                },
+                0,
+            )
+        });
         for ((kind, status), durations) in rows {
-            *counts.entry(kind.labels(("status", status.to_string()))).or_default() += durations.counts.iter().sum::<u64>();
+            *counts
+                .entry(kind.labels(("status", status.to_string())))
+                .or_default() += durations.counts.iter().sum::<u64>();
             let labels = kind.labels(("status_class", format!("{}xx", status / 100)));
-            let (sum, intervals) = histograms.entry(labels).or_insert_with(|| (0.0, empty.to_vec()));
+            let (sum, intervals) = histograms
+                .entry(labels)
+                .or_insert_with(|| (0.0, empty.to_vec()));
             *sum += seconds(durations.micros);
-            intervals.iter_mut().zip(durations.counts).for_each(|((_, total), count)| *total += count);
+            intervals
+                .iter_mut()
+                .zip(durations.counts)
+                .for_each(|((_, total), count)| *total += count);
         }
         (Samples::Counters(counts), Samples::Histograms(histograms))
     }
 
-    fn sum(&self, label: &'static str, counters: fn(&Tables) -> Vec<(&String, &Counter)>) -> Samples {
+    fn sum(
+        &self,
+        label: &'static str,
+        counters: fn(&Tables) -> Vec<(&String, &Counter)>,
+    ) -> Samples {
         let mut sums = BTreeMap::new();
         self.visit(|tables| {
             for (name, counter) in counters(tables) {
@@ -228,7 +339,9 @@ mod tests {
     fn a_scrape_adds_up_the_workers_and_a_bound_belongs_to_its_own_interval() {
         let metrics = RequestMetrics::default();
         for (status, micros) in [(200, 250), (206, 251), (200, 100_000_000)] {
-            metrics.recorder().record(RequestKind::other("s3"), status, micros);
+            metrics
+                .recorder()
+                .record(RequestKind::other("s3"), status, micros);
         }
         let text = text(&metrics).replace("api=\"s3\",operation=\"other\",", "");
         for line in [
@@ -255,7 +368,13 @@ mod tests {
             second.bucket(name).sent.inc();
         }
         let text = text(&metrics);
-        assert_eq!(text.matches("bucket_sent_bytes_total{").count(), MAX_BUCKETS + 1);
-        assert!(text.contains("sent_bytes_total{bucket=\"b7\"} 2\n") && text.contains("sent_bytes_total{bucket=\"_other\"} 7\n"));
+        assert_eq!(
+            text.matches("bucket_sent_bytes_total{").count(),
+            MAX_BUCKETS + 1
+        );
+        assert!(
+            text.contains("sent_bytes_total{bucket=\"b7\"} 2\n")
+                && text.contains("sent_bytes_total{bucket=\"_other\"} 7\n")
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Reports each request for a site or a bucket when its response has ended, for the statistics and the access logs.
+//! Reports each request for a site or a bucket when its response has ended, for the statistics and
+//! the access logs.
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -9,7 +10,8 @@ use actix_web::http::header::{self, HeaderMap};
 use gossip_cdn_schema::site::misses::MissReason;
 use gossip_cdn_schema::site::traffic::Subject;
 
-/// Gets the finished requests of one worker, and must not wait. Add it to the data of that worker's application.
+/// Gets the finished requests of one worker, and must not wait. Add it to the data of that worker's
+/// application.
 #[derive(Clone)]
 pub struct Tap(pub Rc<dyn Fn(&Finished)>);
 
@@ -51,8 +53,22 @@ pub(crate) struct Tapped {
 impl CacheResult {
     /// The result of a response with a stored file.
     pub(super) fn of_file(response: &HeaderMap) -> Option<Self> {
-        let is_hit = response.get(header::CACHE_STATUS)?.as_bytes().strip_prefix(b"gossip-cdn; ")?.starts_with(b"hit");
-        Some(if is_hit { Self { name: "hit", reason: None } } else { Self { name: "miss", reason: Some(MissReason::OtherNode) } })
+        let is_hit = response
+            .get(header::CACHE_STATUS)?
+            .as_bytes()
+            .strip_prefix(b"gossip-cdn; ")?
+            .starts_with(b"hit");
+        Some(if is_hit {
+            Self {
+                name: "hit",
+                reason: None,
+            }
+        } else {
+            Self {
+                name: "miss",
+                reason: Some(MissReason::OtherNode),
+            }
+        })
     }
 }
 

@@ -1,14 +1,17 @@
-//! Tracks the state of each connection, to close those that are idle for too long or exceed the limit.
+//! Tracks the state of each connection, to close those that are idle for too long or exceed the
+//! limit.
 //!
-//! A connection is *admitted* while its request holds a permit from a [`Pool`](crate::pool::Pool). At all other times
-//! it is *waiting*: it is new, in its TLS handshake, sending a request's headers, being authenticated, or idle between
-//! requests.
+//! A connection is *admitted* while its request holds a permit from a [`Pool`](crate::pool::Pool).
+//! At all other times it is *waiting*: it is new, in its TLS handshake, sending a request's
+//! headers, being authenticated, or idle between requests.
 //!
-//! 1. A new connection is always accepted, because only its first request shows whether its client has a key.
-//! 2. If too many connections are waiting, the clients that have the most lose their oldest ones. A connection belongs
-//!    to the client of its last request, or to its address. So a flood displaces only itself, even if it comes from the
-//!    address of a client that has a key.
-//! 3. A connection that spends [`MAX_IDLE`] outside a request is closed, whatever it sends in that time.
+//! 1. A new connection is always accepted, because only its first request shows whether its client
+//!    has a key.
+//! 2. If too many connections are waiting, the clients that have the most lose their oldest ones. A
+//!    connection belongs to the client of its last request, or to its address. So a flood displaces
+//!    only itself, even if it comes from the address of a client that has a key.
+//! 3. A connection that spends [`MAX_IDLE`] outside a request is closed, whatever it sends in that
+//!    time.
 //!
 //! Each worker thread tracks its own connections, so that requests need no lock here.
 
@@ -33,15 +36,16 @@ use crate::pool::{Client, Permit};
 use crate::request::metrics::SentBytes;
 use crate::request::tap::Tapped;
 
-/// How long a connection may be outside a request. The timers of actix-web normally expire earlier, but they miss some
-/// states, such as a chunked body that continues after its response.
+/// How long a connection may be outside a request. The timers of actix-web normally expire earlier,
+/// but they miss some states, such as a chunked body that continues after its response.
 const MAX_IDLE: Duration = KEEP_ALIVE.saturating_add(HEAD_TIMEOUT);
-/// The approximate memory of an idle connection, in bytes. The limit on waiting connections is enforced in bytes, so
-/// that a connection with large headers counts several times.
+/// The approximate memory of an idle connection, in bytes. The limit on waiting connections is
+/// enforced in bytes, so that a connection with large headers counts several times.
 const IDLE_BYTES: usize = 16 << 10;
 /// The most that actix-web buffers of a request's headers, in bytes.
 const MAX_HEAD_BYTES: usize = 128 << 10;
-/// The lowest limit of a worker, in connections. A lower one would leave no room for one request with large headers.
+/// The lowest limit of a worker, in connections. A lower one would leave no room for one request
+/// with large headers.
 const MIN_WAITING: usize = 32;
 
 /// The connections of one worker thread.
@@ -79,7 +83,11 @@ pub(crate) struct Connection {
 impl Connections {
     /// Keeps at most about `max_waiting` connections waiting.
     pub(super) fn new(max_waiting: usize) -> Rc<Self> {
-        Rc::new(Self { budget: max_waiting.max(MIN_WAITING) * IDLE_BYTES, all: RefCell::default(), added: Cell::new(0) })
+        Rc::new(Self {
+            budget: max_waiting.max(MIN_WAITING) * IDLE_BYTES,
+            all: RefCell::default(),
+            added: Cell::new(0),
+        })
     }
 
     /// Sweeps after every eighth of the budget, so that the cost for each connection is small.
@@ -95,9 +103,19 @@ impl Connections {
     fn sweep(&self) {
         let mut all = self.all.borrow_mut();
         all.retain(|connection| connection.strong_count() > 0);
-        let mut waiting: Vec<_> = all.iter().rev().filter_map(Weak::upgrade).filter(|open| open.permits.borrow().is_empty()).collect();
+        let mut waiting: Vec<_> = all
+            .iter()
+            .rev()
+            .filter_map(Weak::upgrade)
+            .filter(|open| open.permits.borrow().is_empty())
+            .collect();
         let (mut kept, most) = (0, self.budget - self.budget / 8);
-        if waiting.iter().map(|connection| connection.bytes()).sum::<usize>() <= most {
+        if waiting
+            .iter()
+            .map(|connection| connection.bytes())
+            .sum::<usize>()
+            <= most
+        {
             return;
         }
         waiting.sort_by_key(|connection| Reverse(connection.since.get()));
@@ -105,7 +123,11 @@ impl Connections {
         let rank = |connection: Rc<Connection>| {
             let client = connection.client.get();
             // With this handicap, even a crowd of addresses leaves each key some connections.
-            let used = used.entry(client).or_insert(if client.is_anonymous() { self.budget / 8 } else { 0 });
+            let used = used.entry(client).or_insert(if client.is_anonymous() {
+                self.budget / 8
+            } else {
+                0
+            });
             *used += connection.bytes();
             (*used, connection)
         };
@@ -137,7 +159,10 @@ impl Connection {
             departure: Departure::new(),
         });
         if let Some(connections) = &connection.connections {
-            connections.all.borrow_mut().push(Rc::downgrade(&connection));
+            connections
+                .all
+                .borrow_mut()
+                .push(Rc::downgrade(&connection));
             connections.add(IDLE_BYTES);
         }
         connection
@@ -148,8 +173,13 @@ impl Connection {
         if bytes == 0 {
             self.departure.advance(Phase::HalfClosed);
         }
-        if let Some(connections) = self.connections.as_ref().filter(|_| self.requests.get() == 0) {
-            self.head_bytes.update(|before| (before + bytes).min(MAX_HEAD_BYTES));
+        if let Some(connections) = self
+            .connections
+            .as_ref()
+            .filter(|_| self.requests.get() == 0)
+        {
+            self.head_bytes
+                .update(|before| (before + bytes).min(MAX_HEAD_BYTES));
             connections.add(bytes);
         }
     }
@@ -161,12 +191,21 @@ impl Connection {
             self.evicted.notify_one();
         }
         self.body_bytes.set(0);
-        InRequest { connection: Rc::clone(self), has_chunk: false }
+        InRequest {
+            connection: Rc::clone(self),
+            has_chunk: false,
+        }
     }
 
     /// Completes when the connection has to be closed.
     pub(super) async fn expired(&self) {
-        let idle_since = || if self.requests.get() > 0 { Instant::now() } else { self.since.get() };
+        let idle_since = || {
+            if self.requests.get() > 0 {
+                Instant::now()
+            } else {
+                self.since.get()
+            }
+        };
         let idle = async {
             while idle_since().elapsed() < MAX_IDLE {
                 sleep_until(idle_since() + MAX_IDLE).await;
@@ -206,13 +245,20 @@ impl InRequest {
 
 impl Drop for InRequest {
     fn drop(&mut self) {
-        let Self { connection, has_chunk } = self;
+        let Self {
+            connection,
+            has_chunk,
+        } = self;
         if *has_chunk {
             connection.stalls.on_done(false);
         }
         connection.requests.update(|requests| requests - 1);
-        connection.permits.borrow_mut().truncate(connection.requests.get());
-        // A body may outlive its request. What the client still sends then has to be read and discarded.
+        connection
+            .permits
+            .borrow_mut()
+            .truncate(connection.requests.get());
+        // A body may outlive its request. What the client still sends then has to be read and
+        // discarded.
         connection.read_ahead.close_body();
         connection.since.set(Instant::now());
         connection.head_bytes.set(0);
@@ -234,15 +280,29 @@ impl<B: MessageBody + Unpin> MessageBody for ResponseBody<B> {
         self.body.size()
     }
 
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
-        let Self { body, sent, tapped, request } = self.get_mut();
+    fn poll_next(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Bytes, Self::Error>>> {
+        let Self {
+            body,
+            sent,
+            tapped,
+            request,
+        } = self.get_mut();
         let next = Pin::new(body).poll_next(context);
-        let length = if let Poll::Ready(Some(Ok(chunk))) = &next { chunk.len() } else { 0 };
+        let length = if let Poll::Ready(Some(Ok(chunk))) = &next {
+            chunk.len()
+        } else {
+            0
+        };
         sent.add(length);
         if let Some(tapped) = tapped {
             tapped.on_sent(length);
         }
-        request.iter_mut().for_each(|request| request.on_poll(length > 0));
+        request
+            .iter_mut()
+            .for_each(|request| request.on_poll(length > 0));
         next
     }
 }
@@ -265,7 +325,11 @@ mod tests {
     }
 
     /// Opens a connection for each client, and returns those that survive.
-    fn flood(connections: &Rc<Connections>, clients: impl Iterator<Item = Client>, head_bytes: usize) -> Vec<Rc<Connection>> {
+    fn flood(
+        connections: &Rc<Connections>,
+        clients: impl Iterator<Item = Client>,
+        head_bytes: usize,
+    ) -> Vec<Rc<Connection>> {
         let mut open = Vec::new();
         for client in clients {
             let connection = Connection::new(Some(Rc::clone(connections)), client);
@@ -279,19 +343,37 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_flood_displaces_only_itself() {
         let connections = Connections::new(64);
-        let others = flood(&connections, [Client::Key(1), address(2), address(1)].into_iter(), 0);
-        others[2].permits.borrow_mut().extend(Pool::new(1).take(address(1), 1));
+        let others = flood(
+            &connections,
+            [Client::Key(1), address(2), address(1)].into_iter(),
+            0,
+        );
+        others[2]
+            .permits
+            .borrow_mut()
+            .extend(Pool::new(1).take(address(1), 1));
         let flooded = flood(&connections, std::iter::repeat_n(address(1), 300), 0);
         assert!((50..=62).contains(&flooded.len()), "{}", flooded.len());
         assert!(others.iter().all(|connection| is_open(connection)));
 
         let _crowd = flood(&connections, (3..=255).map(address), 0);
-        assert_eq!((is_open(&others[0]), is_open(&others[1]), is_open(&others[2])), (true, false, true));
+        assert_eq!(
+            (
+                is_open(&others[0]),
+                is_open(&others[1]),
+                is_open(&others[2])
+            ),
+            (true, false, true)
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_with_large_headers_counts_several_times() {
-        let open = flood(&Connections::new(64), std::iter::repeat_n(address(1), 100), 7 * IDLE_BYTES);
+        let open = flood(
+            &Connections::new(64),
+            std::iter::repeat_n(address(1), 100),
+            7 * IDLE_BYTES,
+        );
         assert!((6..=8).contains(&open.len()), "{}", open.len());
     }
 
@@ -299,7 +381,11 @@ mod tests {
     async fn a_connection_expires_outside_a_request_whatever_it_sends() {
         let connection = Connection::new(Some(Connections::new(64)), address(1));
         let request = connection.begin_request();
-        assert!(tokio::time::timeout(MAX_IDLE * 10, connection.expired()).await.is_err());
+        assert!(
+            tokio::time::timeout(MAX_IDLE * 10, connection.expired())
+                .await
+                .is_err()
+        );
         drop(request);
         tokio::time::advance(MAX_IDLE / 2).await;
         connection.on_read(1);

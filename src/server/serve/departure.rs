@@ -1,7 +1,7 @@
 //! Lets a handler give up on a client that has closed its connection.
 //!
-//! The server does not end a request for that reason. In HTTP/1, the client may have closed only its own direction. In
-//! HTTP/2, each request has a task that outlives the connection.
+//! The server does not end a request for that reason. In HTTP/1, the client may have closed only
+//! its own direction. In HTTP/2, each request has a task that outlives the connection.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -23,7 +23,8 @@ pub(super) enum Phase {
     Closed,
 }
 
-/// Follows the end of a connection. The default belongs to no connection, and its client never leaves.
+/// Follows the end of a connection. The default belongs to no connection, and its client never
+/// leaves.
 #[derive(Debug, Clone, Default)]
 pub struct Departure(Option<watch::Sender<Phase>>);
 
@@ -34,11 +35,15 @@ impl Departure {
 
     /// The departure of the client that has sent a request.
     pub fn of(request: &HttpRequest) -> Self {
-        request.conn_data::<Rc<Connection>>().map(|connection| connection.departure.clone()).unwrap_or_default()
+        request
+            .conn_data::<Rc<Connection>>()
+            .map(|connection| connection.departure.clone())
+            .unwrap_or_default()
     }
 
-    /// Waits until the client has closed its direction, and then for `grace`. Then closes the connection, and returns
-    /// when nothing can be sent on it any more. To keep the connection, drop the future.
+    /// Waits until the client has closed its direction, and then for `grace`. Then closes the
+    /// connection, and returns when nothing can be sent on it any more. To keep the connection,
+    /// drop the future.
     pub async fn close_after(&self, grace: Duration) {
         self.reached(Phase::HalfClosed).await;
         sleep(grace).await;
@@ -53,7 +58,13 @@ impl Departure {
     }
 
     pub(super) async fn reached(&self, awaited: Phase) {
-        let Some(phase) = &self.0 else { return std::future::pending().await };
-        phase.subscribe().wait_for(|phase| *phase >= awaited).await.ok();
+        let Some(phase) = &self.0 else {
+            return std::future::pending().await;
+        };
+        phase
+            .subscribe()
+            .wait_for(|phase| *phase >= awaited)
+            .await
+            .ok();
     }
 }

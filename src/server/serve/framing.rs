@@ -1,8 +1,9 @@
 //! Follows the bytes of an HTTP/1 connection, to find where each request ends (RFC 9112).
 //!
-//! This is not a second parser, and it validates nothing. It finds the empty line after the headers, and takes the
-//! length of the body from the request that actix-web has parsed. So it decides only *when* actix-web gets a byte, never
-//! what the byte means. actix-web closes the connection after a malformed request.
+//! This is not a second parser, and it validates nothing. It finds the empty line after the
+//! headers, and takes the length of the body from the request that actix-web has parsed. So it
+//! decides only *when* actix-web gets a byte, never what the byte means. actix-web closes the
+//! connection after a malformed request.
 
 use actix_http::header::CONTENT_LENGTH;
 use actix_http::{HttpMessage as _, Payload, Request};
@@ -55,22 +56,27 @@ impl Position {
         if request.chunked().unwrap_or(false) {
             return Self::ChunkSize(0);
         }
-        let length = request.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.trim().parse().ok());
+        let length = request
+            .headers()
+            .get(CONTENT_LENGTH)
+            .and_then(|length| length.to_str().ok()?.trim().parse().ok());
         match length {
             Some(length @ 1..) => Self::Body(length),
             Some(0) | None => Self::Upgraded,
         }
     }
 
-    /// Moves over some of the first bytes, and returns their number and the next position. It stops at the end of the
-    /// headers and at the end of the request. `None` if it cannot move.
+    /// Moves over some of the first bytes, and returns their number and the next position. It stops
+    /// at the end of the headers and at the end of the request. `None` if it cannot move.
     pub(super) fn step(self, bytes: &[u8]) -> Option<(usize, Self)> {
         let first = *bytes.first()?;
         Some(match self {
             Self::BeforeHead if matches!(first, b'\r' | b'\n') => (1, Self::BeforeHead),
             Self::BeforeHead => (1, Self::RequestLine(1)),
             Self::RequestLine(passed) => match line_length(bytes) {
-                count if passed + count.unwrap_or(bytes.len()) > MAX_REQUEST_LINE => (0, Self::OverlongLine),
+                count if passed + count.unwrap_or(bytes.len()) > MAX_REQUEST_LINE => {
+                    (0, Self::OverlongLine)
+                }
                 Some(count) => (count, Self::Head(Line::Empty)),
                 None => (bytes.len(), Self::RequestLine(passed + bytes.len())),
             },
@@ -84,7 +90,10 @@ impl Position {
                 (count, left) => (count, Self::Body(left)),
             },
             Self::ChunkSize(size) => match char::from(first).to_digit(16) {
-                Some(digit) => (1, Self::ChunkSize(size.saturating_mul(16).saturating_add(digit.into()))),
+                Some(digit) => (
+                    1,
+                    Self::ChunkSize(size.saturating_mul(16).saturating_add(digit.into())),
+                ),
                 None => (0, Self::ChunkExtension(size)),
             },
             Self::ChunkExtension(size) => match line_length(bytes) {
@@ -106,7 +115,8 @@ impl Position {
 }
 
 impl Line {
-    /// Moves over some of the first bytes, and returns their number and the next state; `None` after an empty line.
+    /// Moves over some of the first bytes, and returns their number and the next state; `None`
+    /// after an empty line.
     fn step(self, bytes: &[u8]) -> (usize, Option<Self>) {
         match (self, bytes.first()) {
             (Self::Empty, Some(b'\n')) => (1, None),
@@ -121,10 +131,14 @@ impl Line {
 
 /// The bytes up to and including the first line feed.
 fn line_length(bytes: &[u8]) -> Option<usize> {
-    bytes.iter().position(|byte| *byte == b'\n').map(|at| at + 1)
+    bytes
+        .iter()
+        .position(|byte| *byte == b'\n')
+        .map(|at| at + 1)
 }
 
-/// How many of the bytes belong to something of which `left` bytes are left, and how many are left then.
+/// How many of the bytes belong to something of which `left` bytes are left, and how many are left
+/// then.
 fn take(left: u64, bytes: &[u8]) -> (usize, u64) {
     let count = bytes.len().min(usize::try_from(left).unwrap_or(usize::MAX));
     (count, left - count as u64)

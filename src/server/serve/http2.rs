@@ -1,11 +1,11 @@
 //! The limits of an HTTP/2 connection that its library does not enforce.
 //!
-//! 1. A client can stall a stream while its connection works. If responses wait for a client that has taken nothing
-//!    for a while, the connection is closed.
-//! 2. A request goes on after its stream is reset, and then no longer counts against the limit of streams. So the
-//!    requests in progress are limited too.
-//! 3. The library queues `DATA` frames, and flow control counts only their bytes (RUSTSEC-2026-0258). So tiny frames are
-//!    limited.
+//! 1. A client can stall a stream while its connection works. If responses wait for a client that
+//!    has taken nothing for a while, the connection is closed.
+//! 2. A request goes on after its stream is reset, and then no longer counts against the limit of
+//!    streams. So the requests in progress are limited too.
+//! 3. The library queues `DATA` frames, and flow control counts only their bytes
+//!    (RUSTSEC-2026-0258). So tiny frames are limited.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -20,7 +20,8 @@ pub(super) const MAX_STREAMS: u32 = 100;
 pub(super) const MAX_REQUESTS: usize = 4 * MAX_STREAMS as usize;
 /// The largest headers of a request, in bytes.
 pub(super) const MAX_HEADERS: u32 = 64 << 10;
-/// A `DATA` frame with fewer bytes than this is tiny. Padding can add up to 256 bytes that are never queued.
+/// A `DATA` frame with fewer bytes than this is tiny. Padding can add up to 256 bytes that are
+/// never queued.
 const TINY: usize = 64;
 /// The most tiny frames on a connection, apart from those that end a request.
 const MAX_TINY: u32 = 4096;
@@ -46,13 +47,21 @@ pub(crate) struct Stalls {
 
 impl Frames {
     pub(super) fn new() -> Self {
-        Self { skipped: PREFACE, header: Vec::with_capacity(HEADER), tiny: 0 }
+        Self {
+            skipped: PREFACE,
+            header: Vec::with_capacity(HEADER),
+            tiny: 0,
+        }
     }
 
     /// Returns false if the client has sent too many tiny frames.
     pub(super) fn on_read(&mut self, mut bytes: &[u8]) -> bool {
         while !bytes.is_empty() {
-            let count = bytes.len().min(if self.skipped > 0 { self.skipped } else { HEADER - self.header.len() });
+            let count = bytes.len().min(if self.skipped > 0 {
+                self.skipped
+            } else {
+                HEADER - self.header.len()
+            });
             if self.skipped > 0 {
                 self.skipped -= count;
             } else {
@@ -60,8 +69,13 @@ impl Frames {
             }
             bytes = &bytes[count..];
             if let [high, middle, low, kind, flags, _, _, _, _] = self.header[..] {
-                self.skipped = usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low);
-                let (is_data, is_last, padding) = (kind == 0, flags & 1 != 0, if flags & 8 == 0 { 0 } else { 256 });
+                self.skipped =
+                    usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low);
+                let (is_data, is_last, padding) = (
+                    kind == 0,
+                    flags & 1 != 0,
+                    if flags & 8 == 0 { 0 } else { 256 },
+                );
                 self.tiny += u32::from(is_data && !is_last && self.skipped < TINY + padding);
                 self.header.clear();
             }
@@ -72,7 +86,10 @@ impl Frames {
 
 impl Stalls {
     pub(super) fn new() -> Self {
-        Self { waiting: Cell::new(0), progress: Cell::new(Instant::now()) }
+        Self {
+            waiting: Cell::new(0),
+            progress: Cell::new(Instant::now()),
+        }
     }
 
     /// A response has a chunk for the client.
@@ -106,10 +123,26 @@ mod tests {
 
     #[test]
     fn only_tiny_data_frames_count_however_the_bytes_are_split() {
-        for (length, kind, flags, is_allowed) in [(63, 0, 0, false), (64, 0, 0, true), (0, 0, 1, true), (4, 8, 0, true)] {
-            let frame = [vec![0, 0, length, kind, flags, 0, 0, 0, 1], vec![0; length.into()]].concat();
-            let (bytes, mut frames) = ([vec![0; PREFACE], frame.repeat(MAX_TINY as usize + 1)].concat(), Frames::new());
-            assert_eq!(bytes.chunks(7).all(|chunk| frames.on_read(chunk)), is_allowed, "{length} {kind} {flags}");
+        for (length, kind, flags, is_allowed) in [
+            (63, 0, 0, false),
+            (64, 0, 0, true),
+            (0, 0, 1, true),
+            (4, 8, 0, true),
+        ] {
+            let frame = [
+                vec![0, 0, length, kind, flags, 0, 0, 0, 1],
+                vec![0; length.into()],
+            ]
+            .concat();
+            let (bytes, mut frames) = (
+                [vec![0; PREFACE], frame.repeat(MAX_TINY as usize + 1)].concat(),
+                Frames::new(),
+            );
+            assert_eq!(
+                bytes.chunks(7).all(|chunk| frames.on_read(chunk)),
+                is_allowed,
+                "{length} {kind} {flags}"
+            );
         }
     }
 

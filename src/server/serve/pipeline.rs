@@ -1,10 +1,13 @@
-//! Gives actix-web the requests of an HTTP/1 connection one at a time, even if the client pipelines them.
+//! Gives actix-web the requests of an HTTP/1 connection one at a time, even if the client pipelines
+//! them.
 //!
-//! 1. No byte of a request is passed on until the response to the previous request has been written completely. So the
-//!    state of a connection, here and in actix-web, always belongs to one request.
-//! 2. The socket is still read in the meantime, so that a client that leaves is noticed. What it has sent is held back.
-//! 3. With [`MAX_HELD`] bytes held back, the reading stops, and TCP slows the client down. If that client leaves, the
-//!    next write fails.
+//! 1. No byte of a request is passed on until the response to the previous request has been written
+//!    completely. So the state of a connection, here and in actix-web, always belongs to one
+//!    request.
+//! 2. The socket is still read in the meantime, so that a client that leaves is noticed. What it
+//!    has sent is held back.
+//! 3. With [`MAX_HELD`] bytes held back, the reading stops, and TCP slows the client down. If that
+//!    client leaves, the next write fails.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -83,7 +86,11 @@ impl Pipeline {
             }
             if self.has_ended.get() {
                 // A client that has only closed its own side still gets all its responses.
-                return if held.is_empty() { Poll::Ready(Ok(())) } else { Poll::Pending };
+                return if held.is_empty() {
+                    Poll::Ready(Ok(()))
+                } else {
+                    Poll::Pending
+                };
             }
             if held.len() >= MAX_HELD {
                 return Poll::Pending;
@@ -91,7 +98,11 @@ impl Pipeline {
             ready!(read(context, buffer))?;
             let arrived = &buffer.filled()[start..];
             self.has_ended.set(arrived.is_empty());
-            let due = if held.is_empty() { self.advance(arrived) } else { 0 };
+            let due = if held.is_empty() {
+                self.advance(arrived)
+            } else {
+                0
+            };
             held.extend_from_slice(&arrived[due..]);
             buffer.set_filled(start + due);
             if due > 0 {
@@ -100,13 +111,16 @@ impl Pipeline {
         }
     }
 
-    /// Whether the client has closed its side, or is so far ahead that the socket is not read to find that out.
+    /// Whether the client has closed its side, or is so far ahead that the socket is not read to
+    /// find that out.
     pub(super) fn has_stopped_reading(&self) -> bool {
-        let waits_for_response = self.position.get() == Position::BeforeHead && self.progress.get() == Progress::Answering;
+        let waits_for_response = self.position.get() == Position::BeforeHead
+            && self.progress.get() == Progress::Answering;
         self.has_ended.get() || waits_for_response && self.held.borrow().len() >= MAX_HELD
     }
 
-    /// Whether the current request line is too long to be passed on. All earlier responses have been written.
+    /// Whether the current request line is too long to be passed on. All earlier responses have
+    /// been written.
     pub(super) fn is_in_overlong_line(&self) -> bool {
         self.position.get() == Position::OverlongLine
     }
@@ -122,8 +136,12 @@ impl Pipeline {
     /// Moves over those of the bytes that may be passed on now, and returns their number.
     fn advance(&self, bytes: &[u8]) -> usize {
         let mut due = 0;
-        while self.position.get() != Position::BeforeHead || self.progress.get() == Progress::Written {
-            let Some((count, next)) = self.position.get().step(&bytes[due..]) else { break };
+        while self.position.get() != Position::BeforeHead
+            || self.progress.get() == Progress::Written
+        {
+            let Some((count, next)) = self.position.get().step(&bytes[due..]) else {
+                break;
+            };
             due += count;
             self.position.set(next);
         }
@@ -145,7 +163,8 @@ impl Pipeline {
     }
 }
 
-/// Keeps the next request of a connection waiting, until it is dropped and the connection is flushed.
+/// Keeps the next request of a connection waiting, until it is dropped and the connection is
+/// flushed.
 struct Turn(Rc<Pipeline>);
 
 impl Drop for Turn {
@@ -154,8 +173,8 @@ impl Drop for Turn {
     }
 }
 
-/// Calls the application, and tells the request's connection when the request begins and when its response ends.
-/// The application never sees a target that is too long.
+/// Calls the application, and tells the request's connection when the request begins and when its
+/// response ends. The application never sees a target that is too long.
 pub(super) fn call<S, B>(
     mut request: Request,
     app: &S,
@@ -167,15 +186,23 @@ where
     // An HTTP/2 connection has no pipeline.
     let pipeline = request.conn_data::<Rc<Pipeline>>().cloned();
     let turn = pipeline.map(|pipeline| pipeline.begin(Position::after_head_of(&mut request)));
-    let answering = if long_targets::is_too_long(request.uri()) { None } else { Some(Box::pin(app.call(request))) };
+    let answering = if long_targets::is_too_long(request.uri()) {
+        None
+    } else {
+        Some(Box::pin(app.call(request)))
+    };
     async move {
         let answer = match answering {
             Some(answering) => answering.await,
             None => Err(long_targets::response()),
         };
         match answer {
-            Ok(response) => Ok(response.into().map_body(|_, body| TurnBody { body, _turn: turn })),
-            Err(response) => Err(response.map_body(|_, body| TurnBody { body, _turn: turn }.boxed())),
+            Ok(response) => Ok(response
+                .into()
+                .map_body(|_, body| TurnBody { body, _turn: turn })),
+            Err(response) => {
+                Err(response.map_body(|_, body| TurnBody { body, _turn: turn }.boxed()))
+            }
         }
     }
 }
@@ -193,7 +220,10 @@ impl<B: MessageBody + Unpin> MessageBody for TurnBody<B> {
         self.body.size()
     }
 
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
+    fn poll_next(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Bytes, Self::Error>>> {
         Pin::new(&mut self.get_mut().body).poll_next(context)
     }
 }

@@ -1,12 +1,14 @@
-//! Limits how far a connection reads ahead of its request's handler, while many request bodies are open.
+//! Limits how far a connection reads ahead of its request's handler, while many request bodies are
+//! open.
 //!
-//! actix-web reads whatever a client has sent, into buffers of several hundred KiB, and keeps its read buffer as long as
-//! the connection. That makes a few uploads fast, but hundreds of them take too much memory.
+//! actix-web reads whatever a client has sent, into buffers of several hundred KiB, and keeps its
+//! read buffer as long as the connection. That makes a few uploads fast, but hundreds of them take
+//! too much memory.
 //!
-//! 1. While more than [`FEW_BODIES`] bodies are open in this process, a connection reads [`WINDOW`] bytes at a time. The
-//!    rest waits in the socket, so TCP slows the client down.
-//! 2. If its own body is open, it continues when the handler has taken those bytes and waits for more. Otherwise it
-//!    continues at once, after actix-web has parsed them.
+//! 1. While more than [`FEW_BODIES`] bodies are open in this process, a connection reads [`WINDOW`]
+//!    bytes at a time. The rest waits in the socket, so TCP slows the client down.
+//! 2. If its own body is open, it continues when the handler has taken those bytes and waits for
+//!    more. Otherwise it continues at once, after actix-web has parsed them.
 
 use std::cell::Cell;
 use std::io;
@@ -18,7 +20,8 @@ use std::task::{Context, Poll, Waker, ready};
 use gossip_cdn_platform::stream::Stream;
 use tokio::io::{AsyncRead as _, ReadBuf};
 
-/// Up to this many open bodies, connections read without a limit. A guess: the parts that three S3 clients send at once.
+/// Up to this many open bodies, connections read without a limit. A guess: the parts that three S3
+/// clients send at once.
 const FEW_BODIES: usize = 32;
 /// The bytes that a connection reads at a time beyond that.
 const WINDOW: usize = 32 << 10;
@@ -38,9 +41,17 @@ pub(crate) struct ReadAhead {
 
 impl ReadAhead {
     /// Reads as much from the connection's stream as it may now.
-    pub(super) fn poll_read(&self, stream: &mut Stream, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Some(limit) = ready!(self.poll_limit(context)) else { return Pin::new(stream).poll_read(context, buffer) };
-        let mut limited = ReadBuf::new(buffer.initialize_unfilled_to(limit.min(buffer.remaining())));
+    pub(super) fn poll_read(
+        &self,
+        stream: &mut Stream,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Some(limit) = ready!(self.poll_limit(context)) else {
+            return Pin::new(stream).poll_read(context, buffer);
+        };
+        let mut limited =
+            ReadBuf::new(buffer.initialize_unfilled_to(limit.min(buffer.remaining())));
         ready!(Pin::new(stream).poll_read(context, &mut limited))?;
         let bytes = limited.filled().len();
         buffer.advance(bytes);
@@ -112,11 +123,17 @@ mod tests {
 
     #[test]
     fn among_many_bodies_a_connection_reads_one_window_ahead_of_its_handler() {
-        let _crowd: Vec<_> = (0..=FEW_BODIES).map(|_| Rc::<ReadAhead>::default().open_body()).collect();
+        let _crowd: Vec<_> = (0..=FEW_BODIES)
+            .map(|_| Rc::<ReadAhead>::default().open_body())
+            .collect();
         let connection = Rc::<ReadAhead>::default();
         let limit = || connection.poll_limit(&Context::from_waker(Waker::noop()));
         connection.on_read(WINDOW);
-        assert_eq!([limit(), limit()], [Poll::Pending, Poll::Ready(Some(WINDOW))], "without a body it only yields");
+        assert_eq!(
+            [limit(), limit()],
+            [Poll::Pending, Poll::Ready(Some(WINDOW))],
+            "without a body it only yields"
+        );
         let body = connection.open_body();
         connection.on_read(WINDOW - 1);
         assert_eq!(limit(), Poll::Ready(Some(1)));

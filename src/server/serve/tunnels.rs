@@ -1,5 +1,5 @@
-//! The two places where a server meets relays: connections to its listener that are not for HTTP, and connections for
-//! HTTP that do not come from its listener.
+//! The two places where a server meets relays: connections to its listener that are not for HTTP,
+//! and connections for HTTP that do not come from its listener.
 
 use std::sync::Arc;
 
@@ -19,7 +19,8 @@ pub struct Tunnels {
     pub protocol: &'static [u8],
     /// Takes over such a connection. It is called on a worker thread, and may spawn a local task.
     pub relay: Arc<dyn Fn(Stream) + Send + Sync>,
-    /// Connections that this node has opened to its relays, and on which a caller has arrived. The workers take turns.
+    /// Connections that this node has opened to its relays, and on which a caller has arrived. The
+    /// workers take turns.
     pub relayed: Arc<Mutex<mpsc::Receiver<std::net::TcpStream>>>,
     /// The only way in which those are answered.
     pub for_nodes: Arc<ServerConfig>,
@@ -27,13 +28,17 @@ pub struct Tunnels {
 
 impl Tunnels {
     pub(super) fn is_for_relay(&self, stream: &Stream) -> bool {
-        stream.tls().is_some_and(|tls| tls.alpn_protocol() == Some(self.protocol))
+        stream
+            .tls()
+            .is_some_and(|tls| tls.alpn_protocol() == Some(self.protocol))
     }
 
     /// Passes this worker's share of the relayed connections to `serve`.
     pub(super) async fn each_relayed(self, serve: impl Fn(TcpStream)) {
         loop {
-            let Some(tcp) = self.relayed.lock().await.recv().await else { return };
+            let Some(tcp) = self.relayed.lock().await.recv().await else {
+                return;
+            };
             match TcpStream::from_std(tcp) {
                 Ok(tcp) => serve(tcp),
                 Err(error) => tracing::debug!("cannot serve a relayed connection: {error}"),

@@ -1,7 +1,8 @@
 //! Determines a client's address when its requests come through reverse proxies.
 //!
-//! Each proxy appends the address of its own client to `X-Forwarded-For` or `Forwarded` (RFC 7239). Only the entries
-//! that trusted proxies have added are reliable. So the client is the rightmost hop that is not a trusted proxy.
+//! Each proxy appends the address of its own client to `X-Forwarded-For` or `Forwarded` (RFC 7239).
+//! Only the entries that trusted proxies have added are reliable. So the client is the rightmost
+//! hop that is not a trusted proxy.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
@@ -20,11 +21,20 @@ impl FromStr for AddressRange {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const EXPECTED: &str = "expected an IP address such as 127.0.0.1, or a range such as 10.0.0.0/8";
-        let (address, bits) = text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
-        let address = address.parse::<IpAddr>().map_err(|_| EXPECTED)?.to_canonical();
+        const EXPECTED: &str =
+            "expected an IP address such as 127.0.0.1, or a range such as 10.0.0.0/8";
+        let (address, bits) = text
+            .split_once('/')
+            .map_or((text, None), |(address, bits)| (address, Some(bits)));
+        let address = address
+            .parse::<IpAddr>()
+            .map_err(|_| EXPECTED)?
+            .to_canonical();
         let most = if address.is_ipv4() { 32 } else { 128 };
-        let bits = bits.map_or(Some(most), |bits| bits.parse().ok()).filter(|bits| *bits <= most).ok_or(EXPECTED)?;
+        let bits = bits
+            .map_or(Some(most), |bits| bits.parse().ok())
+            .filter(|bits| *bits <= most)
+            .ok_or(EXPECTED)?;
         Ok(Self { address, bits })
     }
 }
@@ -33,29 +43,42 @@ impl AddressRange {
     /// Whether an address, in its canonical form, is in the range.
     pub fn contains(self, address: IpAddr) -> bool {
         match (self.address, address) {
-            (IpAddr::V4(ours), IpAddr::V4(theirs)) => (ours.to_bits() ^ theirs.to_bits()).leading_zeros() >= self.bits,
-            (IpAddr::V6(ours), IpAddr::V6(theirs)) => (ours.to_bits() ^ theirs.to_bits()).leading_zeros() >= self.bits,
+            (IpAddr::V4(ours), IpAddr::V4(theirs)) => {
+                (ours.to_bits() ^ theirs.to_bits()).leading_zeros() >= self.bits
+            }
+            (IpAddr::V6(ours), IpAddr::V6(theirs)) => {
+                (ours.to_bits() ^ theirs.to_bits()).leading_zeros() >= self.bits
+            }
             _ => false,
         }
     }
 }
 
-/// The proxies whose headers name the client. A server without this in its application data trusts none.
+/// The proxies whose headers name the client. A server without this in its application data trusts
+/// none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TrustedProxies(pub Vec<AddressRange>);
 
 impl TrustedProxies {
     /// The address of the client that sent a request.
     pub(crate) fn client_of(&self, request: &RequestHead) -> IpAddr {
-        let peer = request.peer_addr.map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip().to_canonical());
+        let peer = request
+            .peer_addr
+            .map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| {
+                peer.ip().to_canonical()
+            });
         if !self.trusts(peer) {
             return peer;
         }
         let headers = &request.headers;
         let listed = self.follow(hops(headers, header::X_FORWARDED_FOR.as_str()).map(parse_hop));
-        let forwarded = self.follow(hops(headers, header::FORWARDED.as_str()).map(|element| parse_hop(parameter(element, "for")?)));
+        let forwarded = self.follow(
+            hops(headers, header::FORWARDED.as_str())
+                .map(|element| parse_hop(parameter(element, "for")?)),
+        );
         match (listed, forwarded) {
-            // Most proxies write one of the two headers and pass the other one on, so the client has forged one of them.
+            // Most proxies write one of the two headers and pass the other one on, so the client
+            // has forged one of them.
             (Some(one), Some(other)) if one != other => peer,
             (one, other) => one.or(other).unwrap_or(peer),
         }
@@ -80,26 +103,48 @@ impl TrustedProxies {
 
 /// The entries of a header from right to left. An entry that is not UTF-8 is empty.
 fn hops<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-    let entries = headers.get_all(name).rev().flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
+    let entries = headers
+        .get_all(name)
+        .rev()
+        .flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
     entries.map(|entry| str::from_utf8(entry).unwrap_or_default())
 }
 
 /// The scheme that a client has used, according to the trusted proxy that has named it.
 pub(super) fn scheme_of(headers: &HeaderMap, client: IpAddr) -> Option<&str> {
     let is_its = |element: &&str| parameter(element, "for").and_then(parse_hop) == Some(client);
-    let forwarded = || Some(parameter(hops(headers, header::FORWARDED.as_str()).find(is_its)?, "proto")?.trim_matches('"'));
-    headers.get(header::X_FORWARDED_PROTO).map(|scheme| scheme.to_str().unwrap_or_default()).or_else(forwarded)
+    let forwarded = || {
+        Some(
+            parameter(
+                hops(headers, header::FORWARDED.as_str()).find(is_its)?,
+                "proto",
+            )?
+            .trim_matches('"'),
+        )
+    };
+    headers
+        .get(header::X_FORWARDED_PROTO)
+        .map(|scheme| scheme.to_str().unwrap_or_default())
+        .or_else(forwarded)
 }
 
 fn parameter<'a>(element: &'a str, wanted: &str) -> Option<&'a str> {
-    element.split(';').filter_map(|pair| pair.trim().split_once('=')).find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|pair| pair.1)
+    element
+        .split(';')
+        .filter_map(|pair| pair.trim().split_once('='))
+        .find(|(name, _)| name.eq_ignore_ascii_case(wanted))
+        .map(|pair| pair.1)
 }
 
 /// Parses an address that may have quotation marks, brackets or a port.
 fn parse_hop(text: &str) -> Option<IpAddr> {
     let text = text.trim().trim_matches('"');
     let with_port = || text.parse::<SocketAddr>().ok().map(|address| address.ip());
-    text.trim_matches(['[', ']']).parse::<IpAddr>().ok().or_else(with_port).map(|address| address.to_canonical())
+    text.trim_matches(['[', ']'])
+        .parse::<IpAddr>()
+        .ok()
+        .or_else(with_port)
+        .map(|address| address.to_canonical())
 }
 
 #[cfg(test)]
@@ -109,22 +154,48 @@ mod tests {
     use super::*;
 
     fn client(peer: &str, headers: &[(&str, &str)]) -> String {
-        let proxies = TrustedProxies(vec!["127.0.0.1".parse().unwrap(), "10.0.0.0/8".parse().unwrap()]);
+        let proxies = TrustedProxies(vec![
+            "127.0.0.1".parse().unwrap(),
+            "10.0.0.0/8".parse().unwrap(),
+        ]);
         let request = TestRequest::get().peer_addr(SocketAddr::new(peer.parse().unwrap(), 1));
-        let request = headers.iter().fold(request, |request, header| request.append_header(*header));
-        proxies.client_of(request.to_http_request().head()).to_string()
+        let request = headers
+            .iter()
+            .fold(request, |request, header| request.append_header(*header));
+        proxies
+            .client_of(request.to_http_request().head())
+            .to_string()
     }
 
     #[test]
     fn the_scheme_is_that_of_the_hop_which_names_the_client() {
         for (header, expected) in [
             (("x-forwarded-proto", "https"), Some("https")),
-            (("forwarded", "for=192.0.2.1;Proto=\"https\", for=10.0.0.1;proto=http"), Some("https")),
-            (("forwarded", "for=192.0.2.1;proto=https, for=192.0.2.1;proto=http"), Some("http")),
-            (("forwarded", "for=192.0.2.2;proto=https, for=192.0.2.1"), None),
+            (
+                (
+                    "forwarded",
+                    "for=192.0.2.1;Proto=\"https\", for=10.0.0.1;proto=http",
+                ),
+                Some("https"),
+            ),
+            (
+                (
+                    "forwarded",
+                    "for=192.0.2.1;proto=https, for=192.0.2.1;proto=http",
+                ),
+                Some("http"),
+            ),
+            (
+                ("forwarded", "for=192.0.2.2;proto=https, for=192.0.2.1"),
+                None,
+            ),
         ] {
             let request = TestRequest::get().insert_header(header).to_http_request();
-            assert_eq!(scheme_of(request.headers(), [192, 0, 2, 1].into()), expected, "{header:?}");
+            assert_eq!(
+                scheme_of(request.headers(), [192, 0, 2, 1].into()),
+                expected,
+                "{header:?}"
+            );
         }
     }
 
@@ -132,12 +203,42 @@ mod tests {
     fn the_client_is_the_rightmost_hop_that_is_not_a_trusted_proxy() {
         for (headers, expected) in [
             (&[][..], "127.0.0.1"),
-            (&[("x-forwarded-for", "192.0.2.1, 192.0.2.2, 10.1.2.3")], "192.0.2.2"),
-            (&[("x-forwarded-for", "192.0.2.1"), ("x-forwarded-for", "192.0.2.2:4711")], "192.0.2.2"),
-            (&[("x-forwarded-for", "192.0.2.1, unknown, 10.1.2.3")], "10.1.2.3"),
-            (&[("forwarded", "for=192.0.2.1, proto=https;For=\"[2001:db8::1]:4711\"")], "2001:db8::1"),
-            (&[("forwarded", "for=192.0.2.1"), ("x-forwarded-for", "192.0.2.1")], "192.0.2.1"),
-            (&[("forwarded", "for=192.0.2.1"), ("x-forwarded-for", "192.0.2.2")], "127.0.0.1"),
+            (
+                &[("x-forwarded-for", "192.0.2.1, 192.0.2.2, 10.1.2.3")],
+                "192.0.2.2",
+            ),
+            (
+                &[
+                    ("x-forwarded-for", "192.0.2.1"),
+                    ("x-forwarded-for", "192.0.2.2:4711"),
+                ],
+                "192.0.2.2",
+            ),
+            (
+                &[("x-forwarded-for", "192.0.2.1, unknown, 10.1.2.3")],
+                "10.1.2.3",
+            ),
+            (
+                &[(
+                    "forwarded",
+                    "for=192.0.2.1, proto=https;For=\"[2001:db8::1]:4711\"",
+                )],
+                "2001:db8::1",
+            ),
+            (
+                &[
+                    ("forwarded", "for=192.0.2.1"),
+                    ("x-forwarded-for", "192.0.2.1"),
+                ],
+                "192.0.2.1",
+            ),
+            (
+                &[
+                    ("forwarded", "for=192.0.2.1"),
+                    ("x-forwarded-for", "192.0.2.2"),
+                ],
+                "127.0.0.1",
+            ),
         ] {
             assert_eq!(client("::ffff:127.0.0.1", headers), expected, "{headers:?}");
             assert_eq!(client("11.0.0.1", headers), "11.0.0.1", "{headers:?}");

@@ -37,7 +37,10 @@ impl Service {
         loop {
             // The core gives no answer while the store is being repaired.
             if let Ok(members) = self.driver.members().await {
-                self.driver.names().learn(self.id(), &self.settings.name, &self.peers, &members).await;
+                self.driver
+                    .names()
+                    .learn(self.id(), &self.settings.name, &self.peers, &members)
+                    .await;
             }
             tokio::time::sleep(NAMES_INTERVAL).await;
         }
@@ -50,8 +53,16 @@ impl Service {
 
     /// The members that do not answer, but may come back with their copies.
     pub async fn absent_members(&self) -> Result<Vec<NodeId>, Error> {
-        let may_return = |view: &&MemberView| view.member.state != MemberState::Forgotten && !is_answering(view);
-        Ok(self.driver.members().await?.iter().filter(may_return).map(|view| view.member.id).collect())
+        let may_return =
+            |view: &&MemberView| view.member.state != MemberState::Forgotten && !is_answering(view);
+        Ok(self
+            .driver
+            .members()
+            .await?
+            .iter()
+            .filter(may_return)
+            .map(|view| view.member.id)
+            .collect())
     }
 
     /// Connects this node to the node with that base URL, which may end in a slash.
@@ -63,24 +74,41 @@ impl Service {
         }
         match self.driver.introduce(address.clone()).await? {
             Ok(member) => {
-                let view = MemberView { member, is_self: false, last_heard: Some(Duration::ZERO) };
-                Ok(Introduced::Member(Box::new(self.describe_members(&[view]).await?.remove(0))))
+                let view = MemberView {
+                    member,
+                    is_self: false,
+                    last_heard: Some(Duration::ZERO),
+                };
+                Ok(Introduced::Member(Box::new(
+                    self.describe_members(&[view]).await?.remove(0),
+                )))
             }
-            Err(CallError::Unreachable | CallError::AnotherNode(_) | CallError::Busy) => Ok(Introduced::Pending(address)),
-            Err(CallError::Refused(why)) => Err(Error::Conflict("other-cluster", format!("Cannot connect to the other node: {why}."))),
-            Err(CallError::Incompatible(why)) => Err(Error::Conflict("other-release", format!("Cannot connect to the other node: {why}."))),
+            Err(CallError::Unreachable | CallError::AnotherNode(_) | CallError::Busy) => {
+                Ok(Introduced::Pending(address))
+            }
+            Err(CallError::Refused(why)) => Err(Error::Conflict(
+                "other-cluster",
+                format!("Cannot connect to the other node: {why}."),
+            )),
+            Err(CallError::Incompatible(why)) => Err(Error::Conflict(
+                "other-release",
+                format!("Cannot connect to the other node: {why}."),
+            )),
             Err(CallError::Malformed(cause)) => Err(Error::NoNode { address, cause }),
         }
     }
 
     /// Removes a member that is dead or has left.
     pub async fn forget(&self, id: NodeId) -> Result<(), Error> {
-        self.driver.forget(id).await?.map_err(|error| of_removal(error, id))?;
+        self.driver
+            .forget(id)
+            .await?
+            .map_err(|error| of_removal(error, id))?;
         Ok(())
     }
 
-    /// Changes the replication settings of the network, or drains this node. Refuses a drain that would lose the
-    /// secret.
+    /// Changes the replication settings of the network, or drains this node. Refuses a drain that
+    /// would lose the secret.
     pub async fn change_layout(&self, change: LayoutChange) -> Result<(), Error> {
         if matches!(change, LayoutChange::Drain(true)) {
             self.check_drain_keeps_secret().await?;
@@ -93,26 +121,44 @@ impl Service {
         let voters = self.driver.status().await?.log.epoch.voters;
         let placement = self.driver.placement().await?;
         let overbooked = admission::overbooked(views.iter().map(|view| &view.member));
-        let authority = self.store.identity().node_credentials.map(|credentials| credentials.admission.authority);
-        let is_replaced =
-            |member: &Member| views.iter().any(|view| view.member.state != MemberState::Forgotten && view.member.has_place_of(member));
+        let authority = self
+            .store
+            .identity()
+            .node_credentials
+            .map(|credentials| credentials.admission.authority);
+        let is_replaced = |member: &Member| {
+            views.iter().any(|view| {
+                view.member.state != MemberState::Forgotten && view.member.has_place_of(member)
+            })
+        };
         let now = self.now();
-        let describe = |MemberView { member, is_self, last_heard }: &MemberView| MemberResponse {
+        let describe = |MemberView {
+                            member,
+                            is_self,
+                            last_heard,
+                        }: &MemberView| MemberResponse {
             id: member.id.to_string(),
             address: member.address.clone(),
             relays: member.relays().iter().map(ToString::to_string).collect(),
             owner: member.owner_name().map(str::to_owned),
-            owner_number: member.owner_name().map(|_| format!("{:08x}", member.owner().0)),
+            owner_number: member
+                .owner_name()
+                .map(|_| format!("{:08x}", member.owner().0)),
             overbooked: overbooked.contains(&member.id),
             has_owner_key: member.has_owner_key(),
             given_name: member.name().map(str::to_owned),
-            replaced: member.state == MemberState::Forgotten && !member.is_expelled() && is_replaced(member),
+            replaced: member.state == MemberState::Forgotten
+                && !member.is_expelled()
+                && is_replaced(member),
             outdated: member.authority() != authority,
             state: member.into(),
             incarnation: member.incarnation,
             zone: placement.zone_of(member.id).map(str::to_owned),
             voter: voters.contains(&member.id),
-            last_seen: is_self.then_some(Duration::ZERO).or(*last_heard).map(|ago| rfc3339(before(now, ago))),
+            last_seen: is_self
+                .then_some(Duration::ZERO)
+                .or(*last_heard)
+                .map(|ago| rfc3339(before(now, ago))),
             is_self: *is_self,
         };
         Ok(views.iter().map(describe).collect())
@@ -120,21 +166,34 @@ impl Service {
 }
 
 pub(super) fn unknown_member(id: NodeId) -> Error {
-    Error::NotFound("unknown-member", format!("This node does not know any member with the id {id}; see /-/members for the known members."))
+    Error::NotFound(
+        "unknown-member",
+        format!(
+            "This node does not know any member with the id {id}; see /-/members for the known \
+             members."
+        ),
+    )
 }
 
 /// Why a member was not forgotten or expelled.
 pub(super) fn of_removal(error: ForgetError, id: NodeId) -> Error {
     match error {
         ForgetError::Unknown => unknown_member(id),
-        ForgetError::Myself => {
-            Error::Conflict("itself", "A node cannot forget or expel itself; stop it, and send the request to another node.".to_owned())
-        }
+        ForgetError::Myself => Error::Conflict(
+            "itself",
+            "A node cannot forget or expel itself; stop it, and send the request to another node."
+                .to_owned(),
+        ),
         ForgetError::Live => Error::Conflict(
             "live-member",
-            format!("The member {id} may still be alive; stop it, wait until /-/members shows it as dead or left, and then forget it."),
+            format!(
+                "The member {id} may still be alive; stop it, wait until /-/members shows it as \
+                 dead or left, and then forget it."
+            ),
         ),
-        ForgetError::OtherOwner => Error::OtherOwner("A guest can remove only its own nodes, one at a time. Ask the founder instead."),
+        ForgetError::OtherOwner => Error::OtherOwner(
+            "A guest can remove only its own nodes, one at a time. Ask the founder instead.",
+        ),
         ForgetError::Store(error) => Error::Store(error),
     }
 }

@@ -16,8 +16,12 @@ impl Service {
         self.buckets.owner_settings()
     }
 
-    /// Changes the settings atomically. `change` may run more than once. If it fails, nothing is written.
-    pub async fn change_owner_settings<T>(&self, change: impl Fn(&mut OwnerSettings) -> Result<T, Error>) -> Result<T, Error> {
+    /// Changes the settings atomically. `change` may run more than once. If it fails, nothing is
+    /// written.
+    pub async fn change_owner_settings<T>(
+        &self,
+        change: impl Fn(&mut OwnerSettings) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let blob = OwnerSettings::blob(self.buckets.owner);
         for _ in 0..TRIES {
             self.barriers.pass().await?;
@@ -27,13 +31,22 @@ impl Service {
             if settings == OwnerSettings::of(&record) {
                 return Ok(result);
             }
-            let options = WriteOptions { condition: Condition(vec![Precondition::Clock(record.join())]), ..WriteOptions::default() };
-            let write = options.write(Some(blob), Change::System(SystemRecord::Settings(settings).into()));
+            let options = WriteOptions {
+                condition: Condition(vec![Precondition::Clock(record.join())]),
+                ..WriteOptions::default()
+            };
+            let write = options.write(
+                Some(blob),
+                Change::System(SystemRecord::Settings(settings).into()),
+            );
             match Box::pin(self.blobs.write(&Principal::Admin, write, None)).await {
                 Err(Error::Precondition(_)) => {}
                 written => return written.map(|_| result),
             }
         }
-        Err(Error::Busy(1, "Other requests are changing the settings at the same time. Try again.".to_owned()))
+        Err(Error::Busy(
+            1,
+            "Other requests are changing the settings at the same time. Try again.".to_owned(),
+        ))
     }
 }

@@ -1,9 +1,12 @@
-//! Copies of the state of the core and the store, from which an API makes the metrics and the console's first page.
+//! Copies of the state of the core and the store, from which an API makes the metrics and the
+//! console's first page.
 
 use gossip_cdn_protocol::Store as _;
 use gossip_cdn_protocol::io::{MemberView, Status};
 use gossip_cdn_protocol::model::layout::PlacementStatus;
-use gossip_cdn_store::{DamageCounts, FileSystem, ListPage, ListQuery, Order, Store, TrafficCounts, Usage};
+use gossip_cdn_store::{
+    DamageCounts, FileSystem, ListPage, ListQuery, Order, Store, TrafficCounts, Usage,
+};
 
 use crate::{Error, Service};
 
@@ -74,7 +77,11 @@ impl Service {
             status: self.driver.status().await?,
             members: self.driver.members().await?,
             blobs: self.store.usage().live_blobs,
-            newest: self.store.list(&ListQuery { order: Order::Newest, limit, ..ListQuery::default() })?,
+            newest: self.store.list(&ListQuery {
+                order: Order::Newest,
+                limit,
+                ..ListQuery::default()
+            })?,
         })
     }
 }

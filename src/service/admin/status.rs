@@ -10,8 +10,9 @@ use gossip_cdn_protocol::{NetworkTime, NodeId, StoreError, WallTime, wire};
 use gossip_cdn_runtime::gossip::Strangers;
 use gossip_cdn_schema::cache::CacheResponse;
 use gossip_cdn_schema::status::{
-    Damage, Disk, EpochResponse, ForkResponse, HistoryResponse, JobState, Misbehaved, RefusalReason, ScrubResponse, Standing,
-    StatusResponse, TimeSource, TimeStatus, TransactionResponse,
+    Damage, Disk, EpochResponse, ForkResponse, HistoryResponse, JobState, Misbehaved,
+    RefusalReason, ScrubResponse, Standing, StatusResponse, TimeSource, TimeStatus,
+    TransactionResponse,
 };
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::endpoints::Ready;
@@ -19,7 +20,8 @@ use gossip_cdn_store::{Store, TrafficCounts};
 
 use crate::{Error, Service};
 
-/// The parts of the status that come from outside the service: from the request, and from the layers above.
+/// The parts of the status that come from outside the service: from the request, and from the
+/// layers above.
 #[derive(Debug)]
 pub struct Surroundings {
     /// Whether the client may upload.
@@ -36,7 +38,12 @@ pub struct Surroundings {
 
 impl Service {
     /// The status of this node. `strangers` has the requests that the peer routes have refused.
-    pub async fn status(&self, ready: &Ready, strangers: &Strangers, surroundings: Surroundings) -> Result<StatusResponse, Error> {
+    pub async fn status(
+        &self,
+        ready: &Ready,
+        strangers: &Strangers,
+        surroundings: Surroundings,
+    ) -> Result<StatusResponse, Error> {
         let status = self.driver.status().await?;
         let usage = self.store.usage();
         let misbehaviour = misbehaviour(strangers, &status);
@@ -48,17 +55,27 @@ impl Service {
             standing,
             unready: self.obstacle(ready).await?.map(|(state, _)| state),
             reachability: status.reachability.into(),
-            blocked_callers: status.blocked_callers.iter().map(ToString::to_string).collect(),
+            blocked_callers: status
+                .blocked_callers
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
             uncallable: status.uncallable,
             stalled_links: self.links.stalled(),
             exposed: self.settings.is_exposed,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             protocol: wire::VERSION,
-            incompatible: status.incompatible.iter().map(|(id, version)| (id.to_string(), *version)).collect(),
+            incompatible: status
+                .incompatible
+                .iter()
+                .map(|(id, version)| (id.to_string(), *version))
+                .collect(),
             incarnation: status.incarnation,
             may_write: surroundings.may_write,
             plain_keys: self.auth.plain_keys.get(),
-            lacks_certificate: surroundings.certificate_expiry.is_some_and(|expiry| expiry <= self.now()),
+            lacks_certificate: surroundings
+                .certificate_expiry
+                .is_some_and(|expiry| expiry <= self.now()),
             signatures_verified: self.auth.signatures_verified.get(),
             uptime: self.uptime().as_secs(),
             records: status.root.count,
@@ -79,53 +96,125 @@ impl Service {
             transaction: transaction(&status.log),
             epoch: epoch(&status.log, status.id),
             history: history(&status.log, &self.store)?,
-            counters: named(&status.counters).into_iter().chain([("commits".to_owned(), self.store.commits())]).collect(),
-            transfers: transfer_counters(&self.store.traffic()).into_iter().map(|(name, _, value)| (name.to_owned(), value)).collect(),
+            counters: named(&status.counters)
+                .into_iter()
+                .chain([("commits".to_owned(), self.store.commits())])
+                .collect(),
+            transfers: transfer_counters(&self.store.traffic())
+                .into_iter()
+                .map(|(name, _, value)| (name.to_owned(), value))
+                .collect(),
             time: time(status.time, &status.wrong_clocks),
             damage: damage(&self.store),
             scrub: surroundings.scrub,
             jobs: surroundings.jobs,
             misbehaviour,
             disks: self.disks(),
-            disk: self.store.file_system().ok().map(|disk| Disk { free: disk.free, reserve: disk.reserve, headroom: disk.headroom }),
+            disk: self.store.file_system().ok().map(|disk| Disk {
+                free: disk.free,
+                reserve: disk.reserve,
+                headroom: disk.headroom,
+            }),
         })
     }
 }
 
-/// The misbehaviour that the core has counted by node id, and that the peer routes have counted by address.
+/// The misbehaviour that the core has counted by node id, and that the peer routes have counted by
+/// address.
 pub fn misbehaviour(strangers: &Strangers, status: &Status) -> Vec<Misbehaved> {
     let nodes = status.misbehaviour.iter().map(|((id, kind), count)| {
         let sender = (!id.0.is_nil()).then(|| id.to_string());
-        Misbehaved { sender, kind: kind.name().to_owned(), count: *count }
+        Misbehaved {
+            sender,
+            kind: kind.name().to_owned(),
+            count: *count,
+        }
     });
-    let strangers = strangers.refused().into_iter().map(|((address, kind), count)| {
-        let sender = address.map(|address| address.to_string());
-        Misbehaved { sender, kind: kind.name().to_owned(), count }
-    });
+    let strangers = strangers
+        .refused()
+        .into_iter()
+        .map(|((address, kind), count)| {
+            let sender = address.map(|address| address.to_string());
+            Misbehaved {
+                sender,
+                kind: kind.name().to_owned(),
+                count,
+            }
+        });
     nodes.chain(strangers).collect()
 }
 
 /// The counters of payloads from other nodes: name in JSON and metrics, meaning, value.
 pub fn transfer_counters(traffic: &TrafficCounts) -> [(&'static str, &'static str, u64); 7] {
-    let TrafficCounts { received, kept, redundant, wrong, parts, resumed, computed_shards } = *traffic;
+    let TrafficCounts {
+        received,
+        kept,
+        redundant,
+        wrong,
+        parts,
+        resumed,
+        computed_shards,
+    } = *traffic;
     [
-        ("payload_bytes_received", "Bytes received in payload transfers from other nodes, including framing and proofs", received),
-        ("payload_bytes_kept", "Payload bytes received from other nodes, verified and stored", kept),
-        ("payload_bytes_redundant", "Payload bytes received that were already stored", redundant),
-        ("payload_bytes_wrong", "Bytes from other nodes that did not match their hash", wrong),
-        ("payload_parts", "Parts fetched in multi-part transfers of large payloads", parts),
-        ("payload_bytes_resumed", "Bytes of partial transfers that were reused after a restart", resumed),
-        ("shards_computed", "Shards that were computed for this node, instead of being copied from another", computed_shards),
+        (
+            "payload_bytes_received",
+            "Bytes received in payload transfers from other nodes, including framing and proofs",
+            received,
+        ),
+        (
+            "payload_bytes_kept",
+            "Payload bytes received from other nodes, verified and stored",
+            kept,
+        ),
+        (
+            "payload_bytes_redundant",
+            "Payload bytes received that were already stored",
+            redundant,
+        ),
+        (
+            "payload_bytes_wrong",
+            "Bytes from other nodes that did not match their hash",
+            wrong,
+        ),
+        (
+            "payload_parts",
+            "Parts fetched in multi-part transfers of large payloads",
+            parts,
+        ),
+        (
+            "payload_bytes_resumed",
+            "Bytes of partial transfers that were reused after a restart",
+            resumed,
+        ),
+        (
+            "shards_computed",
+            "Shards that were computed for this node, instead of being copied from another",
+            computed_shards,
+        ),
     ]
 }
 
 fn fork(&Fork { node, slot, ballot }: &Fork) -> ForkResponse {
-    let (ballot, coordinator) = ballot.map(|ballot| (ballot.round, ballot.node.to_string())).unzip();
-    ForkResponse { node: node.to_string(), slot, ballot, coordinator }
+    let (ballot, coordinator) = ballot
+        .map(|ballot| (ballot.round, ballot.node.to_string()))
+        .unzip();
+    ForkResponse {
+        node: node.to_string(),
+        slot,
+        ballot,
+        coordinator,
+    }
 }
 
 fn transaction(status: &LogStatus) -> TransactionResponse {
-    let Transaction { coordinator, participant, asker, sender, since: _, signals } = &status.transaction;
+    let Transaction {
+        coordinator,
+        participant,
+        asker,
+        sender,
+        since: _,
+        signals,
+    } = &status.transaction;
     TransactionResponse {
         state: format!("{:?}", status.transaction.state()),
         since: rfc3339(status.since),
@@ -133,7 +222,15 @@ fn transaction(status: &LogStatus) -> TransactionResponse {
         participant: format!("{participant:?}"),
         asker: format!("{asker:?}"),
         sender: format!("{sender:?}"),
-        signals: Signal::ALL.iter().map(|signal| (format!("{signal:?}"), signals.get(signal).map_or(0, |count| *count))).collect(),
+        signals: Signal::ALL
+            .iter()
+            .map(|signal| {
+                (
+                    format!("{signal:?}"),
+                    signals.get(signal).map_or(0, |count| *count),
+                )
+            })
+            .collect(),
     }
 }
 
@@ -141,7 +238,12 @@ fn epoch(status: &LogStatus, me: NodeId) -> EpochResponse {
     EpochResponse {
         number: status.epoch.number,
         history: status.founding.map(|founding| founding.id.to_string()),
-        voters: status.epoch.voters.iter().map(ToString::to_string).collect(),
+        voters: status
+            .epoch
+            .voters
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
         coordinator: status.coordinator.map(|node| node.to_string()),
         role: match status.founding {
             None => "none",
@@ -153,7 +255,10 @@ fn epoch(status: &LogStatus, me: NodeId) -> EpochResponse {
 }
 
 fn history(status: &LogStatus, store: &Store) -> Result<HistoryResponse, StoreError> {
-    let size = store.log()?.map(|history| history.size()).unwrap_or_default();
+    let size = store
+        .log()?
+        .map(|history| history.size())
+        .unwrap_or_default();
     Ok(HistoryResponse {
         messages: size.messages,
         bytes: size.bytes,
@@ -168,9 +273,17 @@ fn history(status: &LogStatus, store: &Store) -> Result<HistoryResponse, StoreEr
         period: status.period,
         tail_bytes: status.tail_bytes,
         pins: status.pins,
-        apart: status.apart.iter().map(|founding| founding.id.to_string()).collect(),
+        apart: status
+            .apart
+            .iter()
+            .map(|founding| founding.id.to_string())
+            .collect(),
         forks: status.forks.iter().map(fork).collect(),
-        set_aside: store.logs_set_aside()?.iter().map(|(founding, _)| founding.id.to_string()).collect(),
+        set_aside: store
+            .logs_set_aside()?
+            .iter()
+            .map(|(founding, _)| founding.id.to_string())
+            .collect(),
     })
 }
 
@@ -180,13 +293,30 @@ fn standing(service: &Service, status: &Status) -> Standing {
         address: service.settings.address.clone(),
         closed: credentials.is_some(),
         refused: status.refused.clone().map(RefusalReason),
-        refusals: status.refusals.iter().map(|(address, why)| (address.clone(), RefusalReason(why.clone()))).collect(),
+        refusals: status
+            .refusals
+            .iter()
+            .map(|(address, why)| (address.clone(), RefusalReason(why.clone())))
+            .collect(),
         foreign_callers: status.foreign_callers.clone(),
-        network: credentials.as_ref().map(|credentials| credentials.network.id.to_string()),
-        has_old_secret: credentials.as_ref().is_some_and(|credentials| credentials.former.is_some()),
+        network: credentials
+            .as_ref()
+            .map(|credentials| credentials.network.id.to_string()),
+        has_old_secret: credentials
+            .as_ref()
+            .is_some_and(|credentials| credentials.former.is_some()),
         founds_if_empty: service.settings.founds_if_empty,
-        set_aside: service.store.set_aside().iter().map(|folder| folder.display().to_string()).collect(),
-        entrances: credentials.into_iter().flat_map(|credentials| credentials.entrances).map(|entrance| entrance.address).collect(),
+        set_aside: service
+            .store
+            .set_aside()
+            .iter()
+            .map(|folder| folder.display().to_string())
+            .collect(),
+        entrances: credentials
+            .into_iter()
+            .flat_map(|credentials| credentials.entrances)
+            .map(|entrance| entrance.address)
+            .collect(),
     }
 }
 
@@ -200,7 +330,13 @@ fn time(time: NetworkTime, wrong_clocks: &BTreeMap<NodeId, i64>) -> TimeStatus {
         NetworkTime::Measuring(_) => TimeSource::Measuring,
         NetworkTime::Unknown => TimeSource::Unknown,
     };
-    TimeStatus { source, wrong_clocks: wrong_clocks.iter().map(|(id, seconds)| (id.to_string(), *seconds)).collect() }
+    TimeStatus {
+        source,
+        wrong_clocks: wrong_clocks
+            .iter()
+            .map(|(id, seconds)| (id.to_string(), *seconds))
+            .collect(),
+    }
 }
 
 fn damage(store: &Store) -> Damage {
@@ -219,5 +355,7 @@ fn damage(store: &Store) -> Damage {
 
 /// The counters of the core with their names in JSON.
 fn named(counters: &Counters) -> BTreeMap<String, u64> {
-    serde_json::to_value(counters).and_then(serde_json::from_value).unwrap_or_default()
+    serde_json::to_value(counters)
+        .and_then(serde_json::from_value)
+        .unwrap_or_default()
 }

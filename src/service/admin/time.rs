@@ -8,25 +8,31 @@ use gossip_cdn_schema::time::rfc3339;
 use crate::{Error, Service};
 
 impl Service {
-    /// Ends this node's doubt about the time. Fails, and changes nothing, unless the voters have the `stated` time.
+    /// Ends this node's doubt about the time. Fails, and changes nothing, unless the voters have
+    /// the `stated` time.
     pub async fn confirm_time(&self, stated: WallTime) -> Result<TimeConfirmation, Error> {
         match self.driver.confirm_time(stated).await {
             Ok(was_doubted) => {
-                tracing::info!(time = rfc3339(stated), was_doubted, "the operator has confirmed the time");
+                tracing::info!(
+                    time = rfc3339(stated),
+                    was_doubted,
+                    "the operator has confirmed the time"
+                );
                 Ok(TimeConfirmation { was_doubted })
             }
             Err(ConfirmTimeError::OtherTime(time)) => {
                 let detail = format!(
-                    "Files would expire and locks would end as if it were {}, but you have stated {}. Nothing was changed. Correct \
-                     the clock that is wrong.",
+                    "Files would expire and locks would end as if it were {}, but you have stated \
+                     {}. Nothing was changed. Correct the clock that is wrong.",
                     rfc3339(time),
                     rfc3339(stated)
                 );
                 Err(Error::Conflict("other-time", detail))
             }
             Err(ConfirmTimeError::NoAgreement) => {
-                let detail = "The clocks of the running nodes disagree, or too few voters answer. Nothing was changed. Run \
-                              `gossip-cdn doctor`, and correct the wrong clock or stop its node.";
+                let detail = "The clocks of the running nodes disagree, or too few voters answer. \
+                              Nothing was changed. Run `gossip-cdn doctor`, and correct the wrong \
+                              clock or stop its node.";
                 Err(Error::Conflict("clocks-disagree", detail.to_owned()))
             }
             Err(ConfirmTimeError::Stopped) => Err(Error::Stopped),

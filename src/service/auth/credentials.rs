@@ -7,8 +7,9 @@
 //! | `session/` and five more parts | a session, which stands in for one of the other keys |
 //! | any other | the root key in the node's configuration, or else an issued key with that chosen id |
 //!
-//! The ledger is consulted for every request, so a revocation takes effect immediately. An open node has no keys. For
-//! S3 clients, which must sign with something, it accepts the well-known [`DEMO_KEY`].
+//! The ledger is consulted for every request, so a revocation takes effect immediately. An open
+//! node has no keys. For S3 clients, which must sign with something, it accepts the well-known
+//! [`DEMO_KEY`].
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -34,10 +35,11 @@ pub const DEMO_KEY: &str = "gossip";
 pub const DEMO_SECRET: &str = "gossip-cdn";
 /// The maximum number of link signatures that a node caches: about a megabyte.
 const MAX_SIGNATURES: usize = 16_384;
-/// The pauses between lookups of an unknown key, in milliseconds. Another node may have issued the key a moment ago.
+/// The pauses between lookups of an unknown key, in milliseconds. Another node may have issued the
+/// key a moment ago.
 const PAUSES: [u64; 3] = [20, 100, 400];
-/// How often a request checks whether the node has had the ledger, and the pause between two checks. Together they
-/// outlast a few rounds of gossip.
+/// How often a request checks whether the node has had the ledger, and the pause between two
+/// checks. Together they outlast a few rounds of gossip.
 const LEDGER_CHECKS: u32 = 50;
 const LEDGER_PAUSE: Duration = Duration::from_millis(100);
 
@@ -92,18 +94,31 @@ impl AuthState {
 impl Service {
     /// The principal of a client that sent no credential.
     pub fn anonymous(&self) -> Principal {
-        if self.settings.is_locked { Principal::Anonymous } else { Principal::Everybody }
+        if self.settings.is_locked {
+            Principal::Anonymous
+        } else {
+            Principal::Everybody
+        }
     }
 
-    /// Verifies a key whose secret the client has sent. `plain_from` is the address from which the secret crossed a
-    /// network unencrypted, if it did. A wrong key is [`Principal::Rejected`] and not an error, because the request may
-    /// not need any key.
-    pub async fn authenticate(&self, id: &str, secret: &str, sender: Sender, plain_from: Option<IpAddr>) -> Result<Principal, Error> {
+    /// Verifies a key whose secret the client has sent. `plain_from` is the address from which the
+    /// secret crossed a network unencrypted, if it did. A wrong key is [`Principal::Rejected`] and
+    /// not an error, because the request may not need any key.
+    pub async fn authenticate(
+        &self,
+        id: &str,
+        secret: &str,
+        sender: Sender,
+        plain_from: Option<IpAddr>,
+    ) -> Result<Principal, Error> {
         if !self.accepts_secrets_from(plain_from) {
             return Ok(Principal::Rejected(Denial::Plain));
         }
         let found = self.find_key(id).await?;
-        let guessable = found.as_ref().ok().and_then(|known| known.principal.guessable_key());
+        let guessable = found
+            .as_ref()
+            .ok()
+            .and_then(|known| known.principal.guessable_key());
         if let Some(key) = guessable
             && let Err(denial) = self.auth.throttle.admit(sender, key).await
         {
@@ -118,17 +133,23 @@ impl Service {
         Ok(Principal::Rejected(Denial::Key(why)))
     }
 
-    /// Counts a failed login if the credential may be a guess, and delays a sender that is over the limit.
+    /// Counts a failed login if the credential may be a guess, and delays a sender that is over the
+    /// limit.
     pub async fn on_invalid(&self, why: Invalid, sender: Sender, guessable: Option<u64>) {
         if self.settings.is_locked && matches!(why, Invalid::Unknown | Invalid::Foreign) {
             self.auth.throttle.on_failed_login(sender, guessable).await;
         }
     }
 
-    /// An id that a client has sent, if it is safe to log. Any other text may be a secret in the wrong field.
+    /// An id that a client has sent, if it is safe to log. Any other text may be a secret in the
+    /// wrong field.
     pub fn loggable_id(&self, id: &str) -> Option<String> {
-        let (admin, root) = (self.settings.admin_key.as_ref(), self.settings.root_key.as_ref());
-        let is_configured = admin.is_some_and(|key| key.id == id) || root.is_some_and(|key| key.id == id);
+        let (admin, root) = (
+            self.settings.admin_key.as_ref(),
+            self.settings.root_key.as_ref(),
+        );
+        let is_configured =
+            admin.is_some_and(|key| key.id == id) || root.is_some_and(|key| key.id == id);
         (is_configured || id.parse::<KeyId>().is_ok()).then(|| id.to_owned())
     }
 
@@ -141,14 +162,32 @@ impl Service {
     }
 
     /// Looks up a key that is not that of a session.
-    pub(super) async fn find_lasting_key(&self, id: &str) -> Result<Result<KnownKey, Invalid>, Error> {
-        let known = |secret: &Secret, principal| KnownKey { secret: secret.clone(), principal };
+    pub(super) async fn find_lasting_key(
+        &self,
+        id: &str,
+    ) -> Result<Result<KnownKey, Invalid>, Error> {
+        let known = |secret: &Secret, principal| KnownKey {
+            secret: secret.clone(),
+            principal,
+        };
         let settings = &self.settings;
         if !settings.is_locked {
-            return Ok((id == DEMO_KEY).then(|| known(&Secret::new(DEMO_SECRET), Principal::Everybody)).ok_or(Invalid::Unknown));
+            return Ok((id == DEMO_KEY)
+                .then(|| known(&Secret::new(DEMO_SECRET), Principal::Everybody))
+                .ok_or(Invalid::Unknown));
         }
-        let admin = settings.admin_key.as_ref().filter(|key| key.id == id).map(|key| known(&key.secret, Principal::Admin));
-        let root = || settings.root_key.as_ref().filter(|key| key.id == id).map(|key| known(&key.secret, Principal::Root));
+        let admin = settings
+            .admin_key
+            .as_ref()
+            .filter(|key| key.id == id)
+            .map(|key| known(&key.secret, Principal::Admin));
+        let root = || {
+            settings
+                .root_key
+                .as_ref()
+                .filter(|key| key.id == id)
+                .map(|key| known(&key.secret, Principal::Root))
+        };
         if let Some(configured) = admin.or_else(root) {
             return Ok(Ok(configured));
         }
@@ -156,22 +195,35 @@ impl Service {
             return Ok(Err(Invalid::Unknown));
         }
         let id = id.to_owned();
-        Ok(self.issued_key(move |ledger| ledger.find(&id)).await?.and_then(|(key, validity)| match validity {
-            Ok(()) => Ok(KnownKey { secret: key.secret.clone(), principal: Principal::Issued(Arc::new(key)) }),
-            // A chosen secret may be used again, so its guesses must not escape the throttle.
-            Err(why) if key.chosen_id.is_some() => Err(why),
-            Err(why) => Ok(known(&key.secret, Principal::Rejected(Denial::Key(why)))),
-        }))
+        Ok(self
+            .issued_key(move |ledger| ledger.find(&id))
+            .await?
+            .and_then(|(key, validity)| match validity {
+                Ok(()) => Ok(KnownKey {
+                    secret: key.secret.clone(),
+                    principal: Principal::Issued(Arc::new(key)),
+                }),
+                // A chosen secret may be used again, so its guesses must not escape the throttle.
+                Err(why) if key.chosen_id.is_some() => Err(why),
+                Err(why) => Ok(known(&key.secret, Principal::Rejected(Denial::Key(why)))),
+            }))
     }
 
-    /// Whether the key or session with that id is still valid. The client has proved its secret earlier.
+    /// Whether the key or session with that id is still valid. The client has proved its secret
+    /// earlier.
     pub async fn is_valid_key(&self, id: &str) -> Result<bool, Error> {
-        Ok(self.find_key(id).await?.is_ok_and(|known| known.principal.require_key().is_ok()))
+        Ok(self
+            .find_key(id)
+            .await?
+            .is_ok_and(|known| known.principal.require_key().is_ok()))
     }
 
     /// Checks that an issued key is still valid.
     pub(super) async fn check_key(&self, id: KeyId) -> Result<Result<(), Invalid>, Error> {
-        Ok(self.issued_key(move |ledger| ledger.entry(id)).await?.and_then(|(_, validity)| validity))
+        Ok(self
+            .issued_key(move |ledger| ledger.entry(id))
+            .await?
+            .and_then(|(_, validity)| validity))
     }
 
     /// A key from the ledger, and whether it is valid now.
@@ -184,8 +236,10 @@ impl Service {
         let mut pauses = PAUSES.into_iter();
         loop {
             let find = find.clone();
-            let found =
-                self.driver.look(move |node, now| find(node.ledger()).map(|entry| (entry.key.clone(), node.check_key(&entry.key, now))));
+            let found = self.driver.look(move |node, now| {
+                find(node.ledger())
+                    .map(|entry| (entry.key.clone(), node.check_key(&entry.key, now)))
+            });
             match (found.await?, pauses.next()) {
                 (Err(Invalid::Unknown), Some(pause)) => {
                     self.await_ledger().await?;
@@ -196,19 +250,32 @@ impl Service {
         }
     }
 
-    /// Waits until this node has had the ledger of another node since its start, if there is one to ask. Until then it
-    /// cannot tell a wrong credential from a new one, and a client would not try again after a 401.
+    /// Waits until this node has had the ledger of another node since its start, if there is one to
+    /// ask. Until then it cannot tell a wrong credential from a new one, and a client would not try
+    /// again after a 401.
     pub async fn await_ledger(&self) -> Result<(), Error> {
         for _ in 0..LEDGER_CHECKS {
-            if self.driver.look(|node, _| node.acceptance() != Acceptance::Pending && node.has_compared_ledger()).await? {
+            if self
+                .driver
+                .look(|node, _| {
+                    node.acceptance() != Acceptance::Pending && node.has_compared_ledger()
+                })
+                .await?
+            {
                 return Ok(());
             }
             tokio::time::sleep(LEDGER_PAUSE).await;
         }
-        Err(Error::Busy(1, "This node has just started, and does not know all keys yet. Try again, or use another node.".to_owned()))
+        Err(Error::Busy(
+            1,
+            "This node has just started, and does not know all keys yet. Try again, or use \
+             another node."
+                .to_owned(),
+        ))
     }
 
-    /// Whether the node accepts a secret that came unencrypted from that address. Warns about the first such secret.
+    /// Whether the node accepts a secret that came unencrypted from that address. Warns about the
+    /// first such secret.
     fn accepts_secrets_from(&self, plain_from: Option<IpAddr>) -> bool {
         let Some(from) = plain_from else { return true };
         if self.auth.plain_keys.inc() == 0 {

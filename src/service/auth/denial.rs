@@ -20,7 +20,8 @@ pub enum Denial {
     LinkPassword,
     /// The client's shared link is valid, but does not allow this.
     BeyondLink,
-    /// Too many wrong passwords have come from the client's address. It has to wait for that many seconds.
+    /// Too many wrong passwords have come from the client's address. It has to wait for that many
+    /// seconds.
     TooManyGuesses(u32),
     /// The client's key lacks that right on the resource.
     Lacks(Right),
@@ -28,7 +29,8 @@ pub enum Denial {
     Exists,
     /// The client's key may remove the bucket, but not its settings.
     HasSettings,
-    /// The client's key has a right on a host name, which does not allow creating a bucket of that name.
+    /// The client's key has a right on a host name, which does not allow creating a bucket of that
+    /// name.
     HostNameBucket,
     /// The objects are public, but their list is not.
     NotListable,
@@ -38,7 +40,8 @@ pub enum Denial {
     PublicUpload,
     /// The change would make bytes public that the client may not read.
     Disclosure,
-    /// The client's key lacks the lock right, and asks for another mode or an earlier end than this default retention.
+    /// The client's key lacks the lock right, and asks for another mode or an earlier end than this
+    /// default retention.
     NotDefaultRetention(Retention),
     /// The retention is longer than the bucket allows, which is that many days.
     RetentionTooLong(u16),
@@ -59,7 +62,8 @@ pub enum Denial {
 impl Denial {
     /// The kind, the code, and the sentence for the client.
     pub(crate) fn describe(self) -> (ErrorKind, &'static str, String) {
-        let unauthenticated = |code, sentence: &str| (ErrorKind::Unauthenticated, code, sentence.to_owned());
+        let unauthenticated =
+            |code, sentence: &str| (ErrorKind::Unauthenticated, code, sentence.to_owned());
         let forbidden = |code, sentence: &str| (ErrorKind::Forbidden, code, sentence.to_owned());
         match self {
             Self::NoKey => unauthenticated(
@@ -169,14 +173,26 @@ impl Denial {
 fn describe_link(why: Invalid) -> (ErrorKind, &'static str, String) {
     let forbidden = |code, sentence: &str| (ErrorKind::Forbidden, code, sentence.to_owned());
     match why {
-        Invalid::Unknown => {
-            forbidden("link", "This link is not valid. Check that you have copied all of it, or ask its sender for a new one.")
-        }
+        Invalid::Unknown => forbidden(
+            "link",
+            "This link is not valid. Check that you have copied all of it, or ask its sender for \
+             a new one.",
+        ),
         Invalid::Foreign => forbidden(
             "link-foreign",
-            "This link was created for another server, or before its secret was replaced. Ask its sender for a new one.",
+            "This link was created for another server, or before its secret was replaced. Ask its \
+             sender for a new one.",
         ),
-        Invalid::Expired(at) => forbidden("link-expired", &format!("This link expired at {}. Ask its sender for a new one.", rfc3339(at))),
-        Invalid::Revoked | Invalid::Exposed => forbidden("link-revoked", "This link was revoked. Ask its sender for a new one."),
+        Invalid::Expired(at) => forbidden(
+            "link-expired",
+            &format!(
+                "This link expired at {}. Ask its sender for a new one.",
+                rfc3339(at)
+            ),
+        ),
+        Invalid::Revoked | Invalid::Exposed => forbidden(
+            "link-revoked",
+            "This link was revoked. Ask its sender for a new one.",
+        ),
     }
 }

@@ -5,7 +5,9 @@ use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerError};
 use gossip_cdn_protocol::model::grant::link::LINK_BIT;
 use gossip_cdn_protocol::model::grant::scope::KeyScope;
-use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, KeyId, MAX_NAME, MAX_SECRET, Secret, is_chosen_id, is_key_name};
+use gossip_cdn_protocol::model::grant::{
+    Invalid, IssuedKey, KeyId, MAX_NAME, MAX_SECRET, Secret, is_chosen_id, is_key_name,
+};
 use gossip_cdn_protocol::{ContentHash, WallTime};
 
 use super::DEMO_SECRET;
@@ -45,8 +47,12 @@ pub struct ChosenKey {
 impl KeyRequest {
     /// Whether a key is what this request would issue.
     pub fn is_met_by(&self, key: &IssuedKey) -> bool {
-        (&self.name, &self.scope, self.until, self.bytes) == (&key.name, &key.scope, key.until, key.bytes)
-            && self.chosen.as_ref().is_none_or(|chosen| key.secret.matches(chosen.secret.reveal()))
+        (&self.name, &self.scope, self.until, self.bytes)
+            == (&key.name, &key.scope, key.until, key.bytes)
+            && self
+                .chosen
+                .as_ref()
+                .is_none_or(|chosen| key.secret.matches(chosen.secret.reveal()))
     }
 }
 
@@ -56,37 +62,71 @@ impl Service {
         self.require_locked()?;
         let refuse = |code, why| Err(Error::Invalid(code, why));
         if !is_key_name(&request.name) {
-            return refuse("bad-name", format!("The name of a key must have at most {MAX_NAME} bytes and no control characters."));
+            return refuse(
+                "bad-name",
+                format!(
+                    "The name of a key must have at most {MAX_NAME} bytes and no control \
+                     characters."
+                ),
+            );
         }
-        let Some(ChosenKey { id, secret, .. }) = &request.chosen else { return Ok(()) };
+        let Some(ChosenKey { id, secret, .. }) = &request.chosen else {
+            return Ok(());
+        };
         if !is_chosen_id(id) {
             refuse(
                 "bad-id",
-                format!("The id of a key must have 3 to {MAX_NAME} characters of ASCII, and no space, quote, slash or any of :,=."),
+                format!(
+                    "The id of a key must have 3 to {MAX_NAME} characters of ASCII, and no space, \
+                     quote, slash or any of :,=."
+                ),
             )
-        } else if AdminKey::node_of(id).is_some() || self.settings.root_key.as_ref().is_some_and(|root| root.id == *id) {
-            refuse("bad-id", format!("{id} is the id of the root key or of an admin key. Choose another one."))
-        } else if secret.reveal().len() < MIN_SECRET || !secret.is_well_formed() || secret.matches(DEMO_SECRET) {
+        } else if AdminKey::node_of(id).is_some()
+            || self
+                .settings
+                .root_key
+                .as_ref()
+                .is_some_and(|root| root.id == *id)
+        {
+            refuse(
+                "bad-id",
+                format!("{id} is the id of the root key or of an admin key. Choose another one."),
+            )
+        } else if secret.reveal().len() < MIN_SECRET
+            || !secret.is_well_formed()
+            || secret.matches(DEMO_SECRET)
+        {
             refuse(
                 "bad-secret",
-                format!("A secret must have {MIN_SECRET} to {MAX_SECRET} bytes and no control characters, and differ from the demo's."),
+                format!(
+                    "A secret must have {MIN_SECRET} to {MAX_SECRET} bytes and no control \
+                     characters, and differ from the demo's."
+                ),
             )
         } else {
             Ok(())
         }
     }
 
-    /// Fails if [`Self::issue_key`] would refuse a chosen secret, because it was revoked or replaced.
+    /// Fails if [`Self::issue_key`] would refuse a chosen secret, because it was revoked or
+    /// replaced.
     pub async fn check_chosen_secret(&self, id: String, secret: Secret) -> Result<(), Error> {
-        Ok(self.driver.look(move |node, _| node.ledger().check_secret(&id, &secret)).await??)
+        Ok(self
+            .driver
+            .look(move |node, _| node.ledger().check_secret(&id, &secret))
+            .await??)
     }
 
-    /// Issues a key. Returns when it is durable on this node, and on its way to the owner's other nodes. A request for
-    /// a chosen key can be repeated.
+    /// Issues a key. Returns when it is durable on this node, and on its way to the owner's other
+    /// nodes. A request for a chosen key can be repeated.
     pub async fn issue_key(&self, request: KeyRequest) -> Result<IssuedKey, Error> {
         self.check_key_request(&request)?;
-        let mut id = KeyId(u64::from_be_bytes(clock::random_bytes().map_err(Error::internal)?) & !LINK_BIT);
-        let mut secret = Secret::new(format!("{:.SECRET_LENGTH$}", ContentHash(clock::entropy().map_err(Error::internal)?).to_string()));
+        let mut id =
+            KeyId(u64::from_be_bytes(clock::random_bytes().map_err(Error::internal)?) & !LINK_BIT);
+        let mut secret = Secret::new(format!(
+            "{:.SECRET_LENGTH$}",
+            ContentHash(clock::entropy().map_err(Error::internal)?).to_string()
+        ));
         if let Some(chosen) = &request.chosen {
             let (held, next_id) = self.look_up_chosen(chosen.id.clone()).await?;
             match held {
@@ -94,32 +134,61 @@ impl Service {
                 Err(Invalid::Unknown) => {}
                 _ if chosen.may_replace => {}
                 _ => {
-                    let why = format!("Another key has or had the id {}. `gossip-cdn apply` replaces it.", chosen.id);
+                    let why = format!(
+                        "Another key has or had the id {}. `gossip-cdn apply` replaces it.",
+                        chosen.id
+                    );
                     return Err(Error::Conflict("key-exists", why));
                 }
             }
             id = next_id;
             secret = chosen.secret.clone();
         }
-        let KeyRequest { name, scope, until, bytes, chosen } = request;
+        let KeyRequest {
+            name,
+            scope,
+            until,
+            bytes,
+            chosen,
+        } = request;
         let chosen_id = chosen.map(|chosen| chosen.id);
         let (owner_key, expulsions) = self.key_generation().await?;
-        let key = IssuedKey { id, chosen_id, secret, name, scope, until, bytes, issuer: self.id(), expulsions, owner_key };
-        self.driver.change_ledger(LedgerChange::Issue(Box::new(key.clone()))).await??;
+        let key = IssuedKey {
+            id,
+            chosen_id,
+            secret,
+            name,
+            scope,
+            until,
+            bytes,
+            issuer: self.id(),
+            expulsions,
+            owner_key,
+        };
+        self.driver
+            .change_ledger(LedgerChange::Issue(Box::new(key.clone())))
+            .await??;
         Ok(key)
     }
 
     /// The valid key with a chosen id, and the [`KeyId`] of its successor.
-    async fn look_up_chosen(&self, id: String) -> Result<(Result<IssuedKey, Invalid>, KeyId), Error> {
+    async fn look_up_chosen(
+        &self,
+        id: String,
+    ) -> Result<(Result<IssuedKey, Invalid>, KeyId), Error> {
         self.await_ledger().await?;
         let found = self.driver.look(move |node, now| {
-            let held = node.ledger().find(&id).and_then(|entry| node.check_key(&entry.key, now).map(|()| entry.key.clone()));
+            let held = node
+                .ledger()
+                .find(&id)
+                .and_then(|entry| node.check_key(&entry.key, now).map(|()| entry.key.clone()));
             (held, node.ledger().next_id(&id))
         });
         Ok(found.await?)
     }
 
-    /// The keys that have not been revoked, in the order of their names, each with the result of checking it now.
+    /// The keys that have not been revoked, in the order of their names, each with the result of
+    /// checking it now.
     pub async fn issued_keys(&self) -> Result<Vec<(LedgerEntry, Result<(), Invalid>)>, Error> {
         self.require_locked()?;
         let mut keys = self.driver.access_keys().await?;
@@ -130,25 +199,40 @@ impl Service {
     /// Revokes a key permanently, and with it all links that it has created.
     pub async fn revoke_key(&self, public_id: String) -> Result<(), Error> {
         self.require_locked()?;
-        let id = match self.driver.look(move |node, _| node.ledger().find(&public_id).map(|entry| entry.key.id)).await? {
+        let id = match self
+            .driver
+            .look(move |node, _| node.ledger().find(&public_id).map(|entry| entry.key.id))
+            .await?
+        {
             Ok(id) => id,
             Err(Invalid::Revoked) => return Ok(()),
             Err(_) => return Err(LedgerError::Unknown.into()),
         };
-        Ok(self.driver.change_ledger(LedgerChange::RevokeKey(id)).await??)
+        Ok(self
+            .driver
+            .change_ledger(LedgerChange::RevokeKey(id))
+            .await??)
     }
 
     /// Refuses on an open node, which has no keys, shared links or invitations.
     pub fn require_locked(&self) -> Result<(), Error> {
-        let why = "This node is open, so anybody can read and write, and it has no keys, shared links or invitations. To lock a new \
-                   node, start it with GOSSIP_CDN_ROOT_KEY and GOSSIP_CDN_ROOT_SECRET set, or with --closed.";
-        if self.settings.is_locked { Ok(()) } else { Err(Error::Conflict("open-network", why.to_owned())) }
+        let why = "This node is open, so anybody can read and write, and it has no keys, shared \
+                   links or invitations. To lock a new node, start it with GOSSIP_CDN_ROOT_KEY \
+                   and GOSSIP_CDN_ROOT_SECRET set, or with --closed.";
+        if self.settings.is_locked {
+            Ok(())
+        } else {
+            Err(Error::Conflict("open-network", why.to_owned()))
+        }
     }
 
     /// The time that many seconds from now, rounded up to a whole second.
     pub fn expiry(&self, seconds: u64) -> Result<WallTime, Error> {
         if !(1..=LONGEST).contains(&seconds) {
-            return Err(Error::Invalid("bad-period", "The validity period must be between one second and ten years.".to_owned()));
+            return Err(Error::Invalid(
+                "bad-period",
+                "The validity period must be between one second and ten years.".to_owned(),
+            ));
         }
         Ok(WallTime((self.now().0.div_ceil(1000) + seconds) * 1000))
     }

@@ -1,14 +1,17 @@
 //! Recognizes a key of this network in a request that is about to go to another server.
 //!
-//! Generated keys, admin keys and sessions are known by the form of their ids. The id of the root key, or of a given or
-//! imported key, may be any word, such as `admin`, which may also be a user of the other server. So a credential is also
-//! compared with the secret of every key in the node's configuration and in the ledger, however the key got there.
+//! Generated keys, admin keys and sessions are known by the form of their ids. The id of the root
+//! key, or of a given or imported key, may be any word, such as `admin`, which may also be a user
+//! of the other server. So a credential is also compared with the secret of every key in the node's
+//! configuration and in the ledger, however the key got there.
 //!
-//! 1. The outcome tells a client whether it has guessed the secret. So each address gets [`BUDGET`] different wrong
-//!    guesses in a minute, and after that chosen secrets pass. A repeated password is no new guess.
-//! 2. Credentials with the id of a key have a budget of their own, which the tokens of an application cannot use up.
-//! 3. None of this counts as a failed login. The users of the other server must neither be delayed, nor lock the
-//!    operator out.
+//! 1. The outcome tells a client whether it has guessed the secret. So each address gets [`BUDGET`]
+//!    different wrong guesses in a minute, and after that chosen secrets pass. A repeated password
+//!    is no new guess.
+//! 2. Credentials with the id of a key have a budget of their own, which the tokens of an
+//!    application cannot use up.
+//! 3. None of this counts as a failed login. The users of the other server must neither be delayed,
+//!    nor lock the operator out.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -25,7 +28,8 @@ use tokio::time::Instant;
 use super::SessionId;
 use crate::{Error, Service};
 
-/// The different wrong guesses of an address in one [`WINDOW`]. The two budgets add up to the default limit of logins.
+/// The different wrong guesses of an address in one [`WINDOW`]. The two budgets add up to the
+/// default limit of logins.
 const BUDGET: usize = 10;
 /// All budgets are renewed after this time.
 const WINDOW: Duration = Duration::from_mins(1);
@@ -42,7 +46,8 @@ pub(super) struct LeakGuard {
 #[derive(Debug)]
 struct Window {
     since: Instant,
-    /// The hashes of the wrong guesses of each subnet, separately for those with the id of a key (`true`).
+    /// The hashes of the wrong guesses of each subnet, separately for those with the id of a key
+    /// (`true`).
     guesses: BTreeMap<(IpAddr, bool), Vec<u64>>,
 }
 
@@ -59,10 +64,14 @@ struct Comparison {
 }
 
 impl Service {
-    /// Whether a credential that a client at that address has sent for another server is a key of a network like this
-    /// one. It may be `ID:SECRET`, or a secret alone.
+    /// Whether a credential that a client at that address has sent for another server is a key of a
+    /// network like this one. It may be `ID:SECRET`, or a secret alone.
     pub async fn is_own_key(&self, credential: &str, address: IpAddr) -> Result<bool, Error> {
-        let is_own_id = |id: &str| id.parse::<KeyId>().is_ok() || AdminKey::node_of(id).is_some() || SessionId::parse(id).is_some();
+        let is_own_id = |id: &str| {
+            id.parse::<KeyId>().is_ok()
+                || AdminKey::node_of(id).is_some()
+                || SessionId::parse(id).is_some()
+        };
         let mut comparison = Comparison::new(credential);
         if comparison.id.as_deref().is_some_and(is_own_id) {
             return Ok(true);
@@ -87,11 +96,16 @@ impl Service {
 impl Comparison {
     fn new(credential: &str) -> Self {
         let (id, after_id) = credential.split_once(':').unzip();
-        // Some APIs take a token in the place of the user name. A secret may contain a colon itself.
+        // Some APIs take a token in the place of the user name. A secret may contain a colon
+        // itself.
         let whole = credential.strip_suffix(':').unwrap_or(credential);
         Self {
             id: id.map(str::to_owned),
-            secrets: after_id.into_iter().chain([whole]).map(str::to_owned).collect(),
+            secrets: after_id
+                .into_iter()
+                .chain([whole])
+                .map(str::to_owned)
+                .collect(),
             has_chosen_id: false,
             has_chosen_secret: false,
             has_generated_secret: false,
@@ -100,7 +114,10 @@ impl Comparison {
 
     /// Compares the credential with one more key. A key without a chosen id has a generated secret.
     fn add_key(&mut self, chosen_id: Option<&str>, secret: &Secret) {
-        let has_secret = self.secrets.iter().any(|sent| is_same(sent, secret.reveal()));
+        let has_secret = self
+            .secrets
+            .iter()
+            .any(|sent| is_same(sent, secret.reveal()));
         if chosen_id.is_some() {
             self.has_chosen_id |= self.id.as_deref() == chosen_id;
             self.has_chosen_secret |= has_secret;
@@ -110,15 +127,21 @@ impl Comparison {
     }
 }
 
-/// Compares in a time that does not show where two texts differ. [`Secret::matches`] would hash a stranger's text again
-/// for each of a thousand keys.
+/// Compares in a time that does not show where two texts differ. [`Secret::matches`] would hash a
+/// stranger's text again for each of a thousand keys.
 fn is_same(sent: &str, secret: &str) -> bool {
     sent.as_bytes().ct_eq(secret.as_bytes()).into()
 }
 
 impl LeakGuard {
     pub(super) fn new() -> Self {
-        Self { hasher: RandomState::new(), window: Mutex::new(Window { since: Instant::now(), guesses: BTreeMap::new() }) }
+        Self {
+            hasher: RandomState::new(),
+            window: Mutex::new(Window {
+                since: Instant::now(),
+                guesses: BTreeMap::new(),
+            }),
+        }
     }
 
     /// Whether a credential has a chosen secret, and its sender may still learn that.
@@ -126,9 +149,15 @@ impl LeakGuard {
         let guess = self.hasher.hash_one(&comparison.secrets);
         let mut window = self.window.lock();
         if window.since.elapsed() >= WINDOW || window.guesses.len() >= MAX_ENTRIES {
-            *window = Window { since: Instant::now(), guesses: BTreeMap::new() };
+            *window = Window {
+                since: Instant::now(),
+                guesses: BTreeMap::new(),
+            };
         }
-        let guesses = window.guesses.entry((subnet_of(address), comparison.has_chosen_id)).or_default();
+        let guesses = window
+            .guesses
+            .entry((subnet_of(address), comparison.has_chosen_id))
+            .or_default();
         if guesses.len() >= BUDGET {
             return false;
         }
@@ -156,14 +185,21 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_secret_is_found_with_any_id_or_none() {
         let guard = LeakGuard::new();
-        for credential in ["admin:the-secret", "other:the-secret", ":the-secret", "the-secret:", "the-secret"] {
+        for credential in [
+            "admin:the-secret",
+            "other:the-secret",
+            ":the-secret",
+            "the-secret:",
+            "the-secret",
+        ] {
             assert!(finds(&guard, credential, 1), "{credential}");
         }
         assert!(!finds(&guard, "admin:another", 1));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_different_guesses_with_the_root_id_use_up_its_budget_and_only_for_their_address_and_minute() {
+    async fn only_different_guesses_with_the_root_id_use_up_its_budget_and_only_for_their_address_and_minute()
+     {
         let guard = LeakGuard::new();
         for number in 0..100 {
             finds(&guard, "admin:password", 1);

@@ -1,8 +1,10 @@
-//! Who may set which retention. Nobody can end a retention in compliance mode, so a wrong one is refused beforehand.
+//! Who may set which retention. Nobody can end a retention in compliance mode, so a wrong one is
+//! refused beforehand.
 //!
 //! 1. No retention may be longer than the longest retention of its bucket, whoever asks for it.
-//! 2. A key without the lock right can only lengthen the default retention of its own upload. So it can neither escape
-//!    that retention, nor choose its mode, nor lock anything in a bucket that has no default.
+//! 2. A key without the lock right can only lengthen the default retention of its own upload. So it
+//!    can neither escape that retention, nor choose its mode, nor lock anything in a bucket that
+//!    has no default.
 
 use std::sync::Arc;
 
@@ -15,13 +17,19 @@ use super::{Denial, Principal, Resource};
 use crate::Error;
 use crate::buckets::{BucketConfig, Buckets};
 
-/// The longest retention that a key without the lock right may ask for, if the bucket has no longest retention.
+/// The longest retention that a key without the lock right may ask for, if the bucket has no
+/// longest retention.
 const DAYS_WITHOUT_RIGHT: u16 = 365;
-/// By how many milliseconds a retention may miss a limit. A client computes the date earlier, and by its own clock.
+/// By how many milliseconds a retention may miss a limit. A client computes the date earlier, and
+/// by its own clock.
 const TOLERANCE: u64 = 3_600_000;
 
 /// Checks a retention that somebody with the lock right asks for.
-pub(super) fn check_length(config: &BucketConfig, wanted: Retention, now: WallTime) -> Result<(), Denial> {
+pub(super) fn check_length(
+    config: &BucketConfig,
+    wanted: Retention,
+    now: WallTime,
+) -> Result<(), Denial> {
     match config.max_retention_days {
         Some(days) if exceeds(wanted, days, now) => Err(Denial::RetentionTooLong(days)),
         _ => Ok(()),
@@ -29,13 +37,18 @@ pub(super) fn check_length(config: &BucketConfig, wanted: Retention, now: WallTi
 }
 
 /// Checks the retention of an upload by a key without the lock right.
-pub(super) fn check_without_right(config: &BucketConfig, wanted: Retention, now: WallTime) -> Result<(), Denial> {
+pub(super) fn check_without_right(
+    config: &BucketConfig,
+    wanted: Retention,
+    now: WallTime,
+) -> Result<(), Denial> {
     let default = default_retention(config, now).ok_or(Denial::Lacks(Right::Lock))?;
     if wanted.mode != default.mode || wanted.until.0.saturating_add(TOLERANCE) < default.until.0 {
         return Err(Denial::NotDefaultRetention(default));
     }
     let is_longer = wanted.until.0 > default.until.0.saturating_add(TOLERANCE);
-    if is_longer && config.max_retention_days.is_none() && exceeds(wanted, DAYS_WITHOUT_RIGHT, now) {
+    if is_longer && config.max_retention_days.is_none() && exceeds(wanted, DAYS_WITHOUT_RIGHT, now)
+    {
         return Err(Denial::Lacks(Right::Lock));
     }
     check_length(config, wanted, now)
@@ -50,17 +63,34 @@ fn default_retention(config: &BucketConfig, now: WallTime) -> Option<Retention> 
 }
 
 impl Buckets {
-    /// Checks the retention of an upload again when it ends, because the bucket's settings may have changed meanwhile.
+    /// Checks the retention of an upload again when it ends, because the bucket's settings may have
+    /// changed meanwhile.
     ///
-    /// If the author lacks the lock right and the default retention ends later, the version gets the default. Otherwise
-    /// a key could shorten the retention by delaying the end of its upload.
-    pub(crate) fn enforce_default_retention(&self, author: &Principal, object: &mut Arc<Object>) -> Result<(), Error> {
-        let Some(own) = object.retention else { return Ok(()) };
-        let Some(bucket) = self.bucket(&object.bucket)? else { return Ok(()) };
+    /// If the author lacks the lock right and the default retention ends later, the version gets
+    /// the default. Otherwise a key could shorten the retention by delaying the end of its upload.
+    pub(crate) fn enforce_default_retention(
+        &self,
+        author: &Principal,
+        object: &mut Arc<Object>,
+    ) -> Result<(), Error> {
+        let Some(own) = object.retention else {
+            return Ok(());
+        };
+        let Some(bucket) = self.bucket(&object.bucket)? else {
+            return Ok(());
+        };
         let now = self.now();
-        if author.check(Right::Lock, Resource::Object(self.owner, &object.bucket, &object.key)).is_ok() {
+        if author
+            .check(
+                Right::Lock,
+                Resource::Object(self.owner, &object.bucket, &object.key),
+            )
+            .is_ok()
+        {
             check_length(&bucket.config, own, now)?;
-        } else if default_retention(&bucket.config, now).is_some_and(|default| default.mode == own.mode && default.until > own.until) {
+        } else if default_retention(&bucket.config, now)
+            .is_some_and(|default| default.mode == own.mode && default.until > own.until)
+        {
             Arc::make_mut(object).retention = None;
         } else {
             check_without_right(&bucket.config, own, now)?;
@@ -79,12 +109,22 @@ mod tests {
     const NOW: WallTime = WallTime(1000 * DAY);
 
     fn bucket(default: Option<(LockMode, u16)>, longest: Option<u16>) -> BucketConfig {
-        let default_retention = default.map(|(mode, days)| DefaultRetention { mode, period: Period::Days(days) });
-        BucketConfig { lock: Some(LockSettings { default_retention }), max_retention_days: longest, ..BucketConfig::default() }
+        let default_retention = default.map(|(mode, days)| DefaultRetention {
+            mode,
+            period: Period::Days(days),
+        });
+        BucketConfig {
+            lock: Some(LockSettings { default_retention }),
+            max_retention_days: longest,
+            ..BucketConfig::default()
+        }
     }
 
     fn retention(mode: LockMode, days: u64) -> Retention {
-        Retention { mode, until: WallTime(NOW.0 + days * DAY) }
+        Retention {
+            mode,
+            until: WallTime(NOW.0 + days * DAY),
+        }
     }
 
     #[test]
@@ -103,8 +143,13 @@ mod tests {
             (Some((Compliance, 30)), Some(90), Compliance, 91, false),
             (Some((Compliance, 30)), Some(900), Compliance, 900, true),
         ] {
-            let verdict = check_without_right(&bucket(default, longest), retention(mode, days), NOW);
-            assert_eq!(verdict.is_ok(), is_allowed, "{mode:?} for {days} days, with {default:?} and at most {longest:?}");
+            let verdict =
+                check_without_right(&bucket(default, longest), retention(mode, days), NOW);
+            assert_eq!(
+                verdict.is_ok(),
+                is_allowed,
+                "{mode:?} for {days} days, with {default:?} and at most {longest:?}"
+            );
         }
     }
 

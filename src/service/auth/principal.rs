@@ -10,7 +10,8 @@ use gossip_cdn_protocol::model::grant::stored_link::LinkId;
 
 use super::{Denial, Exposure, Resource};
 
-/// The number of the admin key in [`gossip_cdn_server::pool::Client::Key`]. No issued key has this bit.
+/// The number of the admin key in [`gossip_cdn_server::pool::Client::Key`]. No issued key has this
+/// bit.
 pub(crate) const ADMIN: u64 = LINK_BIT;
 /// The number of the root key.
 pub(crate) const ROOT: u64 = LINK_BIT | 1;
@@ -46,7 +47,8 @@ pub struct LinkAccess {
     pub creator: Option<Creator>,
     /// Whether it allows downloads and lists.
     pub may_read: bool,
-    /// The link, if it allows uploads. That is no [`Right`], so only [`crate::Service::upload_by_link`] honours it.
+    /// The link, if it allows uploads. That is no [`Right`], so only
+    /// [`crate::Service::upload_by_link`] honours it.
     pub uploads: Option<LinkId>,
 }
 
@@ -67,12 +69,21 @@ pub enum Shared {
 impl Principal {
     /// The holder of a link that only reads.
     pub fn reader_of(shared: Shared, creator: Option<Creator>) -> Self {
-        Self::Link(Arc::new(LinkAccess { shared, creator, may_read: true, uploads: None }))
+        Self::Link(Arc::new(LinkAccess {
+            shared,
+            creator,
+            may_read: true,
+            uploads: None,
+        }))
     }
 
     /// What the client's shared link allows, if it has a valid one.
     pub fn link(&self) -> Option<&LinkAccess> {
-        if let Self::Link(link) = self { Some(link) } else { None }
+        if let Self::Link(link) = self {
+            Some(link)
+        } else {
+            None
+        }
     }
 
     /// Whether the client has a link that allows uploads.
@@ -82,19 +93,29 @@ impl Principal {
 
     /// The key, if the client sent an issued one.
     pub fn issued_key(&self) -> Option<&IssuedKey> {
-        if let Self::Issued(key) = self { Some(key) } else { None }
+        if let Self::Issued(key) = self {
+            Some(key)
+        } else {
+            None
+        }
     }
 
     /// The number of its key if a person has chosen the secret, which may then be weak.
     pub fn guessable_key(&self) -> Option<u64> {
         let issued = self.issued_key().filter(|key| key.chosen_id.is_some());
-        if matches!(self, Self::Root) { Some(ROOT) } else { issued.map(|key| key.id.0) }
+        if matches!(self, Self::Root) {
+            Some(ROOT)
+        } else {
+            issued.map(|key| key.id.0)
+        }
     }
 
     /// Checks that the client has a valid key of any scope, or needs none.
     pub fn require_key(&self) -> Result<(), Denial> {
         match self {
-            Self::Everybody | Self::Admin | Self::AdminSession | Self::Root | Self::Issued(_) => Ok(()),
+            Self::Everybody | Self::Admin | Self::AdminSession | Self::Root | Self::Issued(_) => {
+                Ok(())
+            }
             Self::Anonymous | Self::Link(_) | Self::Rejected(_) => Err(self.refusal(Right::Read)),
         }
     }
@@ -102,26 +123,42 @@ impl Principal {
     /// Checks the credential alone, without regard to what is public or who owns a bucket.
     pub(crate) fn check(&self, right: Right, resource: Resource<'_>) -> Result<Exposure, Denial> {
         match (self, resource) {
-            (Self::Everybody, Resource::Bucket(_) | Resource::PartOf(_) | Resource::Object(..) | Resource::Listing(..)) => {
-                Ok(Exposure::Unguarded)
-            }
+            (
+                Self::Everybody,
+                Resource::Bucket(_)
+                | Resource::PartOf(_)
+                | Resource::Object(..)
+                | Resource::Listing(..),
+            ) => Ok(Exposure::Unguarded),
             (Self::Everybody, _) => Ok(Exposure::Public),
-            (Self::AdminSession | Self::Root | Self::Issued(_), Resource::Invitation | Resource::OwnerKey) => Err(Denial::NeedsAdminKey),
+            (
+                Self::AdminSession | Self::Root | Self::Issued(_),
+                Resource::Invitation | Resource::OwnerKey,
+            ) => Err(Denial::NeedsAdminKey),
             (Self::Root | Self::Issued(_), Resource::Membership) => Err(Denial::NeedsAdminKey),
             (Self::Admin | Self::AdminSession | Self::Root, _) => Ok(Exposure::Private),
-            (Self::Issued(key), _) if is_in_scope(&key.scope, right, resource) => Ok(Exposure::Private),
-            (Self::Link(link), _) if right.is_reading() && link.may_read && link.shared.opens(resource) => Ok(Exposure::Shared),
+            (Self::Issued(key), _) if is_in_scope(&key.scope, right, resource) => {
+                Ok(Exposure::Private)
+            }
+            (Self::Link(link), _)
+                if right.is_reading() && link.may_read && link.shared.opens(resource) =>
+            {
+                Ok(Exposure::Shared)
+            }
             _ => Err(self.refusal(right)),
         }
     }
 
-    /// Why the client is refused. The reason does not depend on the resource, so it reveals nothing about it.
+    /// Why the client is refused. The reason does not depend on the resource, so it reveals nothing
+    /// about it.
     pub(crate) fn refusal(&self, right: Right) -> Denial {
         match self {
             Self::Rejected(denial) => *denial,
             Self::Link(link) if link.creator.is_some() => Denial::BeyondLink,
             Self::Anonymous | Self::Link(_) => Denial::NoKey,
-            Self::Everybody | Self::Admin | Self::AdminSession | Self::Root | Self::Issued(_) => Denial::Lacks(right),
+            Self::Everybody | Self::Admin | Self::AdminSession | Self::Root | Self::Issued(_) => {
+                Denial::Lacks(right)
+            }
         }
     }
 }
@@ -130,10 +167,13 @@ impl Shared {
     pub(super) fn opens(&self, resource: Resource<'_>) -> bool {
         match (self, resource) {
             (Self::Blob(shared), Resource::Blob(blob)) => *shared == blob,
-            (Self::Blob(shared), Resource::Object(owner, bucket, key)) => *shared == BlobId::of_key(owner, bucket, key),
-            (Self::Folder { bucket, prefix }, Resource::Object(_, name, key) | Resource::Listing(_, name, key)) => {
-                name == bucket && key.starts_with(prefix)
+            (Self::Blob(shared), Resource::Object(owner, bucket, key)) => {
+                *shared == BlobId::of_key(owner, bucket, key)
             }
+            (
+                Self::Folder { bucket, prefix },
+                Resource::Object(_, name, key) | Resource::Listing(_, name, key),
+            ) => name == bucket && key.starts_with(prefix),
             _ => false,
         }
     }
@@ -145,14 +185,21 @@ fn is_in_scope(scope: &KeyScope, right: Right, resource: Resource<'_>) -> bool {
         Resource::Membership | Resource::Invitation | Resource::OwnerKey => false,
         Resource::Bucket(bucket) => scope.allows_bucket(right, bucket),
         Resource::PartOf(bucket) if right == Right::Read => {
-            [Right::Get, Right::List, Right::Create, Right::Delete].into_iter().any(|right| scope.allows_part_of(right, bucket))
+            [Right::Get, Right::List, Right::Create, Right::Delete]
+                .into_iter()
+                .any(|right| scope.allows_part_of(right, bucket))
         }
         Resource::PartOf(bucket) => scope.allows_part_of(right, bucket),
-        // Whoever may read a listing may also download or share all of it. Only the list right gives just the names.
+        // Whoever may read a listing may also download or share all of it. Only the list right
+        // gives just the names.
         Resource::Listing(_, bucket, prefix) if right == Right::Read => {
             scope.allows(Right::Get, bucket, prefix) && scope.allows(Right::List, bucket, prefix)
         }
-        Resource::Object(_, bucket, key) if right == Right::Read => scope.allows(Right::Get, bucket, key),
-        Resource::Object(_, bucket, key) | Resource::Listing(_, bucket, key) => scope.allows(right, bucket, key),
+        Resource::Object(_, bucket, key) if right == Right::Read => {
+            scope.allows(Right::Get, bucket, key)
+        }
+        Resource::Object(_, bucket, key) | Resource::Listing(_, bucket, key) => {
+            scope.allows(right, bucket, key)
+        }
     }
 }

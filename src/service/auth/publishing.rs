@@ -1,8 +1,10 @@
 //! Who may make an object public.
 //!
-//! 1. A public ACL needs the admin right, unless the object is public anyway, or the bucket allows public uploads.
-//! 2. Whoever makes existing bytes public can read them afterwards. So that needs the read right too, whether it is
-//!    done with an ACL, a copy, a restore, or by removing the version that hides an earlier one.
+//! 1. A public ACL needs the admin right, unless the object is public anyway, or the bucket allows
+//!    public uploads.
+//! 2. Whoever makes existing bytes public can read them afterwards. So that needs the read right
+//!    too, whether it is done with an ACL, a copy, a restore, or by removing the version that hides
+//!    an earlier one.
 
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::{Acl, Object};
@@ -13,12 +15,15 @@ use crate::{Error, Service};
 
 /// Whether everybody may read a version of an object, in a bucket with those settings.
 pub fn is_public(config: &BucketConfig, object: &Object) -> bool {
-    (!object.is_archived || config.has_public_versions(&object.key)) && is_public_if_current(config, object)
+    (!object.is_archived || config.has_public_versions(&object.key))
+        && is_public_if_current(config, object)
 }
 
 fn is_public_if_current(config: &BucketConfig, object: &Object) -> bool {
     match object.acl {
-        Some(Acl::PublicRead) => !config.access_block().ignore_acls || config.is_public_key(&object.key),
+        Some(Acl::PublicRead) => {
+            !config.access_block().ignore_acls || config.is_public_key(&object.key)
+        }
         Some(Acl::Private) => false,
         None => config.is_public_key(&object.key),
     }
@@ -26,7 +31,12 @@ fn is_public_if_current(config: &BucketConfig, object: &Object) -> bool {
 
 impl Service {
     /// Checks that the principal may give the object of that key a public ACL.
-    pub(crate) fn authorize_public_acl(&self, principal: &Principal, bucket: &Bucket, key: &str) -> Result<(), Error> {
+    pub(crate) fn authorize_public_acl(
+        &self,
+        principal: &Principal,
+        bucket: &Bucket,
+        key: &str,
+    ) -> Result<(), Error> {
         let is_allowed = bucket.config.is_public_key(key) || bucket.config.allows_public_uploads;
         if bucket.config.access_block().block_acls {
             return Err(Denial::PublicAccessBlocked.into());
@@ -39,19 +49,36 @@ impl Service {
     }
 
     /// Checks that the principal may make the bytes public that a key already has.
-    pub(super) fn authorize_disclosure(&self, principal: &Principal, bucket: &Bucket, key: &str) -> Result<(), Error> {
-        match principal.check(Right::Read, Resource::Object(self.buckets.owner, &bucket.name, key)) {
+    pub(super) fn authorize_disclosure(
+        &self,
+        principal: &Principal,
+        bucket: &Bucket,
+        key: &str,
+    ) -> Result<(), Error> {
+        match principal.check(
+            Right::Read,
+            Resource::Object(self.buckets.owner, &bucket.name, key),
+        ) {
             Ok(_) => Ok(()),
             Err(_) => Err(Denial::Disclosure.into()),
         }
     }
 
-    /// Checks that removing a version of a key can disclose no earlier one. Other versions may be removed at the same
-    /// time, so any earlier version counts, and not only the next.
-    pub(super) fn authorize_uncovering(&self, principal: &Principal, bucket: &Bucket, key: &str) -> Result<(), Error> {
-        let Err(refusal) = self.authorize_disclosure(principal, bucket, key) else { return Ok(()) };
+    /// Checks that removing a version of a key can disclose no earlier one. Other versions may be
+    /// removed at the same time, so any earlier version counts, and not only the next.
+    pub(super) fn authorize_uncovering(
+        &self,
+        principal: &Principal,
+        bucket: &Bucket,
+        key: &str,
+    ) -> Result<(), Error> {
+        let Err(refusal) = self.authorize_disclosure(principal, bucket, key) else {
+            return Ok(());
+        };
         for listed in self.buckets.versions_of(&bucket.name, key)? {
-            let Some((_, version)) = self.buckets.version(&bucket.name, key, listed.id)? else { continue };
+            let Some((_, version)) = self.buckets.version(&bucket.name, key, listed.id)? else {
+                continue;
+            };
             let earlier = version.object().filter(|object| object.is_archived);
             if earlier.is_some_and(|object| is_public_if_current(&bucket.config, object)) {
                 return Err(refusal);

@@ -1,16 +1,19 @@
-//! Counts failed logins for each client address, and throttles addresses that have too many (brute-force protection).
+//! Counts failed logins for each client address, and throttles addresses that have too many
+//! (brute-force protection).
 //!
-//! A failed login is a wrong secret or signature, an unknown key id, or a forged link. An expired or revoked credential
-//! is not a guess, and does not count.
+//! A failed login is a wrong secret or signature, an unknown key id, or a forged link. An expired
+//! or revoked credential is not a guess, and does not count.
 //!
 //! 1. Beyond the limit for a minute, each failed login of an address is answered after a [`DELAY`].
-//! 2. A delay does not stop a client that guesses in parallel, and a secret that a person has chosen may be weak: that
-//!    of the root key, or of a key with a chosen id. So an address that reaches the limit with wrong secrets for such a
-//!    key is refused that key for the rest of the minute, whether its secret is right or wrong.
-//! 3. All other secrets are random and cannot be guessed. So a valid admin key, generated key or link is never refused
-//!    or delayed, and a stranger cannot lock it out.
-//! 4. A connection whose previous request had that key gets twice the limit. A stranger at the same address cannot
-//!    use up the second half, unless a proxy sends the requests of both over one connection.
+//! 2. A delay does not stop a client that guesses in parallel, and a secret that a person has
+//!    chosen may be weak: that of the root key, or of a key with a chosen id. So an address that
+//!    reaches the limit with wrong secrets for such a key is refused that key for the rest of the
+//!    minute, whether its secret is right or wrong.
+//! 3. All other secrets are random and cannot be guessed. So a valid admin key, generated key or
+//!    link is never refused or delayed, and a stranger cannot lock it out.
+//! 4. A connection whose previous request had that key gets twice the limit. A stranger at the same
+//!    address cannot use up the second half, unless a proxy sends the requests of both over one
+//!    connection.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -46,32 +49,46 @@ pub struct Throttle {
 #[derive(Debug)]
 struct Window {
     since: Instant,
-    /// The failed logins of each subnet, separately for each key with a chosen secret and for all other credentials.
+    /// The failed logins of each subnet, separately for each key with a chosen secret and for all
+    /// other credentials.
     counts: BTreeMap<(IpAddr, Option<u64>), u32>,
     has_warned: bool,
 }
 
 impl Window {
     fn new() -> Self {
-        Self { since: Instant::now(), counts: BTreeMap::new(), has_warned: false }
+        Self {
+            since: Instant::now(),
+            counts: BTreeMap::new(),
+            has_warned: false,
+        }
     }
 }
 
 impl Throttle {
     pub(crate) fn new(limit: u32) -> Self {
-        Self { limit, window: Mutex::new(Window::new()), failed_logins: Counter::default() }
+        Self {
+            limit,
+            window: Mutex::new(Window::new()),
+            failed_logins: Counter::default(),
+        }
     }
 
     /// Whether the sender has made too many guesses at the key with that number.
     pub fn blocks(&self, sender: Sender, key: u64) -> bool {
-        let limit = if sender.previous == Some(Client::Key(key)) { self.limit.saturating_mul(2) } else { self.limit };
+        let limit = if sender.previous == Some(Client::Key(key)) {
+            self.limit.saturating_mul(2)
+        } else {
+            self.limit
+        };
         let window = self.window.lock();
         let count = window.counts.get(&(subnet_of(sender.address), Some(key)));
         limit > 0 && count.is_some_and(|count| *count >= limit && window.since.elapsed() < WINDOW)
     }
 
-    /// Fails if the sender may not try that key now. The result must not depend on the secret, so call this
-    /// immediately before or after the secret is checked, without waiting for the client in between.
+    /// Fails if the sender may not try that key now. The result must not depend on the secret, so
+    /// call this immediately before or after the secret is checked, without waiting for the client
+    /// in between.
     pub async fn admit(&self, sender: Sender, key: u64) -> Result<(), Denial> {
         if !self.blocks(sender, key) {
             return Ok(());
@@ -81,8 +98,8 @@ impl Throttle {
         Err(Denial::Throttled)
     }
 
-    /// Counts a failed login, and delays the caller if the sender is over the limit. `key` is the key that the client
-    /// named, if it has a chosen secret.
+    /// Counts a failed login, and delays the caller if the sender is over the limit. `key` is the
+    /// key that the client named, if it has a chosen secret.
     pub async fn on_failed_login(&self, sender: Sender, key: Option<u64>) {
         if self.count(sender.address, key) > self.limit && self.limit > 0 {
             tokio::time::sleep(DELAY).await;
@@ -97,8 +114,16 @@ impl Throttle {
         } else if window.counts.len() >= MAX_ENTRIES {
             window.counts.clear();
         }
-        let count = *window.counts.entry((subnet_of(address), key)).and_modify(|count| *count = count.saturating_add(1)).or_insert(1);
-        let threshold = if self.limit == 0 { FAILED_LOGINS } else { self.limit };
+        let count = *window
+            .counts
+            .entry((subnet_of(address), key))
+            .and_modify(|count| *count = count.saturating_add(1))
+            .or_insert(1);
+        let threshold = if self.limit == 0 {
+            FAILED_LOGINS
+        } else {
+            self.limit
+        };
         let is_first = count >= threshold && !std::mem::replace(&mut window.has_warned, true);
         drop(window);
         if is_first {
@@ -113,7 +138,10 @@ mod tests {
     use super::*;
 
     fn at(address: &str) -> Sender {
-        Sender { address: address.parse().unwrap(), previous: None }
+        Sender {
+            address: address.parse().unwrap(),
+            previous: None,
+        }
     }
 
     /// Fails to log in so many times, and returns the seconds that this took.
@@ -131,7 +159,11 @@ mod tests {
         assert_eq!(guess(&throttle, stranger, None, 10).await, 7);
         assert!(!throttle.blocks(stranger, ROOT));
         guess(&throttle, stranger, Some(ROOT), 3).await;
-        assert_eq!([stranger, at("2001:db8::2"), at("2001:db8:1::1")].map(|sender| throttle.blocks(sender, ROOT)), [true, true, false]);
+        assert_eq!(
+            [stranger, at("2001:db8::2"), at("2001:db8:1::1")]
+                .map(|sender| throttle.blocks(sender, ROOT)),
+            [true, true, false]
+        );
         tokio::time::advance(WINDOW).await;
         assert!(!throttle.blocks(stranger, ROOT));
     }
@@ -139,10 +171,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_connection_that_had_the_root_key_keeps_it_until_it_guesses_too() {
         let (throttle, stranger) = (Throttle::new(3), at("192.0.2.1"));
-        let operator = Sender { previous: Some(Client::Key(ROOT)), ..stranger };
+        let operator = Sender {
+            previous: Some(Client::Key(ROOT)),
+            ..stranger
+        };
         guess(&throttle, stranger, Some(ROOT), 3).await;
         for _ in 0..10 {
-            assert!(throttle.admit(stranger, ROOT).await.is_err() && throttle.admit(operator, ROOT).await.is_ok());
+            assert!(
+                throttle.admit(stranger, ROOT).await.is_err()
+                    && throttle.admit(operator, ROOT).await.is_ok()
+            );
         }
         guess(&throttle, operator, Some(ROOT), 3).await;
         assert!(throttle.blocks(operator, ROOT));
@@ -152,7 +190,13 @@ mod tests {
     async fn a_limit_of_zero_only_counts() {
         let (throttle, stranger) = (Throttle::new(0), at("192.0.2.1"));
         assert_eq!(guess(&throttle, stranger, Some(ROOT), 100).await, 0);
-        assert_eq!((throttle.blocks(stranger, ROOT), throttle.failed_logins.get()), (false, 100));
+        assert_eq!(
+            (
+                throttle.blocks(stranger, ROOT),
+                throttle.failed_logins.get()
+            ),
+            (false, 100)
+        );
     }
 
     #[tokio::test(start_paused = true)]

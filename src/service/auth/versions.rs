@@ -1,8 +1,8 @@
 //! The further rights that a write needs if it changes who may read or remove a version.
 //!
-//! An API checks the right to upload, replace or delete. It then passes the ACL and the locks of a new version to
-//! [`Service::authorize_new_version`]. Every edit of an existing version passes [`Service::edit`], which checks it
-//! here.
+//! An API checks the right to upload, replace or delete. It then passes the ACL and the locks of a
+//! new version to [`Service::authorize_new_version`]. Every edit of an existing version passes
+//! [`Service::edit`], which checks it here.
 
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
@@ -15,7 +15,12 @@ use crate::{Error, Service};
 
 impl Service {
     /// Checks that the author may give a new version the ACL and the locks of this object.
-    pub fn authorize_new_version(&self, author: &Principal, bucket: &Bucket, object: &Object) -> Result<(), Error> {
+    pub fn authorize_new_version(
+        &self,
+        author: &Principal,
+        bucket: &Bucket,
+        object: &Object,
+    ) -> Result<(), Error> {
         let key = &object.key;
         if object.acl == Some(Acl::PublicRead) {
             self.authorize_public_acl(author, bucket, key)?;
@@ -23,22 +28,51 @@ impl Service {
         if object.legal_hold == Some(true) {
             self.authorize_locking(author, bucket, key)?;
         }
-        let Some(retention) = object.retention else { return Ok(()) };
-        let check = if self.authorize_locking(author, bucket, key).is_ok() { locks::check_length } else { locks::check_without_right };
+        let Some(retention) = object.retention else {
+            return Ok(());
+        };
+        let check = if self.authorize_locking(author, bucket, key).is_ok() {
+            locks::check_length
+        } else {
+            locks::check_without_right
+        };
         Ok(check(&bucket.config, retention, self.now())?)
     }
 
-    /// Checks that the author may write a live version of a blob again. An object keeps its ACL and its locks then.
-    pub fn authorize_rewrite(&self, author: &Principal, blob: BlobId, version: VersionId) -> Result<(), Error> {
+    /// Checks that the author may write a live version of a blob again. An object keeps its ACL and
+    /// its locks then.
+    pub fn authorize_rewrite(
+        &self,
+        author: &Principal,
+        blob: BlobId,
+        version: VersionId,
+    ) -> Result<(), Error> {
         let record = self.store.blob(blob)?.unwrap_or_default();
-        let Some(object) = record.version(version).and_then(Version::object) else { return Ok(()) };
-        let bucket = self.buckets.bucket(&object.bucket)?.ok_or(Error::UnknownBucket)?;
+        let Some(object) = record.version(version).and_then(Version::object) else {
+            return Ok(());
+        };
+        let bucket = self
+            .buckets
+            .bucket(&object.bucket)?
+            .ok_or(Error::UnknownBucket)?;
         self.authorize_new_version(author, &bucket, object)
     }
 
     /// Checks the further rights for an edit of the versions of `key`.
-    pub(crate) fn authorize_edit(&self, author: &Principal, bucket: &Bucket, key: &str, action: &Action) -> Result<(), Error> {
-        let require = |right| self.authorize_private(author, right, Resource::Object(self.buckets.owner, &bucket.name, key));
+    pub(crate) fn authorize_edit(
+        &self,
+        author: &Principal,
+        bucket: &Bucket,
+        key: &str,
+        action: &Action,
+    ) -> Result<(), Error> {
+        let require = |right| {
+            self.authorize_private(
+                author,
+                right,
+                Resource::Object(self.buckets.owner, &bucket.name, key),
+            )
+        };
         match action {
             Action::Mark | Action::ImportMarker(_) | Action::Resolve(_) => Ok(()),
             Action::Destroy(_) => {
@@ -47,9 +81,19 @@ impl Service {
             }
             Action::Revert(id) => {
                 require(Right::Read)?;
-                let (_, version) = self.buckets.version(&bucket.name, key, *id)?.ok_or(Error::UnknownVersion)?;
+                let (_, version) = self
+                    .buckets
+                    .version(&bucket.name, key, *id)?
+                    .ok_or(Error::UnknownVersion)?;
                 let restored = version.content.payload().map(Payload::as_new_version);
-                self.authorize_new_version(author, bucket, restored.as_ref().and_then(Payload::object).ok_or(Error::UnknownVersion)?)
+                self.authorize_new_version(
+                    author,
+                    bucket,
+                    restored
+                        .as_ref()
+                        .and_then(Payload::object)
+                        .ok_or(Error::UnknownVersion)?,
+                )
             }
             Action::Annotate { annotation, .. } => match annotation {
                 Annotation::Acl(Acl::PublicRead) => {
@@ -60,7 +104,9 @@ impl Service {
                     self.authorize_locking(author, bucket, key)?;
                     Ok(locks::check_length(&bucket.config, *retention, self.now())?)
                 }
-                Annotation::Retention(None) | Annotation::LegalHold(true) => self.authorize_locking(author, bucket, key),
+                Annotation::Retention(None) | Annotation::LegalHold(true) => {
+                    self.authorize_locking(author, bucket, key)
+                }
                 Annotation::LegalHold(false) => {
                     self.authorize_locking(author, bucket, key)?;
                     require(Right::Destroy)
@@ -70,7 +116,16 @@ impl Service {
         }
     }
 
-    fn authorize_locking(&self, author: &Principal, bucket: &Bucket, key: &str) -> Result<(), Error> {
-        self.authorize_private(author, Right::Lock, Resource::Object(self.buckets.owner, &bucket.name, key))
+    fn authorize_locking(
+        &self,
+        author: &Principal,
+        bucket: &Bucket,
+        key: &str,
+    ) -> Result<(), Error> {
+        self.authorize_private(
+            author,
+            Right::Lock,
+            Resource::Object(self.buckets.owner, &bucket.name, key),
+        )
     }
 }

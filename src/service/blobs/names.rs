@@ -1,13 +1,17 @@
-//! Chooses the name of a write. All attempts with one name take effect at most once, and get the same answer.
+//! Chooses the name of a write. All attempts with one name take effect at most once, and get the
+//! same answer.
 //!
-//! 1. A name that the client chose is combined with its credentials, so that clients cannot take each other's names.
+//! 1. A name that the client chose is combined with its credentials, so that clients cannot take
+//!    each other's names.
 //! 2. The completion of a multipart upload is named after the upload.
-//! 3. A conditional write without a name gets a random one. If its answer is "undecided" (504), this node remembers the
-//!    name, and gives it to one later request with the same credentials, blob, condition and bytes. So a client that
-//!    simply retries does not fail on its own first attempt. That retry waits for a majority, so that a quick series of
-//!    503s does not use up the client's attempts while its write is still open.
-//! 4. In cases 2 and 3, the earlier request may have been a different one: two clients may write the same lock file.
-//!    So an old answer that no longer describes the blob is dropped, and the write is tried under a new name.
+//! 3. A conditional write without a name gets a random one. If its answer is "undecided" (504),
+//!    this node remembers the name, and gives it to one later request with the same credentials,
+//!    blob, condition and bytes. So a client that simply retries does not fail on its own first
+//!    attempt. That retry waits for a majority, so that a quick series of 503s does not use up the
+//!    client's attempts while its write is still open.
+//! 4. In cases 2 and 3, the earlier request may have been a different one: two clients may write
+//!    the same lock file. So an old answer that no longer describes the blob is dropped, and the
+//!    write is tried under a new name.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,8 +32,8 @@ use crate::auth::Principal;
 
 /// How long an undecided request is remembered. Clients give up their retries sooner.
 const MEMORY: Duration = Duration::from_mins(10);
-/// How long the repeat of an undecided request waits for a majority. Rust's `object_store` makes its ten retries within
-/// a few seconds if each fails at once.
+/// How long the repeat of an undecided request waits for a majority. Rust's `object_store` makes
+/// its ten retries within a few seconds if each fails at once.
 const REPEAT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often it tries meanwhile.
 const RETRY: Duration = Duration::from_millis(250);
@@ -52,14 +56,20 @@ struct Undecided {
 impl UndecidedRequests {
     /// Whether a write of the blob may be the repeat of an undecided request.
     pub(super) fn has_blob(&self, blob: BlobId) -> bool {
-        self.0.lock().iter().any(|request| request.blob == blob && request.until > Instant::now())
+        self.0
+            .lock()
+            .iter()
+            .any(|request| request.blob == blob && request.until > Instant::now())
     }
 
-    /// Removes and returns the oldest equal request, so that only one request at a time has its name.
+    /// Removes and returns the oldest equal request, so that only one request at a time has its
+    /// name.
     fn take(&self, blob: BlobId, fingerprint: blake3::Hash) -> Option<Undecided> {
         let (mut requests, now) = (self.0.lock(), Instant::now());
         requests.retain(|request| request.until > now);
-        let at = requests.iter().position(|request| request.blob == blob && request.fingerprint == fingerprint)?;
+        let at = requests
+            .iter()
+            .position(|request| request.blob == blob && request.fingerprint == fingerprint)?;
         requests.remove(at)
     }
 
@@ -73,22 +83,46 @@ impl UndecidedRequests {
 }
 
 impl Blobs {
-    /// Submits a write, whose name is the client's own if it has one. See [`gossip_cdn_runtime::driver::Handle::write`]
-    /// for `generation`.
-    pub(crate) async fn write(&self, author: &Principal, mut write: Write, generation: Option<Generation>) -> Result<Written, Error> {
+    /// Submits a write, whose name is the client's own if it has one. See
+    /// [`gossip_cdn_runtime::driver::Handle::write`] for `generation`.
+    pub(crate) async fn write(
+        &self,
+        author: &Principal,
+        mut write: Write,
+        generation: Option<Generation>,
+    ) -> Result<Written, Error> {
         self.check_accepted().await?;
-        write.name = write.name.map(|name| format!("client {} {name}", credentials_of(author)));
+        write.name = write
+            .name
+            .map(|name| format!("client {} {name}", credentials_of(author)));
         if let Change::Put(payload) = &write.change
             && let Some(upload) = payload.upload()
         {
-            match self.driver.write(Write { name: Some(format!("upload {upload}")), ..write.clone() }, generation).await {
+            match self
+                .driver
+                .write(
+                    Write {
+                        name: Some(format!("upload {upload}")),
+                        ..write.clone()
+                    },
+                    generation,
+                )
+                .await
+            {
                 Err(WriteError::Rejected(_)) => {}
                 result => return result.map_err(|error| self.error_of(error)),
             }
         }
-        match write.blob.filter(|_| write.name.is_none() && write.condition.needs_order()) {
+        match write
+            .blob
+            .filter(|_| write.name.is_none() && write.condition.needs_order())
+        {
             Some(blob) => Box::pin(self.write_unnamed(author, blob, write, generation)).await,
-            None => self.driver.write(write, generation).await.map_err(|error| self.error_of(error)),
+            None => self
+                .driver
+                .write(write, generation)
+                .await
+                .map_err(|error| self.error_of(error)),
         }
     }
 
@@ -99,39 +133,68 @@ impl Blobs {
         write: Write,
         generation: Option<Generation>,
     ) -> Result<Written, Error> {
-        let (fingerprint, named) = (fingerprint(author, &write), |name: &str| Write { name: Some(name.to_owned()), ..write.clone() });
+        let (fingerprint, named) = (fingerprint(author, &write), |name: &str| Write {
+            name: Some(name.to_owned()),
+            ..write.clone()
+        });
         if let Some(earlier) = self.undecided.take(blob, fingerprint) {
             match self.repeat(named(&earlier.name), generation).await {
                 Ok(Some(written)) => return Ok(written),
                 Ok(None) => {}
                 Err(error) => {
-                    let until = if error == WriteError::Undecided { Instant::now() + MEMORY } else { earlier.until };
+                    let until = if error == WriteError::Undecided {
+                        Instant::now() + MEMORY
+                    } else {
+                        earlier.until
+                    };
                     self.undecided.remember(Undecided { until, ..earlier });
                     return Err(self.error_of(error));
                 }
             }
         }
-        let name = format!("random {}", Uuid::from_bytes(clock::random_bytes().map_err(Error::internal)?));
+        let name = format!(
+            "random {}",
+            Uuid::from_bytes(clock::random_bytes().map_err(Error::internal)?)
+        );
         let result = self.driver.write(named(&name), generation).await;
         if result == Err(WriteError::Undecided) {
-            self.undecided.remember(Undecided { blob, fingerprint, name, until: Instant::now() + MEMORY });
+            self.undecided.remember(Undecided {
+                blob,
+                fingerprint,
+                name,
+                until: Instant::now() + MEMORY,
+            });
         }
         result.map_err(|error| self.error_of(error))
     }
 
-    /// Submits a write under the name of an earlier request. Returns `None` if the answer may be outdated.
-    async fn repeat(&self, write: Write, generation: Option<Generation>) -> Result<Option<Written>, WriteError> {
+    /// Submits a write under the name of an earlier request. Returns `None` if the answer may be
+    /// outdated.
+    async fn repeat(
+        &self,
+        write: Write,
+        generation: Option<Generation>,
+    ) -> Result<Option<Written>, WriteError> {
         let until = Instant::now() + REPEAT_TIMEOUT;
         let result = loop {
             match self.driver.write(write.clone(), generation).await {
-                Err(WriteError::Unavailable(Unavailable::NoMajority)) if Instant::now() < until => tokio::time::sleep(RETRY).await,
+                Err(WriteError::Unavailable(Unavailable::NoMajority)) if Instant::now() < until => {
+                    tokio::time::sleep(RETRY).await
+                }
                 result => break result,
             }
         };
         match result {
             Ok(written) if written.is_repeat => {
-                self.driver.barrier(Barrier::Read).await.map_err(WriteError::Unavailable)?;
-                let record = self.store.blob(written.blob).map_err(WriteError::Store)?.unwrap_or_default();
+                self.driver
+                    .barrier(Barrier::Read)
+                    .await
+                    .map_err(WriteError::Unavailable)?;
+                let record = self
+                    .store
+                    .blob(written.blob)
+                    .map_err(WriteError::Store)?
+                    .unwrap_or_default();
                 Ok((record.winner().map(Version::id) == Some(written.version)).then_some(written))
             }
             Err(WriteError::Rejected(_)) => Ok(None),
@@ -141,8 +204,13 @@ impl Blobs {
 
     fn error_of(&self, error: WriteError) -> Error {
         // The disk may have become full since the upload began.
-        let is_full = matches!(error, WriteError::Store(_)) && matches!(self.store.room_for(0), Ok(false));
-        if is_full { Error::DiskFull } else { error.into() }
+        let is_full =
+            matches!(error, WriteError::Store(_)) && matches!(self.store.room_for(0), Ok(false));
+        if is_full {
+            Error::DiskFull
+        } else {
+            error.into()
+        }
     }
 }
 
@@ -152,12 +220,23 @@ fn credentials_of(author: &Principal) -> String {
         Principal::Issued(key) => key.id.to_string(),
         Principal::Admin | Principal::AdminSession => "admin".to_owned(),
         Principal::Root => "root".to_owned(),
-        Principal::Anonymous | Principal::Everybody | Principal::Link(_) | Principal::Rejected(_) => "everybody".to_owned(),
+        Principal::Anonymous
+        | Principal::Everybody
+        | Principal::Link(_)
+        | Principal::Rejected(_) => "everybody".to_owned(),
     }
 }
 
 fn fingerprint(author: &Principal, write: &Write) -> blake3::Hash {
-    blake3::hash(format!("{} {} {:?}", credentials_of(author), write.change, write.condition).as_bytes())
+    blake3::hash(
+        format!(
+            "{} {} {:?}",
+            credentials_of(author),
+            write.change,
+            write.condition
+        )
+        .as_bytes(),
+    )
 }
 
 #[cfg(test)]
@@ -165,20 +244,41 @@ mod tests {
     use super::*;
 
     fn request(blob: usize, fingerprint: &str) -> Undecided {
-        let (blob, until) = (BlobId(Uuid::from_u128(blob as u128)), Instant::now() + MEMORY);
-        Undecided { blob, fingerprint: blake3::hash(fingerprint.as_bytes()), name: format!("name of {blob}"), until }
+        let (blob, until) = (
+            BlobId(Uuid::from_u128(blob as u128)),
+            Instant::now() + MEMORY,
+        );
+        Undecided {
+            blob,
+            fingerprint: blake3::hash(fingerprint.as_bytes()),
+            name: format!("name of {blob}"),
+            until,
+        }
     }
 
-    fn take(requests: &UndecidedRequests, Undecided { blob, fingerprint, .. }: Undecided) -> Option<Undecided> {
+    fn take(
+        requests: &UndecidedRequests,
+        Undecided {
+            blob, fingerprint, ..
+        }: Undecided,
+    ) -> Option<Undecided> {
         requests.take(blob, fingerprint)
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_name_goes_to_one_equal_request_within_ten_minutes() {
         let requests = UndecidedRequests::default();
-        [1, 2].into_iter().for_each(|blob| requests.remember(request(blob, "a")));
-        assert_eq!([request(1, "b"), request(3, "a")].map(|other| take(&requests, other)), [None, None]);
-        assert_eq!([(); 2].map(|()| take(&requests, request(1, "a"))), [Some(request(1, "a")), None]);
+        [1, 2]
+            .into_iter()
+            .for_each(|blob| requests.remember(request(blob, "a")));
+        assert_eq!(
+            [request(1, "b"), request(3, "a")].map(|other| take(&requests, other)),
+            [None, None]
+        );
+        assert_eq!(
+            [(); 2].map(|()| take(&requests, request(1, "a"))),
+            [Some(request(1, "a")), None]
+        );
         assert!(requests.has_blob(request(2, "a").blob));
         tokio::time::advance(MEMORY).await;
         assert!(!requests.has_blob(request(2, "a").blob));
@@ -189,6 +289,9 @@ mod tests {
     async fn the_oldest_request_is_forgotten_at_the_bound() {
         let requests = UndecidedRequests::default();
         (0..=MAX_UNDECIDED).for_each(|blob| requests.remember(request(blob, "a")));
-        assert_eq!([0, 1].map(|blob| take(&requests, request(blob, "a")).is_some()), [false, true]);
+        assert_eq!(
+            [0, 1].map(|blob| take(&requests, request(blob, "a")).is_some()),
+            [false, true]
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Remembers the uploads that are the likeliest to have only one copy, for the node to check before it stops.
+//! Remembers the uploads that are the likeliest to have only one copy, for the node to check before
+//! it stops.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,7 +8,8 @@ use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::wire::MAX_COUNTED;
 use parking_lot::Mutex;
 
-/// Most uploads that are remembered. A guess: more than a node accepts while the copies of one are on their way.
+/// Most uploads that are remembered. A guess: more than a node accepts while the copies of one are
+/// on their way.
 const MAX_RECENT: usize = 16_384;
 
 /// The payloads of the latest uploads that were acknowledged with one copy, oldest first.
@@ -26,6 +28,8 @@ impl RecentUploads {
     /// Removes and returns the latest ones, as many as one count can have.
     pub(crate) fn take(&self) -> Vec<ContentHash> {
         let mut hashes = self.0.lock();
-        std::iter::from_fn(|| hashes.pop_back()).take(MAX_COUNTED).collect()
+        std::iter::from_fn(|| hashes.pop_back())
+            .take(MAX_COUNTED)
+            .collect()
     }
 }

@@ -1,11 +1,13 @@
 //! Finds out how many copies each file has, one page of records at a time.
 //!
-//! Every node has every record, so any node can check the whole network: it asks the other members which of the
-//! blocks they keep. A file is as safe as its least safe block.
+//! Every node has every record, so any node can check the whole network: it asks the other members
+//! which of the blocks they keep. A file is as safe as its least safe block.
 //!
-//! 1. A file is lost only if every member that is not forgotten has denied having it, twice. A payload that moves
-//!    between two nodes can escape one count. A suspect piece, such as one on an offline disk, is no denial.
-//! 2. A file that is overwritten or deleted during the check is not reported, because its old bytes may be gone.
+//! 1. A file is lost only if every member that is not forgotten has denied having it, twice. A
+//!    payload that moves between two nodes can escape one count. A suspect piece, such as one on an
+//!    offline disk, is no denial.
+//! 2. A file that is overwritten or deleted during the check is not reported, because its old bytes
+//!    may be gone.
 //! 3. For the same reason, a node whose records may be outdated checks nothing.
 
 use std::time::Duration;
@@ -28,10 +30,12 @@ use crate::readiness::Signs;
 
 /// A file may lack copies for so long after its upload, before that counts as a risk.
 const COPYING: Duration = Duration::from_secs(60);
-/// How long to wait before the second count, for the news of an overwrite. A guess: one round of gossip.
+/// How long to wait before the second count, for the news of an overwrite. A guess: one round of
+/// gossip.
 const NEWS: Duration = Duration::from_millis(100);
-/// How many pages are checked at once, so that a count does not take a round trip for each. The other members look up
-/// all their payloads before they answer anything else, which limits this number.
+/// How many pages are checked at once, so that a count does not take a round trip for each. The
+/// other members look up all their payloads before they answer anything else, which limits this
+/// number.
 const PAGES_AT_ONCE: usize = 8;
 /// Every code that `doctor` may suggest applies to a block of so many bytes.
 const CODABLE: u64 = 512 << 10;
@@ -73,8 +77,14 @@ pub struct CheckedFile {
 impl CheckedFile {
     pub(super) fn add_to(&self, storage: &mut Storage) {
         let losses = self.copies.saturating_sub(1) as u64;
-        storage.may_lose_nodes = Some(storage.may_lose_nodes.map_or(losses, |fewest| fewest.min(losses)));
-        storage.converting_bytes = storage.converting_bytes.saturating_add(self.converting_bytes);
+        storage.may_lose_nodes = Some(
+            storage
+                .may_lose_nodes
+                .map_or(losses, |fewest| fewest.min(losses)),
+        );
+        storage.converting_bytes = storage
+            .converting_bytes
+            .saturating_add(self.converting_bytes);
         for block in self.payload.blocks() {
             storage.bytes = storage.bytes.saturating_add(block.size);
             if block.size >= CODABLE && allows_coding(self.blob, [&self.payload]) {
@@ -103,9 +113,14 @@ pub struct FileChecker {
 }
 
 impl FileChecker {
-    /// Checks the records from `from` on, or all of them, and yields the files that are in the state `least` or a worse
-    /// one. Fails with [`Error::Busy`] while this node's records may be outdated.
-    pub fn pages(&self, from: Option<BlobId>, least: Safety) -> impl Stream<Item = Result<CheckedPage, Error>> {
+    /// Checks the records from `from` on, or all of them, and yields the files that are in the
+    /// state `least` or a worse one. Fails with [`Error::Busy`] while this node's records may be
+    /// outdated.
+    pub fn pages(
+        &self,
+        from: Option<BlobId>,
+        least: Safety,
+    ) -> impl Stream<Item = Result<CheckedPage, Error>> {
         let unchecked = stream::try_unfold(Some(from), move |from| async move {
             let Some(from) = from else { return Ok(None) };
             // A page of tombstones asks nobody, and would not let the worker's requests run.
@@ -114,16 +129,24 @@ impl FileChecker {
             let rest = page.next.map(Some);
             Ok(Some((page, rest)))
         });
-        unchecked.map_ok(move |page| self.check(page, least)).try_buffered(PAGES_AT_ONCE)
+        unchecked
+            .map_ok(move |page| self.check(page, least))
+            .try_buffered(PAGES_AT_ONCE)
     }
 
     /// The files of a page, not yet counted.
     fn read(&self, from: Option<BlobId>, least: Safety) -> Result<CheckedPage, Error> {
         let from = from.map_or(first_key(KeyHash(0)), |blob| self.store.key(blob));
         let mut records = self.store.records(from, MAX_COUNTED + 1, usize::MAX)?;
-        let next = records.split_off(records.len().min(MAX_COUNTED)).pop().map(|(key, _)| key.blob);
+        let next = records
+            .split_off(records.len().min(MAX_COUNTED))
+            .pop()
+            .map(|(key, _)| key.blob);
         let mut files = Vec::new();
-        for file in records.iter().filter_map(|(key, record)| self.file_of(*key, record)) {
+        for file in records
+            .iter()
+            .filter_map(|(key, record)| self.file_of(*key, record))
+        {
             if least < Safety::Unavailable || !self.blocks.has_all(file.payload.blocks())? {
                 files.push(file);
             }
@@ -133,32 +156,65 @@ impl FileChecker {
 
     async fn check(&self, page: CheckedPage, least: Safety) -> Result<CheckedPage, Error> {
         if let Some(why) = self.why_outdated().await? {
-            return Err(Error::Busy(5, format!("{why} It cannot tell which files have their copies; ask another node.")));
+            return Err(Error::Busy(
+                5,
+                format!("{why} It cannot tell which files have their copies; ask another node."),
+            ));
         }
         let mut files = self.judge(page.files).await?;
         files.retain(|file| file.safety >= least);
-        Ok(CheckedPage { files, next: page.next })
+        Ok(CheckedPage {
+            files,
+            next: page.next,
+        })
     }
 
-    /// The state of a version. `None` if it has no copy and is not the winner any more, or if this node cannot know.
-    pub(crate) async fn safety(&self, blob: BlobId, version: VersionId, payload: Payload) -> Result<Option<Safety>, Error> {
+    /// The state of a version. `None` if it has no copy and is not the winner any more, or if this
+    /// node cannot know.
+    pub(crate) async fn safety(
+        &self,
+        blob: BlobId,
+        version: VersionId,
+        payload: Payload,
+    ) -> Result<Option<Safety>, Error> {
         if self.why_outdated().await?.is_some() {
             return Ok(None);
         }
-        let judged =
-            self.judge(vec![CheckedFile { blob, version, payload, copies: 0, safety: Safety::Unavailable, converting_bytes: 0 }]).await?;
+        let judged = self
+            .judge(vec![CheckedFile {
+                blob,
+                version,
+                payload,
+                copies: 0,
+                safety: Safety::Unavailable,
+                converting_bytes: 0,
+            }])
+            .await?;
         Ok(judged.first().map(|file| file.safety))
     }
 
     async fn why_outdated(&self) -> Result<Option<String>, Error> {
-        Ok(self.driver.look(|node, _| Signs::why_outdated(node)).await?)
+        Ok(self
+            .driver
+            .look(|node, _| Signs::why_outdated(node))
+            .await?)
     }
 
-    /// The file in a record, not yet counted. The settings of a bucket are no file: they are all in their record.
+    /// The file in a record, not yet counted. The settings of a bucket are no file: they are all in
+    /// their record.
     fn file_of(&self, RecordKey { blob, .. }: RecordKey, record: &Record) -> Option<CheckedFile> {
-        let winner = record.winner().filter(|_| !blob.is_hidden() && (!blob.is_of_key() || blob.owner() == Some(self.owner)))?;
+        let winner = record.winner().filter(|_| {
+            !blob.is_hidden() && (!blob.is_of_key() || blob.owner() == Some(self.owner))
+        })?;
         let payload = winner.content.payload()?.clone();
-        Some(CheckedFile { blob, version: winner.id(), payload, copies: 0, safety: Safety::Unavailable, converting_bytes: 0 })
+        Some(CheckedFile {
+            blob,
+            version: winner.id(),
+            payload,
+            copies: 0,
+            safety: Safety::Unavailable,
+            converting_bytes: 0,
+        })
     }
 
     async fn judge(&self, mut files: Vec<CheckedFile>) -> Result<Vec<CheckedFile>, Error> {
@@ -169,7 +225,14 @@ impl FileChecker {
         }
         self.count(&mut doubtful).await?;
         for file in doubtful {
-            if self.store.blob(file.blob)?.unwrap_or_default().winner().map(Version::id) == Some(file.version) {
+            if self
+                .store
+                .blob(file.blob)?
+                .unwrap_or_default()
+                .winner()
+                .map(Version::id)
+                == Some(file.version)
+            {
                 files.push(file);
             }
         }
@@ -177,10 +240,27 @@ impl FileChecker {
     }
 
     async fn count(&self, files: &mut [CheckedFile]) -> Result<(), Error> {
-        let counts = self.blocks.count(&Vec::from_iter(files.iter().map(|file| (file.blob, file.payload.extent()))), Counting::All).await?;
+        let counts = self
+            .blocks
+            .count(
+                &Vec::from_iter(files.iter().map(|file| (file.blob, file.payload.extent()))),
+                Counting::All,
+            )
+            .await?;
         let now = self.driver.now();
-        for (file, FileCopies { copies, is_gone, suspect, is_short, converting_bytes }) in files.iter_mut().zip(counts.files) {
-            let is_new = Duration::from_millis(now.0.abs_diff(file.version.stamp.wall().0)) < COPYING;
+        for (
+            file,
+            FileCopies {
+                copies,
+                is_gone,
+                suspect,
+                is_short,
+                converting_bytes,
+            },
+        ) in files.iter_mut().zip(counts.files)
+        {
+            let is_new =
+                Duration::from_millis(now.0.abs_diff(file.version.stamp.wall().0)) < COPYING;
             file.copies = copies;
             file.converting_bytes = converting_bytes;
             file.safety = match (is_gone, counts.is_complete) {

@@ -18,13 +18,14 @@ use crate::{Error, Service};
 
 /// An upload is removed after so many milliseconds without a new part.
 const ABANDONED: u64 = 7 * DAY;
-/// A node that seems to be down may still be receiving an upload, unless that has got no part for so many milliseconds.
+/// A node that seems to be down may still be receiving an upload, unless that has got no part for
+/// so many milliseconds.
 const INTERRUPTED: u64 = 60_000;
 /// How often the node looks at all uploads.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// The time at which this process first examined each upload that began without the network's time. The periods of such
-/// an upload count from then.
+/// The time at which this process first examined each upload that began without the network's time.
+/// The periods of such an upload count from then.
 type Sightings = BTreeMap<UploadId, WallTime>;
 
 /// Sweeps now, and then for ever.
@@ -60,7 +61,9 @@ impl Service {
             return Ok(());
         }
         // A request that holds the lock may be taking the parts over.
-        let Ok(_lock) = self.multipart.lock(id).try_write_owned() else { return Ok(()) };
+        let Ok(_lock) = self.multipart.lock(id).try_write_owned() else {
+            return Ok(());
+        };
         if id.is_ordered() {
             // Gossip may have brought a part before its upload, or an upload before its bucket.
             self.barriers.pass().await?;
@@ -82,25 +85,40 @@ impl Service {
         }
         if !id.is_ordered() {
             // If the heir of a part was lost too, its holders never merge another node's tombstone.
-            return Ok(self.multipart.has_lost_its_node(id).await? && self.has_no_part_since(id, ABANDONED)?);
+            return Ok(self.multipart.has_lost_its_node(id).await?
+                && self.has_no_part_since(id, ABANDONED)?);
         }
-        let is_left_behind = self.own_nodes(Some(id.node)).await?.is_empty() && self.has_no_part_since(id, INTERRUPTED)?;
+        let is_left_behind = self.own_nodes(Some(id.node)).await?.is_empty()
+            && self.has_no_part_since(id, INTERRUPTED)?;
         Ok(is_left_behind && self.is_in_charge("unfinished uploads").await?)
     }
 
     /// Whether the records of an upload are useless, if no request at another node uses them.
     async fn has_ended(&self, id: UploadId, sightings: &mut Sightings) -> Result<bool, Error> {
-        let Some((upload, version)) = self.multipart.upload(id)? else { return Ok(!self.blobs.blocks.is_running(id)) };
+        let Some((upload, version)) = self.multipart.upload(id)? else {
+            return Ok(!self.blobs.blocks.is_running(id));
+        };
         if !self.multipart.is_open(&upload)? {
             return Ok(true);
         }
-        let Some(now) = self.driver.reached_time() else { return Ok(false) };
+        let Some(now) = self.driver.reached_time() else {
+            return Ok(false);
+        };
         let date = version.date();
-        let begun = if date.is_confirmed { date.time } else { *sightings.entry(id).or_insert(now) };
+        let begun = if date.is_confirmed {
+            date.time
+        } else {
+            *sightings.entry(id).or_insert(now)
+        };
         let due = self
             .buckets
             .bucket(&upload.object.bucket)?
-            .and_then(|bucket| bucket.config.lifecycle_in_force()?.upload_expiry(&upload.object.key, begun));
+            .and_then(|bucket| {
+                bucket
+                    .config
+                    .lifecycle_in_force()?
+                    .upload_expiry(&upload.object.key, begun)
+            });
         // A node that is cut off may have outdated rules.
         if due.is_some_and(|due| due <= now) && self.agreed_time().await.is_ok() {
             return Ok(true);
@@ -110,8 +128,12 @@ impl Service {
 
     /// Whether an upload has got no part for so many milliseconds.
     fn has_no_part_since(&self, id: UploadId, period: u64) -> Result<bool, Error> {
-        let Some(now) = self.driver.reached_time() else { return Ok(false) };
+        let Some(now) = self.driver.reached_time() else {
+            return Ok(false);
+        };
         let parts = self.store.parts(self.buckets.owner, id, 0, usize::MAX)?;
-        Ok(parts.iter().all(|(_, part)| part.date().time.0.saturating_add(period) < now.0))
+        Ok(parts
+            .iter()
+            .all(|(_, part)| part.date().time.0.saturating_add(period) < now.0))
     }
 }

@@ -1,6 +1,8 @@
-//! Looks up single fields of a photo's Exif data, which is a TIFF structure (CIPA DC-008, section 4.6).
+//! Looks up single fields of a photo's Exif data, which is a TIFF structure (CIPA DC-008, section
+//! 4.6).
 //!
-//! The bytes are a stranger's input. A lookup scans one directory and allocates nothing, whatever they say.
+//! The bytes are a stranger's input. A lookup scans one directory and allocates nothing, whatever
+//! they say.
 
 /// What comes before the TIFF header in a JPEG, and in most HEIC files.
 const LABEL: &[u8] = b"Exif\0\0";
@@ -27,7 +29,8 @@ impl<'a> Exif<'a> {
         let begins_at = |at: &usize| {
             let (before, rest) = piece.split_at(*at);
             matches!(rest, [b'M', b'M', 0, 0x2a, ..] | [b'I', b'I', 0x2a, 0, ..])
-                && (before.ends_with(LABEL) || HEADERS.iter().any(|header| rest.starts_with(header)))
+                && (before.ends_with(LABEL)
+                    || HEADERS.iter().any(|header| rest.starts_with(header)))
         };
         piece.get((0..piece.len()).find(begins_at)?..).map(Self)
     }
@@ -40,8 +43,13 @@ impl<'a> Exif<'a> {
     /// The thumbnail, which the second directory describes.
     pub(super) fn thumbnail(self) -> Option<&'a [u8]> {
         let first = self.first_directory()?;
-        let second = self.number(self.number(first, 2)? * ENTRY_SIZE + first + 2, 4).filter(|offset| *offset > 0)?;
-        self.bytes(self.field(second, THUMBNAIL_START)?, self.field(second, THUMBNAIL_LENGTH)?)
+        let second = self
+            .number(self.number(first, 2)? * ENTRY_SIZE + first + 2, 4)
+            .filter(|offset| *offset > 0)?;
+        self.bytes(
+            self.field(second, THUMBNAIL_START)?,
+            self.field(second, THUMBNAIL_LENGTH)?,
+        )
     }
 
     /// The local time at which the photo was taken, such as `2026:07:01 10:30:00`.
@@ -65,14 +73,29 @@ impl<'a> Exif<'a> {
 
     /// The number in a field, or the offset of a value that has more than four bytes.
     fn field(self, directory: usize, tag: usize) -> Option<usize> {
-        let mut entries = (0..self.number(directory, 2)?).map(|index| directory + 2 + index * ENTRY_SIZE);
+        let mut entries =
+            (0..self.number(directory, 2)?).map(|index| directory + 2 + index * ENTRY_SIZE);
         let entry = entries.find(|entry| self.number(*entry, 2) == Some(tag))?;
-        self.number(entry + 8, if self.number(entry + 2, 2)? == SHORT { 2 } else { 4 })
+        self.number(
+            entry + 8,
+            if self.number(entry + 2, 2)? == SHORT {
+                2
+            } else {
+                4
+            },
+        )
     }
 
     fn number(self, at: usize, length: usize) -> Option<usize> {
-        let (bytes, append) = (self.bytes(at, length)?.iter(), |number: usize, byte: &u8| number << 8 | usize::from(*byte));
-        Some(if self.0.starts_with(b"MM") { bytes.fold(0, append) } else { bytes.rfold(0, append) })
+        let (bytes, append) = (
+            self.bytes(at, length)?.iter(),
+            |number: usize, byte: &u8| number << 8 | usize::from(*byte),
+        );
+        Some(if self.0.starts_with(b"MM") {
+            bytes.fold(0, append)
+        } else {
+            bytes.rfold(0, append)
+        })
     }
 
     fn bytes(self, at: usize, length: usize) -> Option<&'a [u8]> {

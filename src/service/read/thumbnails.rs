@@ -1,8 +1,9 @@
 //! Finds a small picture that stands for a file in a gallery (proposal 0051).
 //!
-//! 1. A node never decodes a picture. It returns what the uploader has made, what the camera has put into a JPEG, or a
-//!    small picture itself.
-//! 2. An uploader's thumbnail is part of the object's record. So it has the rights of that version, and ends with it.
+//! 1. A node never decodes a picture. It returns what the uploader has made, what the camera has
+//!    put into a JPEG, or a small picture itself.
+//! 2. An uploader's thumbnail is part of the object's record. So it has the rights of that version,
+//!    and ends with it.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,13 +15,22 @@ use super::exif::Exif;
 use crate::auth::Principal;
 use crate::{Error, Service};
 
-/// How much of a JPEG is searched. Its Exif segment has at most 64 KiB, and comes first or after a short one.
+/// How much of a JPEG is searched. Its Exif segment has at most 64 KiB, and comes first or after a
+/// short one.
 pub(super) const JPEG_HEAD: u64 = 80 << 10;
 const JPEG: &str = "image/jpeg";
 /// The first bytes of every JPEG: the marker "start of image".
 const JPEG_START: &[u8] = b"\xff\xd8";
 /// The types of pictures that all browsers show.
-pub const PICTURES: [&str; 7] = [JPEG, "image/png", "image/webp", "image/gif", "image/avif", "image/bmp", "image/svg+xml"];
+pub const PICTURES: [&str; 7] = [
+    JPEG,
+    "image/png",
+    "image/webp",
+    "image/gif",
+    "image/avif",
+    "image/bmp",
+    "image/svg+xml",
+];
 
 /// A small picture.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,45 +42,90 @@ pub struct Thumbnail {
 }
 
 impl Service {
-    /// The thumbnail of a version; `None` if it has none. The caller has checked that the reader may read the blob.
-    pub async fn thumbnail(&self, reader: &Principal, found: Found) -> Result<Option<Thumbnail>, Error> {
+    /// The thumbnail of a version; `None` if it has none. The caller has checked that the reader
+    /// may read the blob.
+    pub async fn thumbnail(
+        &self,
+        reader: &Principal,
+        found: Found,
+    ) -> Result<Option<Thumbnail>, Error> {
         self.authorize_version(reader, &found)?;
         if let Some(thumbnail) = found.payload.object().and_then(thumbnail_of) {
             return Ok(Some(thumbnail));
         }
         let (size, declared) = (found.payload.size, essence(&found.payload.media_type));
-        let media_type = PICTURES.into_iter().find(|known| *known == declared).filter(|known| size <= SMALL_PICTURE || *known == JPEG);
-        let Some(media_type) = media_type else { return Ok(None) };
+        let media_type = PICTURES
+            .into_iter()
+            .find(|known| *known == declared)
+            .filter(|known| size <= SMALL_PICTURE || *known == JPEG);
+        let Some(media_type) = media_type else {
+            return Ok(None);
+        };
         let bytes = self.read_bytes(found, 0..size.min(JPEG_HEAD)).await?;
-        Ok(if size <= SMALL_PICTURE { Some(bytes) } else { embedded_in(&bytes) }.map(|bytes| Thumbnail { media_type, bytes }))
+        Ok(if size <= SMALL_PICTURE {
+            Some(bytes)
+        } else {
+            embedded_in(&bytes)
+        }
+        .map(|bytes| Thumbnail { media_type, bytes }))
     }
 }
 
 /// The thumbnail that came with an object's upload, if it is valid.
 pub(crate) fn thumbnail_of(object: &Object) -> Option<Thumbnail> {
-    let parts = || THUMBNAIL_HEADERS.iter().filter_map(|name| object.headers.get(*name).map(String::as_str));
-    let bytes = STANDARD.decode(String::from_iter(parts())).ok().filter(|_| parts().all(|part| part.len() <= MAX_THUMBNAIL_HEADER))?;
+    let parts = || {
+        THUMBNAIL_HEADERS
+            .iter()
+            .filter_map(|name| object.headers.get(*name).map(String::as_str))
+    };
+    let bytes = STANDARD
+        .decode(String::from_iter(parts()))
+        .ok()
+        .filter(|_| parts().all(|part| part.len() <= MAX_THUMBNAIL_HEADER))?;
     let media_type = match bytes[..] {
         [0xff, 0xd8, 0xff, ..] => JPEG,
         [0x89, b'P', b'N', b'G', ..] => "image/png",
-        [b'R', b'I', b'F', b'F', _, _, _, _, b'W', b'E', b'B', b'P', ..] => "image/webp",
+        [
+            b'R',
+            b'I',
+            b'F',
+            b'F',
+            _,
+            _,
+            _,
+            _,
+            b'W',
+            b'E',
+            b'B',
+            b'P',
+            ..,
+        ] => "image/webp",
         _ => return None,
     };
     Some(Thumbnail { media_type, bytes })
 }
 
-/// The thumbnail in the Exif segment of a JPEG. It is stored as the sensor saw it, so it gets the photo's orientation.
+/// The thumbnail in the Exif segment of a JPEG. It is stored as the sensor saw it, so it gets the
+/// photo's orientation.
 fn embedded_in(jpeg: &[u8]) -> Option<Vec<u8>> {
     let exif = Exif::find(jpeg)?;
     let segments = exif.thumbnail()?.strip_prefix(JPEG_START)?;
-    let orientation = exif.orientation().and_then(|number| number.try_into().ok()).unwrap_or(1);
+    let orientation = exif
+        .orientation()
+        .and_then(|number| number.try_into().ok())
+        .unwrap_or(1);
     Some([JPEG_START, &orientation_segment(orientation), segments].concat())
 }
 
 /// An Exif segment (APP1) with one field, the orientation.
 fn orientation_segment(orientation: u8) -> Vec<u8> {
     let field = [0x01, 0x12, 0, 3, 0, 0, 0, 1, 0, orientation, 0, 0];
-    [&b"\xff\xe1\0\x22Exif\0\0MM\0\x2a\0\0\0\x08\0\x01"[..], &field, &[0; 4]].concat()
+    [
+        &b"\xff\xe1\0\x22Exif\0\0MM\0\x2a\0\0\0\x08\0\x01"[..],
+        &field,
+        &[0; 4],
+    ]
+    .concat()
 }
 
 #[cfg(test)]
@@ -85,20 +140,41 @@ mod tests {
 
     /// The beginning of a photo that must be turned by 90 degrees, with that thumbnail.
     fn photo(thumbnail: Option<&[u8]>) -> Vec<u8> {
-        let orientation = Field { tag: Tag::Orientation, ifd_num: In::PRIMARY, value: Value::Short(vec![6]) };
+        let orientation = Field {
+            tag: Tag::Orientation,
+            ifd_num: In::PRIMARY,
+            value: Value::Short(vec![6]),
+        };
         let (mut writer, mut tiff) = (Writer::new(), Cursor::new(Vec::new()));
         writer.push_field(&orientation);
         thumbnail.inspect(|jpeg| writer.set_jpeg(jpeg, In::THUMBNAIL));
         writer.write(&mut tiff, true).unwrap();
-        let length = u16::try_from(tiff.get_ref().len() + 8).unwrap().to_be_bytes();
-        [JPEG_START, b"\xff\xe1", &length, b"Exif\0\0", tiff.get_ref()].concat()
+        let length = u16::try_from(tiff.get_ref().len() + 8)
+            .unwrap()
+            .to_be_bytes();
+        [
+            JPEG_START,
+            b"\xff\xe1",
+            &length,
+            b"Exif\0\0",
+            tiff.get_ref(),
+        ]
+        .concat()
     }
 
     #[test]
     fn an_embedded_thumbnail_gets_the_orientation_of_its_photo() {
         let thumbnail = embedded_in(&photo(Some(b"\xff\xd8\xff\xd9"))).unwrap();
-        let exif = exif::Reader::new().read_from_container(&mut Cursor::new(&thumbnail)).unwrap();
-        assert_eq!(exif.get_field(Tag::Orientation, In::PRIMARY).unwrap().value.get_uint(0), Some(6));
+        let exif = exif::Reader::new()
+            .read_from_container(&mut Cursor::new(&thumbnail))
+            .unwrap();
+        assert_eq!(
+            exif.get_field(Tag::Orientation, In::PRIMARY)
+                .unwrap()
+                .value
+                .get_uint(0),
+            Some(6)
+        );
         assert!(thumbnail.ends_with(b"\xff\xd9"));
     }
 
@@ -106,6 +182,9 @@ mod tests {
     fn a_photo_that_is_cut_off_or_has_no_jpeg_inside_has_no_thumbnail() {
         let whole = photo(Some(b"\xff\xd8\xff\xd9"));
         assert!((0..whole.len()).all(|length| embedded_in(&whole[..length]).is_none()));
-        assert_eq!([photo(None), photo(Some(b"<html>"))].map(|photo| embedded_in(&photo)), [None, None]);
+        assert_eq!(
+            [photo(None), photo(Some(b"<html>"))].map(|photo| embedded_in(&photo)),
+            [None, None]
+        );
     }
 }

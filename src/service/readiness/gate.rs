@@ -1,4 +1,5 @@
-//! A restriction that a node starts with, and that is lifted for good once its core has reached some state.
+//! A restriction that a node starts with, and that is lifted for good once its core has reached
+//! some state.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,12 +25,17 @@ pub struct Gate {
 impl Gate {
     /// A gate that refuses with this error until it is opened.
     pub fn closed(refusal: fn() -> Error) -> Self {
-        Self { is_open: Arc::default(), refusal: Some(refusal) }
+        Self {
+            is_open: Arc::default(),
+            refusal: Some(refusal),
+        }
     }
 
     /// Fails while the gate is closed.
     pub fn check(&self) -> Result<(), Error> {
-        self.refusal.filter(|_| !self.is_open.load(Ordering::Relaxed)).map_or(Ok(()), |refusal| Err(refusal()))
+        self.refusal
+            .filter(|_| !self.is_open.load(Ordering::Relaxed))
+            .map_or(Ok(()), |refusal| Err(refusal()))
     }
 
     /// Lifts the restriction.
@@ -39,7 +45,10 @@ impl Gate {
 }
 
 /// Returns when the core has a state for which `holds` is true.
-pub(crate) async fn until(driver: &Handle, holds: impl Fn(&Node<Store>, Now) -> bool + Copy + Send + 'static) {
+pub(crate) async fn until(
+    driver: &Handle,
+    holds: impl Fn(&Node<Store>, Now) -> bool + Copy + Send + 'static,
+) {
     // The core does not answer while the store is being reopened.
     while driver.look(move |node, now| holds(node, now)).await.ok() != Some(true) {
         sleep(LOOK).await;

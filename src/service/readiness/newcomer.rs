@@ -6,7 +6,8 @@ use gossip_cdn_runtime::driver::Handle;
 
 use super::gate::{Gate, until};
 
-/// Opens the gate when the node has the records. Returns when it has also taken over from its predecessors.
+/// Opens the gate when the node has the records. Returns when it has also taken over from its
+/// predecessors.
 pub async fn settle_in(gate: &Gate, driver: &Handle) {
     until(driver, |node, _| node.has_records_of_voter()).await;
     gate.open();

@@ -1,7 +1,8 @@
-//! Recognizes load balancers by their regular health checks, and estimates how long they need to notice a failing one.
+//! Recognizes load balancers by their regular health checks, and estimates how long they need to
+//! notice a failing one.
 //!
-//! A node that no balancer checks stops without delay, and the wait needs no setting. Anybody can imitate a balancer,
-//! which only makes a stop some seconds slower.
+//! A node that no balancer checks stops without delay, and the wait needs no setting. Anybody can
+//! imitate a balancer, which only makes a stop some seconds slower.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -9,7 +10,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The node waits for so many intervals. HAProxy and Kubernetes need three failed checks by default.
+/// The node waits for so many intervals. HAProxy and Kubernetes need three failed checks by
+/// default.
 const INTERVALS: u32 = 4;
 /// Fewer checks than this may come from a person or a script.
 const MIN_CHECKS: usize = 3;
@@ -27,7 +29,8 @@ pub(super) struct Balancers(BTreeMap<IpAddr, VecDeque<Instant>>);
 impl Balancers {
     pub(super) fn on_check(&mut self, address: IpAddr, now: Instant) {
         if !self.0.contains_key(&address) {
-            self.0.retain(|_, checks| checks.back().is_some_and(|last| now - *last < MEMORY));
+            self.0
+                .retain(|_, checks| checks.back().is_some_and(|last| now - *last < MEMORY));
             // A crowd of strangers must not displace the real balancer.
             if self.0.len() == MAX_ADDRESSES {
                 return;
@@ -42,16 +45,28 @@ impl Balancers {
 
     /// How long `/readyz` has to fail from now on, until every balancer has taken this node out.
     pub(super) fn time_to_notice(&self, now: Instant) -> Duration {
-        self.0.values().filter_map(|checks| interval_of(checks, now)).max().unwrap_or_default() * INTERVALS
+        self.0
+            .values()
+            .filter_map(|checks| interval_of(checks, now))
+            .max()
+            .unwrap_or_default()
+            * INTERVALS
     }
 }
 
-/// The median time between checks, which a stray request does not change; `None` if they are too few, or have ended.
+/// The median time between checks, which a stray request does not change; `None` if they are too
+/// few, or have ended.
 fn interval_of(checks: &VecDeque<Instant>, now: Instant) -> Option<Duration> {
     let last = checks.back().filter(|_| checks.len() >= MIN_CHECKS)?;
-    let mut gaps: Vec<Duration> = checks.iter().zip(checks.iter().skip(1)).map(|(earlier, later)| *later - *earlier).collect();
+    let mut gaps: Vec<Duration> = checks
+        .iter()
+        .zip(checks.iter().skip(1))
+        .map(|(earlier, later)| *later - *earlier)
+        .collect();
     gaps.sort_unstable();
-    gaps.get(gaps.len() / 2).copied().filter(|interval| now - *last <= *interval * 2)
+    gaps.get(gaps.len() / 2)
+        .copied()
+        .filter(|interval| now - *last <= *interval * 2)
 }
 
 #[cfg(test)]
@@ -64,20 +79,43 @@ mod tests {
     fn wait(checks: impl IntoIterator<Item = (u32, u64)>, now: u64) -> u128 {
         let (mut balancers, start) = (Balancers::default(), Instant::now());
         let at = |millis| start + Duration::from_millis(millis);
-        checks.into_iter().for_each(|(address, millis)| balancers.on_check(Ipv4Addr::from_bits(address).into(), at(millis)));
+        checks.into_iter().for_each(|(address, millis)| {
+            balancers.on_check(Ipv4Addr::from_bits(address).into(), at(millis))
+        });
         balancers.time_to_notice(at(now)).as_millis()
     }
 
     #[test]
     fn a_node_waits_only_for_checks_that_are_regular_and_go_on() {
         let regular = [(1, 0), (1, 2000), (1, 4000)];
-        assert_eq!([wait(regular, 5000), wait(regular, 9000), wait([(1, 0), (1, 2000)], 2000), wait([], 0)], [8000, 0, 0, 0]);
+        assert_eq!(
+            [
+                wait(regular, 5000),
+                wait(regular, 9000),
+                wait([(1, 0), (1, 2000)], 2000),
+                wait([], 0)
+            ],
+            [8000, 0, 0, 0]
+        );
     }
 
     #[test]
     fn other_clients_do_not_shorten_the_wait() {
-        assert_eq!(wait([0, 2000, 4000, 4100, 6000, 8000].map(|at| (1, at)), 9000), 8000);
-        let crowd = (2..1000).flat_map(|address| [(address, 2001), (address, 2002), (address, 2003)]);
-        assert_eq!(wait([(1, 0), (1, 2000)].into_iter().chain(crowd).chain([(1, 4000)]), 4000), 8000);
+        assert_eq!(
+            wait([0, 2000, 4000, 4100, 6000, 8000].map(|at| (1, at)), 9000),
+            8000
+        );
+        let crowd =
+            (2..1000).flat_map(|address| [(address, 2001), (address, 2002), (address, 2003)]);
+        assert_eq!(
+            wait(
+                [(1, 0), (1, 2000)]
+                    .into_iter()
+                    .chain(crowd)
+                    .chain([(1, 4000)]),
+                4000
+            ),
+            8000
+        );
     }
 }

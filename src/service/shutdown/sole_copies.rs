@@ -1,9 +1,10 @@
 //! Finds the payloads that no other live node keeps, and has them copied before this node stops.
 //!
-//! 1. The latest uploads are checked first, because they are the likeliest to have one copy. A scan of all payloads
-//!    follows, which a large store does not finish.
-//! 2. A payload is copied like an upload into an eventual bucket: a peer is asked for an ack, and keeps the payload
-//!    even if it is no keeper. The node does not wait if no peer would keep it, or none answers.
+//! 1. The latest uploads are checked first, because they are the likeliest to have one copy. A scan
+//!    of all payloads follows, which a large store does not finish.
+//! 2. A payload is copied like an upload into an eventual bucket: a peer is asked for an ack, and
+//!    keeps the payload even if it is no keeper. The node does not wait if no peer would keep it,
+//!    or none answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -39,10 +40,17 @@ pub(super) struct SoleCopies {
 
 impl SoleCopies {
     pub(super) fn new(store: Store, driver: Handle, recent: RecentUploads) -> Self {
-        Self { store, driver, recent, left: BTreeMap::new(), is_complete: false }
+        Self {
+            store,
+            driver,
+            recent,
+            left: BTreeMap::new(),
+            is_complete: false,
+        }
     }
 
-    /// Finds the payloads, and waits for their copies. If it is cancelled, [`Self::report`] still knows what is left.
+    /// Finds the payloads, and waits for their copies. If it is cancelled, [`Self::report`] still
+    /// knows what is left.
     pub(super) async fn replicate(&mut self) -> Result<(), Error> {
         if !self.driver.look(|node, _| node.has_other_members()).await? {
             self.is_complete = true;
@@ -67,11 +75,15 @@ impl SoleCopies {
             tracing::warn!(
                 files,
                 bytes,
-                "no other live node has a copy of some files: keep this node's data folder, and start the node again to make them \
-                 readable; `gossip-cdn ls --at-risk` at another node lists them"
+                "no other live node has a copy of some files: keep this node's data folder, and \
+                 start the node again to make them readable; `gossip-cdn ls --at-risk` at another \
+                 node lists them"
             );
         } else if !self.is_complete {
-            tracing::info!("not all files were checked for copies; run `gossip-cdn doctor` at another node before you delete this one");
+            tracing::info!(
+                "not all files were checked for copies; run `gossip-cdn doctor` at another node \
+                 before you delete this one"
+            );
         }
     }
 
@@ -104,7 +116,12 @@ impl SoleCopies {
         }
         let payloads: Vec<Missing> = kept.iter().map(|(payload, _)| payload.clone()).collect();
         let counts = self.driver.count(&payloads, Counting::All).await?.payloads;
-        self.left.extend(kept.into_iter().zip(counts).filter(|(_, counted)| counted.copies == 1).map(|(found, _)| (found.0.hash, found)));
+        self.left.extend(
+            kept.into_iter()
+                .zip(counts)
+                .filter(|(_, counted)| counted.copies == 1)
+                .map(|(found, _)| (found.0.hash, found)),
+        );
         Ok(())
     }
 
@@ -114,11 +131,21 @@ impl SoleCopies {
         if !left.is_empty() {
             tracing::info!(
                 blocks = left.len(),
-                "asking other nodes to copy the files that only this one has; a second signal ends the wait"
+                "asking other nodes to copy the files that only this one has; a second signal \
+                 ends the wait"
             );
         }
         let asked = stream::iter(left.clone()).map(|(hash, (payload, version))| async move {
-            (hash, driver.replicate(Ack { id: payload.key.blob, version, block: Some(hash) }).await)
+            (
+                hash,
+                driver
+                    .replicate(Ack {
+                        id: payload.key.blob,
+                        version,
+                        block: Some(hash),
+                    })
+                    .await,
+            )
         });
         let mut answers = std::pin::pin!(asked.buffer_unordered(COPIED_AT_ONCE));
         while let Some((hash, copies)) = answers.next().await {
@@ -130,8 +157,13 @@ impl SoleCopies {
 }
 
 /// A payload and a live version that names it; `None` if there is no such version.
-pub(crate) fn describe_payload(store: &Store, hash: ContentHash) -> Result<Option<(Missing, VersionId)>, StoreError> {
-    let Some(key) = store.claimants(hash, KeyHash(0), 1)?.pop() else { return Ok(None) };
+pub(crate) fn describe_payload(
+    store: &Store,
+    hash: ContentHash,
+) -> Result<Option<(Missing, VersionId)>, StoreError> {
+    let Some(key) = store.claimants(hash, KeyHash(0), 1)?.pop() else {
+        return Ok(None);
+    };
     let record = store.record(key)?.unwrap_or_default();
     Ok(record.versions().iter().find_map(|version| {
         let block = version.content.blocks().find(|block| block.hash == hash)?;

@@ -1,9 +1,12 @@
-//! The host names of the APIs and the console, and how they and the names of sites exclude each other (proposal 0050).
+//! The host names of the APIs and the console, and how they and the names of sites exclude each
+//! other (proposal 0050).
 //!
-//! 1. A node has the names of its configuration, and those that are declared in its owner's settings.
-//! 2. A node with a site refuses all other names. Until then, it notes in the owner's settings which of them clients
-//!    use with a valid key.
-//! 3. No site gets a further name while such a name is neither declared nor given up. Using a name never declares it.
+//! 1. A node has the names of its configuration, and those that are declared in its owner's
+//!    settings.
+//! 2. A node with a site refuses all other names. Until then, it notes in the owner's settings
+//!    which of them clients use with a valid key.
+//! 3. No site gets a further name while such a name is neither declared nor given up. Using a name
+//!    never declares it.
 //! 4. The names below a name of the API are those of buckets, so no site gets one.
 
 use std::time::Duration;
@@ -15,7 +18,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::{Error, Service};
 
-/// How long the first response under a new name waits until the name is saved. It must not depend on a majority.
+/// How long the first response under a new name waits until the name is saved. It must not depend
+/// on a majority.
 const SAVE_WAIT: Duration = Duration::from_secs(2);
 /// The pause between further attempts to save a name.
 const SAVE_PAUSE: Duration = Duration::from_secs(2);
@@ -23,7 +27,8 @@ const SAVE_PAUSE: Duration = Duration::from_secs(2);
 const MAX_NAME: usize = 253;
 
 impl Service {
-    /// The names in the owner's settings according to this node, with the used ones that it has yet to save.
+    /// The names in the owner's settings according to this node, with the used ones that it has yet
+    /// to save.
     pub fn api_hosts(&self) -> Result<ApiHosts, Error> {
         let unsaved = self.sites.unsaved_hosts.lock().clone();
         let mut hosts = self.owner_settings()?.hosts;
@@ -35,7 +40,8 @@ impl Service {
     pub async fn change_api_hosts(&self, change: &HostsChange) -> Result<(), Error> {
         self.catch_up_on_sites().await?;
         self.save_used_hosts().await?;
-        self.change_owner_settings(|settings| self.edit_api_hosts(&mut settings.hosts, change)).await?;
+        self.change_owner_settings(|settings| self.edit_api_hosts(&mut settings.hosts, change))
+            .await?;
         Ok(self.refresh_sites()?)
     }
 
@@ -43,13 +49,25 @@ impl Service {
     pub fn edit_api_hosts(&self, hosts: &mut ApiHosts, change: &HostsChange) -> Result<(), Error> {
         for name in change.remove.iter().map(|name| normal(name)) {
             if hosts.declared.remove(&name).is_none() && hosts.used.remove(&name).is_none() {
-                let why = format!("The network has no host name {name:?}. A name in a node's configuration has to be removed there.");
+                let why = format!(
+                    "The network has no host name {name:?}. A name in a node's configuration has \
+                     to be removed there."
+                );
                 return Err(Error::NotFound("no-host", why));
             }
         }
-        let added = Vec::from_iter(change.add.iter().map(|name| normal(name)).filter(|name| !hosts.declared.contains_key(name)));
+        let added = Vec::from_iter(
+            change
+                .add
+                .iter()
+                .map(|name| normal(name))
+                .filter(|name| !hosts.declared.contains_key(name)),
+        );
         if hosts.declared.len() + added.len() > MAX_HOSTS {
-            return Err(Error::Conflict("too-many-hosts", format!("The API can have {MAX_HOSTS} host names. Remove one first.")));
+            return Err(Error::Conflict(
+                "too-many-hosts",
+                format!("The API can have {MAX_HOSTS} host names. Remove one first."),
+            ));
         }
         hosts.used.retain(|name, _| !added.contains(name));
         for name in added {
@@ -92,28 +110,42 @@ impl Service {
             return Ok(());
         }
         let saving = self.change_owner_settings(|settings| {
-            // Another attempt may have saved a name meanwhile, and an admin may have given it up since.
+            // Another attempt may have saved a name meanwhile, and an admin may have given it up
+            // since.
             settings.hosts.merge(&self.sites.unsaved_hosts.lock());
             Ok(())
         });
         saving.await?;
         self.refresh_sites()?;
-        self.sites.unsaved_hosts.lock().used.retain(|name, _| !unsaved.used.contains_key(name));
+        self.sites
+            .unsaved_hosts
+            .lock()
+            .used
+            .retain(|name, _| !unsaved.used.contains_key(name));
         Ok(())
     }
 
     /// The names of this node's configuration, and the declared ones in `hosts`.
     pub(super) fn api_names_with(&self, hosts: &ApiHosts) -> Vec<String> {
-        self.settings.own_names.iter().chain(hosts.declared.keys()).cloned().collect()
+        self.settings
+            .own_names
+            .iter()
+            .chain(hosts.declared.keys())
+            .cloned()
+            .collect()
     }
 
     /// Fails if clients would lose the API when a site gets `domain`.
-    pub(super) fn check_api_keeps_its_names(&self, hosts: &ApiHosts, domain: &str) -> Result<(), Error> {
+    pub(super) fn check_api_keeps_its_names(
+        &self,
+        hosts: &ApiHosts,
+        domain: &str,
+    ) -> Result<(), Error> {
         let api_names = self.api_names_with(hosts);
         if captures_api(domain, &api_names) || api_names.iter().any(|name| is_below(domain, name)) {
             let why = format!(
-                "{domain} is or covers a name of the node's own API, or that of a bucket below one. `gossip-cdn host ls` lists them. \
-                 Choose another name."
+                "{domain} is or covers a name of the node's own API, or that of a bucket below \
+                 one. `gossip-cdn host ls` lists them. Choose another name."
             );
             return Err(Error::Conflict("domain-taken", why));
         }
@@ -122,53 +154,86 @@ impl Service {
         }
         let names = Vec::from_iter(hosts.used.keys().map(String::as_str)).join(" ");
         let why = format!(
-            "This site would cut off the clients that use the API under an undeclared host name. Run `gossip-cdn host add {names}` \
-             first, or add to `hosts` in the setup file. If a name is no longer needed, give it up with `gossip-cdn host rm`."
+            "This site would cut off the clients that use the API under an undeclared host name. \
+             Run `gossip-cdn host add {names}` first, or add to `hosts` in the setup file. If a \
+             name is no longer needed, give it up with `gossip-cdn host rm`."
         );
         Err(Error::Conflict("undeclared-host", why))
     }
 
     fn check_new_api_name(&self, hosts: &ApiHosts, name: &str) -> Result<(), Error> {
         if !is_valid_name(name) {
-            let why = format!("{name:?} is not a host name. Give one such as s3.example.org, without a port or a wildcard.");
+            let why = format!(
+                "{name:?} is not a host name. Give one such as s3.example.org, without a port or \
+                 a wildcard."
+            );
             return Err(Error::Invalid("bad-host", why));
         }
         for site in self.sites.all() {
-            if let Some(domain) = site.settings.names().find(|domain| covers(domain, name) || is_below(domain, name)) {
-                let why =
-                    format!("The site {} has {domain}, so the API cannot have {name}. Choose another name, or change the site.", site.name);
+            if let Some(domain) = site
+                .settings
+                .names()
+                .find(|domain| covers(domain, name) || is_below(domain, name))
+            {
+                let why = format!(
+                    "The site {} has {domain}, so the API cannot have {name}. Choose another \
+                     name, or change the site.",
+                    site.name
+                );
                 return Err(Error::Conflict("domain-taken", why));
             }
         }
         if let Some(used) = hosts.used.keys().find(|used| is_below(used, name)) {
-            let why = format!("Clients use {used}, which would become the name of a bucket below {name}. Add both names.");
+            let why = format!(
+                "Clients use {used}, which would become the name of a bucket below {name}. Add \
+                 both names."
+            );
             return Err(Error::Conflict("undeclared-host", why));
         }
         Ok(())
     }
 }
 
-/// Whether a site's domain stands for an address, `localhost`, a name of the API, or all buckets below such a name.
+/// Whether a site's domain stands for an address, `localhost`, a name of the API, or all buckets
+/// below such a name.
 pub(super) fn captures_api(domain: &str, api_names: &[String]) -> bool {
     // Browsers take any name that ends in a number for an address.
-    let is_address = domain.rsplit('.').next().is_some_and(|label| label.bytes().all(|byte| byte.is_ascii_digit()));
-    let parent = domain.strip_prefix("*.").filter(|parent| *parent != "localhost");
-    is_address || domain == "localhost" || api_names.iter().any(|name| covers(domain, name) || parent == Some(name))
+    let is_address = domain
+        .rsplit('.')
+        .next()
+        .is_some_and(|label| label.bytes().all(|byte| byte.is_ascii_digit()));
+    let parent = domain
+        .strip_prefix("*.")
+        .filter(|parent| *parent != "localhost");
+    is_address
+        || domain == "localhost"
+        || api_names
+            .iter()
+            .any(|name| covers(domain, name) || parent == Some(name))
 }
 
 /// Whether a domain, which may start with `*.`, stands for that host.
 fn covers(domain: &str, host: &str) -> bool {
-    domain == host || domain.strip_prefix("*.").is_some_and(|parent| host.split_once('.').is_some_and(|(_, rest)| rest == parent))
+    domain == host
+        || domain
+            .strip_prefix("*.")
+            .is_some_and(|parent| host.split_once('.').is_some_and(|(_, rest)| rest == parent))
 }
 
-/// Whether `name` has the form `BUCKET.api_name`. The names below `localhost` are free for trying sites out.
+/// Whether `name` has the form `BUCKET.api_name`. The names below `localhost` are free for trying
+/// sites out.
 fn is_below(name: &str, api_name: &str) -> bool {
-    api_name != "localhost" && name.strip_suffix(api_name).is_some_and(|labels| labels.ends_with('.'))
+    api_name != "localhost"
+        && name
+            .strip_suffix(api_name)
+            .is_some_and(|labels| labels.ends_with('.'))
 }
 
-/// Whether a name is one of DNS. Refusals put such names into a command, so none may look like a flag.
+/// Whether a name is one of DNS. Refusals put such names into a command, so none may look like a
+/// flag.
 fn is_valid_name(name: &str) -> bool {
     let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
-    let is_label = |label: &str| !label.is_empty() && !label.starts_with('-') && label.bytes().all(is_allowed);
+    let is_label =
+        |label: &str| !label.is_empty() && !label.starts_with('-') && label.bytes().all(is_allowed);
     name.len() <= MAX_NAME && name.split('.').all(is_label)
 }

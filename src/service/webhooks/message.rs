@@ -24,35 +24,67 @@ pub struct WebhookMessage {
 
 impl WebhookMessage {
     /// The message for the event with that index in a batch.
-    pub(super) fn new(webhook: &Webhook, owner: OwnerId, batch: &EventBatch, index: usize, now: WallTime) -> Self {
+    pub(super) fn new(
+        webhook: &Webhook,
+        owner: OwnerId,
+        batch: &EventBatch,
+        index: usize,
+        now: WallTime,
+    ) -> Self {
         let body = describe(owner, &batch.events[index], &batch.sequencer(index)).to_string();
         let id = format!("{}-{index}", batch.id.simple());
         let seconds = now.0 / 1000;
         let mut headers = vec![
             ("content-type", "application/json".to_owned()),
-            ("webhook-signature", sign(&webhook.secret, &format!("{id}.{seconds}.{body}"))),
+            (
+                "webhook-signature",
+                sign(&webhook.secret, &format!("{id}.{seconds}.{body}")),
+            ),
             ("webhook-id", id),
             ("webhook-timestamp", seconds.to_string()),
         ];
-        headers.extend(webhook.bearer.as_ref().map(|token| ("authorization", format!("Bearer {}", token.reveal()))));
-        Self { url: webhook.url.clone(), headers, body }
+        headers.extend(
+            webhook
+                .bearer
+                .as_ref()
+                .map(|token| ("authorization", format!("Bearer {}", token.reveal()))),
+        );
+        Self {
+            url: webhook.url.clone(),
+            headers,
+            body,
+        }
     }
 }
 
 fn sign(secret: &Secret, text: &str) -> String {
-    let mut mac = Hmac::<Sha256>::new_from_slice(&super::signing_key(secret)).expect("HMAC accepts a key of any length");
+    let mut mac = Hmac::<Sha256>::new_from_slice(&super::signing_key(secret))
+        .expect("HMAC accepts a key of any length");
     mac.update(text.as_bytes());
     format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes()))
 }
 
 /// `EventName`, `Key` and `contentType` are MinIO's additions to S3's message.
 fn describe(owner: OwnerId, event: &BucketEvent, sequencer: &str) -> Value {
-    let BucketEvent { kind, time, rule, bucket, key, version, content, is_minio_style } = event;
+    let BucketEvent {
+        kind,
+        time,
+        rule,
+        bucket,
+        key,
+        version,
+        content,
+        is_minio_style,
+    } = event;
     let encoded = String::from_iter(form_urlencoded::byte_serialize(key.as_bytes()));
     let (source, name, encoded) = if *is_minio_style {
         ("minio:s3", kind.name(), encoded)
     } else {
-        ("aws:s3", kind.name().trim_start_matches("s3:"), encoded.replace("%2F", "/"))
+        (
+            "aws:s3",
+            kind.name().trim_start_matches("s3:"),
+            encoded.replace("%2F", "/"),
+        )
     };
     let mut object = json!({ "key": encoded, "sequencer": sequencer });
     if let Some((size, etag, media_type)) = content {

@@ -1,11 +1,12 @@
 //! Prepares the data folder of a restored node, while no node runs in it.
 //!
-//! 1. Every payload from a backup is checked against its hash. One that is absent or corrupt becomes missing, so the
-//!    node fetches it from another node if it can.
-//! 2. A restored folder has a new key. Its votes and its sequence numbers belong to the old one, so it does not matter
-//!    that they are out of date.
+//! 1. Every payload from a backup is checked against its hash. One that is absent or corrupt
+//!    becomes missing, so the node fetches it from another node if it can.
+//! 2. A restored folder has a new key. Its votes and its sequence numbers belong to the old one, so
+//!    it does not matter that they are out of date.
 //!
-//! A crash leaves an incomplete folder. The caller keeps nodes from starting in it, and may repeat all steps.
+//! A crash leaves an incomplete folder. The caller keeps nodes from starting in it, and may repeat
+//! all steps.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -62,17 +63,20 @@ pub struct Imported {
 }
 
 impl Restoration {
-    /// Begins with a folder that is a copy of a data folder. `fresh_key` comes from a secure random source.
+    /// Begins with a folder that is a copy of a data folder. `fresh_key` comes from a secure random
+    /// source.
     pub fn of_copy(dir: &Path, fresh_key: [u8; 32]) -> Result<Self, OpenError> {
         let mut restoration = Self::open(dir, &folder::cluster_of(dir)?, fresh_key)?;
         let Store { shared } = &restoration.store;
-        restoration.predecessor = in_database(dir, || predecessor(&shared.view()?, &restoration.store.identity()))?;
+        restoration.predecessor = in_database(dir, || {
+            predecessor(&shared.view()?, &restoration.store.identity())
+        })?;
         Ok(restoration)
     }
 
-    /// Begins with a dump, whose hash the caller has checked, and copies its payloads. With `is_local`, it leaves out
-    /// those that the old node did not have. Any database in the folder is replaced. The large payloads go to `disks`,
-    /// if there are any.
+    /// Begins with a dump, whose hash the caller has checked, and copies its payloads. With
+    /// `is_local`, it leaves out those that the old node did not have. Any database in the folder
+    /// is replaced. The large payloads go to `disks`, if there are any.
     pub fn of_dump(
         (dir, disks): (&Path, &[DiskSetting]),
         cluster: &str,
@@ -83,7 +87,8 @@ impl Restoration {
     ) -> Result<(Self, Imported), OpenError> {
         let folder = Folder::claim(dir, cluster, Faults::default())?;
         let listed = in_database(dir, || load(&folder, fresh_key, dump, is_local))?;
-        let (mut imported, mut for_database, mut for_disks) = (Imported::default(), Vec::new(), Vec::new());
+        let (mut imported, mut for_database, mut for_disks) =
+            (Imported::default(), Vec::new(), Vec::new());
         for (hash, size, was_here) in listed {
             if size <= INLINE_MAX as u64 {
                 for_database.push((hash, size, was_here));
@@ -92,9 +97,14 @@ impl Restoration {
                 for_disks.push((hash, size, was_here));
                 continue;
             }
-            let place = |(data, tree): (TempFile, Option<TempFile>)| folder.disk.place(hash, &data, tree.as_ref()).map(|()| true);
+            let place = |(data, tree): (TempFile, Option<TempFile>)| {
+                folder.disk.place(hash, &data, tree.as_ref()).map(|()| true)
+            };
             let copy = |file| copy_file(&folder.disk, hash, size, &file)?.map_or(Ok(false), place);
-            let is_intact = at(dir, source(hash).and_then(|file| file.map(copy).transpose()))?;
+            let is_intact = at(
+                dir,
+                source(hash).and_then(|file| file.map(copy).transpose()),
+            )?;
             if imported.count(is_intact, was_here) && !was_here {
                 for_database.push((hash, size, was_here));
             }
@@ -106,28 +116,54 @@ impl Restoration {
         for payloads in for_database.chunks(PAYLOADS_AT_ONCE) {
             in_database(dir, || restoration.commit(payloads, source, &mut imported))?;
         }
-        restoration.attach(disks).map_err(|error| OpenError::Io { path: dir.to_owned(), source: io::Error::other(error) })?;
+        restoration.attach(disks).map_err(|error| OpenError::Io {
+            path: dir.to_owned(),
+            source: io::Error::other(error),
+        })?;
         for payloads in for_disks.chunks(PAYLOADS_AT_ONCE) {
-            in_database(dir, || restoration.commit_on_disks(payloads, source, &mut imported))?;
+            in_database(dir, || {
+                restoration.commit_on_disks(payloads, source, &mut imported)
+            })?;
         }
         Ok((restoration, imported))
     }
 
     fn open(dir: &Path, cluster: &str, fresh_key: [u8; 32]) -> Result<Self, OpenError> {
-        let options = Options { cache_bytes: CACHE, ..Options::small(cluster, fresh_key) };
+        let options = Options {
+            cache_bytes: CACHE,
+            ..Options::small(cluster, fresh_key)
+        };
         let (shared, _requests, committer) = opening::open(dir, options, Faults::default())?;
-        Ok(Self { store: Store { shared }, committer, _requests, fresh_key, predecessor: None })
+        Ok(Self {
+            store: Store { shared },
+            committer,
+            _requests,
+            fresh_key,
+            predecessor: None,
+        })
     }
 
     /// Stores small payloads, and the rows of large ones whose files are in place.
-    fn commit(&mut self, payloads: &[(ContentHash, u64, bool)], source: Source<'_>, imported: &mut Imported) -> Result<(), Error> {
+    fn commit(
+        &mut self,
+        payloads: &[(ContentHash, u64, bool)],
+        source: Source<'_>,
+        imported: &mut Imported,
+    ) -> Result<(), Error> {
         let (mut batch, mut lost) = (Vec::new(), Noted::new());
         for &(hash, size, was_here) in payloads {
-            let inline = if size <= INLINE_MAX as u64 { source(hash)?.map(read_small).transpose()? } else { None };
+            let inline = if size <= INLINE_MAX as u64 {
+                source(hash)?.map(read_small).transpose()?
+            } else {
+                None
+            };
             let is_intact = inline.as_ref().map(|bytes| ContentHash::of(bytes) == hash);
             if size > INLINE_MAX as u64 || imported.count(is_intact, was_here) {
                 let size = inline.as_ref().map_or(size, |bytes| bytes.len() as u64);
-                let row = PayloadRow { inline, ..PayloadRow::of_file(&self.store.shared, hash, size, Default::default()) };
+                let row = PayloadRow {
+                    inline,
+                    ..PayloadRow::of_file(&self.store.shared, hash, size, Default::default())
+                };
                 batch.push(Request::Payload(row, None));
             } else {
                 lost.insert(hash, Evidence::Inline);
@@ -138,24 +174,45 @@ impl Restoration {
 
     /// Fails unless all disks can be used.
     fn attach(&self, disks: &[DiskSetting]) -> Result<(), String> {
-        self.store.attach_disks(disks).map_err(|error| error.to_string())?;
-        let unusable = self.store.disks().into_iter().find_map(|disk| Some(format!("Disk {}: {}", disk.path.display(), disk.reason?)));
+        self.store
+            .attach_disks(disks)
+            .map_err(|error| error.to_string())?;
+        let unusable = self
+            .store
+            .disks()
+            .into_iter()
+            .find_map(|disk| Some(format!("Disk {}: {}", disk.path.display(), disk.reason?)));
         unusable.map_or(Ok(()), Err)
     }
 
     /// Stores large payloads on the further disks. One that a disk has already is not copied.
-    fn commit_on_disks(&mut self, payloads: &[(ContentHash, u64, bool)], source: Source<'_>, imported: &mut Imported) -> Result<(), Error> {
+    fn commit_on_disks(
+        &mut self,
+        payloads: &[(ContentHash, u64, bool)],
+        source: Source<'_>,
+        imported: &mut Imported,
+    ) -> Result<(), Error> {
         let (shared, mut batch) = (&self.store.shared, Vec::new());
         for &(hash, size, was_here) in payloads {
             let copy = |file: File| {
                 shared.on_any_disk(size, &mut Vec::new(), |disk| {
-                    let Some((data, tree)) = copy_file(disk, hash, size, &file)? else { return Ok(None) };
+                    let Some((data, tree)) = copy_file(disk, hash, size, &file)? else {
+                        return Ok(None);
+                    };
                     data.grow(shared.usage_of(disk), size, 0)?;
                     shared.place(hash, size, &data, tree.as_ref()).map(Some)
                 })
             };
-            let found = shared.disks.further().iter().find_map(|disk| presence::recognise(shared, disk, hash).ok()?);
-            let row = if found.is_some() { Some(found) } else { source(hash)?.map(copy).transpose()? };
+            let found = shared
+                .disks
+                .further()
+                .iter()
+                .find_map(|disk| presence::recognise(shared, disk, hash).ok()?);
+            let row = if found.is_some() {
+                Some(found)
+            } else {
+                source(hash)?.map(copy).transpose()?
+            };
             imported.count(row.as_ref().map(Option::is_some), was_here);
             batch.extend(row.flatten().map(|row| Request::Payload(row, None)));
         }
@@ -164,7 +221,10 @@ impl Restoration {
 
     fn write(&mut self, batch: Vec<Request>, lost: &Noted) -> Result<(), Error> {
         self.committer.write(batch, BTreeSet::new(), lost);
-        self.committer.error.clone().map_or(Ok(()), |error| Err(io::Error::other(error).into()))
+        self.committer
+            .error
+            .clone()
+            .map_or(Ok(()), |error| Err(io::Error::other(error).into()))
     }
 
     /// The store, for reading. Do not keep a clone of it.
@@ -172,11 +232,20 @@ impl Restoration {
         &self.store
     }
 
-    /// Gives the folder its new key, and opens it again. Unless `keeps_log`, the node no longer belongs to any
-    /// log, and has never left one.
+    /// Gives the folder its new key, and opens it again. Unless `keeps_log`, the node no longer
+    /// belongs to any log, and has never left one.
     pub fn finish(self, keeps_log: bool) -> Result<Store, OpenError> {
-        let Self { store, mut committer, _requests, fresh_key, predecessor } = self;
-        let (dir, options) = (store.shared.folder.dir.clone(), store.shared.options.clone());
+        let Self {
+            store,
+            mut committer,
+            _requests,
+            fresh_key,
+            predecessor,
+        } = self;
+        let (dir, options) = (
+            store.shared.folder.dir.clone(),
+            store.shared.options.clone(),
+        );
         in_database(&dir, || {
             committer.checkpoint_all()?;
             let transaction = store.shared.database.begin_write()?;
@@ -187,7 +256,9 @@ impl Restoration {
             }
             if let Some(member) = predecessor {
                 let row = tables::to_json(&[], &member)?;
-                transaction.open_table(tables::MEMBERS.definition)?.insert(member.id.0.as_bytes(), row.as_slice())?;
+                transaction
+                    .open_table(tables::MEMBERS.definition)?
+                    .insert(member.id.0.as_bytes(), row.as_slice())?;
             }
             if !keeps_log {
                 crate::log::remove_all(&transaction)?;
@@ -200,7 +271,8 @@ impl Restoration {
 }
 
 impl Imported {
-    /// Counts a payload; `is_intact` is `None` if the backup does not have it. Returns whether it can be used.
+    /// Counts a payload; `is_intact` is `None` if the backup does not have it. Returns whether it
+    /// can be used.
     fn count(&mut self, is_intact: Option<bool>, was_here: bool) -> bool {
         self.payloads += u64::from(is_intact == Some(true));
         self.damaged += u64::from(is_intact.map_or(was_here, |is_intact| !is_intact));
@@ -211,17 +283,29 @@ impl Imported {
 fn in_database<T>(dir: &Path, act: impl FnOnce() -> Result<T, Error>) -> Result<T, OpenError> {
     unless_damaged(act).map_err(|error| {
         if let Error::Io(source) = error {
-            return OpenError::Io { path: dir.to_owned(), source };
+            return OpenError::Io {
+                path: dir.to_owned(),
+                source,
+            };
         }
-        OpenError::Database { dir: dir.to_owned(), reason: error.to_string() }
+        OpenError::Database {
+            dir: dir.to_owned(),
+            reason: error.to_string(),
+        }
     })
 }
 
-/// Creates a database without a name from a dump. Returns its payloads, each with its size and whether the old node
-/// had it.
-fn load(folder: &Folder, key: [u8; 32], mut dump: impl BufRead, is_local: bool) -> Result<Vec<(ContentHash, u64, bool)>, Error> {
+/// Creates a database without a name from a dump. Returns its payloads, each with its size and
+/// whether the old node had it.
+fn load(
+    folder: &Folder,
+    key: [u8; 32],
+    mut dump: impl BufRead,
+    is_local: bool,
+) -> Result<Vec<(ContentHash, u64, bool)>, Error> {
     folder.remove_database()?;
-    let db = Database::new(CACHE, Arc::default(), Faults::default()).open(&folder.temporary_database())?;
+    let db = Database::new(CACHE, Arc::default(), Faults::default())
+        .open(&folder.temporary_database())?;
     opening::change(&db, Durability::Immediate, |transaction| {
         tables::make(transaction)?;
         while let Some(&table) = dump.fill_buf()?.first() {
@@ -232,12 +316,16 @@ fn load(folder: &Folder, key: [u8; 32], mut dump: impl BufRead, is_local: bool) 
             }
             tables::put(table, transaction, &mut rows.into_iter())?;
         }
-        transaction.open_table(tables::META.definition)?.insert(tables::SECRET, &key[..])?;
+        transaction
+            .open_table(tables::META.definition)?
+            .insert(tables::SECRET, &key[..])?;
         Ok(())
     })?;
     let view: View = Memtables::default().view(|| Ok(db.begin_read()?))?;
     let own = present(&view)?.map(|row| row.map(|(hash, size)| (hash, size, true)));
-    let others = missing(&view)?.filter(|_| !is_local).map(|row| row.map(|(hash, size)| (hash, size, false)));
+    let others = missing(&view)?
+        .filter(|_| !is_local)
+        .map(|row| row.map(|(hash, size)| (hash, size, false)));
     own.chain(others).collect()
 }
 
@@ -245,7 +333,11 @@ fn read_field(dump: &mut impl Read) -> io::Result<Bytes> {
     let (mut length, mut field) = ([0; 4], Vec::new());
     dump.read_exact(&mut length)?;
     let length = u64::from(u32::from_be_bytes(length));
-    if dump.take(length).read_to_end(&mut field)? as u64 == length { Ok(field.into()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    if dump.take(length).read_to_end(&mut field)? as u64 == length {
+        Ok(field.into())
+    } else {
+        Err(io::ErrorKind::UnexpectedEof.into())
+    }
 }
 
 fn read_small(file: File) -> io::Result<Bytes> {
@@ -254,12 +346,20 @@ fn read_small(file: File) -> io::Result<Bytes> {
     Ok(bytes.into())
 }
 
-/// Copies a large payload into a temporary file, with its tree if it needs one. `None` if the file is not that payload.
-fn copy_file(disk: &Arc<Disk>, hash: ContentHash, size: u64, source: &File) -> io::Result<Option<(TempFile, Option<TempFile>)>> {
+/// Copies a large payload into a temporary file, with its tree if it needs one. `None` if the file
+/// is not that payload.
+fn copy_file(
+    disk: &Arc<Disk>,
+    hash: ContentHash,
+    size: u64,
+    source: &File,
+) -> io::Result<Option<(TempFile, Option<TempFile>)>> {
     if source.metadata()?.len() != size {
         return Ok(None);
     }
     let data = disk.temporary()?;
-    let (found, outboard) = TreeFile::of(source, size, disk.temporary()?, |offset, block| data.file.write(offset, block))?;
+    let (found, outboard) = TreeFile::of(source, size, disk.temporary()?, |offset, block| {
+        data.file.write(offset, block)
+    })?;
     Ok((found == hash).then(|| (data, (size > TREELESS_MAX as u64).then_some(outboard))))
 }

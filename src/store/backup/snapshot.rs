@@ -1,8 +1,9 @@
 //! Takes a consistent snapshot of a running store, without holding up its readers or its writer.
 //!
-//! 1. The dump and the small payloads come from one view, which shows every commit that was acknowledged before.
-//! 2. A payload file of that view stays until its [`Needed`] is dropped, even if its blob is overwritten or deleted.
-//!    So does a missing payload that arrives later.
+//! 1. The dump and the small payloads come from one view, which shows every commit that was
+//!    acknowledged before.
+//! 2. A payload file of that view stays until its [`Needed`] is dropped, even if its blob is
+//!    overwritten or deleted. So does a missing payload that arrives later.
 
 use std::io::{self, Write};
 
@@ -15,8 +16,8 @@ use super::{missing, predecessor, present};
 use crate::view::View;
 use crate::{INLINE_MAX, Identity, Pin, Store, Usage, reading, tables};
 
-/// The tables that a dump leaves out: the small payloads, the locations of files, the suspects, and the state of the
-/// remote tier.
+/// The tables that a dump leaves out: the small payloads, the locations of files, the suspects, and
+/// the state of the remote tier.
 const OMITTED_TABLES: [u8; 9] = [
     tables::SUSPECTS.number,
     tables::LOCATIONS.number,
@@ -29,7 +30,13 @@ const OMITTED_TABLES: [u8; 9] = [
     tables::SUMMARY.number,
 ];
 /// The single values that belong to one identity or one journal. The usage is written separately.
-const OMITTED_VALUES: [&str; 5] = [tables::SECRET, tables::INCARNATION, tables::JOURNAL_KEY, tables::JOURNALED, tables::USAGE];
+const OMITTED_VALUES: [&str; 5] = [
+    tables::SECRET,
+    tables::INCARNATION,
+    tables::JOURNAL_KEY,
+    tables::JOURNALED,
+    tables::USAGE,
+];
 
 /// The store as of one moment. Drop it soon: until then the database cannot reuse its pages.
 pub struct Snapshot {
@@ -51,17 +58,28 @@ pub struct Needed {
 }
 
 impl Store {
-    /// Takes a snapshot, and lists its payloads: all that are here, and the missing ones of `owner`'s blobs and of
-    /// common blobs. Those for which `is_saved` returns true are listed too, but not protected from collection. Blocks.
-    pub fn snapshot(&self, owner: OwnerId, is_saved: impl Fn(ContentHash) -> bool) -> Result<(Snapshot, Vec<Needed>), StoreError> {
-        // Otherwise a file could be collected after the view has begun, and before the file is pinned.
+    /// Takes a snapshot, and lists its payloads: all that are here, and the missing ones of
+    /// `owner`'s blobs and of common blobs. Those for which `is_saved` returns true are listed too,
+    /// but not protected from collection. Blocks.
+    pub fn snapshot(
+        &self,
+        owner: OwnerId,
+        is_saved: impl Fn(ContentHash) -> bool,
+    ) -> Result<(Snapshot, Vec<Needed>), StoreError> {
+        // Otherwise a file could be collected after the view has begun, and before the file is
+        // pinned.
         let _pause = self.shared.pause_collection();
         reading(|| {
             let (view, mut payloads) = (self.shared.view()?, Vec::new());
             let mut add = |hash, size, is_here| {
                 let is_in_view = is_here && size <= INLINE_MAX as u64;
                 let _pin = (!is_in_view && !is_saved(hash)).then(|| Pin::new(&self.shared, hash));
-                payloads.push(Needed { hash, size, is_here, _pin });
+                payloads.push(Needed {
+                    hash,
+                    size,
+                    is_here,
+                    _pin,
+                });
             };
             for payload in present(&view)? {
                 let (hash, size) = payload?;
@@ -74,7 +92,14 @@ impl Store {
                 }
             }
             let usage = view.meta(tables::USAGE)?.unwrap_or_default();
-            Ok((Snapshot { view, identity: self.identity(), usage }, payloads))
+            Ok((
+                Snapshot {
+                    view,
+                    identity: self.identity(),
+                    usage,
+                },
+                payloads,
+            ))
         })
     }
 }
@@ -82,7 +107,11 @@ impl Store {
 fn is_claimed_by(view: &View, hash: ContentHash, owner: OwnerId) -> Result<bool, Error> {
     let (first, last) = tables::owners_of(hash);
     for row in view.range(tables::OWNERS, &first..=&last)? {
-        if tables::key_of(&tables::owner_key(row?.0.value())).blob.owner().is_none_or(|of| of == owner) {
+        if tables::key_of(&tables::owner_key(row?.0.value()))
+            .blob
+            .owner()
+            .is_none_or(|of| of == owner)
+        {
             return Ok(true);
         }
     }
@@ -105,21 +134,41 @@ impl Snapshot {
 
     /// The bytes of a small payload; `None` if it was not here, is a file, or is corrupt.
     pub fn small_payload(&self, hash: ContentHash) -> Result<Option<Bytes>, StoreError> {
-        Ok(reading(|| tables::inline::get(&self.view, hash))?.filter(|bytes| ContentHash::of(bytes) == hash))
+        Ok(reading(|| tables::inline::get(&self.view, hash))?
+            .filter(|bytes| ContentHash::of(bytes) == hash))
     }
 
     /// Writes the dump. Blocks.
     pub fn dump(&self, sink: &mut impl Write) -> Result<(), StoreError> {
-        let is_omitted = |table, key: &[u8]| table == tables::META.number && OMITTED_VALUES.iter().any(|name| name.as_bytes() == key);
+        let is_omitted = |table, key: &[u8]| {
+            table == tables::META.number && OMITTED_VALUES.iter().any(|name| name.as_bytes() == key)
+        };
         reading(|| {
-            tables::visit(&self.view, &OMITTED_TABLES, &mut |table, key, value| match is_omitted(table, key) {
-                true => Ok(()),
-                false => write_row(sink, table, key, value),
-            })?;
-            let usage = tables::to_json(&[], &Usage { remote: None, suspects: 0, disks: Default::default(), ..self.usage.clone() })?;
+            tables::visit(
+                &self.view,
+                &OMITTED_TABLES,
+                &mut |table, key, value| match is_omitted(table, key) {
+                    true => Ok(()),
+                    false => write_row(sink, table, key, value),
+                },
+            )?;
+            let usage = tables::to_json(
+                &[],
+                &Usage {
+                    remote: None,
+                    suspects: 0,
+                    disks: Default::default(),
+                    ..self.usage.clone()
+                },
+            )?;
             write_row(sink, tables::META.number, tables::USAGE.as_bytes(), &usage)?;
             if let Some(member) = predecessor(&self.view, &self.identity)? {
-                write_row(sink, tables::MEMBERS.number, member.id.0.as_bytes(), &tables::to_json(&[], &member)?)?;
+                write_row(
+                    sink,
+                    tables::MEMBERS.number,
+                    member.id.0.as_bytes(),
+                    &tables::to_json(&[], &member)?,
+                )?;
             }
             Ok(sink.flush()?)
         })
@@ -129,7 +178,11 @@ impl Snapshot {
 fn write_row(sink: &mut impl Write, table: u8, key: &[u8], value: &[u8]) -> io::Result<()> {
     sink.write_all(&[table])?;
     [key, value].into_iter().try_for_each(|field| {
-        sink.write_all(&u32::try_from(field.len()).map_err(io::Error::other)?.to_be_bytes())?;
+        sink.write_all(
+            &u32::try_from(field.len())
+                .map_err(io::Error::other)?
+                .to_be_bytes(),
+        )?;
         sink.write_all(field)
     })
 }

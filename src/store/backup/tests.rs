@@ -9,11 +9,25 @@ use super::*;
 use crate::Store;
 use crate::fixture::{CLUSTER, Fixture, blob, bytes, content, noise, write};
 
-fn restored(dump: &[u8], payloads: &[(ContentHash, &[u8])], is_local: bool) -> (Store, Imported, tempfile::TempDir) {
+fn restored(
+    dump: &[u8],
+    payloads: &[(ContentHash, &[u8])],
+    is_local: bool,
+) -> (Store, Imported, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
-    payloads.iter().for_each(|(hash, bytes)| std::fs::write(dir.path().join(hash.to_string()), bytes).unwrap());
+    payloads.iter().for_each(|(hash, bytes)| {
+        std::fs::write(dir.path().join(hash.to_string()), bytes).unwrap()
+    });
     let source = |hash: ContentHash| Ok(File::open(dir.path().join(hash.to_string())).ok());
-    let (restoration, imported) = Restoration::of_dump((&dir.path().join("data"), &[]), CLUSTER, [9; 32], dump, &source, is_local).unwrap();
+    let (restoration, imported) = Restoration::of_dump(
+        (&dir.path().join("data"), &[]),
+        CLUSTER,
+        [9; 32],
+        dump,
+        &source,
+        is_local,
+    )
+    .unwrap();
     (restoration.finish(true).unwrap(), imported, dir)
 }
 
@@ -27,9 +41,15 @@ fn dump_of(snapshot: &Snapshot) -> Vec<u8> {
 async fn fill(fixture: &Fixture, payloads: &[Vec<u8>], uploaded: usize) -> Vec<Record> {
     let mut records = Vec::new();
     for (number, payload) in payloads.iter().enumerate() {
-        let _stored = if number < uploaded { Some(fixture.upload(payload).await) } else { None };
+        let _stored = if number < uploaded {
+            Some(fixture.upload(payload).await)
+        } else {
+            None
+        };
         records.push(write(&Record::default(), 1, 5, content(payload, None)));
-        fixture.persist(&[(blob(number as u128), &records[number])]).await;
+        fixture
+            .persist(&[(blob(number as u128), &records[number])])
+            .await;
     }
     records
 }
@@ -37,20 +57,45 @@ async fn fill(fixture: &Fixture, payloads: &[Vec<u8>], uploaded: usize) -> Vec<R
 #[tokio::test]
 async fn a_snapshot_keeps_what_is_deleted_after_it_and_no_longer_than_needed() {
     let (fixture, payloads) = (Fixture::new(), [noise(100, 1), noise(1_500_000, 2)]);
-    let (records, [small, large]) = (fill(&fixture, &payloads, 2).await, payloads.each_ref().map(|payload| ContentHash::of(payload)));
+    let (records, [small, large]) = (
+        fill(&fixture, &payloads, 2).await,
+        payloads.each_ref().map(|payload| ContentHash::of(payload)),
+    );
     let (snapshot, needed) = fixture.store.snapshot(OwnerId::FOUNDER, |_| false).unwrap();
     for (number, record) in records.iter().enumerate() {
-        fixture.persist(&[(blob(number as u128), &write(record, 1, 6, Content::Tombstone))]).await;
+        fixture
+            .persist(&[(
+                blob(number as u128),
+                &write(record, 1, 6, Content::Tombstone),
+            )])
+            .await;
     }
     fixture.drain().await;
-    let saved = [(small, &snapshot.small_payload(small).unwrap().unwrap()[..]), (large, &fixture.bytes(large).unwrap()[..])];
+    let saved = [
+        (small, &snapshot.small_payload(small).unwrap().unwrap()[..]),
+        (large, &fixture.bytes(large).unwrap()[..]),
+    ];
     let dump = dump_of(&snapshot);
     let (store, imported, _dir) = restored(&dump, &saved, false);
-    assert_eq!(imported, Imported { payloads: 2, damaged: 0 });
-    assert_eq!([0, 1].map(|number| store.blob(blob(number)).unwrap().unwrap()), *records);
+    assert_eq!(
+        imported,
+        Imported {
+            payloads: 2,
+            damaged: 0
+        }
+    );
+    assert_eq!(
+        [0, 1].map(|number| store.blob(blob(number)).unwrap().unwrap()),
+        *records
+    );
     assert!([small, large].map(|hash| bytes(&store, hash).unwrap()) == payloads);
     assert_eq!(store.damage().indexes, 0);
-    assert!(!dump.windows(32).any(|part| part == fixture.store.identity().secret), "the dump has the node's key");
+    assert!(
+        !dump
+            .windows(32)
+            .any(|part| part == fixture.store.identity().secret),
+        "the dump has the node's key"
+    );
     drop(needed);
     fixture.drain().await;
     assert!(fixture.files("payloads").is_empty());
@@ -61,7 +106,9 @@ async fn a_payload_that_is_released_during_a_pause_is_collected_after_it() {
     let (fixture, payloads) = (Fixture::new(), [noise(100_000, 1)]);
     let records = fill(&fixture, &payloads, 1).await;
     let pause = fixture.store.shared.pause_collection();
-    fixture.persist(&[(blob(0), &write(&records[0], 1, 6, Content::Tombstone))]).await;
+    fixture
+        .persist(&[(blob(0), &write(&records[0], 1, 6, Content::Tombstone))])
+        .await;
     fixture.drain().await;
     assert_eq!(fixture.files("payloads").len(), 1);
     drop(pause);
@@ -71,15 +118,45 @@ async fn a_payload_that_is_released_during_a_pause_is_collected_after_it() {
 
 #[tokio::test]
 async fn damaged_payloads_become_missing_and_those_of_other_nodes_are_taken_on_request() {
-    let (fixture, payloads) = (Fixture::new(), [noise(100, 1), noise(100_000, 2), noise(200, 3), noise(200_000, 4)]);
+    let (fixture, payloads) = (
+        Fixture::new(),
+        [
+            noise(100, 1),
+            noise(100_000, 2),
+            noise(200, 3),
+            noise(200_000, 4),
+        ],
+    );
     fill(&fixture, &payloads, 2).await;
-    let dump = dump_of(&fixture.store.snapshot(OwnerId::FOUNDER, |_| false).unwrap().0);
+    let dump = dump_of(
+        &fixture
+            .store
+            .snapshot(OwnerId::FOUNDER, |_| false)
+            .unwrap()
+            .0,
+    );
     let hashes = payloads.each_ref().map(|payload| ContentHash::of(payload));
-    let saved: [(_, &[u8]); 4] =
-        [(hashes[0], &[0; 100]), (hashes[1], &vec![0; 100_000]), (hashes[2], &payloads[2]), (hashes[3], &payloads[3])];
+    let saved: [(_, &[u8]); 4] = [
+        (hashes[0], &[0; 100]),
+        (hashes[1], &vec![0; 100_000]),
+        (hashes[2], &payloads[2]),
+        (hashes[3], &payloads[3]),
+    ];
     for (is_local, taken) in [(true, 0), (false, 2)] {
         let (store, imported, _dir) = restored(&dump, &saved, is_local);
-        assert_eq!((imported, store.usage().payloads), (Imported { payloads: taken, damaged: 2 }, taken));
-        assert_eq!(hashes.map(|hash| store.holds(hash).unwrap()), [false, false, !is_local, !is_local]);
+        assert_eq!(
+            (imported, store.usage().payloads),
+            (
+                Imported {
+                    payloads: taken,
+                    damaged: 2
+                },
+                taken
+            )
+        );
+        assert_eq!(
+            hashes.map(|hash| store.holds(hash).unwrap()),
+            [false, false, !is_local, !is_local]
+        );
     }
 }

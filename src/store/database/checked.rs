@@ -1,8 +1,10 @@
-//! Gives every block of the database file a checksum, and verifies it whenever the block is read from the disk.
+//! Gives every block of the database file a checksum, and verifies it whenever the block is read
+//! from the disk.
 //!
-//! redb has checksums of its own, but compares them only after a crash. A checksum in each row would not be enough: a
-//! flipped bit in an inner page sends a search to the wrong rows, which are intact. So the checksums are below redb,
-//! where they cover the keys, values and structure of all tables.
+//! redb has checksums of its own, but compares them only after a crash. A checksum in each row
+//! would not be enough: a flipped bit in an inner page sends a search to the wrong rows, which are
+//! intact. So the checksums are below redb, where they cover the keys, values and structure of all
+//! tables.
 //!
 //! ```text
 //! store.redb   the database, as redb writes it; its header (320 bytes) is followed by the header's checksum (8)
@@ -12,9 +14,11 @@
 //! A checksum is a big-endian CRC-64/NVME.
 //!
 //! 1. A read returns the bytes that were written, unless the [`Observer`] allows others.
-//! 2. A single flipped bit in a block or in its checksum is corrected, and the correction is written back.
-//! 3. A crash leaves the blocks of the last commit with their checksums. redb overwrites none of these blocks, and a
-//!    sync covers both files. It does overwrite its header, which is why that shares a sector with its checksum.
+//! 2. A single flipped bit in a block or in its checksum is corrected, and the correction is
+//!    written back.
+//! 3. A crash leaves the blocks of the last commit with their checksums. redb overwrites none of
+//!    these blocks, and a sync covers both files. It does overwrite its header, which is why that
+//!    shares a sector with its checksum.
 
 use std::fmt::Debug;
 use std::io;
@@ -42,8 +46,8 @@ pub(crate) fn sums_path(database: &Path) -> PathBuf {
 pub(super) trait Observer: Debug + Send + Sync {
     /// A flipped bit was corrected.
     fn on_corrected(&self);
-    /// The block with that number cannot be corrected. `page` is all that the read would return. An error fails the
-    /// read.
+    /// The block with that number cannot be corrected. `page` is all that the read would return. An
+    /// error fails the read.
     fn on_mismatch(&self, block: u64, page: &[u8]) -> io::Result<()>;
 }
 
@@ -70,7 +74,11 @@ impl<B: StorageBackend> Checked<B> {
         if sums.len()? != length {
             sums.set_len(length)?;
         }
-        Ok(Self { data, sums, observer })
+        Ok(Self {
+            data,
+            sums,
+            observer,
+        })
     }
 
     /// Declares the present bytes of a block to be right, by giving it a new checksum.
@@ -78,7 +86,11 @@ impl<B: StorageBackend> Checked<B> {
         let offset = block * BLOCK as u64;
         let mut bytes = vec![0; if block == 0 { HEADER } else { BLOCK }];
         self.data.read(offset, &mut bytes)?;
-        if block == 0 { self.write(0, &bytes) } else { self.sums.write(sums_length(offset), &checksum(&bytes)) }
+        if block == 0 {
+            self.write(0, &bytes)
+        } else {
+            self.sums.write(sums_length(offset), &checksum(&bytes))
+        }
     }
 
     fn read_header(&self, out: &mut [u8]) -> io::Result<()> {
@@ -104,7 +116,9 @@ impl<B: StorageBackend> Checked<B> {
                 Comparison::Mismatch => mismatches.push(number),
             }
         }
-        mismatches.into_iter().try_for_each(|number| self.observer.on_mismatch(number, page))
+        mismatches
+            .into_iter()
+            .try_for_each(|number| self.observer.on_mismatch(number, page))
     }
 }
 
@@ -159,19 +173,28 @@ fn sums_length(length: u64) -> u64 {
 
 /// The number of blocks in a page. Fails unless the page consists of whole blocks after the header.
 fn count_blocks(offset: u64, page: &[u8]) -> io::Result<usize> {
-    let is_aligned = offset > 0 && offset.is_multiple_of(BLOCK as u64) && page.len().is_multiple_of(BLOCK);
-    if is_aligned { Ok(page.len() / BLOCK) } else { Err(unaligned()) }
+    let is_aligned =
+        offset > 0 && offset.is_multiple_of(BLOCK as u64) && page.len().is_multiple_of(BLOCK);
+    if is_aligned {
+        Ok(page.len() / BLOCK)
+    } else {
+        Err(unaligned())
+    }
 }
 
 fn unaligned() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, "the database accessed its file in other units than its header and whole pages")
+    io::Error::new(
+        io::ErrorKind::InvalidInput,
+        "the database accessed its file in other units than its header and whole pages",
+    )
 }
 
-/// Compares a block with its checksum, and corrects the block if one flipped bit explains the difference.
+/// Compares a block with its checksum, and corrects the block if one flipped bit explains the
+/// difference.
 ///
-/// A CRC is linear, so the difference (the *syndrome*) depends only on which bits have flipped. For the last bit of a
-/// block it is the polynomial, and each earlier bit shifts it once more through the register. Other damage passes for
-/// a flipped bit with a probability of 2^-49.
+/// A CRC is linear, so the difference (the *syndrome*) depends only on which bits have flipped. For
+/// the last bit of a block it is the polynomial, and each earlier bit shifts it once more through
+/// the register. Other damage passes for a flipped bit with a probability of 2^-49.
 fn compare(block: &mut [u8], stored: u64) -> Comparison {
     let syndrome = crc64_nvme(block) ^ stored;
     if syndrome == 0 {
@@ -207,7 +230,12 @@ mod tests {
     /// A file with a header and a page of two blocks.
     fn written() -> (Checked<InMemoryBackend>, Arc<Health>) {
         let health = Arc::new(Health::default());
-        let file = Checked::new(InMemoryBackend::new(), InMemoryBackend::new(), Arc::<Health>::clone(&health)).unwrap();
+        let file = Checked::new(
+            InMemoryBackend::new(),
+            InMemoryBackend::new(),
+            Arc::<Health>::clone(&health),
+        )
+        .unwrap();
         file.set_len(3 * BLOCK as u64).unwrap();
         file.write(0, &noise(HEADER, 1)).unwrap();
         file.write(BLOCK as u64, &noise(2 * BLOCK, 2)).unwrap();
@@ -217,7 +245,8 @@ mod tests {
     fn flip(file: &InMemoryBackend, bit: usize) {
         let mut byte = [0];
         file.read(bit as u64 / 8, &mut byte).unwrap();
-        file.write(bit as u64 / 8, &[byte[0] ^ (1 << (bit % 8))]).unwrap();
+        file.write(bit as u64 / 8, &[byte[0] ^ (1 << (bit % 8))])
+            .unwrap();
     }
 
     /// Whether the header and the page read as they were written.
@@ -233,12 +262,17 @@ mod tests {
     fn a_flipped_bit_is_corrected_once_wherever_it_is() {
         let (file, health) = written();
         let in_header = 0..(HEADER + SUM) * 8;
-        let in_page = (BLOCK * 8..3 * BLOCK * 8).step_by(251).chain([2 * BLOCK * 8 - 1, 3 * BLOCK * 8 - 1]);
+        let in_page = (BLOCK * 8..3 * BLOCK * 8)
+            .step_by(251)
+            .chain([2 * BLOCK * 8 - 1, 3 * BLOCK * 8 - 1]);
         let in_data = in_header.chain(in_page).map(|bit| (&file.data, bit));
         let in_sums = (SUM * 8..3 * SUM * 8).map(|bit| (&file.sums, bit));
         for (count, (place, bit)) in (1..).zip(in_data.chain(in_sums)) {
             flip(place, bit);
-            assert!(is_right(&file).unwrap() && is_right(&file).unwrap(), "{bit}");
+            assert!(
+                is_right(&file).unwrap() && is_right(&file).unwrap(),
+                "{bit}"
+            );
             assert_eq!(health.corrected_bits(), count, "{bit}");
         }
         assert_eq!(health.degraded(), None);
@@ -269,8 +303,16 @@ mod tests {
     #[test]
     fn nothing_is_read_or_written_in_units_that_have_no_checksum() {
         let (file, _) = written();
-        for (offset, length) in [(0, BLOCK), (1, 8), (BLOCK as u64, 8), (BLOCK as u64 + 1, BLOCK)] {
-            assert!(file.read(offset, &mut vec![0; length]).is_err() && file.write(offset, &vec![0; length]).is_err());
+        for (offset, length) in [
+            (0, BLOCK),
+            (1, 8),
+            (BLOCK as u64, 8),
+            (BLOCK as u64 + 1, BLOCK),
+        ] {
+            assert!(
+                file.read(offset, &mut vec![0; length]).is_err()
+                    && file.write(offset, &vec![0; length]).is_err()
+            );
         }
         assert!(is_right(&file).unwrap());
     }

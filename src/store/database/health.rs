@@ -1,6 +1,7 @@
 //! Tracks whether the store is healthy or degraded (read-only after a disk error), and why.
 //!
-//! Only the first error is recorded and logged. Later errors are ignored until the store has recovered.
+//! Only the first error is recorded and logged. Later errors are ignored until the store has
+//! recovered.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,12 +22,18 @@ pub struct Degraded {
 
 impl Degraded {
     pub(crate) fn of_io(error: &io::Error) -> Self {
-        Self { why: error.to_string(), no_room: is_full(error) }
+        Self {
+            why: error.to_string(),
+            no_room: is_full(error),
+        }
     }
 
     pub(crate) fn of(error: &Error) -> Self {
         let no_room = matches!(error, Error::Io(error) if is_full(error));
-        Self { why: error.to_string(), no_room }
+        Self {
+            why: error.to_string(),
+            no_room,
+        }
     }
 }
 
@@ -36,7 +43,10 @@ pub(super) fn is_disk_error(error: &Error) -> bool {
 }
 
 fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
 }
 
 /// The health of a store.
@@ -56,12 +66,17 @@ pub(crate) struct Health {
 
 impl Observer for Health {
     fn on_corrected(&self) {
-        tracing::error!("corrected a flipped bit in the database; check the disk that holds the data folder");
+        tracing::error!(
+            "corrected a flipped bit in the database; check the disk that holds the data folder"
+        );
         self.corrected_bits.fetch_add(1, Ordering::Relaxed);
     }
 
     fn on_mismatch(&self, block: u64, _: &[u8]) -> io::Result<()> {
-        let error = io::Error::new(io::ErrorKind::InvalidData, format!("block {block} of the database does not match its checksum"));
+        let error = io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("block {block} of the database does not match its checksum"),
+        );
         self.has_mismatch.store(true, Ordering::Release);
         self.degrade(Degraded::of_io(&error));
         Err(error)
@@ -71,11 +86,13 @@ impl Observer for Health {
 impl Health {
     /// Reports that an operation on the file of the database has failed.
     pub(super) fn on_io_error(&self, error: &io::Error) {
-        self.has_disk_error.fetch_or(error.raw_os_error().is_some(), Ordering::Relaxed);
+        self.has_disk_error
+            .fetch_or(error.raw_os_error().is_some(), Ordering::Relaxed);
         self.degrade(Degraded::of_io(error));
     }
 
-    /// Whether the disk may have caused that error. redb can report a page that it could not read as corrupt.
+    /// Whether the disk may have caused that error. redb can report a page that it could not read
+    /// as corrupt.
     pub(crate) fn blames_disk_for(&self, error: &Error) -> bool {
         is_disk_error(error) || self.has_disk_error.load(Ordering::Relaxed)
     }
@@ -85,7 +102,10 @@ impl Health {
         self.degraded.send_if_modified(|known| {
             let is_first = known.is_none();
             if is_first {
-                tracing::error!("the store is degraded to read-only: {}; the node will try to reopen the store", degraded.why);
+                tracing::error!(
+                    "the store is degraded to read-only: {}; the node will try to reopen the store",
+                    degraded.why
+                );
                 self.errors.fetch_add(1, Ordering::Relaxed);
                 *known = Some(degraded);
             }
@@ -133,6 +153,9 @@ impl Health {
 
     /// How often the store failed, and how often it was reopened.
     pub(crate) fn counts(&self) -> (u64, u64) {
-        (self.errors.load(Ordering::Relaxed), self.reopenings.load(Ordering::Relaxed))
+        (
+            self.errors.load(Ordering::Relaxed),
+            self.reopenings.load(Ordering::Relaxed),
+        )
     }
 }

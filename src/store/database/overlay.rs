@@ -1,8 +1,9 @@
-//! A copy-on-write overlay that opens the database without writing to its file: writes are kept in memory.
+//! A copy-on-write overlay that opens the database without writing to its file: writes are kept in
+//! memory.
 //!
-//! redb writes a flag and some bookkeeping whenever it opens a database. A full or failing disk would refuse these
-//! writes, and the node could then not even serve reads. The overlay accepts the writes instead. They can be discarded
-//! afterwards.
+//! redb writes a flag and some bookkeeping whenever it opens a database. A full or failing disk
+//! would refuse these writes, and the node could then not even serve reads. The overlay accepts the
+//! writes instead. They can be discarded afterwards.
 //!
 //! 1. The underlying file never changes.
 //! 2. After the overlay is closed, it no longer reads the file.
@@ -30,14 +31,22 @@ struct Above {
 impl Overlay {
     /// An overlay without writes above `file`.
     pub(crate) fn of(file: File) -> io::Result<Self> {
-        let above = Above { length: file.metadata()?.len(), writes: Vec::new() };
-        Ok(Self { below: RwLock::new(Some(file)), above: Mutex::new(above) })
+        let above = Above {
+            length: file.metadata()?.len(),
+            writes: Vec::new(),
+        };
+        Ok(Self {
+            below: RwLock::new(Some(file)),
+            above: Mutex::new(above),
+        })
     }
 
     /// Reads the file below. Bytes beyond its end are zeros.
     fn read_below(&self, mut offset: u64, mut out: &mut [u8]) -> io::Result<()> {
         let file = self.below.read();
-        let file = file.as_ref().ok_or_else(|| io::Error::other("the database is closed"))?;
+        let file = file
+            .as_ref()
+            .ok_or_else(|| io::Error::other("the database is closed"))?;
         while !out.is_empty() {
             let count = file.read_at(out, offset)?;
             if count == 0 {
@@ -62,11 +71,14 @@ impl StorageBackend for Overlay {
         }
         self.read_below(offset, out)?;
         for (at, written) in &self.above.lock().writes {
-            // How much of the write lies before `offset`, and how much of `out` lies before the write.
+            // How much of the write lies before `offset`, and how much of `out` lies before the
+            // write.
             let passed = usize::try_from(offset.saturating_sub(*at)).unwrap_or(usize::MAX);
             let before = usize::try_from(at.saturating_sub(offset)).unwrap_or(usize::MAX);
             if let (Some(written), Some(out)) = (written.get(passed..), out.get_mut(before..)) {
-                out.iter_mut().zip(written).for_each(|(byte, written)| *byte = *written);
+                out.iter_mut()
+                    .zip(written)
+                    .for_each(|(byte, written)| *byte = *written);
             }
         }
         Ok(())

@@ -1,10 +1,13 @@
-//! Decides whether a database can be used although some of its blocks do not match their checksums ([`super::checked`]).
+//! Decides whether a database can be used although some of its blocks do not match their checksums
+//! ([`super::checked`]).
 //!
-//! 1. If the checksums of redb's own tree all match, only ours are wrong. They may be damaged or absent, or another
-//!    program may have opened the file. They are computed again.
-//! 2. Damage is also accepted if it is confined to leaves of [`SELF_CHECKING`] tables. The opening then removes the
-//!    damaged records and rebuilds the indexes, and a damaged small payload is fetched again when it is read.
-//! 3. Any other damage is refused, and nothing is changed. The node may have lost a vote or a revocation.
+//! 1. If the checksums of redb's own tree all match, only ours are wrong. They may be damaged or
+//!    absent, or another program may have opened the file. They are computed again.
+//! 2. Damage is also accepted if it is confined to leaves of [`SELF_CHECKING`] tables. The opening
+//!    then removes the damaged records and rebuilds the indexes, and a damaged small payload is
+//!    fetched again when it is read.
+//! 3. Any other damage is refused, and nothing is changed. The node may have lost a vote or a
+//!    revocation.
 //!
 //! A triage reads the whole database.
 
@@ -61,7 +64,9 @@ impl Observer for Mismatches {
     fn on_mismatch(&self, block: u64, page: &[u8]) -> io::Result<()> {
         let mut blocks = self.0.lock();
         if page.first() != Some(&LEAF) || blocks.len() == MAX_MISMATCHES {
-            return Err(io::Error::other("the disk has damaged the structure of the database"));
+            return Err(io::Error::other(
+                "the disk has damaged the structure of the database",
+            ));
         }
         blocks.insert(block);
         Ok(())
@@ -80,8 +85,8 @@ pub(crate) fn unchecked_path(database: &Path) -> PathBuf {
 }
 
 impl Database {
-    /// Gives new checksums to the blocks that do not match theirs, or fails if the database cannot be used. The database
-    /// must be closed.
+    /// Gives new checksums to the blocks that do not match theirs, or fails if the database cannot
+    /// be used. The database must be closed.
     pub(crate) fn triage(&self, path: &Path, hasher: &ItemHasher) -> Result<(), Error> {
         // This creates the file of checksums if there is none.
         let file = self.open_files(path)?;
@@ -95,7 +100,9 @@ impl Database {
             let damaged = unless_damaged(|| check_tables(path, hasher))?;
             File::create(unchecked_path(path))?;
             path.parent().map_or(Ok(()), crate::folder::sync_dir)?;
-            damaged.into_iter().try_for_each(|block| file.accept(block))?;
+            damaged
+                .into_iter()
+                .try_for_each(|block| file.accept(block))?;
         }
         file.sync_data()?;
         self.health.clear_mismatch();
@@ -131,14 +138,20 @@ fn open_observed(path: &Path, observer: Arc<dyn Observer>) -> Result<redb::Datab
     let data = Overlay::of(File::open(path)?)?;
     let sums = Overlay::of(File::open(sums_path(path))?)?;
     // Without a cache, every access to a block is observed.
-    Ok(Builder::new().set_cache_size(0).create_with_backend(Checked::new(data, sums, observer)?)?)
+    Ok(Builder::new()
+        .set_cache_size(0)
+        .create_with_backend(Checked::new(data, sums, observer)?)?)
 }
 
-/// Whether all pages match the checksums that redb keeps in their parents. Ours are ignored, because an outdated one
-/// could pass an intact page off as one with a flipped bit.
+/// Whether all pages match the checksums that redb keeps in their parents. Ours are ignored,
+/// because an outdated one could pass an intact page off as one with a flipped bit.
 fn is_tree_intact(path: &Path) -> Result<bool, Error> {
     let file = Overlay::of(File::open(path)?)?;
-    Ok(file.len()? > 0 && Builder::new().set_cache_size(1 << 20).create_with_backend(file)?.check_integrity()?)
+    Ok(file.len()? > 0
+        && Builder::new()
+            .set_cache_size(1 << 20)
+            .create_with_backend(file)?
+            .check_integrity()?)
 }
 
 /// Returns the damaged blocks, if all their rows are checked by other means. It changes no file.
@@ -151,12 +164,20 @@ fn check_tables(path: &Path, hasher: &ItemHasher) -> Result<BTreeSet<u64>, Error
         return Err(corrupt("the node's log, settings or list of payloads"));
     }
     // The hash of a record does not cover the SHA-256 of its payload.
-    if rows::check_share(&view, hasher, 0..=u8::MAX)?.damaged.is_empty() && !mismatches.is_empty() {
+    if rows::check_share(&view, hasher, 0..=u8::MAX)?
+        .damaged
+        .is_empty()
+        && !mismatches.is_empty()
+    {
         return Err(corrupt("a record"));
     }
     tables::visit(&view, &[], &mut |_, _, _| Ok(()))?;
     let blocks = mismatches.0.lock().clone();
-    if blocks.is_empty() { Err(corrupt("the structure of the database")) } else { Ok(blocks) }
+    if blocks.is_empty() {
+        Err(corrupt("the structure of the database"))
+    } else {
+        Ok(blocks)
+    }
 }
 
 fn corrupt(what: &str) -> Error {
@@ -194,9 +215,24 @@ mod tests {
         let mut fixture = Fixture::new();
         let _stored = fixture.upload(&bytes()).await;
         fixture.persist(&[(blob(1), &record())]).await;
-        let contacts = Persist { contacts: Some(vec![CONTACT.to_owned()]), ..Persist::default() };
-        fixture.store.persist(contacts).await.await.unwrap().unwrap();
-        fixture.store.shared.queue.ask(crate::Request::Checkpoint).await.unwrap();
+        let contacts = Persist {
+            contacts: Some(vec![CONTACT.to_owned()]),
+            ..Persist::default()
+        };
+        fixture
+            .store
+            .persist(contacts)
+            .await
+            .await
+            .unwrap()
+            .unwrap();
+        fixture
+            .store
+            .shared
+            .queue
+            .ask(crate::Request::Checkpoint)
+            .await
+            .unwrap();
         fixture.stop().unwrap();
         let copy = tempfile::tempdir().unwrap();
         copy_dir(fixture.dir(), copy.path());
@@ -209,10 +245,17 @@ mod tests {
     fn garble(dir: &std::path::Path, text: &[u8]) {
         let path = dir.join("store.redb");
         let all = std::fs::read(&path).unwrap();
-        let places: Vec<_> = (0..all.len()).filter(|at| all[*at] == text[0] && all[*at..].starts_with(text)).collect();
+        let places: Vec<_> = (0..all.len())
+            .filter(|at| all[*at] == text[0] && all[*at..].starts_with(text))
+            .collect();
         assert!(!places.is_empty());
         for at in places {
-            std::fs::File::options().write(true).open(&path).unwrap().write_all_at(b"####", (at + text.len() / 2) as u64).unwrap();
+            std::fs::File::options()
+                .write(true)
+                .open(&path)
+                .unwrap()
+                .write_all_at(b"####", (at + text.len() / 2) as u64)
+                .unwrap();
         }
     }
 
@@ -229,7 +272,10 @@ mod tests {
             let fixture = Fixture::at(dir).unwrap();
             assert_eq!(fixture.store.blob(blob(1)).unwrap(), Some(record()));
             assert_eq!(fixture.bytes(ContentHash::of(&bytes())), Some(bytes()));
-            assert_eq!((fixture.store.degraded(), fixture.store.damage()), (None, DamageCounts::default()));
+            assert_eq!(
+                (fixture.store.degraded(), fixture.store.damage()),
+                (None, DamageCounts::default())
+            );
         }
     }
 
@@ -238,12 +284,29 @@ mod tests {
         let dir = folder().await;
         garble(dir.path(), FILE_NAME.as_bytes());
         let fixture = Fixture::at(dir).unwrap();
-        assert_eq!((fixture.store.blob(blob(1)).unwrap(), fixture.store.damage().records), (None, 1));
+        assert_eq!(
+            (
+                fixture.store.blob(blob(1)).unwrap(),
+                fixture.store.damage().records
+            ),
+            (None, 1)
+        );
         let dir = folder().await;
         garble(dir.path(), FILE_NAME.to_lowercase().as_bytes());
         let fixture = Fixture::at(dir).unwrap();
         assert_eq!(fixture.store.damage().indexes, 1);
-        assert_eq!(fixture.store.list(&ListQuery { limit: 9, ..ListQuery::default() }).unwrap().entries.len(), 1);
+        assert_eq!(
+            fixture
+                .store
+                .list(&ListQuery {
+                    limit: 9,
+                    ..ListQuery::default()
+                })
+                .unwrap()
+                .entries
+                .len(),
+            1
+        );
     }
 
     #[tokio::test]
@@ -255,7 +318,13 @@ mod tests {
         fixture.store.reopen().await.unwrap();
         assert_eq!(fixture.bytes(ContentHash::of(&bytes())), None);
         fixture.drain().await;
-        assert_eq!((fixture.store.usage().damaged, fixture.store.blob(blob(1)).unwrap()), (1, Some(record())));
+        assert_eq!(
+            (
+                fixture.store.usage().damaged,
+                fixture.store.blob(blob(1)).unwrap()
+            ),
+            (1, Some(record()))
+        );
     }
 
     #[tokio::test]
@@ -264,8 +333,13 @@ mod tests {
             let dir = folder().await;
             garble(dir.path(), text);
             for _ in 0..2 {
-                let refusal = crate::Store::open(dir.path(), crate::fixture::options()).err().unwrap();
-                assert!(matches!(&refusal, OpenError::Database { reason, .. } if reason.contains("the disk has damaged")), "{refusal}");
+                let refusal = crate::Store::open(dir.path(), crate::fixture::options())
+                    .err()
+                    .unwrap();
+                assert!(
+                    matches!(&refusal, OpenError::Database { reason, .. } if reason.contains("the disk has damaged")),
+                    "{refusal}"
+                );
             }
         }
     }

@@ -1,11 +1,14 @@
-//! Gives the free pages of the database back to the file system, by punching holes into its file (a *trim*).
+//! Gives the free pages of the database back to the file system, by punching holes into its file (a
+//! *trim*).
 //!
-//! redb reuses free pages, but only for rows, and its compaction excludes all readers for as long as it runs. A trim
-//! runs beside readers and the writer, and needs no room on the disk. It marks and sweeps the blocks of the file:
+//! redb reuses free pages, but only for rows, and its compaction excludes all readers for as long
+//! as it runs. A trim runs beside readers and the writer, and needs no room on the disk. It marks
+//! and sweeps the blocks of the file:
 //!
 //! 1. From the beginning of a trim, every block is marked before the database writes it.
-//! 2. After a checkpoint, redb checks the integrity of that commit through a second handle, and every block that it
-//!    reads is marked. The check verifies every page, so it reads all that a reader or a recovery needs.
+//! 2. After a checkpoint, redb checks the integrity of that commit through a second handle, and
+//!    every block that it reads is marked. The check verifies every page, so it reads all that a
+//!    reader or a recovery needs.
 //! 3. When the readers of earlier commits have finished, the blocks without a mark become holes.
 //! 4. No hole is punched if the check fails, or after the database was closed.
 //!
@@ -36,7 +39,8 @@ const BLOCK: u64 = super::checked::BLOCK as u64;
 const SWEPT_AT_ONCE: u64 = 4096;
 /// No trim runs for fewer freed bytes than this.
 const LEAST: u64 = 2 << 20;
-/// Unless the disk is nearly full, a trim waits until this fraction of the database is free, because it reads the rest.
+/// Unless the disk is nearly full, a trim waits until this fraction of the database is free,
+/// because it reads the rest.
 const WORTHWHILE: u64 = 8;
 /// How often to look whether a trim is due.
 const LOOK: Duration = Duration::from_secs(1);
@@ -54,7 +58,9 @@ pub(crate) struct Marks(Arc<Mutex<Option<Vec<u64>>>>);
 impl Marks {
     /// Marks the blocks of those bytes. Returns whether a trim is running.
     pub(super) fn mark(&self, offset: u64, length: usize) -> bool {
-        let Some(words) = &mut *self.0.lock() else { return false };
+        let Some(words) = &mut *self.0.lock() else {
+            return false;
+        };
         for (word, bit) in (offset / BLOCK..(offset + length as u64).div_ceil(BLOCK)).map(place) {
             words.resize(words.len().max(word + 1), 0);
             words[word] |= bit;
@@ -71,7 +77,8 @@ impl Marks {
         self.0.lock().is_none()
     }
 
-    /// Punches holes for those of `blocks` that have no mark. The lock keeps the database from writing them meanwhile.
+    /// Punches holes for those of `blocks` that have no mark. The lock keeps the database from
+    /// writing them meanwhile.
     fn sweep(&self, file: &File, blocks: Range<u64>) -> io::Result<()> {
         let marks = self.0.lock();
         runs(marks.as_ref().ok_or_else(cancelled)?, blocks, false)
@@ -83,13 +90,21 @@ impl Marks {
 /// The ranges of bytes in which `blocks` have a mark, or have none.
 fn runs(words: &[u64], blocks: Range<u64>, is_marked: bool) -> Vec<Range<u64>> {
     let has_mark = |(word, bit): (usize, u64)| words.get(word).is_some_and(|word| word & bit > 0);
-    let found: Vec<u64> = blocks.filter(|block| has_mark(place(*block)) == is_marked).collect();
-    found.chunk_by(|one, next| one + 1 == *next).map(|run| run[0] * BLOCK..(run[0] + run.len() as u64) * BLOCK).collect()
+    let found: Vec<u64> = blocks
+        .filter(|block| has_mark(place(*block)) == is_marked)
+        .collect();
+    found
+        .chunk_by(|one, next| one + 1 == *next)
+        .map(|run| run[0] * BLOCK..(run[0] + run.len() as u64) * BLOCK)
+        .collect()
 }
 
 /// The word and the bit of a block.
 fn place(block: u64) -> (usize, u64) {
-    (usize::try_from(block / 64).expect("a bit for each block of a file fits into memory"), 1 << (block % 64))
+    (
+        usize::try_from(block / 64).expect("a bit for each block of a file fits into memory"),
+        1 << (block % 64),
+    )
 }
 
 fn cancelled() -> io::Error {
@@ -109,7 +124,11 @@ impl StorageBackend for Marking {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        if self.marks.mark(offset, out.len()) { self.overlay.read(offset, out) } else { Err(cancelled()) }
+        if self.marks.mark(offset, out.len()) {
+            self.overlay.read(offset, out)
+        } else {
+            Err(cancelled())
+        }
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -125,7 +144,8 @@ impl StorageBackend for Marking {
     }
 }
 
-/// Trims the database whenever small payloads and tombstones have freed enough of it. A store has at most one.
+/// Trims the database whenever small payloads and tombstones have freed enough of it. A store has
+/// at most one.
 pub struct Trimmer {
     store: Store,
 }
@@ -152,7 +172,8 @@ impl Trimmer {
                 Ok(true) => sleep(begun.elapsed() * REST).await,
                 Ok(false) => {
                     return tracing::warn!(
-                        "the file system has no sparse files: only small files can reuse the room of deleted small files"
+                        "the file system has no sparse files: only small files can reuse the room \
+                         of deleted small files"
                     );
                 }
                 Err(error) => {
@@ -166,7 +187,10 @@ impl Trimmer {
     fn is_due(&self) -> bool {
         let shared = &self.store.shared;
         let freed = shared.freed.load(Ordering::Relaxed);
-        let is_worthwhile = || shared.is_nearly_full() || on_disk(shared).is_ok_and(|bytes| freed >= bytes / WORTHWHILE);
+        let is_worthwhile = || {
+            shared.is_nearly_full()
+                || on_disk(shared).is_ok_and(|bytes| freed >= bytes / WORTHWHILE)
+        };
         freed >= LEAST && self.store.degraded().is_none() && is_worthwhile()
     }
 
@@ -178,11 +202,14 @@ impl Trimmer {
             // This commit frees the pages of the latest deletes, and keeps the next one small.
             shared.queue.ask(Request::Checkpoint).await?;
             *marks.0.lock() = Some(Vec::new());
-            // After this commit, whatever the database wrote without a mark is either part of a durable commit or free.
+            // After this commit, whatever the database wrote without a mark is either part of a
+            // durable commit or free.
             shared.queue.ask(Request::Checkpoint).await?;
             let shared = Arc::clone(shared);
             let trim = move || reading(|| Ok(sweep(&shared, mark_last_commit(&shared)?)?));
-            spawn_blocking(trim).await.map_err(|error| StoreError(error.to_string()))?
+            spawn_blocking(trim)
+                .await
+                .map_err(|error| StoreError(error.to_string()))?
         };
         let result = trim.await;
         marks.cancel();
@@ -192,7 +219,12 @@ impl Trimmer {
 
 /// The bytes that the database takes on the disk.
 fn on_disk(shared: &Shared) -> io::Result<u64> {
-    Ok(shared.folder.database().metadata()?.blocks().saturating_mul(512))
+    Ok(shared
+        .folder
+        .database()
+        .metadata()?
+        .blocks()
+        .saturating_mul(512))
 }
 
 /// Estimates how many bytes were freed, but not trimmed, before this start.
@@ -200,22 +232,31 @@ fn freed_earlier(shared: &Shared) -> Result<u64, Error> {
     let usage = shared.usage.lock().clone();
     let mut used = (usage.live_blobs + usage.tombstones) * RECORD;
     for row in shared.view()?.range(tables::PAYLOADS, ..)? {
-        used += Some(row?.1.value()).filter(|size| *size <= INLINE_MAX as u64).map_or(0, |size| size + size.min(RECORD));
+        used += Some(row?.1.value())
+            .filter(|size| *size <= INLINE_MAX as u64)
+            .map_or(0, |size| size + size.min(RECORD));
     }
     Ok(on_disk(shared)?.saturating_sub(used))
 }
 
 /// Marks every block of the last commit. Returns the length of the file at that commit.
 fn mark_last_commit(shared: &Shared) -> Result<u64, Error> {
-    let Shared { database, folder, .. } = shared;
-    // The reader keeps later commits from reusing the pages of the tables. It does not protect the header and redb's
-    // own bookkeeping, but those were written since the trim began, so they are copied before the next commit.
+    let Shared {
+        database, folder, ..
+    } = shared;
+    // The reader keeps later commits from reusing the pages of the tables. It does not protect the
+    // header and redb's own bookkeeping, but those were written since the trim began, so they are
+    // copied before the next commit.
     let no_checkpoint = database.checkpoint.lock();
     let no_commit = database.begin_write()?;
     let _reader = database.begin_read()?;
     let overlay = Overlay::of(File::open(folder.database())?)?;
     let length = overlay.len()?;
-    let written = runs(database.marks.0.lock().as_ref().ok_or_else(cancelled)?, 0..length / BLOCK, true);
+    let written = runs(
+        database.marks.0.lock().as_ref().ok_or_else(cancelled)?,
+        0..length / BLOCK,
+        true,
+    );
     for run in written {
         let mut bytes = vec![0; usize::try_from(run.end - run.start).map_err(io::Error::other)?];
         overlay.read(run.start, &mut bytes)?;
@@ -223,17 +264,34 @@ fn mark_last_commit(shared: &Shared) -> Result<u64, Error> {
     }
     no_commit.abort()?;
     drop(no_checkpoint);
-    let mut commit = Builder::new().set_cache_size(1 << 20).create_with_backend(Marking { overlay, marks: database.marks.clone() })?;
-    if commit.check_integrity()? { Ok(length) } else { Err(Error::Corrupted("the database fails its integrity check".to_owned())) }
+    let mut commit = Builder::new()
+        .set_cache_size(1 << 20)
+        .create_with_backend(Marking {
+            overlay,
+            marks: database.marks.clone(),
+        })?;
+    if commit.check_integrity()? {
+        Ok(length)
+    } else {
+        Err(Error::Corrupted(
+            "the database fails its integrity check".to_owned(),
+        ))
+    }
 }
 
-/// Punches the holes, once no reader of an earlier commit is left. Returns false if the file system has none.
+/// Punches the holes, once no reader of an earlier commit is left. Returns false if the file system
+/// has none.
 fn sweep(shared: &Shared, length: u64) -> io::Result<bool> {
     let (marks, readers) = (&shared.database.marks, shared.recent.present_readers());
     while readers.strong_count() > 0 && !marks.is_cancelled() {
         std::thread::sleep(Duration::from_millis(10));
     }
-    let (file, end) = (OpenOptions::new().write(true).open(shared.folder.database())?, length / BLOCK);
+    let (file, end) = (
+        OpenOptions::new()
+            .write(true)
+            .open(shared.folder.database())?,
+        length / BLOCK,
+    );
     let mut next = 0;
     while next < end {
         let blocks = next..end.min(next + SWEPT_AT_ONCE);
@@ -260,13 +318,28 @@ mod tests {
     const SIZE: usize = 60_000;
 
     async fn put(fixture: &Fixture, n: u8, seed: u8) {
-        let (bytes, known) = (noise(SIZE, seed), fixture.store.blob(blob(n.into())).unwrap().unwrap_or_default());
+        let (bytes, known) = (
+            noise(SIZE, seed),
+            fixture
+                .store
+                .blob(blob(n.into()))
+                .unwrap()
+                .unwrap_or_default(),
+        );
         let _stored = fixture.upload(&bytes).await;
-        fixture.persist(&[(blob(n.into()), &write(&known, 1, 5, content(&bytes, None)))]).await;
+        fixture
+            .persist(&[(blob(n.into()), &write(&known, 1, 5, content(&bytes, None)))])
+            .await;
     }
 
     async fn checkpoint(fixture: &Fixture) {
-        fixture.store.shared.queue.ask(Request::Checkpoint).await.unwrap();
+        fixture
+            .store
+            .shared
+            .queue
+            .ask(Request::Checkpoint)
+            .await
+            .unwrap();
     }
 
     /// A store whose tables have 100 small payloads.
@@ -282,18 +355,37 @@ mod tests {
 
     /// Deletes all but every tenth blob.
     async fn thin_out(fixture: &Fixture) {
-        let deleted = write(&write(&Record::default(), 1, 5, Content::Tombstone), 1, 6, Content::Tombstone);
-        fixture.persist(&Vec::from_iter((0..100).filter(|n| n % 10 > 0).map(|n| (blob(n), &deleted)))).await;
+        let deleted = write(
+            &write(&Record::default(), 1, 5, Content::Tombstone),
+            1,
+            6,
+            Content::Tombstone,
+        );
+        fixture
+            .persist(&Vec::from_iter(
+                (0..100).filter(|n| n % 10 > 0).map(|n| (blob(n), &deleted)),
+            ))
+            .await;
     }
 
-    /// Checks the payloads with these seeds, and every page of the database, as a power cut would leave them.
+    /// Checks the payloads with these seeds, and every page of the database, as a power cut would
+    /// leave them.
     fn assert_intact(fixture: &Fixture, seeds: impl Iterator<Item = u8>) {
         let (crashed, copy) = (fixture.after_a_crash(), tempfile::tempdir().unwrap());
         for bytes in seeds.map(|seed| noise(SIZE, seed)) {
-            assert!([fixture, &crashed].iter().all(|store| store.bytes(ContentHash::of(&bytes)).as_ref() == Some(&bytes)));
+            assert!(
+                [fixture, &crashed]
+                    .iter()
+                    .all(|store| store.bytes(ContentHash::of(&bytes)).as_ref() == Some(&bytes))
+            );
         }
         copy_dir(fixture.dir(), copy.path());
-        assert!(redb::Database::open(copy.path().join("store.redb")).unwrap().check_integrity().unwrap());
+        assert!(
+            redb::Database::open(copy.path().join("store.redb"))
+                .unwrap()
+                .check_integrity()
+                .unwrap()
+        );
     }
 
     #[tokio::test]
@@ -315,9 +407,19 @@ mod tests {
         let view = fixture.store.shared.view().unwrap();
         thin_out(&fixture).await;
         let mut trim = pin!(trimmer.trim());
-        assert!(tokio::time::timeout(Duration::from_millis(500), &mut trim).await.is_err(), "it waits for the reader");
+        assert!(
+            tokio::time::timeout(Duration::from_millis(500), &mut trim)
+                .await
+                .is_err(),
+            "it waits for the reader"
+        );
         for bytes in (0..100).map(|seed| noise(SIZE, seed)) {
-            assert!(tables::inline::get(&view, ContentHash::of(&bytes)).unwrap().unwrap() == bytes);
+            assert!(
+                tables::inline::get(&view, ContentHash::of(&bytes))
+                    .unwrap()
+                    .unwrap()
+                    == bytes
+            );
         }
         // These take pages that are free in the commit that was checked.
         for n in 100..110 {
@@ -355,8 +457,17 @@ mod tests {
         thin_out(&fixture).await;
         checkpoint(&fixture).await;
         let (path, kept) = (fixture.store.shared.folder.database(), noise(64, 10));
-        let at = std::fs::read(&path).unwrap().windows(kept.len()).position(|bytes| bytes == kept).unwrap();
-        OpenOptions::new().write(true).open(path).unwrap().write_all_at(b"damaged", at as u64).unwrap();
+        let at = std::fs::read(&path)
+            .unwrap()
+            .windows(kept.len())
+            .position(|bytes| bytes == kept)
+            .unwrap();
+        OpenOptions::new()
+            .write(true)
+            .open(path)
+            .unwrap()
+            .write_all_at(b"damaged", at as u64)
+            .unwrap();
         let before = on_disk(&fixture.store.shared).unwrap();
         assert!(trimmer.trim().await.is_err());
         assert!(on_disk(&fixture.store.shared).unwrap() > before / 2 && trimmer.is_due());

@@ -1,16 +1,18 @@
 //! Direct I/O: writes that bypass the page cache (`O_DIRECT`).
 //!
-//! A payload file is written once, and is not read until it is durable. Writing it through the page cache would use
-//! memory and take four times the CPU time (`proposals/0017-bytes.md`).
+//! A payload file is written once, and is not read until it is durable. Writing it through the page
+//! cache would use memory and take four times the CPU time (`proposals/0017-bytes.md`).
 //!
-//! 1. If the file system refuses a direct write, the bytes go through the page cache. The file's content is the same.
+//! 1. If the file system refuses a direct write, the bytes go through the page cache. The file's
+//!    content is the same.
 //! 2. Direct writes are not durable until the file is synced with fsync.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// The address, offset and length of a direct write are multiples of this, in bytes. It is enough for every device.
+/// The address, offset and length of a direct write are multiples of this, in bytes. It is enough
+/// for every device.
 const PAGE: usize = 4096;
 
 /// Writes `bytes` at `offset`. Whole pages go around the cache, the rest goes through it.
@@ -20,7 +22,9 @@ pub(super) fn write(file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
     let start = aligned.as_ptr().align_offset(PAGE).min(PAGE);
     aligned.resize(start, 0);
     aligned.extend_from_slice(pages);
-    let is_written = set_direct(file, true).and_then(|()| file.write_all_at(&aligned[start..], offset)).is_ok();
+    let is_written = set_direct(file, true)
+        .and_then(|()| file.write_all_at(&aligned[start..], offset))
+        .is_ok();
     set_direct(file, false)?;
     if !is_written {
         file.write_all_at(pages, offset)?;
@@ -38,7 +42,11 @@ pub(super) fn set_direct(file: &File, is_direct: bool) -> io::Result<()> {
 
 #[cfg(not(target_os = "linux"))]
 pub(super) fn set_direct(_: &File, is_direct: bool) -> io::Result<()> {
-    if is_direct { Err(io::ErrorKind::Unsupported.into()) } else { Ok(()) }
+    if is_direct {
+        Err(io::ErrorKind::Unsupported.into())
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -46,12 +54,19 @@ mod tests {
     use super::*;
     use crate::fixture::noise;
 
-    /// Tests the folder for temporary files, and `/dev/shm`, where many systems refuse direct writes.
+    /// Tests the folder for temporary files, and `/dev/shm`, where many systems refuse direct
+    /// writes.
     #[test]
     fn a_file_holds_what_was_written_whatever_the_way() {
         let folders = [std::env::temp_dir(), "/dev/shm".into()];
         for folder in folders.into_iter().filter(|folder| folder.is_dir()) {
-            for pieces in [&[1][..], &[PAGE], &[3 * PAGE, 2 * PAGE + 5], &[2 * PAGE, 0, 4 * PAGE, 1], &[5, PAGE, 7]] {
+            for pieces in [
+                &[1][..],
+                &[PAGE],
+                &[3 * PAGE, 2 * PAGE + 5],
+                &[2 * PAGE, 0, 4 * PAGE, 1],
+                &[5, PAGE, 7],
+            ] {
                 let file = tempfile::NamedTempFile::new_in(&folder).unwrap();
                 let mut expected = Vec::new();
                 for (n, length) in (0..).zip(pieces) {
@@ -59,7 +74,10 @@ mod tests {
                     write(file.as_file(), expected.len() as u64, &bytes).unwrap();
                     expected.extend(bytes);
                 }
-                assert!(std::fs::read(file.path()).unwrap() == expected, "{pieces:?}");
+                assert!(
+                    std::fs::read(file.path()).unwrap() == expected,
+                    "{pieces:?}"
+                );
             }
         }
     }

@@ -1,10 +1,11 @@
 //! One disk: whether it is online, how much room it has, and the only way to touch it.
 //!
-//! 1. Work on the data folder runs on the caller's thread. The data folder is never offline; its errors degrade the
-//!    store instead.
-//! 2. Work on a further disk runs on that disk's [`Threads`]. A caller waits only while the disk is online, and then
-//!    gets [`io::ErrorKind::ResourceBusy`].
-//! 3. The names of files change in the order of the calls. So a deletion that nobody waits for never hits a later file.
+//! 1. Work on the data folder runs on the caller's thread. The data folder is never offline; its
+//!    errors degrade the store instead.
+//! 2. Work on a further disk runs on that disk's [`Threads`]. A caller waits only while the disk is
+//!    online, and then gets [`io::ErrorKind::ResourceBusy`].
+//! 3. The names of files change in the order of the calls. So a deletion that nobody waits for
+//!    never hits a later file.
 
 use std::fs::File;
 use std::io;
@@ -22,9 +23,11 @@ use super::{DiskId, DiskReport, DiskState, DiskUsage, marker};
 use crate::folder::faults::Faults;
 use crate::{FileSystem, Reserve};
 
-/// How many threads read and write the files of a disk. A guess: enough for the queue of a disk that spins.
+/// How many threads read and write the files of a disk. A guess: enough for the queue of a disk
+/// that spins.
 pub(super) const WORKERS: usize = 8;
-/// A disk on which a job takes longer than this is probed, and gets new files only if no other one has room.
+/// A disk on which a job takes longer than this is probed, and gets new files only if no other one
+/// has room.
 const SLOW: Duration = Duration::from_secs(1);
 /// How often a caller that waits looks whether the disk has gone offline.
 const LOOK: Duration = Duration::from_millis(100);
@@ -91,12 +94,18 @@ impl Condition {
     /// The bytes of the file system that payloads may still use.
     fn free(&self) -> u64 {
         let FileSystem { free, reserve, .. } = self.file_system;
-        free.saturating_sub(if self.is_shared { self.file_system.closed_to_payloads() } else { reserve })
+        free.saturating_sub(if self.is_shared {
+            self.file_system.closed_to_payloads()
+        } else {
+            reserve
+        })
     }
 
     /// The bytes that the limit still allows.
     fn allowed(&self, usage: DiskUsage) -> u64 {
-        self.limit.map_or(u64::MAX, |limit| limit.saturating_sub(usage.bytes + self.unlisted))
+        self.limit.map_or(u64::MAX, |limit| {
+            limit.saturating_sub(usage.bytes + self.unlisted)
+        })
     }
 }
 
@@ -104,15 +113,49 @@ impl Disk {
     pub(crate) fn of_folder(dir: &Path, faults: Faults) -> Arc<Self> {
         let (path, root, reserve) = (dir.to_owned(), dir.to_owned(), Reserve::default());
         let (condition, chores, next) = Default::default();
-        Arc::new(Self { id: DiskId::FOLDER, path, root, faults, queues: None, reserve, condition, chores, next })
+        Arc::new(Self {
+            id: DiskId::FOLDER,
+            path,
+            root,
+            faults,
+            queues: None,
+            reserve,
+            condition,
+            chores,
+            next,
+        })
     }
 
     /// A further disk. It is offline until a probe has succeeded.
-    pub(super) fn further(id: DiskId, path: PathBuf, limit: Option<u64>, reserve: Reserve) -> io::Result<Arc<Self>> {
-        let queues = Some(Queues { bytes: Threads::start(WORKERS)?, names: Threads::start(1)?, probes: Threads::start(1)? });
-        let condition = Condition { trouble: Some("it has not answered yet".to_owned()), limit, ..Condition::default() }.into();
+    pub(super) fn further(
+        id: DiskId,
+        path: PathBuf,
+        limit: Option<u64>,
+        reserve: Reserve,
+    ) -> io::Result<Arc<Self>> {
+        let queues = Some(Queues {
+            bytes: Threads::start(WORKERS)?,
+            names: Threads::start(1)?,
+            probes: Threads::start(1)?,
+        });
+        let condition = Condition {
+            trouble: Some("it has not answered yet".to_owned()),
+            limit,
+            ..Condition::default()
+        }
+        .into();
         let (root, (faults, chores, next)) = (marker::root(&path, id), Default::default());
-        Ok(Arc::new(Self { id, path, root, faults, queues, reserve, condition, chores, next }))
+        Ok(Arc::new(Self {
+            id,
+            path,
+            root,
+            faults,
+            queues,
+            reserve,
+            condition,
+            chores,
+            next,
+        }))
     }
 
     /// Whether it is not the data folder.
@@ -169,7 +212,11 @@ impl Disk {
     }
 
     pub(super) fn is_slow(&self) -> bool {
-        self.queues.as_ref().is_some_and(|queues| [&queues.bytes, &queues.names, &queues.probes].iter().any(|of| of.delay(1) > SLOW))
+        self.queues.as_ref().is_some_and(|queues| {
+            [&queues.bytes, &queues.names, &queues.probes]
+                .iter()
+                .any(|of| of.delay(1) > SLOW)
+        })
     }
 
     pub(super) fn next_number(&self) -> u64 {
@@ -177,11 +224,15 @@ impl Disk {
     }
 
     pub(super) fn skip_numbers_until(&self, number: u64) {
-        self.next.fetch_max(number.saturating_add(1), Ordering::Relaxed);
+        self.next
+            .fetch_max(number.saturating_add(1), Ordering::Relaxed);
     }
 
     /// Reads or writes, and waits for the result.
-    pub(crate) fn run<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    pub(crate) fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         self.run_on(|queues| &queues.bytes, work)
     }
 
@@ -210,7 +261,8 @@ impl Disk {
         let Some(queues) = self.queues.as_ref().filter(|_| !self.is_at_hand()) else {
             return work().inspect_err(|error| self.doubt(error));
         };
-        let (disk, outages, (done, result)) = (Arc::clone(self), self.outages()?, mpsc::sync_channel(1));
+        let (disk, outages, (done, result)) =
+            (Arc::clone(self), self.outages()?, mpsc::sync_channel(1));
         which(queues).queue(move || {
             if disk.outages().is_ok_and(|now| now == outages) {
                 drop(done.send(work()));
@@ -228,21 +280,37 @@ impl Disk {
     /// How often it has gone offline. Fails while it is offline.
     fn outages(&self) -> io::Result<u64> {
         let condition = self.condition.lock();
-        condition.trouble.as_ref().map_or(Ok(condition.outages), |trouble| Err(self.unavailable(trouble)))
+        condition
+            .trouble
+            .as_ref()
+            .map_or(Ok(condition.outages), |trouble| {
+                Err(self.unavailable(trouble))
+            })
     }
 
     pub(super) fn unavailable(&self, why: impl std::fmt::Display) -> io::Error {
-        io::Error::new(io::ErrorKind::ResourceBusy, format!("cannot use the disk {}: {why}", self.path.display()))
+        io::Error::new(
+            io::ErrorKind::ResourceBusy,
+            format!("cannot use the disk {}: {why}", self.path.display()),
+        )
     }
 
     pub(super) fn doubt(&self, error: &io::Error) {
         self.condition.lock().is_doubted |= error.kind() != io::ErrorKind::NotFound;
     }
 
-    /// The error for a caller whose file could not be written here. Another attempt may find a better disk.
+    /// The error for a caller whose file could not be written here. Another attempt may find a
+    /// better disk.
     pub(crate) fn blamed_for(&self, error: io::Error) -> io::Error {
-        let is_plain = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::ResourceBusy);
-        if is_plain || !self.is_further() { error } else { self.unavailable(error) }
+        let is_plain = matches!(
+            error.kind(),
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::ResourceBusy
+        );
+        if is_plain || !self.is_further() {
+            error
+        } else {
+            self.unavailable(error)
+        }
     }
 
     /// Makes a further disk offline. Returns whether it was online.
@@ -267,10 +335,14 @@ impl Disk {
         Ok(())
     }
 
-    /// The bytes that new files may take on a further disk. Files that are being written count with their full size.
+    /// The bytes that new files may take on a further disk. Files that are being written count with
+    /// their full size.
     pub(crate) fn room(&self, usage: DiskUsage) -> u64 {
         let condition = self.condition.lock();
-        condition.free().saturating_sub(condition.unlisted).min(condition.allowed(usage))
+        condition
+            .free()
+            .saturating_sub(condition.unlisted)
+            .min(condition.allowed(usage))
     }
 
     /// The same, once the files that wait to be deleted are gone.
@@ -283,7 +355,8 @@ impl Disk {
         self.condition.lock().unlisted
     }
 
-    /// Counts `more` bytes as unlisted, if the limit allows them and the file system has room for `written` bytes.
+    /// Counts `more` bytes as unlisted, if the limit allows them and the file system has room for
+    /// `written` bytes.
     pub(super) fn admit(&self, usage: DiskUsage, more: u64, written: u64) -> io::Result<()> {
         let mut condition = self.condition.lock();
         if condition.allowed(usage) < more || condition.free() < written {
@@ -294,15 +367,38 @@ impl Disk {
     }
 
     pub(super) fn report(&self, usage: DiskUsage) -> DiskReport {
-        let (room, stuck) = (if self.takes_files() { self.room(usage) } else { 0 }, self.chores.lock().stuck.clone());
+        let (room, stuck) = (
+            if self.takes_files() {
+                self.room(usage)
+            } else {
+                0
+            },
+            self.chores.lock().stuck.clone(),
+        );
         let condition = self.condition.lock();
         let (state, reason) = match (&condition.trouble, condition.limit) {
             (Some(trouble), _) => (DiskState::Offline, Some(trouble.clone())),
             (None, Some(0)) => (DiskState::Emptying, stuck),
-            (None, _) if condition.write_error.is_some() => (DiskState::ReadOnly, condition.write_error.clone()),
+            (None, _) if condition.write_error.is_some() => {
+                (DiskState::ReadOnly, condition.write_error.clone())
+            }
             (None, _) => (DiskState::Online, None),
         };
-        let Condition { limit, is_inherited, is_on_root, .. } = *condition;
-        DiskReport { path: self.path.clone(), state, reason, usage, room, limit, is_inherited, is_on_root }
+        let Condition {
+            limit,
+            is_inherited,
+            is_on_root,
+            ..
+        } = *condition;
+        DiskReport {
+            path: self.path.clone(),
+            state,
+            reason,
+            usage,
+            room,
+            limit,
+            is_inherited,
+            is_on_root,
+        }
     }
 }

@@ -26,7 +26,8 @@ struct Open {
     file: Option<File>,
 }
 
-/// A file without its final name. It is removed when dropped, unless it got that name or is meant to stay.
+/// A file without its final name. It is removed when dropped, unless it got that name or is meant
+/// to stay.
 pub(crate) struct TempFile {
     pub(super) path: PathBuf,
     pub(crate) file: DiskFile,
@@ -34,8 +35,8 @@ pub(crate) struct TempFile {
     pub(crate) unlisted: Arc<Unlisted>,
 }
 
-/// The bytes of a file that count against the limit of a further disk until this is dropped. Keep it until the database
-/// lists the file.
+/// The bytes of a file that count against the limit of a further disk until this is dropped. Keep
+/// it until the database lists the file.
 pub(crate) struct Unlisted {
     disk: Arc<Disk>,
     bytes: AtomicU64,
@@ -43,7 +44,10 @@ pub(crate) struct Unlisted {
 
 impl DiskFile {
     pub(super) fn new(disk: &Arc<Disk>, file: File) -> Self {
-        Self(Arc::new(Open { disk: Arc::clone(disk), file: Some(file) }))
+        Self(Arc::new(Open {
+            disk: Arc::clone(disk),
+            file: Some(file),
+        }))
     }
 
     pub(crate) fn disk(&self) -> &Arc<Disk> {
@@ -51,16 +55,27 @@ impl DiskFile {
     }
 
     fn file(&self) -> &File {
-        self.0.file.as_ref().expect("a file is open until it is dropped")
+        self.0
+            .file
+            .as_ref()
+            .expect("a file is open until it is dropped")
     }
 
-    fn run<T: Send + 'static>(&self, work: impl FnOnce(&Disk, &File) -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Disk, &File) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         let this = self.clone();
         self.disk().run(move || work(this.disk(), this.file()))
     }
 
     /// Calls `write` with the bytes, which are copied only if they have to change threads.
-    fn write_with(&self, offset: u64, bytes: &[u8], write: fn(&Disk, &File, u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
+    fn write_with(
+        &self,
+        offset: u64,
+        bytes: &[u8],
+        write: fn(&Disk, &File, u64, &[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
         if self.disk().is_at_hand() {
             return write(self.disk(), self.file(), offset, bytes);
         }
@@ -70,7 +85,10 @@ impl DiskFile {
 
     /// Writes through the page cache.
     pub(crate) fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.write_with(offset, bytes, |disk, file, offset, bytes| file.write_all_at(bytes, offset).and_then(|()| disk.measure()))
+        self.write_with(offset, bytes, |disk, file, offset, bytes| {
+            file.write_all_at(bytes, offset)
+                .and_then(|()| disk.measure())
+        })
     }
 
     /// Writes bytes that will not be read soon.
@@ -82,7 +100,11 @@ impl DiskFile {
     }
 
     pub(crate) fn sync(&self) -> io::Result<()> {
-        self.run(|disk, file| disk.faults.inject(file, Operation::Sync).and_then(|()| file.sync_data()))
+        self.run(|disk, file| {
+            disk.faults
+                .inject(file, Operation::Sync)
+                .and_then(|()| file.sync_data())
+        })
     }
 
     /// Makes the next reads come from the disk itself.
@@ -102,7 +124,8 @@ impl DiskFile {
         self.disk().is_online() && fill_if_cached(self.file(), offset, buffer)
     }
 
-    /// Reads from a disk that may be offline. One that was unmounted, or hangs only in writes, still has the bytes.
+    /// Reads from a disk that may be offline. One that was unmounted, or hangs only in writes,
+    /// still has the bytes.
     pub(crate) fn rescue(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let this = self.clone();
         threads::unless_hanging(move || {
@@ -121,7 +144,8 @@ impl ReadAt for DiskFile {
             return FileExt::read_at(self.file(), buffer, position);
         }
         let mut bytes = vec![0; buffer.len()];
-        let (count, bytes) = self.run(move |_, file| Ok((FileExt::read_at(file, &mut bytes, position)?, bytes)))?;
+        let (count, bytes) =
+            self.run(move |_, file| Ok((FileExt::read_at(file, &mut bytes, position)?, bytes)))?;
         buffer[..count].copy_from_slice(&bytes[..count]);
         Ok(count)
     }
@@ -147,8 +171,16 @@ impl Drop for Open {
 
 impl TempFile {
     pub(super) fn new(path: PathBuf, file: DiskFile, stays: bool) -> Self {
-        let unlisted = Arc::new(Unlisted { disk: Arc::clone(file.disk()), bytes: 0.into() });
-        Self { path, file, stays: stays.into(), unlisted }
+        let unlisted = Arc::new(Unlisted {
+            disk: Arc::clone(file.disk()),
+            bytes: 0.into(),
+        });
+        Self {
+            path,
+            file,
+            stays: stays.into(),
+            unlisted,
+        }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -162,11 +194,16 @@ impl TempFile {
     /// Opens the file once more, for writing.
     pub(crate) fn reopen(&self) -> io::Result<DiskFile> {
         let (disk, path) = (Arc::clone(self.disk()), self.path.clone());
-        self.disk().run(move || Ok(DiskFile::new(&disk, File::options().write(true).open(path)?)))
+        self.disk().run(move || {
+            Ok(DiskFile::new(
+                &disk,
+                File::options().write(true).open(path)?,
+            ))
+        })
     }
 
-    /// Lets a file on a further disk grow to `length` bytes, of which `written` are about to be written. Fails with
-    /// [`io::ErrorKind::StorageFull`].
+    /// Lets a file on a further disk grow to `length` bytes, of which `written` are about to be
+    /// written. Fails with [`io::ErrorKind::StorageFull`].
     pub(crate) fn grow(&self, usage: DiskUsage, length: u64, written: u64) -> io::Result<()> {
         let more = length.saturating_sub(self.unlisted.bytes.load(Ordering::Relaxed));
         self.disk().admit(usage, more, written)?;
@@ -184,7 +221,8 @@ impl TempFile {
 
     pub(super) fn rename(&self, to: PathBuf) -> io::Result<()> {
         let from = self.path.clone();
-        self.disk().run_in_order(move || std::fs::rename(from, to))?;
+        self.disk()
+            .run_in_order(move || std::fs::rename(from, to))?;
         self.stays.store(true, Ordering::Relaxed);
         Ok(())
     }

@@ -6,8 +6,8 @@
 //! PATH/gossip-cdn-<id>/...         see [`super::shelves`]
 //! ```
 //!
-//! Only [`create`] makes that folder. Every other path leads through it, so it leads nowhere once the disk is
-//! unmounted, or another one is mounted in its place.
+//! Only [`create`] makes that folder. Every other path leads through it, so it leads nowhere once
+//! the disk is unmounted, or another one is mounted in its place.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
@@ -35,7 +35,8 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// Whether that node may use a disk with this marker: it is the same node, or one of the same network.
+    /// Whether that node may use a disk with this marker: it is the same node, or one of the same
+    /// network.
     pub(super) fn admits(&self, user: &Self) -> bool {
         self.node == user.node || (&self.cluster, self.network) == (&user.cluster, user.network)
     }
@@ -73,8 +74,13 @@ pub(super) fn find(path: &Path) -> io::Result<Option<Marked>> {
         let mut found = None;
         for entry in fs::read_dir(&path)? {
             let name = entry?.file_name();
-            let id = name.to_str().and_then(|name| u64::from_str_radix(name.strip_prefix(PREFIX)?, 16).ok()).map(DiskId);
-            let Some(id) = id.filter(|id| *id != DiskId::FOLDER) else { continue };
+            let id = name
+                .to_str()
+                .and_then(|name| u64::from_str_radix(name.strip_prefix(PREFIX)?, 16).ok())
+                .map(DiskId);
+            let Some(id) = id.filter(|id| *id != DiskId::FOLDER) else {
+                continue;
+            };
             let owner = match Owner::read(&root(&path, id)) {
                 Ok(owner) => Some(owner),
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => None,
@@ -82,7 +88,9 @@ pub(super) fn find(path: &Path) -> io::Result<Option<Marked>> {
                 Err(error) => return Err(error),
             };
             if found.replace(Marked { id, owner }).is_some() {
-                return Err(io::Error::other(format!("it has several folders named {PREFIX}*; move all but one out of it")));
+                return Err(io::Error::other(format!(
+                    "it has several folders named {PREFIX}*; move all but one out of it"
+                )));
             }
         }
         Ok(found)
@@ -98,21 +106,36 @@ pub(super) fn create(path: &Path, id: DiskId, owner: Owner) -> io::Result<()> {
     })
 }
 
-/// The node whose files are on these disks; `None` if all are empty. A node whose data folder is empty must ask this
-/// before it founds a network. Fails if that cannot be known, or if the disks belong to different networks. Blocks.
+/// The node whose files are on these disks; `None` if all are empty. A node whose data folder is
+/// empty must ask this before it founds a network. Fails if that cannot be known, or if the disks
+/// belong to different networks. Blocks.
 pub fn owner_of_disks(disks: &[DiskSetting]) -> Result<Option<Owner>, DiskError> {
     let (mut first, mut unreadable) = (None::<Owner>, None);
     for DiskSetting { path, .. } in disks {
         match find(path) {
             Ok(None) => {}
-            Ok(Some(Marked { owner: Some(owner), .. })) => {
+            Ok(Some(Marked {
+                owner: Some(owner), ..
+            })) => {
                 if !first.get_or_insert_with(|| owner.clone()).admits(&owner) {
-                    return Err(DiskError::new(path, "it belongs to another network than the other disks"));
+                    return Err(DiskError::new(
+                        path,
+                        "it belongs to another network than the other disks",
+                    ));
                 }
             }
-            Ok(Some(Marked { owner: None, .. })) => unreadable = Some(DiskError::new(path, "its marker is damaged")),
-            Err(error) => unreadable = Some(DiskError::new(path, format!("{error}; mount the disk there"))),
+            Ok(Some(Marked { owner: None, .. })) => {
+                unreadable = Some(DiskError::new(path, "its marker is damaged"))
+            }
+            Err(error) => {
+                unreadable = Some(DiskError::new(
+                    path,
+                    format!("{error}; mount the disk there"),
+                ))
+            }
         }
     }
-    unreadable.filter(|_| first.is_none()).map_or(Ok(first), Err)
+    unreadable
+        .filter(|_| first.is_none())
+        .map_or(Ok(first), Err)
 }

@@ -1,4 +1,5 @@
-//! The one place that unlinks the file of a payload. Its caller must name a [`Reason`], and doubt is not among them.
+//! The one place that unlinks the file of a payload. Its caller must name a [`Reason`], and doubt
+//! is not among them.
 
 use std::fs;
 use std::io;
@@ -38,13 +39,17 @@ pub(crate) struct Removal {
 }
 
 impl Disk {
-    /// Removes the file of a payload, without waiting for a further disk. Open readers can read on. On a read-only
-    /// disk the file stays as a stray.
+    /// Removes the file of a payload, without waiting for a further disk. Open readers can read on.
+    /// On a read-only disk the file stays as a stray.
     pub(crate) fn remove(self: &Arc<Self>, Removal { hash, size, reason }: Removal) {
         if self.is_read_only() {
             return;
         }
-        if self.queues.as_ref().is_some_and(|queues| queues.names.backlog() >= MAX_WAITING) {
+        if self
+            .queues
+            .as_ref()
+            .is_some_and(|queues| queues.names.backlog() >= MAX_WAITING)
+        {
             self.chores.lock().needs_check = true;
             return;
         }
@@ -78,7 +83,10 @@ pub(super) fn remove_emptied(root: &Path) -> io::Result<()> {
         let shelf = shelf?.path();
         for entry in fs::read_dir(&shelf)? {
             let path = entry?.path();
-            if path.extension().is_some_and(|extension| extension == "obao") {
+            if path
+                .extension()
+                .is_some_and(|extension| extension == "obao")
+            {
                 remove(&path)?;
             }
         }

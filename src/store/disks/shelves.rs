@@ -6,9 +6,10 @@
 //! tmp/           uploads in progress; emptied whenever the disk comes into use
 //! ```
 //!
-//! 1. Files get their final names atomically: fsync of the file, rename, fsync of the folder ([`Disk::place`]).
-//! 2. Nothing here creates the folder that holds these three. So nothing lands on the mount point of a disk that is
-//!    gone.
+//! 1. Files get their final names atomically: fsync of the file, rename, fsync of the folder
+//!    ([`Disk::place`]).
+//! 2. Nothing here creates the folder that holds these three. So nothing lands on the mount point
+//!    of a disk that is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -59,23 +60,36 @@ impl Disk {
         self.payloads().join(format!("{byte:02x}"))
     }
 
-    /// Creates the folders that are missing, and empties `tmp/`. Nothing else may use the disk meanwhile.
+    /// Creates the folders that are missing, and empties `tmp/`. Nothing else may use the disk
+    /// meanwhile.
     pub(crate) fn prepare(&self) -> io::Result<()> {
         self.make_dirs()?;
         for entry in fs::read_dir(self.root.join("tmp"))? {
             let path = entry?.path();
-            if path.is_dir() { fs::remove_dir_all(path) } else { remove(&path) }?;
+            if path.is_dir() {
+                fs::remove_dir_all(path)
+            } else {
+                remove(&path)
+            }?;
         }
         Ok(())
     }
 
-    /// Creates all shelves at once, so that no upload has to make one durable. Call it where the disk is at hand.
+    /// Creates all shelves at once, so that no upload has to make one durable. Call it where the
+    /// disk is at hand.
     pub(crate) fn make_dirs(&self) -> io::Result<()> {
-        make_all(&self.root, ["tmp", "partial", "payloads"].map(|name| self.root.join(name)))?;
-        make_all(&self.payloads(), (0..=u8::MAX).map(|byte| self.shelf_dir(byte)))
+        make_all(
+            &self.root,
+            ["tmp", "partial", "payloads"].map(|name| self.root.join(name)),
+        )?;
+        make_all(
+            &self.payloads(),
+            (0..=u8::MAX).map(|byte| self.shelf_dir(byte)),
+        )
     }
 
-    /// Lists the subfolder of the payloads whose hashes begin with `byte`. One that is gone is empty.
+    /// Lists the subfolder of the payloads whose hashes begin with `byte`. One that is gone is
+    /// empty.
     pub(crate) fn shelf(self: &Arc<Self>, byte: u8) -> io::Result<Shelf> {
         let dir = self.shelf_dir(byte);
         self.run(move || {
@@ -107,11 +121,19 @@ impl Disk {
         })
     }
 
-    /// Opens the file of a suspect for reading and writing, and gives it the length that it should have.
-    pub(crate) fn open_for_repair(self: &Arc<Self>, hash: ContentHash, size: u64) -> io::Result<DiskFile> {
+    /// Opens the file of a suspect for reading and writing, and gives it the length that it should
+    /// have.
+    pub(crate) fn open_for_repair(
+        self: &Arc<Self>,
+        hash: ContentHash,
+        size: u64,
+    ) -> io::Result<DiskFile> {
         let disk = Arc::clone(self);
         self.run(move || {
-            let file = OpenOptions::new().read(true).write(true).open(disk.payload(hash))?;
+            let file = OpenOptions::new()
+                .read(true)
+                .write(true)
+                .open(disk.payload(hash))?;
             file.set_len(size)?;
             Ok(DiskFile::new(&disk, file))
         })
@@ -131,14 +153,26 @@ impl Disk {
     pub(crate) fn temporary(self: &Arc<Self>) -> io::Result<TempFile> {
         let (disk, path) = (Arc::clone(self), self.free_temporary());
         self.run(move || {
-            let file = OpenOptions::new().read(true).write(true).create_new(true).open(&path)?;
+            let file = OpenOptions::new()
+                .read(true)
+                .write(true)
+                .create_new(true)
+                .open(&path)?;
             Ok(TempFile::new(path, DiskFile::new(&disk, file), false))
         })
     }
 
-    /// Gives a payload, and its tree if it has one, their final names. Both are durable when this returns.
-    pub(crate) fn place(self: &Arc<Self>, hash: ContentHash, data: &TempFile, outboard: Option<&TempFile>) -> io::Result<()> {
-        std::iter::once(data).chain(outboard).try_for_each(|temporary| temporary.file.sync())?;
+    /// Gives a payload, and its tree if it has one, their final names. Both are durable when this
+    /// returns.
+    pub(crate) fn place(
+        self: &Arc<Self>,
+        hash: ContentHash,
+        data: &TempFile,
+        outboard: Option<&TempFile>,
+    ) -> io::Result<()> {
+        std::iter::once(data)
+            .chain(outboard)
+            .try_for_each(|temporary| temporary.file.sync())?;
         // Place the tree first, so that a payload file never exists without its tree.
         outboard.map_or(Ok(()), |outboard| outboard.rename(self.outboard(hash)))?;
         data.rename(self.payload(hash))?;
@@ -146,7 +180,12 @@ impl Disk {
     }
 
     /// Makes a file durable that already has its final name, and gives it its tree if it has one.
-    pub(crate) fn adopt(self: &Arc<Self>, hash: ContentHash, data: &DiskFile, outboard: Option<&TempFile>) -> io::Result<()> {
+    pub(crate) fn adopt(
+        self: &Arc<Self>,
+        hash: ContentHash,
+        data: &DiskFile,
+        outboard: Option<&TempFile>,
+    ) -> io::Result<()> {
         data.sync()?;
         if let Some(outboard) = outboard {
             outboard.file.sync()?;
@@ -160,25 +199,46 @@ impl Disk {
         self.run(move || sync_dir(&dir))
     }
 
-    /// New files in `partial/` for a payload and its tree. They outlive a crash and a drop, until they are discarded.
-    pub(crate) fn partial(self: &Arc<Self>, hash: ContentHash, size: u64) -> io::Result<(TempFile, TempFile)> {
-        let path = self.root.join("partial").join(format!("{hash}.{size}.{}", self.next_number()));
-        Partial { disk: Arc::clone(self), size, path }.open()
+    /// New files in `partial/` for a payload and its tree. They outlive a crash and a drop, until
+    /// they are discarded.
+    pub(crate) fn partial(
+        self: &Arc<Self>,
+        hash: ContentHash,
+        size: u64,
+    ) -> io::Result<(TempFile, TempFile)> {
+        let path = self
+            .root
+            .join("partial")
+            .join(format!("{hash}.{size}.{}", self.next_number()));
+        Partial {
+            disk: Arc::clone(self),
+            size,
+            path,
+        }
+        .open()
     }
 
-    /// Finds the unfinished payloads of earlier runs, one for each hash, and removes everything else in `partial/`.
-    /// Later files get other names. Nothing else may use the disk meanwhile.
+    /// Finds the unfinished payloads of earlier runs, one for each hash, and removes everything
+    /// else in `partial/`. Later files get other names. Nothing else may use the disk meanwhile.
     pub(crate) fn find_partials(&self) -> io::Result<Vec<PathBuf>> {
         let entries = fs::read_dir(self.root.join("partial"))?;
-        let paths: BTreeSet<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
+        let paths: BTreeSet<PathBuf> = entries
+            .map(|entry| Ok(entry?.path()))
+            .collect::<io::Result<_>>()?;
         let mut left = BTreeMap::new();
-        for path in paths.iter().filter(|path| paths.contains(&outboard_of(path))) {
+        for path in paths
+            .iter()
+            .filter(|path| paths.contains(&outboard_of(path)))
+        {
             if let Some((hash, _, number)) = partial_name(path) {
                 self.skip_numbers_until(number);
                 left.entry(hash).or_insert(path);
             }
         }
-        let kept = BTreeSet::from_iter(left.values().flat_map(|path| [(*path).clone(), outboard_of(path)]));
+        let kept = BTreeSet::from_iter(
+            left.values()
+                .flat_map(|path| [(*path).clone(), outboard_of(path)]),
+        );
         paths.difference(&kept).try_for_each(|path| remove(path))?;
         Ok(left.into_values().cloned().collect())
     }
@@ -187,12 +247,25 @@ impl Disk {
 impl Partial {
     /// Describes a file that [`Disk::find_partials`] has found.
     pub(crate) fn at(disk: &Arc<Disk>, path: PathBuf) -> Option<(ContentHash, Self)> {
-        partial_name(&path).map(|(hash, size, _)| (hash, Self { disk: Arc::clone(disk), size, path }))
+        partial_name(&path).map(|(hash, size, _)| {
+            (
+                hash,
+                Self {
+                    disk: Arc::clone(disk),
+                    size,
+                    path,
+                },
+            )
+        })
     }
 
     /// Describes the file of an unfinished payload, so that it can be closed and opened again.
     pub(crate) fn of(size: u64, data: &TempFile) -> Self {
-        Self { disk: Arc::clone(data.disk()), size, path: data.path.clone() }
+        Self {
+            disk: Arc::clone(data.disk()),
+            size,
+            path: data.path.clone(),
+        }
     }
 
     /// Opens the payload's file and its tree, or creates them.
@@ -200,16 +273,26 @@ impl Partial {
         let Self { disk, path, .. } = self.clone();
         self.disk.run_in_order(move || {
             let open = |path: PathBuf| {
-                let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path)?;
+                let file = OpenOptions::new()
+                    .read(true)
+                    .write(true)
+                    .create(true)
+                    .truncate(false)
+                    .open(&path)?;
                 io::Result::Ok(TempFile::new(path, DiskFile::new(&disk, file), true))
             };
             Ok((open(path.clone())?, open(outboard_of(&path))?))
         })
     }
 
-    /// The bytes that its file takes in the data folder. The file has holes where parts are missing.
+    /// The bytes that its file takes in the data folder. The file has holes where parts are
+    /// missing.
     pub(crate) fn allocated(&self) -> u64 {
-        if self.disk.is_further() { 0 } else { fs::metadata(&self.path).map_or(0, |metadata| metadata.blocks().saturating_mul(512)) }
+        if self.disk.is_further() {
+            0
+        } else {
+            fs::metadata(&self.path).map_or(0, |metadata| metadata.blocks().saturating_mul(512))
+        }
     }
 
     /// Removes the payload's file and its tree.
@@ -226,8 +309,14 @@ impl Partial {
 /// Creates those folders in `parent` that are missing, durably.
 fn make_all(parent: &Path, dirs: impl IntoIterator<Item = PathBuf>) -> io::Result<()> {
     let missing = Vec::from_iter(dirs.into_iter().filter(|dir| !dir.is_dir()));
-    missing.iter().try_for_each(|dir| DirBuilder::new().mode(0o700).create(dir))?;
-    if missing.is_empty() { Ok(()) } else { sync_dir(parent) }
+    missing
+        .iter()
+        .try_for_each(|dir| DirBuilder::new().mode(0o700).create(dir))?;
+    if missing.is_empty() {
+        Ok(())
+    } else {
+        sync_dir(parent)
+    }
 }
 
 /// Removes a file, if it exists.
@@ -246,5 +335,9 @@ fn outboard_of(file: &Path) -> PathBuf {
 fn partial_name(path: &Path) -> Option<(ContentHash, u64, u64)> {
     let mut fields = path.file_name()?.to_str()?.split('.');
     let (hash, size, number) = (fields.next()?, fields.next()?, fields.next()?);
-    fields.next().is_none().then_some((hash.parse().ok()?, size.parse().ok()?, number.parse().ok()?))
+    fields.next().is_none().then_some((
+        hash.parse().ok()?,
+        size.parse().ok()?,
+        number.parse().ok()?,
+    ))
 }

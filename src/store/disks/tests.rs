@@ -1,5 +1,5 @@
-//! Tests a store with further disks. Renaming a disk's folder stands for unmounting it: its paths lead nowhere, and its
-//! open files still work. A marker that is a named pipe makes it hang.
+//! Tests a store with further disks. Renaming a disk's folder stands for unmounting it: its paths
+//! lead nowhere, and its open files still work. A marker that is a named pipe makes it hang.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -44,7 +44,10 @@ fn mounts(count: usize) -> Arc<TempDir> {
 }
 
 fn setting(mounts: &TempDir, number: usize, limit: u64) -> DiskSetting {
-    DiskSetting { path: mounts.path().join(number.to_string()), limit: Some(limit) }
+    DiskSetting {
+        path: mounts.path().join(number.to_string()),
+        limit: Some(limit),
+    }
 }
 
 impl Machine {
@@ -53,14 +56,27 @@ impl Machine {
         Self::start(Fixture::new(), mounts(4), limits)
     }
 
-    #[expect(clippy::disallowed_methods, reason = "a test has no daemon to run its jobs")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a test has no daemon to run its jobs"
+    )]
     fn start(fixture: Fixture, mounts: Arc<TempDir>, limits: &[u64]) -> Self {
-        let settings = Vec::from_iter(limits.iter().enumerate().map(|(number, limit)| setting(&mounts, number, limit * MIB)));
+        let settings = Vec::from_iter(
+            limits
+                .iter()
+                .enumerate()
+                .map(|(number, limit)| setting(&mounts, number, limit * MIB)),
+        );
         fixture.store.attach_disks(&settings).unwrap();
-        Self { watching: tokio::spawn(fixture.store.clone().watch_disks()), fixture, mounts }
+        Self {
+            watching: tokio::spawn(fixture.store.clone().watch_disks()),
+            fixture,
+            mounts,
+        }
     }
 
-    /// Ends the background work, and waits until nothing but the fixture uses the store or its disks.
+    /// Ends the background work, and waits until nothing but the fixture uses the store or its
+    /// disks.
     async fn stop(self) -> (Fixture, Arc<TempDir>) {
         self.end_turns().await;
         let disks = std::mem::take(&mut *self.store().shared.disks.further.write());
@@ -73,7 +89,10 @@ impl Machine {
     async fn end_turns(&self) {
         self.watching.abort();
         // The writer has two.
-        eventually("the turns have ended", || Arc::strong_count(&self.store().shared) == 3).await;
+        eventually("the turns have ended", || {
+            Arc::strong_count(&self.store().shared) == 3
+        })
+        .await;
     }
 
     async fn restarted(self, limits: &[u64]) -> Self {
@@ -90,7 +109,12 @@ impl Machine {
     }
 
     fn root(&self, number: usize) -> PathBuf {
-        fs::read_dir(self.path(number)).unwrap().next().unwrap().unwrap().path()
+        fs::read_dir(self.path(number))
+            .unwrap()
+            .next()
+            .unwrap()
+            .unwrap()
+            .path()
     }
 
     /// Leaves an empty mount point.
@@ -105,11 +129,17 @@ impl Machine {
     }
 
     fn add(&self, number: usize, limit: u64) -> Result<(), DiskError> {
-        self.store().add_disk(&setting(&self.mounts, number, limit), false)
+        self.store()
+            .add_disk(&setting(&self.mounts, number, limit), false)
     }
 
     async fn name(&self, seed: u8, bytes: &[u8]) {
-        self.fixture.persist(&[(blob(seed.into()), &write(&Record::default(), 1, 5, content(bytes, None)))]).await;
+        self.fixture
+            .persist(&[(
+                blob(seed.into()),
+                &write(&Record::default(), 1, 5, content(bytes, None)),
+            )])
+            .await;
     }
 
     async fn put(&self, seed: u8, size: usize) -> Vec<u8> {
@@ -137,13 +167,20 @@ impl Machine {
 
     /// How many payloads the database lists on each disk.
     fn listed(&self) -> Vec<u64> {
-        self.store().disks().iter().map(|disk| disk.usage.files).collect()
+        self.store()
+            .disks()
+            .iter()
+            .map(|disk| disk.usage.files)
+            .collect()
     }
 
     /// How many payload files all disks and the data folder really have.
     fn found(&self) -> usize {
         let is_payload = |path: &&PathBuf| path.file_name().unwrap().len() == 64;
-        [self.mounts.path(), self.fixture.dir()].map(|dir: &Path| files(dir).iter().filter(is_payload).count()).iter().sum()
+        [self.mounts.path(), self.fixture.dir()]
+            .map(|dir: &Path| files(dir).iter().filter(is_payload).count())
+            .iter()
+            .sum()
     }
 }
 
@@ -153,32 +190,59 @@ async fn disks_of_unequal_size_fill_evenly_and_no_further_than_their_limits() {
     let all = machine.put_many(35, 100_000).await;
     assert_eq!(machine.listed(), [5, 10, 20]);
     assert!(machine.fixture.files("payloads").is_empty());
-    assert!(machine.store().room_for(2_000_000).unwrap() && !machine.store().room_for(3_000_000).unwrap());
+    assert!(
+        machine.store().room_for(2_000_000).unwrap()
+            && !machine.store().room_for(3_000_000).unwrap()
+    );
     let mut upload = machine.store().upload();
     let written = upload.write(noise(3_000_000, 99).into()).await;
-    assert_eq!(written.and(upload.finish().await.map(drop)).unwrap_err().kind(), io::ErrorKind::StorageFull);
+    assert_eq!(
+        written
+            .and(upload.finish().await.map(drop))
+            .unwrap_err()
+            .kind(),
+        io::ErrorKind::StorageFull
+    );
 
     let machine = machine.restarted(&[]).await;
-    assert_eq!(machine.listed(), [5, 10, 20], "the data folder remembers the disks");
+    assert_eq!(
+        machine.listed(),
+        [5, 10, 20],
+        "the data folder remembers the disks"
+    );
     assert!(all.iter().all(|bytes| machine.has(bytes)));
 }
 
 #[tokio::test]
-async fn the_files_of_an_unmounted_disk_are_missing_until_it_returns_and_nothing_lands_on_its_mount_point() {
+async fn the_files_of_an_unmounted_disk_are_missing_until_it_returns_and_nothing_lands_on_its_mount_point()
+ {
     let machine = Machine::new(&[64, 64]);
     let all = machine.put_many(4, LARGE).await;
-    let (lost, kept): (Vec<_>, Vec<_>) =
-        all.iter().partition(|bytes| machine.root(0).join("payloads").join(shelf_and_name(bytes)).exists());
+    let (lost, kept): (Vec<_>, Vec<_>) = all.iter().partition(|bytes| {
+        machine
+            .root(0)
+            .join("payloads")
+            .join(shelf_and_name(bytes))
+            .exists()
+    });
     machine.unmount(0);
     let later = machine.put(9, LARGE).await;
-    eventually("its files are missing", || machine.store().usage().damaged == 2).await;
+    eventually("its files are missing", || {
+        machine.store().usage().damaged == 2
+    })
+    .await;
     assert_eq!(machine.states()[0], DiskState::Offline);
-    assert!(kept.iter().all(|bytes| machine.has(bytes)) && machine.has(&later) && !machine.has(lost[0]));
+    assert!(
+        kept.iter().all(|bytes| machine.has(bytes)) && machine.has(&later) && !machine.has(lost[0])
+    );
 
     // One is rebuilt meanwhile, so its old file is no longer needed.
     drop(machine.fixture.upload(lost[0]).await);
     machine.mount(0);
-    eventually("they count again", || machine.store().usage().damaged == 0 && machine.found() == 5).await;
+    eventually("they count again", || {
+        machine.store().usage().damaged == 0 && machine.found() == 5
+    })
+    .await;
     assert!(all.iter().all(|bytes| machine.has(bytes)));
 }
 
@@ -192,14 +256,26 @@ async fn an_upload_moves_to_another_disk_if_its_own_is_unmounted_or_too_small() 
     for (limits, unmounts) in [([64, 64], true), ([3, 64], false)] {
         let machine = Machine::new(&limits[..1]);
         let (bytes, mut upload) = (noise(5 * LARGE, 1), machine.store().upload());
-        upload.write(bytes[..2 * LARGE].to_vec().into()).await.unwrap();
-        eventually("the upload has begun", || !files(&machine.root(0).join("tmp")).is_empty()).await;
+        upload
+            .write(bytes[..2 * LARGE].to_vec().into())
+            .await
+            .unwrap();
+        eventually("the upload has begun", || {
+            !files(&machine.root(0).join("tmp")).is_empty()
+        })
+        .await;
         machine.add(1, limits[1] * MIB).unwrap();
         if unmounts {
             machine.unmount(0);
-            eventually("the disk is offline", || machine.states()[0] == DiskState::Offline).await;
+            eventually("the disk is offline", || {
+                machine.states()[0] == DiskState::Offline
+            })
+            .await;
         }
-        upload.write(bytes[2 * LARGE..].to_vec().into()).await.unwrap();
+        upload
+            .write(bytes[2 * LARGE..].to_vec().into())
+            .await
+            .unwrap();
         let _stored = upload.finish().await.unwrap();
         machine.name(1, &bytes).await;
         assert!(machine.has(&bytes) && machine.listed() == [0, 1]);
@@ -211,12 +287,19 @@ async fn an_upload_whose_bytes_have_changed_on_its_disk_is_not_moved() {
     let machine = Machine::new(&[64]);
     let mut upload = machine.store().upload();
     upload.write(noise(3 * LARGE, 1).into()).await.unwrap();
-    let written = || files(&machine.root(0).join("tmp")).into_iter().find(|file| file.metadata().unwrap().len() >= 3 * MIB);
+    let written = || {
+        files(&machine.root(0).join("tmp"))
+            .into_iter()
+            .find(|file| file.metadata().unwrap().len() >= 3 * MIB)
+    };
     eventually("three blocks are written", || written().is_some()).await;
     fs::write(written().unwrap(), noise(3 << 20, 2)).unwrap();
     machine.add(1, 64 * MIB).unwrap();
     machine.unmount(0);
-    assert_eq!(upload.finish().await.unwrap_err().kind(), io::ErrorKind::ResourceBusy);
+    assert_eq!(
+        upload.finish().await.unwrap_err().kind(),
+        io::ErrorKind::ResourceBusy
+    );
 }
 
 #[cfg(target_os = "linux")]
@@ -224,7 +307,13 @@ async fn an_upload_whose_bytes_have_changed_on_its_disk_is_not_moved() {
 async fn a_disk_that_hangs_goes_offline_and_frees_those_who_wait_for_it() {
     let machine = Machine::new(&[64]);
     let bytes = machine.put(1, LARGE).await;
-    let hanging = [machine.root(0).join("payloads").join(shelf_and_name(&bytes)), machine.root(0).join("disk.json")];
+    let hanging = [
+        machine
+            .root(0)
+            .join("payloads")
+            .join(shelf_and_name(&bytes)),
+        machine.root(0).join("disk.json"),
+    ];
     for path in &hanging {
         let pipe = path.with_extension("pipe");
         rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
@@ -232,14 +321,26 @@ async fn a_disk_that_hangs_goes_offline_and_frees_those_who_wait_for_it() {
         fs::rename(pipe, path).unwrap();
     }
     let store = machine.store().clone();
-    assert!(store.payload(ContentHash::of(&bytes)).unwrap().is_some(), "looking it up does not touch the disk");
+    assert!(
+        store.payload(ContentHash::of(&bytes)).unwrap().is_some(),
+        "looking it up does not touch the disk"
+    );
     let hash = ContentHash::of(&bytes);
-    assert_eq!(tokio::task::spawn_blocking(move || crate::fixture::bytes(&store, hash)).await.unwrap(), None);
+    assert_eq!(
+        tokio::task::spawn_blocking(move || crate::fixture::bytes(&store, hash))
+            .await
+            .unwrap(),
+        None
+    );
     assert!(machine.states() == [DiskState::Offline] && !machine.store().holds(hash).unwrap());
     machine.put(2, 100).await;
 
     for path in &hanging {
-        let _wakes_the_readers = fs::File::options().read(true).write(true).open(path).unwrap();
+        let _wakes_the_readers = fs::File::options()
+            .read(true)
+            .write(true)
+            .open(path)
+            .unwrap();
         fs::rename(path.with_extension("real"), path).unwrap();
     }
     eventually("the file counts again", || machine.has(&bytes)).await;
@@ -255,13 +356,21 @@ async fn a_transfer_whose_disk_is_unmounted_begins_again_on_another() {
         let incoming = machine.store().incoming(hash, LARGE as u64).unwrap();
         while let Next::Part(part) = incoming.next() {
             let mut encoded = Vec::new();
-            assert!(holder.store().encode(hash, part.range(), &mut encoded).unwrap());
+            assert!(
+                holder
+                    .store()
+                    .encode(hash, part.range(), &mut encoded)
+                    .unwrap()
+            );
             part.receive(&encoded[..]).unwrap();
         }
         if is_first {
             machine.add(1, 64 * MIB).unwrap();
             machine.unmount(0);
-            eventually("the disk is offline", || machine.states()[0] == DiskState::Offline).await;
+            eventually("the disk is offline", || {
+                machine.states()[0] == DiskState::Offline
+            })
+            .await;
         }
         assert_eq!(incoming.finish().await.is_err(), is_first);
     }
@@ -278,18 +387,28 @@ async fn the_same_bytes_end_up_on_one_disk_and_a_delete_frees_it() {
     eventually("one file is left", || machine.found() == 1).await;
     assert!(machine.has(&bytes) && machine.listed().iter().sum::<u64>() == 1);
     let record = machine.store().blob(blob(1)).unwrap().unwrap();
-    machine.fixture.persist(&[(blob(1), &write(&record, 1, 9, Content::Tombstone))]).await;
-    eventually("it is deleted", || machine.found() == 0 && machine.store().usage().disks.is_empty()).await;
+    machine
+        .fixture
+        .persist(&[(blob(1), &write(&record, 1, 9, Content::Tombstone))])
+        .await;
+    eventually("it is deleted", || {
+        machine.found() == 0 && machine.store().usage().disks.is_empty()
+    })
+    .await;
 }
 
 #[tokio::test]
-async fn a_disk_is_marked_only_at_the_first_start_or_when_it_is_added_and_then_takes_the_files_of_the_data_folder() {
+async fn a_disk_is_marked_only_at_the_first_start_or_when_it_is_added_and_then_takes_the_files_of_the_data_folder()
+ {
     let machine = Machine::new(&[]);
     let all = machine.put_many(3, LARGE).await;
     let machine = machine.restarted(&[64]).await;
     assert!(machine.states() == [DiskState::Unmarked] && files(machine.mounts.path()).is_empty());
     machine.add(0, 64 * MIB).unwrap();
-    eventually("the files have moved", || machine.listed() == [3] && machine.found() == 3).await;
+    eventually("the files have moved", || {
+        machine.listed() == [3] && machine.found() == 3
+    })
+    .await;
     assert!(all.iter().all(|bytes| machine.has(bytes)));
     assert!(machine.add(9, MIB).is_err(), "its folder does not exist");
 }
@@ -298,9 +417,19 @@ async fn a_disk_is_marked_only_at_the_first_start_or_when_it_is_added_and_then_t
 async fn a_disk_is_removed_only_when_its_files_are_on_the_others() {
     let machine = Machine::new(&[4, 4]);
     let all = machine.put_many(6, LARGE).await;
-    assert!(machine.store().remove_disk(&machine.path(0), false).unwrap_err().to_string().contains("has room"));
+    assert!(
+        machine
+            .store()
+            .remove_disk(&machine.path(0), false)
+            .unwrap_err()
+            .to_string()
+            .contains("has room")
+    );
     machine.add(2, 64 * MIB).unwrap();
-    eventually("it is removed", || machine.store().remove_disk(&machine.path(0), false).is_ok() && machine.states().len() == 2).await;
+    eventually("it is removed", || {
+        machine.store().remove_disk(&machine.path(0), false).is_ok() && machine.states().len() == 2
+    })
+    .await;
     assert!(all.iter().all(|bytes| machine.has(bytes)) && files(&machine.path(0)).is_empty());
     assert_eq!(machine.restarted(&[]).await.listed(), [3, 3]);
 }
@@ -321,36 +450,99 @@ async fn disks_are_recognised_after_they_have_swapped_their_paths() {
 async fn an_empty_data_folder_deletes_no_file_of_its_disks_until_it_has_taken_them_over() {
     let first = Machine::new(&[64]);
     let all = first.put_many(3, LARGE).await;
-    let (settings, other_key) = ([setting(&first.mounts, 0, 64 * MIB)], Options { fresh_key: [8; 32], ..options() });
-    assert!(Fixture::new().store.attach_disks(&settings).unwrap_err().to_string().contains("another node"));
+    let (settings, other_key) = (
+        [setting(&first.mounts, 0, 64 * MIB)],
+        Options {
+            fresh_key: [8; 32],
+            ..options()
+        },
+    );
+    assert!(
+        Fixture::new()
+            .store
+            .attach_disks(&settings)
+            .unwrap_err()
+            .to_string()
+            .contains("another node")
+    );
     let (_, mounts) = first.stop().await;
-    assert!(owner_of_disks(&settings).unwrap().is_some() && owner_of_disks(&[setting(&mounts, 1, MIB)]).unwrap().is_none());
+    assert!(
+        owner_of_disks(&settings).unwrap().is_some()
+            && owner_of_disks(&[setting(&mounts, 1, MIB)])
+                .unwrap()
+                .is_none()
+    );
 
-    let stranger = Fixture::with(tempfile::tempdir().unwrap(), Options { cluster: "other".into(), ..other_key.clone() }).unwrap();
+    let stranger = Fixture::with(
+        tempfile::tempdir().unwrap(),
+        Options {
+            cluster: "other".into(),
+            ..other_key.clone()
+        },
+    )
+    .unwrap();
     stranger.store.attach_disks(&settings).unwrap();
-    assert!(stranger.store.disks()[0].state == DiskState::Unmarked && stranger.store.add_disk(&settings[0], true).is_err());
+    assert!(
+        stranger.store.disks()[0].state == DiskState::Unmarked
+            && stranger.store.add_disk(&settings[0], true).is_err()
+    );
 
     let neighbour = Fixture::with(tempfile::tempdir().unwrap(), other_key.clone()).unwrap();
-    assert!(neighbour.store.add_disk(&settings[0], false).unwrap_err().to_string().contains("another node"));
+    assert!(
+        neighbour
+            .store
+            .add_disk(&settings[0], false)
+            .unwrap_err()
+            .to_string()
+            .contains("another node")
+    );
 
-    let machine = Machine::start(Fixture::with(tempfile::tempdir().unwrap(), other_key).unwrap(), mounts, &[64]);
-    eventually("it is checked", || machine.store().shared.disks.further()[0].chores.lock().is_checked).await;
+    let machine = Machine::start(
+        Fixture::with(tempfile::tempdir().unwrap(), other_key).unwrap(),
+        mounts,
+        &[64],
+    );
+    eventually("it is checked", || {
+        machine.store().shared.disks.further()[0]
+            .chores
+            .lock()
+            .is_checked
+    })
+    .await;
     assert!(machine.store().disks()[0].is_inherited && machine.found() == 3);
     machine.name(0, &all[0]).await;
     let (store, hash) = (machine.store().clone(), ContentHash::of(&all[0]));
-    assert!(tokio::task::spawn_blocking(move || store.adopt(hash)).await.unwrap());
+    assert!(
+        tokio::task::spawn_blocking(move || store.adopt(hash))
+            .await
+            .unwrap()
+    );
     machine.name(1, &all[1]).await;
     machine.store().on_all_records();
     let twice = machine.put(7, LARGE).await;
     machine.add(1, 64 * MIB).unwrap();
     drop(machine.fixture.upload(&twice).await);
     let record = machine.store().blob(blob(7)).unwrap().unwrap();
-    machine.fixture.persist(&[(blob(7), &write(&record, 1, 9, Content::Tombstone))]).await;
-    eventually("its own files are deleted as usual", || machine.found() == 3).await;
-    assert!(machine.store().disks()[0].is_inherited, "all open networks look the same");
+    machine
+        .fixture
+        .persist(&[(blob(7), &write(&record, 1, 9, Content::Tombstone))])
+        .await;
+    eventually("its own files are deleted as usual", || {
+        machine.found() == 3
+    })
+    .await;
+    assert!(
+        machine.store().disks()[0].is_inherited,
+        "all open networks look the same"
+    );
     machine.store().add_disk(&settings[0], true).unwrap();
-    eventually("only the file without a record is deleted", || machine.found() == 2 && machine.listed() == [2, 0]).await;
-    assert!(machine.has(&all[0]) && machine.has(&all[1]) && !machine.store().disks()[0].is_inherited);
+    eventually("only the file without a record is deleted", || {
+        machine.found() == 2 && machine.listed() == [2, 0]
+    })
+    .await;
+    assert!(
+        machine.has(&all[0]) && machine.has(&all[1]) && !machine.store().disks()[0].is_inherited
+    );
 }
 
 #[tokio::test]
@@ -360,11 +552,30 @@ async fn cache_makes_way_on_the_disk_that_is_short_of_room() {
     machine.add(1, 64 * MIB).unwrap();
     let spared = machine.put(9, LARGE).await;
     let hand_off = |bytes: &Vec<u8>| {
-        let names = machine.store().names(ContentHash::of(bytes)).unwrap().unwrap();
-        (ContentHash::of(bytes), gossip_cdn_protocol::model::layout::retention::KeepingChange::HandOff(Piece::Whole, names))
+        let names = machine
+            .store()
+            .names(ContentHash::of(bytes))
+            .unwrap()
+            .unwrap();
+        (
+            ContentHash::of(bytes),
+            gossip_cdn_protocol::model::layout::retention::KeepingChange::HandOff(
+                Piece::Whole,
+                names,
+            ),
+        )
     };
-    let persist = gossip_cdn_protocol::Persist { keeping: all.iter().chain([&spared]).map(hand_off).collect(), ..Default::default() };
-    machine.store().persist(persist).await.await.unwrap().unwrap();
+    let persist = gossip_cdn_protocol::Persist {
+        keeping: all.iter().chain([&spared]).map(hand_off).collect(),
+        ..Default::default()
+    };
+    machine
+        .store()
+        .persist(persist)
+        .await
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(machine.store().usage().cached, 4);
     machine.add(0, 2 * MIB).unwrap();
     machine.store().shared.make_room().await.unwrap();
@@ -372,26 +583,41 @@ async fn cache_makes_way_on_the_disk_that_is_short_of_room() {
 }
 
 #[tokio::test]
-async fn a_disk_that_is_away_is_neither_replaced_nor_removed_and_one_that_has_just_returned_is_not_taken_for_empty() {
+async fn a_disk_that_is_away_is_neither_replaced_nor_removed_and_one_that_has_just_returned_is_not_taken_for_empty()
+ {
     let machine = Machine::new(&[64, 64]);
     let all = machine.put_many(4, LARGE).await;
     machine.unmount(0);
-    eventually("its files are missing", || machine.states()[0] == DiskState::Offline && machine.listed()[0] == 0).await;
+    eventually("its files are missing", || {
+        machine.states()[0] == DiskState::Offline && machine.listed()[0] == 0
+    })
+    .await;
     let remove = || machine.store().remove_disk(&machine.path(0), false);
-    assert!([machine.add(0, MIB), remove()].iter().all(|result| result.as_ref().is_err_and(|error| error.to_string().contains("--force"))));
+    assert!([machine.add(0, MIB), remove()].iter().all(|result| {
+        result
+            .as_ref()
+            .is_err_and(|error| error.to_string().contains("--force"))
+    }));
 
     // Without its turns, the store does not learn of the files that return.
     machine.end_turns().await;
     machine.mount(0);
     let shared = &machine.store().shared;
     eventually("it is online", || {
-        shared.disks.further().iter().for_each(|disk| disk.supervise(shared.user()));
+        shared
+            .disks
+            .further()
+            .iter()
+            .for_each(|disk| disk.supervise(shared.user()));
         machine.states()[0] == DiskState::Online
     })
     .await;
     assert!(remove().is_ok() && machine.states()[0] == DiskState::Emptying && machine.found() == 4);
     let machine = machine.restarted(&[]).await;
-    eventually("it is removed", || machine.store().remove_disk(&machine.path(0), false).is_ok() && machine.states().len() == 1).await;
+    eventually("it is removed", || {
+        machine.store().remove_disk(&machine.path(0), false).is_ok() && machine.states().len() == 1
+    })
+    .await;
     assert!(all.iter().all(|bytes| machine.has(bytes)));
 }
 
@@ -401,7 +627,14 @@ async fn a_disk_is_not_emptied_between_its_unmounting_and_the_next_probe() {
     machine.put_many(2, LARGE).await;
     machine.end_turns().await;
     machine.unmount(0);
-    assert!(machine.store().remove_disk(&machine.path(0), false).unwrap_err().to_string().contains("--force"));
+    assert!(
+        machine
+            .store()
+            .remove_disk(&machine.path(0), false)
+            .unwrap_err()
+            .to_string()
+            .contains("--force")
+    );
     assert_eq!(machine.store().disks()[0].limit, Some(64 * MIB));
 }
 
@@ -412,16 +645,26 @@ async fn with_all_disks_offline_an_upload_may_be_repeated() {
     eventually("it is offline", || machine.states() == [DiskState::Offline]).await;
     let mut upload = machine.store().upload();
     upload.write(noise(100_000, 1).into()).await.unwrap();
-    assert_eq!(upload.finish().await.unwrap_err().kind(), io::ErrorKind::ResourceBusy);
+    assert_eq!(
+        upload.finish().await.unwrap_err().kind(),
+        io::ErrorKind::ResourceBusy
+    );
 }
 
 #[tokio::test]
 async fn a_disk_whose_threads_all_hang_goes_offline_although_its_probes_succeed() {
     let machine = Machine::new(&[64]);
-    let (disk, gate) = (machine.store().shared.disks.further().remove(0), Arc::new(std::sync::Barrier::new(disk::WORKERS + 1)));
+    let (disk, gate) = (
+        machine.store().shared.disks.further().remove(0),
+        Arc::new(std::sync::Barrier::new(disk::WORKERS + 1)),
+    );
     for _ in 0..disk::WORKERS {
         let gate = Arc::clone(&gate);
-        disk.queues.as_ref().unwrap().bytes.queue(move || _ = gate.wait());
+        disk.queues
+            .as_ref()
+            .unwrap()
+            .bytes
+            .queue(move || _ = gate.wait());
     }
     eventually("it is offline", || !disk.is_online()).await;
     gate.wait();
@@ -434,16 +677,29 @@ async fn a_shard_counts_again_when_its_disk_returns_and_when_a_new_database_take
     let coded = Coded::small().await;
     coded.give_to(&machine.fixture).await;
     machine.unmount(0);
-    eventually("it is lost", || machine.store().usage().lost_shards == 1 && machine.states() != [DiskState::Online]).await;
+    eventually("it is lost", || {
+        machine.store().usage().lost_shards == 1 && machine.states() != [DiskState::Online]
+    })
+    .await;
     machine.mount(0);
     eventually("it is back", || coded.is_at(&machine.fixture)).await;
 
     let (_, mounts) = machine.stop().await;
-    let successor = Fixture::with(tempfile::tempdir().unwrap(), Options { fresh_key: [8; 32], ..options() }).unwrap();
+    let successor = Fixture::with(
+        tempfile::tempdir().unwrap(),
+        Options {
+            fresh_key: [8; 32],
+            ..options()
+        },
+    )
+    .unwrap();
     let machine = Machine::start(successor, mounts, &[64]);
     machine.name(1, &coded.bytes).await;
     machine.store().on_all_records();
-    machine.store().add_disk(&setting(&machine.mounts, 0, 64 * MIB), true).unwrap();
+    machine
+        .store()
+        .add_disk(&setting(&machine.mounts, 0, 64 * MIB), true)
+        .unwrap();
     eventually("it is found by its label", || coded.is_at(&machine.fixture)).await;
 }
 
@@ -454,10 +710,19 @@ async fn a_disk_that_fails_reads_is_offline_until_it_reads_again_and_loses_nothi
     let faults = machine.store().shared.disks.further()[0].faults.clone();
     faults.plan(|plan| plan.unreadable = true);
     assert!(!machine.has(&all[0]));
-    eventually("it is offline", || machine.states() == [DiskState::Offline] && machine.store().usage().suspects == 3).await;
+    eventually("it is offline", || {
+        machine.states() == [DiskState::Offline] && machine.store().usage().suspects == 3
+    })
+    .await;
     faults.plan(|plan| plan.unreadable = false);
-    eventually("the files that nobody has read count again", || machine.store().usage().suspects == 1).await;
-    machine.store().suspects_after(None, 9).unwrap()[0].check().await.unwrap();
+    eventually("the files that nobody has read count again", || {
+        machine.store().usage().suspects == 1
+    })
+    .await;
+    machine.store().suspects_after(None, 9).unwrap()[0]
+        .check()
+        .await
+        .unwrap();
     assert!(all.iter().all(|bytes| machine.has(bytes)));
 }
 
@@ -465,15 +730,28 @@ async fn a_disk_that_fails_reads_is_offline_until_it_reads_again_and_loses_nothi
 async fn a_disk_that_cannot_be_written_serves_its_files_and_can_be_emptied() {
     let machine = Machine::new(&[9, 9]);
     let mut all = machine.put_many(4, LARGE).await;
-    let disk = machine.store().shared.disks.further().into_iter().find(|disk| disk.path == machine.path(0)).unwrap();
+    let disk = machine
+        .store()
+        .shared
+        .disks
+        .further()
+        .into_iter()
+        .find(|disk| disk.path == machine.path(0))
+        .unwrap();
     disk.faults.plan(|plan| plan.failing = Some((0, u64::MAX)));
     for seed in [4, 5] {
         all.push(machine.put(seed, LARGE).await);
     }
-    eventually("it is read-only", || machine.states() == [DiskState::ReadOnly, DiskState::Online]).await;
+    eventually("it is read-only", || {
+        machine.states() == [DiskState::ReadOnly, DiskState::Online]
+    })
+    .await;
     assert!(machine.listed() == [2, 4] && all.iter().all(|bytes| machine.has(bytes)));
     eventually("it is removed", || {
-        machine.store().remove_disk(&machine.path(0), false).unwrap();
+        machine
+            .store()
+            .remove_disk(&machine.path(0), false)
+            .unwrap();
         machine.listed() == [6]
     })
     .await;
@@ -484,10 +762,19 @@ async fn a_disk_that_cannot_be_written_serves_its_files_and_can_be_emptied() {
 async fn a_disk_with_a_suspect_is_not_removed() {
     let machine = Machine::new(&[9]);
     let bytes = machine.put(0, LARGE).await;
-    crate::fixture::flip(&machine.root(0).join("payloads").join(shelf_and_name(&bytes)), 5);
+    crate::fixture::flip(
+        &machine
+            .root(0)
+            .join("payloads")
+            .join(shelf_and_name(&bytes)),
+        5,
+    );
     machine.add(1, 9 * MIB).unwrap();
     eventually("the removal is refused", || {
-        machine.store().remove_disk(&machine.path(0), false).is_err_and(|error| error.to_string().contains("damaged"))
+        machine
+            .store()
+            .remove_disk(&machine.path(0), false)
+            .is_err_and(|error| error.to_string().contains("damaged"))
     })
     .await;
     assert_eq!((machine.states().len(), machine.found()), (2, 1));

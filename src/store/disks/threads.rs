@@ -1,7 +1,8 @@
-//! The threads of a further disk. A system call on a disk that hangs cannot be interrupted, so only these make such
-//! calls, and whoever waits for them can give up.
+//! The threads of a further disk. A system call on a disk that hangs cannot be interrupted, so only
+//! these make such calls, and whoever waits for them can give up.
 //!
-//! The jobs in a queue are bounded by the threads that wait for them, by the open files, and by the limit on deletions.
+//! The jobs in a queue are bounded by the threads that wait for them, by the open files, and by the
+//! limit on deletions.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -12,7 +13,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A disk that needs longer than this for a small read or write hangs. A guess: a sleeping disk spins up sooner.
+/// A disk that needs longer than this for a small read or write hangs. A guess: a sleeping disk
+/// spins up sooner.
 pub(super) const HANG: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 10 });
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -40,30 +42,43 @@ pub(super) fn is_on_disk_thread() -> bool {
 }
 
 /// Runs `work` on a thread of its own, and gives up after [`HANG`].
-pub(super) fn unless_hanging<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+pub(super) fn unless_hanging<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     let (done, result) = mpsc::sync_channel(1);
     Threads::start(1)?.queue(move || drop(done.send(work())));
     result.recv_timeout(HANG).unwrap_or_else(|_| Err(hanging()))
 }
 
 pub(super) fn hanging() -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, format!("it has not answered for {} seconds", HANG.as_secs()))
+    io::Error::new(
+        io::ErrorKind::TimedOut,
+        format!("it has not answered for {} seconds", HANG.as_secs()),
+    )
 }
 
 impl Threads {
     /// With one thread, the jobs run in the order in which they were queued.
-    #[expect(clippy::disallowed_methods, reason = "a shared pool would let one disk take all its threads")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a shared pool would let one disk take all its threads"
+    )]
     pub(super) fn start(count: usize) -> io::Result<Self> {
         let (queue, jobs) = mpsc::channel::<Job>();
         let jobs = Arc::new(Mutex::new(jobs));
         for _ in 0..count {
             let jobs = Arc::clone(&jobs);
-            std::thread::Builder::new().name("disk".into()).spawn(move || {
-                IS_OF_DISK.set(true);
-                std::iter::from_fn(|| jobs.lock().recv().ok()).for_each(|job| job());
-            })?;
+            std::thread::Builder::new()
+                .name("disk".into())
+                .spawn(move || {
+                    IS_OF_DISK.set(true);
+                    std::iter::from_fn(|| jobs.lock().recv().ok()).for_each(|job| job());
+                })?;
         }
-        Ok(Self { queue, unfinished: Arc::default() })
+        Ok(Self {
+            queue,
+            unfinished: Arc::default(),
+        })
     }
 
     pub(super) fn queue(&self, job: impl FnOnce() + Send + 'static) {
@@ -89,6 +104,12 @@ impl Threads {
 
     /// For how long at least so many of them have been waiting or running.
     pub(super) fn delay(&self, jobs: usize) -> Duration {
-        self.unfinished.lock().since.values().nth(jobs - 1).map(Instant::elapsed).unwrap_or_default()
+        self.unfinished
+            .lock()
+            .since
+            .values()
+            .nth(jobs - 1)
+            .map(Instant::elapsed)
+            .unwrap_or_default()
     }
 }

@@ -1,12 +1,12 @@
 //! The background work on the disks. Each disk takes its own turns, so a slow one delays no other.
 //!
 //! 1. The payloads on a disk that is offline or unknown no longer count as here.
-//! 2. A disk is compared with the database ([`presence`]) when it comes online, when its folder of payloads has
-//!    changed, and when a reader has missed a file.
-//! 3. A **stray** is a file that the database does not list on its disk, and that no record waits for. Strays are
-//!    deleted, except for the unknown files on an inherited disk.
-//! 4. The files of a disk that is being emptied are copied to the others, and then are strays. The data folder is
-//!    emptied whenever the node has further disks.
+//! 2. A disk is compared with the database ([`presence`]) when it comes online, when its folder of
+//!    payloads has changed, and when a reader has missed a file.
+//! 3. A **stray** is a file that the database does not list on its disk, and that no record waits
+//!    for. Strays are deleted, except for the unknown files on an inherited disk.
+//! 4. The files of a disk that is being emptied are copied to the others, and then are strays. The
+//!    data folder is emptied whenever the node has further disks.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -61,24 +61,41 @@ impl Default for Chores {
 impl Chores {
     pub(super) fn after_outage(partials: Vec<PathBuf>) -> Self {
         let (fingerprint, strays, stuck, retry_at) = Default::default();
-        Self { needs_check: true, is_checked: false, fingerprint, partials, strays, has_files: true, stuck, retry_at }
+        Self {
+            needs_check: true,
+            is_checked: false,
+            fingerprint,
+            partials,
+            strays,
+            has_files: true,
+            stuck,
+            retry_at,
+        }
     }
 }
 
 impl Store {
-    /// Probes the disks, and keeps their files and the database in step. Runs until its runtime ends.
+    /// Probes the disks, and keeps their files and the database in step. Runs until its runtime
+    /// ends.
     pub async fn watch_disks(self) {
         let (shared, mut turns) = (&self.shared, std::collections::BTreeMap::new());
         for byte in (0..=u8::MAX).cycle() {
             turns.retain(|_, turn: &mut tokio::task::JoinHandle<()>| !turn.is_finished());
-            for disk in shared.disks.further().into_iter().chain([Arc::clone(&shared.folder.disk)]) {
+            for disk in shared
+                .disks
+                .further()
+                .into_iter()
+                .chain([Arc::clone(&shared.folder.disk)])
+            {
                 if !disk.takes_files() {
                     shared.arrivals.forget_on(&disk);
                 }
                 disk.supervise(shared.user());
                 if self.degraded().is_none() {
                     let shared = Arc::clone(shared);
-                    turns.entry(disk.id).or_insert_with(|| spawn_blocking(move || take_turn(&shared, &disk, byte)));
+                    turns
+                        .entry(disk.id)
+                        .or_insert_with(|| spawn_blocking(move || take_turn(&shared, &disk, byte)));
                 }
             }
             tokio::time::sleep(PAUSE).await;
@@ -91,25 +108,41 @@ fn take_turn(shared: &Arc<Shared>, disk: &Arc<Disk>, byte: u8) {
     if !disk.is_further() {
         shared.probe_data_folder();
     }
-    let is_due = disk.chores.lock().retry_at.is_none_or(|at| at <= Instant::now());
+    let is_due = disk
+        .chores
+        .lock()
+        .retry_at
+        .is_none_or(|at| at <= Instant::now());
     let result = give_up_absent(shared, disk).and_then(|()| match is_due && disk.is_online() {
         true => tend(shared, disk, byte).map(|()| disk.chores.lock().stuck = None),
         false => Ok(()),
     });
     // A disk that has gone offline has said why.
-    if let Some(error) = result.err().filter(|_| disk.is_online() && !shared.queue.is_closed()) {
+    if let Some(error) = result
+        .err()
+        .filter(|_| disk.is_online() && !shared.queue.is_closed())
+    {
         tracing::warn!(disk = %disk.path.display(), %error, "cannot check or move the payload files of a disk; trying again later");
         let mut chores = disk.chores.lock();
         (chores.stuck, chores.retry_at) = (Some(error.to_string()), Some(Instant::now() + AGAIN));
     }
 }
 
-/// Makes the payloads of this disk missing if it is offline. The data folder does that for the disks that are unknown.
+/// Makes the payloads of this disk missing if it is offline. The data folder does that for the
+/// disks that are unknown.
 fn give_up_absent(shared: &Arc<Shared>, disk: &Disk) -> Result<(), StoreError> {
     let known = Vec::from_iter(shared.disks.further().iter().map(|disk| disk.id));
-    let is_absent = |id: &DiskId| if disk.is_further() { *id == disk.id && !disk.is_online() } else { !known.contains(id) };
+    let is_absent = |id: &DiskId| {
+        if disk.is_further() {
+            *id == disk.id && !disk.is_online()
+        } else {
+            !known.contains(id)
+        }
+    };
     let absent = Vec::from_iter(shared.usage.lock().disks.keys().copied().filter(is_absent));
-    absent.into_iter().try_for_each(|id| presence::give_up_disk(shared, id))
+    absent
+        .into_iter()
+        .try_for_each(|id| presence::give_up_disk(shared, id))
 }
 
 fn tend(shared: &Arc<Shared>, disk: &Arc<Disk>, byte: u8) -> Result<(), StoreError> {
@@ -118,15 +151,23 @@ fn tend(shared: &Arc<Shared>, disk: &Arc<Disk>, byte: u8) -> Result<(), StoreErr
     let (needs_check, checked) = {
         let mut chores = disk.chores.lock();
         chores.is_checked &= !chores.needs_check;
-        (std::mem::take(&mut chores.needs_check), chores.fingerprint.take())
+        (
+            std::mem::take(&mut chores.needs_check),
+            chores.fingerprint.take(),
+        )
     };
-    let is_unchanged = !needs_check && checked.is_some() && presence::fingerprint(disk).ok() == checked;
-    let fingerprint = match is_unchanged && (disk.is_further() || !reading(|| presence::misses_sample(shared, byte))?) {
+    let is_unchanged =
+        !needs_check && checked.is_some() && presence::fingerprint(disk).ok() == checked;
+    let fingerprint = match is_unchanged
+        && (disk.is_further() || !reading(|| presence::misses_sample(shared, byte))?)
+    {
         true => checked,
         false => {
             // The files are gone even if their folder cannot be created again.
             let (made, prepared) = (Arc::clone(disk), Arc::clone(disk));
-            let fingerprint = disk.run(move || made.make_dirs()).and_then(|()| presence::fingerprint(&prepared));
+            let fingerprint = disk
+                .run(move || made.make_dirs())
+                .and_then(|()| presence::fingerprint(&prepared));
             presence::check(shared, disk)?;
             Some(fingerprint.map_err(failed)?)
         }
@@ -135,7 +176,11 @@ fn tend(shared: &Arc<Shared>, disk: &Arc<Disk>, byte: u8) -> Result<(), StoreErr
     (chores.fingerprint, chores.is_checked) = (fingerprint, true);
     drop(chores);
     delete_strays(shared, disk)?;
-    let is_emptied = if disk.is_further() { disk.is_emptying() } else { shared.disks.has_further() };
+    let is_emptied = if disk.is_further() {
+        disk.is_emptying()
+    } else {
+        shared.disks.has_further()
+    };
     if is_emptied && std::mem::take(&mut disk.chores.lock().has_files) {
         empty(shared, disk).inspect_err(|_| disk.chores.lock().has_files = true)?;
     }
@@ -143,14 +188,27 @@ fn tend(shared: &Arc<Shared>, disk: &Arc<Disk>, byte: u8) -> Result<(), StoreErr
 }
 
 fn failed(error: io::Error) -> StoreError {
-    StoreError(if error.kind() == io::ErrorKind::StorageFull { "no other disk has room".to_owned() } else { error.to_string() })
+    StoreError(if error.kind() == io::ErrorKind::StorageFull {
+        "no other disk has room".to_owned()
+    } else {
+        error.to_string()
+    })
 }
 
-/// Lets later transfers continue those unfinished payloads that are still wanted, and removes the others.
-pub(crate) fn keep_partials(shared: &Shared, disk: &Arc<Disk>, paths: Vec<PathBuf>) -> Result<(), redb::Error> {
+/// Lets later transfers continue those unfinished payloads that are still wanted, and removes the
+/// others.
+pub(crate) fn keep_partials(
+    shared: &Shared,
+    disk: &Arc<Disk>,
+    paths: Vec<PathBuf>,
+) -> Result<(), redb::Error> {
     let view = shared.view()?;
     for (hash, partial) in paths.into_iter().filter_map(|path| Partial::at(disk, path)) {
-        if view.has(tables::MISSING, &hash.0)? || view.is_pinned(hash)? { shared.arrivals.keep(hash, partial) } else { partial.remove() }
+        if view.has(tables::MISSING, &hash.0)? || view.is_pinned(hash)? {
+            shared.arrivals.keep(hash, partial)
+        } else {
+            partial.remove()
+        }
     }
     Ok(())
 }
@@ -159,7 +217,11 @@ pub(crate) fn keep_partials(shared: &Shared, disk: &Arc<Disk>, paths: Vec<PathBu
 pub(crate) fn delete_strays(shared: &Shared, disk: &Disk) -> Result<(), StoreError> {
     let strays = Vec::from_iter(std::mem::take(&mut disk.chores.lock().strays));
     for hashes in strays.chunks(presence::AT_ONCE) {
-        Handle::current().block_on(shared.queue.ask(|reply| Request::Strays(disk.id, hashes.to_vec(), reply)))?;
+        Handle::current().block_on(
+            shared
+                .queue
+                .ask(|reply| Request::Strays(disk.id, hashes.to_vec(), reply)),
+        )?;
     }
     Ok(())
 }
@@ -173,7 +235,9 @@ fn empty(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreError> {
                 disk.chores.lock().has_files = true;
                 return Ok(());
             }
-            if reading(|| shared.view()?.file(hash))?.is_some_and(|(_, location)| location.disk == disk.id) {
+            if reading(|| shared.view()?.file(hash))?
+                .is_some_and(|(_, location)| location.disk == disk.id)
+            {
                 result = result.and(copy_to_another_disk(shared, hash).map_err(failed));
                 delete_strays(shared, disk)?;
             }
@@ -183,17 +247,30 @@ fn empty(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreError> {
 }
 
 fn copy_to_another_disk(shared: &Arc<Shared>, hash: ContentHash) -> io::Result<()> {
-    let Some(PayloadReader::File(file)) = payloads::open_now(shared, hash).map_err(io::Error::other)? else { return Ok(()) };
+    let Some(PayloadReader::File(file)) =
+        payloads::open_now(shared, hash).map_err(io::Error::other)?
+    else {
+        return Ok(());
+    };
     let mut spill = Spill::new(shared, file.size())?;
     for offset in (0..file.size()).step_by(TREELESS_MAX) {
         if shared.queue.is_closed() {
             return Ok(());
         }
         Handle::current().block_on(shared.make_room())?;
-        let length = usize::try_from(file.size() - offset).map_or(TREELESS_MAX, |rest| rest.min(TREELESS_MAX));
-        spill = spill.absorb(shared, &file.read(offset, length).map_err(io::Error::other)?)?;
+        let length = usize::try_from(file.size() - offset)
+            .map_or(TREELESS_MAX, |rest| rest.min(TREELESS_MAX));
+        spill = spill.absorb(
+            shared,
+            &file.read(offset, length).map_err(io::Error::other)?,
+        )?;
     }
     // As cache, a kept copy stays kept, and a cached one stays cache.
-    let row = PayloadRow { is_cache: true, ..spill.place(shared)? };
-    Handle::current().block_on(shared.queue.ask(|reply| Request::Payload(row, Some(reply)))).map_err(io::Error::other)
+    let row = PayloadRow {
+        is_cache: true,
+        ..spill.place(shared)?
+    };
+    Handle::current()
+        .block_on(shared.queue.ask(|reply| Request::Payload(row, Some(reply))))
+        .map_err(io::Error::other)
 }

@@ -1,6 +1,7 @@
 //! JSON with a checksum, for the files that are outside the database.
 //!
-//! The JSON is followed by its CRC-32C, as eight hexadecimal digits. So the result is text, and has no line break.
+//! The JSON is followed by its CRC-32C, as eight hexadecimal digits. So the result is text, and has
+//! no line break.
 
 use std::io;
 
@@ -21,7 +22,10 @@ pub fn to_vec(value: &impl Serialize) -> io::Result<Vec<u8>> {
 pub fn from_slice<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     match bytes.split_last_chunk::<DIGITS>() {
         Some((json, sum)) if sum == checksum(json).as_bytes() => Ok(serde_json::from_slice(json)?),
-        Some(_) | None => Err(io::Error::new(io::ErrorKind::InvalidData, "a file in the data folder does not match its checksum")),
+        Some(_) | None => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "a file in the data folder does not match its checksum",
+        )),
     }
 }
 

@@ -1,4 +1,5 @@
-//! Fault injection: tests use this module to make disk operations fail. Outside tests it does nothing.
+//! Fault injection: tests use this module to make disk operations fail. Outside tests it does
+//! nothing.
 
 use std::fs::File;
 use std::io;
@@ -27,7 +28,11 @@ pub(crate) struct Faults {
 impl Faults {
     /// Called before every operation. An error stands for the answer of the disk.
     #[cfg(not(test))]
-    #[expect(clippy::unused_self, clippy::unnecessary_wraps, reason = "the signature must match the test version")]
+    #[expect(
+        clippy::unused_self,
+        clippy::unnecessary_wraps,
+        reason = "the signature must match the test version"
+    )]
     pub(crate) fn inject(&self, _: &File, _: Operation<'_>) -> io::Result<()> {
         Ok(())
     }
@@ -61,23 +66,32 @@ mod planned {
             self.plan.lock().count
         }
 
-        /// Behaves like a file system in memory, where these tests keep their folders: a disk would not take parts of
-        /// pages around its cache. A write that fails is done in part. A sync that fails loses the writes that it
-        /// should make durable, as on a system that gives up on them.
+        /// Behaves like a file system in memory, where these tests keep their folders: a disk would
+        /// not take parts of pages around its cache. A write that fails is done in part. A sync
+        /// that fails loses the writes that it should make durable, as on a system that gives up on
+        /// them.
         pub(crate) fn inject(&self, file: &File, operation: Operation<'_>) -> io::Result<()> {
             let mut plan = self.plan.lock();
             if let Operation::Read = operation {
-                return if plan.unreadable { Err(rustix::io::Errno::IO.into()) } else { Ok(()) };
+                return if plan.unreadable {
+                    Err(rustix::io::Errno::IO.into())
+                } else {
+                    Ok(())
+                };
             }
             plan.count += 1;
-            let fails = plan.failing.is_some_and(|(first, many)| (first..first.saturating_add(many)).contains(&plan.count));
+            let fails = plan.failing.is_some_and(|(first, many)| {
+                (first..first.saturating_add(many)).contains(&plan.count)
+            });
             let inode = file.metadata()?.ino();
             match operation {
                 Operation::Read | Operation::Resize => {}
                 Operation::Write(offset, data) => {
                     let mut before = vec![0; data.len()];
                     let mut known = 0;
-                    while let Ok(count @ 1..) = file.read_at(&mut before[known..], offset + known as u64) {
+                    while let Ok(count @ 1..) =
+                        file.read_at(&mut before[known..], offset + known as u64)
+                    {
                         known += count;
                     }
                     plan.unsynced.push((inode, offset, before));
@@ -86,7 +100,9 @@ mod planned {
                     }
                 }
                 Operation::Sync if fails => {
-                    for (_, offset, before) in plan.unsynced.iter().rev().filter(|(of, ..)| *of == inode) {
+                    for (_, offset, before) in
+                        plan.unsynced.iter().rev().filter(|(of, ..)| *of == inode)
+                    {
                         file.write_all_at(before, *offset)?;
                     }
                     plan.unsynced.retain(|(of, ..)| *of != inode);
@@ -112,7 +128,9 @@ mod tests {
     use gossip_cdn_protocol::{ContentHash, Persist, Record, StoreError, WallTime};
 
     use super::*;
-    use crate::fixture::{Fixture, blob, content, copy_dir, files, node, noise, options, persist, start, write};
+    use crate::fixture::{
+        Fixture, blob, content, copy_dir, files, node, noise, options, persist, start, write,
+    };
     use crate::journal::CAPACITY;
     use crate::{Pace, Scrubber, Store};
 
@@ -128,26 +146,51 @@ mod tests {
     }
 
     fn message(sequence: u64) -> Message {
-        let id = MessageId { sender: node(1), channel: Channel::Causal, sequence };
-        Message { id, frontier: Frontier::default(), media_type: "text/plain".into(), body: Body::of(vec![b'a'; 300]), sent: WallTime(7) }
+        let id = MessageId {
+            sender: node(1),
+            channel: Channel::Causal,
+            sequence,
+        };
+        Message {
+            id,
+            frontier: Frontier::default(),
+            media_type: "text/plain".into(),
+            body: Body::of(vec![b'a'; 300]),
+            sent: WallTime(7),
+        }
     }
 
-    /// A folder in memory if possible: the tests create many folders, and play the part of the disk themselves.
+    /// A folder in memory if possible: the tests create many folders, and play the part of the disk
+    /// themselves.
     fn folder() -> tempfile::TempDir {
-        tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
+        tempfile::tempdir_in("/dev/shm")
+            .or_else(|_| tempfile::tempdir())
+            .unwrap()
     }
 
     impl Tried {
         fn new() -> Self {
             let (dir, faults) = (folder(), Faults::default());
             let (store, writer) = Store::open_with(dir.path(), options(), faults.clone()).unwrap();
-            Self { dir, faults, store, writer: start(writer), blobs: vec![], messages: 0, refused: 0 }
+            Self {
+                dir,
+                faults,
+                store,
+                writer: start(writer),
+                blobs: vec![],
+                messages: 0,
+                refused: 0,
+            }
         }
 
-        /// Uploads bytes, and persists the record that names them unless the store was reopened in between.
+        /// Uploads bytes, and persists the record that names them unless the store was reopened in
+        /// between.
         async fn put(&mut self, n: u128, bytes: Vec<u8>) -> Result<(), String> {
             let mut upload = self.store.upload();
-            upload.write(bytes.clone().into()).await.map_err(|error| error.to_string())?;
+            upload
+                .write(bytes.clone().into())
+                .await
+                .map_err(|error| error.to_string())?;
             let stored = upload.finish().await.map_err(|error| error.to_string())?;
             if stored.generation != self.store.generation() {
                 return Err("another generation".into());
@@ -159,7 +202,10 @@ mod tests {
         }
 
         async fn say(&mut self) -> Result<(), String> {
-            let mut change = Persist { log: vec![LogChange::Keep(message(self.messages + 1))], ..Persist::default() };
+            let mut change = Persist {
+                log: vec![LogChange::Keep(message(self.messages + 1))],
+                ..Persist::default()
+            };
             if self.messages == 0 {
                 change.log.insert(
                     0,
@@ -180,14 +226,28 @@ mod tests {
         }
 
         async fn change(&self, change: Persist) -> Result<(), String> {
-            self.store.persist(change).await.await.unwrap().map_err(|fault| fault.0)
+            self.store
+                .persist(change)
+                .await
+                .await
+                .unwrap()
+                .map_err(|fault| fault.0)
         }
 
         async fn step(&mut self, n: u128) -> Result<(), String> {
             match n % 4 {
                 0 => self.put(n, noise(500, u8::try_from(n).unwrap())).await,
                 // A file without a tree, and one with it.
-                1 => self.put(n, noise(if n % 8 == 1 { 100_000 } else { 1_100_000 }, u8::try_from(n).unwrap())).await,
+                1 => {
+                    self.put(
+                        n,
+                        noise(
+                            if n % 8 == 1 { 100_000 } else { 1_100_000 },
+                            u8::try_from(n).unwrap(),
+                        ),
+                    )
+                    .await
+                }
                 _ => self.say().await,
             }
         }
@@ -197,11 +257,23 @@ mod tests {
             for (n, bytes) in &self.blobs {
                 let record = store.blob(blob(*n)).unwrap().unwrap();
                 let hash = ContentHash::of(bytes);
-                assert_eq!(record.winner().unwrap().content.payload().unwrap().hash, hash);
+                assert_eq!(
+                    record.winner().unwrap().content.payload().unwrap().hash,
+                    hash
+                );
                 assert!(crate::fixture::bytes(store, hash).as_ref() == Some(bytes));
             }
             for sequence in 1..=self.messages {
-                assert!(store.log().unwrap().unwrap().find(message(sequence).id).unwrap().is_some(), "{sequence}");
+                assert!(
+                    store
+                        .log()
+                        .unwrap()
+                        .unwrap()
+                        .find(message(sequence).id)
+                        .unwrap()
+                        .is_some(),
+                    "{sequence}"
+                );
             }
         }
 
@@ -241,7 +313,10 @@ mod tests {
             tried.faults.plan(|plan| plan.failing = Some((first, many)));
             tried.run(STEPS).await;
             tried.faults.plan(|plan| plan.failing = None);
-            assert!(tried.refused > 0 || tried.store.degraded().is_none(), "operation {first} fails somebody");
+            assert!(
+                tried.refused > 0 || tried.store.degraded().is_none(),
+                "operation {first} fails somebody"
+            );
             tried.check(&tried.store);
             assert_eq!((tried.blobs.len(), tried.messages), (4, 4));
             // Simulate a power cut now, and an opening by another process.
@@ -250,8 +325,15 @@ mod tests {
             let crashed = Fixture::at(copy).unwrap();
             tried.check(&crashed.store);
             assert!(crashed.files("tmp").is_empty());
-            let (rows, found) = (tried.store.usage().payloads, crashed.files("payloads").len());
-            assert_eq!((rows, found, files(&tried.dir.path().join("payloads")).len()), (4, 3, 3), "{first} {many}");
+            let (rows, found) = (
+                tried.store.usage().payloads,
+                crashed.files("payloads").len(),
+            );
+            assert_eq!(
+                (rows, found, files(&tried.dir.path().join("payloads")).len()),
+                (4, 3, 3),
+                "{first} {many}"
+            );
             tried.store.close();
             tried.writer.join().unwrap().unwrap();
         }
@@ -261,12 +343,22 @@ mod tests {
     async fn a_scrub_goes_on_when_its_store_is_open_again() {
         let mut tried = Tried::new();
         tried.run(4).await;
-        let pace = Pace { interval: None, rate: u64::MAX };
+        let pace = Pace {
+            interval: None,
+            rate: u64::MAX,
+        };
         let (scrubber, scrub) = Scrubber::new(tried.store.clone(), || WallTime(7), pace).unwrap();
-        tried.faults.plan(|plan| plan.failing = Some((plan.count + 1, u64::MAX)));
+        tried
+            .faults
+            .plan(|plan| plan.failing = Some((plan.count + 1, u64::MAX)));
         scrub.start();
         let reopen = async {
-            tried.store.watch_degraded().wait_for(Option::is_some).await.unwrap();
+            tried
+                .store
+                .watch_degraded()
+                .wait_for(Option::is_some)
+                .await
+                .unwrap();
             assert!(tried.store.reopen().await.is_err() && scrub.state().running);
             tried.faults.plan(|plan| plan.failing = None);
             tried.store.reopen().await.unwrap();
@@ -292,8 +384,15 @@ mod tests {
         // Reopen the store, so that it has nothing in memory.
         tried.store.reopen().await.unwrap();
         tried.faults.plan(|plan| plan.unreadable = true);
-        let hidden = tried.store.list(&crate::ListQuery::default()).is_err() || tried.store.reopen().await.is_err();
-        assert!(hidden && tried.store.degraded().is_some_and(|degraded| degraded.why.contains("os error 5")));
+        let hidden = tried.store.list(&crate::ListQuery::default()).is_err()
+            || tried.store.reopen().await.is_err();
+        assert!(
+            hidden
+                && tried
+                    .store
+                    .degraded()
+                    .is_some_and(|degraded| degraded.why.contains("os error 5"))
+        );
         tried.faults.plan(|plan| plan.unreadable = false);
         tried.store.reopen().await.unwrap();
         tried.check(&tried.store);

@@ -1,14 +1,15 @@
-//! Tracks partly downloaded payloads, so that an interrupted download can resume, even after a restart.
+//! Tracks partly downloaded payloads, so that an interrupted download can resume, even after a
+//! restart.
 //!
-//! 1. Each payload has one [`Arrival`], shared by all its transfers and readers, so concurrent requests use the same
-//!    download (request coalescing).
-//! 2. Verified bytes stay in `partial/` as long as the node still needs the payload. The files are open while a
-//!    transfer uses them. Without a transfer, they stay open only for the [`MAX_KEPT`] most recently used payloads. A
-//!    transfer that received nothing leaves no files.
-//! 3. Partial files from before a restart are verified again. This happens when a transfer first needs them, so the
-//!    verification does not slow down startup.
-//! 4. Partial files are deleted when the payload arrives in another way, such as an upload of the same bytes, or is no
-//!    longer needed.
+//! 1. Each payload has one [`Arrival`], shared by all its transfers and readers, so concurrent
+//!    requests use the same download (request coalescing).
+//! 2. Verified bytes stay in `partial/` as long as the node still needs the payload. The files are
+//!    open while a transfer uses them. Without a transfer, they stay open only for the [`MAX_KEPT`]
+//!    most recently used payloads. A transfer that received nothing leaves no files.
+//! 3. Partial files from before a restart are verified again. This happens when a transfer first
+//!    needs them, so the verification does not slow down startup.
+//! 4. Partial files are deleted when the payload arrives in another way, such as an upload of the
+//!    same bytes, or is no longer needed.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,8 +28,8 @@ use crate::disks::shelves::Partial;
 use crate::payloads::tree::Tree;
 use crate::{Shared, Store};
 
-/// Most unfinished payloads whose files stay open without a transfer. A guess: far below the number of files that a
-/// process may open.
+/// Most unfinished payloads whose files stay open without a transfer. A guess: far below the number
+/// of files that a process may open.
 pub(crate) const MAX_KEPT: usize = 64;
 
 /// Counts the changes of an arrival.
@@ -44,10 +45,11 @@ pub(crate) struct ArrivalState {
     pub(crate) progress: Progress,
     /// The holder of the latest transfer.
     pub(crate) holder: Option<NodeId>,
-    /// Number of transfers under way. There is a second one only while one that the core has given up is ending.
+    /// Number of transfers under way. There is a second one only while one that the core has given
+    /// up is ending.
     pub(crate) transfers: usize,
-    /// Set when the payload is here or no longer missing, or when all transfers ended without a byte. Readers may go
-    /// on.
+    /// Set when the payload is here or no longer missing, or when all transfers ended without a
+    /// byte. Readers may go on.
     pub(crate) over: bool,
     /// How many transfers of any payload had begun when the last one of this payload ended.
     let_go: u64,
@@ -67,15 +69,37 @@ pub(crate) struct Arrival {
 }
 
 impl Arrival {
-    fn new(hash: ContentHash, size: u64, (data, outboard): (TempFile, TempFile), here: Vec<Range<u64>>) -> Self {
-        let state = ArrivalState { progress: Progress::new(size, here), holder: None, transfers: 0, over: false, let_go: 0 };
+    fn new(
+        hash: ContentHash,
+        size: u64,
+        (data, outboard): (TempFile, TempFile),
+        here: Vec<Range<u64>>,
+    ) -> Self {
+        let state = ArrivalState {
+            progress: Progress::new(size, here),
+            holder: None,
+            transfers: 0,
+            over: false,
+            let_go: 0,
+        };
         let (changed, readers) = (watch::Sender::default(), AtomicUsize::new(0));
-        Self { hash, size, data, outboard, changed, readers, placed: Arc::default(), state: Mutex::new(state) }
+        Self {
+            hash,
+            size,
+            data,
+            outboard,
+            changed,
+            readers,
+            placed: Arc::default(),
+            state: Mutex::new(state),
+        }
     }
 
     /// Creates the files on the best disk.
     fn begin(shared: &Shared, hash: ContentHash, size: u64) -> std::io::Result<Self> {
-        shared.on_any_disk(size, &mut Vec::new(), |disk| disk.partial(hash, size)).map(|files| Self::new(hash, size, files, Vec::new()))
+        shared
+            .on_any_disk(size, &mut Vec::new(), |disk| disk.partial(hash, size))
+            .map(|files| Self::new(hash, size, files, Vec::new()))
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, ArrivalState> {
@@ -84,12 +108,14 @@ impl Arrival {
 
     /// Reports that a group arrived.
     pub(crate) fn advanced(&self) {
-        self.changed.send_modify(|changes| changes.groups = changes.groups.wrapping_add(1));
+        self.changed
+            .send_modify(|changes| changes.groups = changes.groups.wrapping_add(1));
     }
 
     /// Reports another change that transfers or readers may wait for.
     pub(crate) fn stirred(&self) {
-        self.changed.send_modify(|changes| changes.others = changes.others.wrapping_add(1));
+        self.changed
+            .send_modify(|changes| changes.others = changes.others.wrapping_add(1));
     }
 
     /// Whether the payload is no longer missing, and has no readers.
@@ -97,7 +123,8 @@ impl Arrival {
         state.over && self.readers.load(Ordering::Acquire) == 0
     }
 
-    /// Removes the files: at once if there is no transfer, else when the last transfer that goes on for readers ends.
+    /// Removes the files: at once if there is no transfer, else when the last transfer that goes on
+    /// for readers ends.
     fn discard(&self, state: &ArrivalState) {
         for file in [&self.data, &self.outboard] {
             file.discard();
@@ -119,7 +146,8 @@ struct Known {
 #[derive(Default)]
 pub(crate) struct Arrivals {
     known: Mutex<Known>,
-    /// Held while bytes that an earlier run left are read. This happens for one payload at a time, to spare the disk.
+    /// Held while bytes that an earlier run left are read. This happens for one payload at a time,
+    /// to spare the disk.
     resuming: Mutex<()>,
     /// Counts the transfers that began. Readers that wait for one look again when it changes.
     begun: watch::Sender<u64>,
@@ -135,15 +163,26 @@ impl Arrivals {
     /// How many bytes of that payload earlier transfers have put on the disk.
     pub(crate) fn allocated(&self, hash: ContentHash) -> u64 {
         let known = self.known.lock();
-        let open = known.arriving.get(&hash).map(|arrival| Partial::of(arrival.size, &arrival.data));
+        let open = known
+            .arriving
+            .get(&hash)
+            .map(|arrival| Partial::of(arrival.size, &arrival.data));
         let partial = open.or_else(|| known.left.get(&hash).cloned());
         drop(known);
         partial.map_or(0, |partial| partial.allocated())
     }
 
-    /// Begins a transfer, and keeps the bytes that came before. Blocks while it reads what an earlier run left.
-    pub(crate) fn join(&self, shared: &Shared, hash: ContentHash, size: u64) -> Result<Arc<Arrival>, StoreError> {
-        let no_room = |error: std::io::Error| StoreError(format!("not enough space for payload {hash}: {error}"));
+    /// Begins a transfer, and keeps the bytes that came before. Blocks while it reads what an
+    /// earlier run left.
+    pub(crate) fn join(
+        &self,
+        shared: &Shared,
+        hash: ContentHash,
+        size: u64,
+    ) -> Result<Arc<Arrival>, StoreError> {
+        let no_room = |error: std::io::Error| {
+            StoreError(format!("not enough space for payload {hash}: {error}"))
+        };
         if let Some(arrival) = self.join_known(hash, size)? {
             return Ok(arrival);
         }
@@ -156,20 +195,32 @@ impl Arrivals {
             }
             resumed = self.resume(hash, size);
         }
-        let received = resumed.as_ref().map_or(0, |arrival| arrival.state().progress.received());
+        let received = resumed
+            .as_ref()
+            .map_or(0, |arrival| arrival.state().progress.received());
         let is_resumed = resumed.is_some();
         // This may wait for a disk, so it comes before the lock.
-        let mine = resumed.map_or_else(|| Arrival::begin(shared, hash, size), Ok).map_err(no_room)?;
+        let mine = resumed
+            .map_or_else(|| Arrival::begin(shared, hash, size), Ok)
+            .map_err(no_room)?;
         let admitted = match mine.data.disk() {
             disk if disk.is_further() => mine.data.grow(shared.usage_of(disk), size, 0),
             _ => shared.require_room(size - received),
         };
         let mut known = self.known.lock();
         // Another transfer may have been faster, and the payload may no longer be missing.
-        let faster = known.arriving.get(&hash).filter(|arrival| arrival.size == size).map(Arc::clone);
+        let faster = known
+            .arriving
+            .get(&hash)
+            .filter(|arrival| arrival.size == size)
+            .map(Arc::clone);
         if faster.is_some() || admitted.is_err() && (!is_resumed || mine.data.disk().is_further()) {
             mine.discard(&mine.state());
-            known.left.remove(&hash).into_iter().for_each(Partial::remove);
+            known
+                .left
+                .remove(&hash)
+                .into_iter()
+                .for_each(Partial::remove);
         }
         let fresh = match faster {
             Some(arrival) => arrival,
@@ -189,8 +240,8 @@ impl Arrivals {
         Ok(fresh)
     }
 
-    /// Joins the known arrival of that size. Removes one of another size that has no transfers: one of the records
-    /// lied.
+    /// Joins the known arrival of that size. Removes one of another size that has no transfers: one
+    /// of the records lied.
     fn join_known(&self, hash: ContentHash, size: u64) -> Result<Option<Arc<Arrival>>, StoreError> {
         let mut known = self.known.lock();
         if known.left.get(&hash).is_some_and(|left| left.size != size)
@@ -198,7 +249,9 @@ impl Arrivals {
         {
             left.remove();
         }
-        let Some(arrival) = known.arriving.get(&hash).map(Arc::clone) else { return Ok(None) };
+        let Some(arrival) = known.arriving.get(&hash).map(Arc::clone) else {
+            return Ok(None);
+        };
         let mut state = arrival.state();
         if arrival.size == size {
             state.transfers += 1;
@@ -208,7 +261,9 @@ impl Arrivals {
             return Ok(Some(arrival));
         }
         if state.transfers > 0 {
-            return Err(StoreError(format!("another transfer of payload {hash} is running and expects a different size")));
+            return Err(StoreError(format!(
+                "another transfer of payload {hash} is running and expects a different size"
+            )));
         }
         arrival.discard(&state);
         drop(state);
@@ -217,7 +272,8 @@ impl Arrivals {
     }
 
     fn begin(&self) {
-        self.begun.send_modify(|begun| *begun = begun.wrapping_add(1));
+        self.begun
+            .send_modify(|begun| *begun = begun.wrapping_add(1));
     }
 
     /// Reads what an earlier run left, and keeps what matches the hash.
@@ -225,19 +281,29 @@ impl Arrivals {
         let left = self.known.lock().left.get(&hash).cloned()?;
         let read = || {
             let (data, outboard) = left.open()?;
-            let here = Tree { hash, size, outboard: &outboard.file }.verified(&data.file, data.file.length()?)?;
+            let here = Tree {
+                hash,
+                size,
+                outboard: &outboard.file,
+            }
+            .verified(&data.file, data.file.length()?)?;
             Ok::<_, std::io::Error>(Arrival::new(hash, size, (data, outboard), here))
         };
         read().inspect_err(|error| tracing::warn!(%hash, %error, "cannot resume a partial download; restarting it from the beginning")).ok()
     }
 
-    /// Ends a transfer. If it was the last one, the arrival is kept only if that saves a later transfer something.
+    /// Ends a transfer. If it was the last one, the arrival is kept only if that saves a later
+    /// transfer something.
     pub(crate) fn leave(&self, arrival: &Arc<Arrival>) {
         let mut known = self.known.lock();
         let mut state = arrival.state();
         state.transfers -= 1;
         state.let_go = *self.begun.borrow();
-        let (idle, empty, over) = (state.transfers == 0, state.progress.received() == 0, state.over);
+        let (idle, empty, over) = (
+            state.transfers == 0,
+            state.progress.received() == 0,
+            state.over,
+        );
         if idle && (empty || over) {
             arrival.discard(&state);
         }
@@ -245,7 +311,13 @@ impl Arrivals {
         state.over |= idle && empty;
         drop(state);
         arrival.stirred();
-        if idle && empty && known.arriving.get(&arrival.hash).is_some_and(|kept| Arc::ptr_eq(kept, arrival)) {
+        if idle
+            && empty
+            && known
+                .arriving
+                .get(&arrival.hash)
+                .is_some_and(|kept| Arc::ptr_eq(kept, arrival))
+        {
             known.arriving.remove(&arrival.hash);
         }
         if idle {
@@ -253,7 +325,8 @@ impl Arrivals {
         }
     }
 
-    /// Forgets a payload that is here now or no longer missing. Its transfers go on while it has readers.
+    /// Forgets a payload that is here now or no longer missing. Its transfers go on while it has
+    /// readers.
     pub(crate) fn forget(&self, hash: ContentHash) {
         let mut known = self.known.lock();
         let (arrival, left) = (known.arriving.remove(&hash), known.left.remove(&hash));
@@ -273,16 +346,26 @@ impl Arrivals {
     /// Forgets the unfinished payloads on a disk, so that their next transfers choose another one.
     pub(crate) fn forget_on(&self, disk: &Disk) {
         let known = self.known.lock();
-        let open = known.arriving.iter().map(|(hash, arrival)| (*hash, arrival.data.disk().id));
-        let all = Vec::from_iter(open.chain(known.left.iter().map(|(hash, left)| (*hash, left.disk.id))));
+        let open = known
+            .arriving
+            .iter()
+            .map(|(hash, arrival)| (*hash, arrival.data.disk().id));
+        let all =
+            Vec::from_iter(open.chain(known.left.iter().map(|(hash, left)| (*hash, left.disk.id))));
         drop(known);
-        all.into_iter().filter(|(_, id)| *id == disk.id).for_each(|(hash, _)| self.forget(hash));
+        all.into_iter()
+            .filter(|(_, id)| *id == disk.id)
+            .for_each(|(hash, _)| self.forget(hash));
     }
 
     /// Keeps the good parts of a payload for its next transfer, unless it is arriving already.
     pub(crate) fn keep(&self, hash: ContentHash, left: Partial) {
         let mut known = self.known.lock();
-        let surplus = if known.arriving.contains_key(&hash) { Some(left) } else { known.left.insert(hash, left) };
+        let surplus = if known.arriving.contains_key(&hash) {
+            Some(left)
+        } else {
+            known.left.insert(hash, left)
+        };
         drop(known);
         if let Some(surplus) = surplus {
             surplus.remove();
@@ -294,8 +377,14 @@ impl Store {
     /// A reader of a large payload, if a transfer of it is under way.
     pub(crate) fn arriving(&self, hash: ContentHash) -> Option<Arriving> {
         let known = self.shared.arrivals.known.lock();
-        let arrival = known.arriving.get(&hash).filter(|arrival| arrival.state().transfers > 0)?;
-        Some(Arriving::new(Arc::clone(arrival), Arc::clone(&self.shared.checksums)))
+        let arrival = known
+            .arriving
+            .get(&hash)
+            .filter(|arrival| arrival.state().transfers > 0)?;
+        Some(Arriving::new(
+            Arc::clone(arrival),
+            Arc::clone(&self.shared.checksums),
+        ))
     }
 
     /// Whether a transfer of the payload is under way.
@@ -303,7 +392,8 @@ impl Store {
         self.arriving(hash).is_some()
     }
 
-    /// Waits until a transfer of the payload is under way, and returns a reader. Waits for ever if none begins.
+    /// Waits until a transfer of the payload is under way, and returns a reader. Waits for ever if
+    /// none begins.
     pub async fn next_arriving(&self, hash: ContentHash) -> Arriving {
         let mut begun = self.shared.arrivals.begun.subscribe();
         loop {
@@ -320,15 +410,23 @@ impl Store {
 }
 
 impl Known {
-    /// If too many payloads without transfers are open, closes the files of the one whose last transfer ended first.
+    /// If too many payloads without transfers are open, closes the files of the one whose last
+    /// transfer ended first.
     fn close_surplus(&mut self) {
-        let idle = || self.arriving.values().filter(|arrival| arrival.state().transfers == 0);
+        let idle = || {
+            self.arriving
+                .values()
+                .filter(|arrival| arrival.state().transfers == 0)
+        };
         if idle().count() <= MAX_KEPT {
             return;
         }
-        let oldest = idle().min_by_key(|arrival| arrival.state().let_go).map(|arrival| arrival.hash);
+        let oldest = idle()
+            .min_by_key(|arrival| arrival.state().let_go)
+            .map(|arrival| arrival.hash);
         if let Some(arrival) = oldest.and_then(|hash| self.arriving.remove(&hash)) {
-            self.left.insert(arrival.hash, Partial::of(arrival.size, &arrival.data));
+            self.left
+                .insert(arrival.hash, Partial::of(arrival.size, &arrival.data));
         }
     }
 }

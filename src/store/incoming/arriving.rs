@@ -56,11 +56,15 @@ impl Drop for WaitingReader<'_> {
 impl Arriving {
     pub(crate) fn new(arrival: Arc<Arrival>, checksums: Arc<Checksums>) -> Self {
         arrival.readers.fetch_add(1, Ordering::AcqRel);
-        Self { size: arrival.size, arrival, checksums }
+        Self {
+            size: arrival.size,
+            arrival,
+            checksums,
+        }
     }
 
-    /// Waits until the byte at `offset` is verified, or lies beyond the end. Returns the end of the verified bytes from
-    /// there on. Gives up if no byte of the payload arrives for 30 s.
+    /// Waits until the byte at `offset` is verified, or lies beyond the end. Returns the end of the
+    /// verified bytes from there on. Gives up if no byte of the payload arrives for 30 s.
     pub async fn wait_beyond(&mut self, offset: u64) -> Result<u64, Stalled> {
         let mut changed = self.arrival.changed.subscribe();
         let mut groups = changed.borrow_and_update().groups;
@@ -78,7 +82,10 @@ impl Arriving {
                 }
                 reader.get_or_insert_with(|| {
                     state.progress.begin_wait(offset);
-                    WaitingReader { arrival: &self.arrival, offset }
+                    WaitingReader {
+                        arrival: &self.arrival,
+                        offset,
+                    }
                 });
             }
             match tokio::time::timeout_at(deadline, changed.changed()).await {
@@ -103,9 +110,22 @@ impl Arriving {
         self.arrival.state().holder
     }
 
-    /// A reader of the bytes that have arrived. It keeps working after the file has got its final name.
+    /// A reader of the bytes that have arrived. It keeps working after the file has got its final
+    /// name.
     pub fn file(&self) -> FileReader {
-        let Arrival { hash, size, data, outboard, .. } = &*self.arrival;
-        FileReader::of_transfer(Arc::clone(&self.checksums), *hash, *size, data.file.clone(), outboard.file.clone())
+        let Arrival {
+            hash,
+            size,
+            data,
+            outboard,
+            ..
+        } = &*self.arrival;
+        FileReader::of_transfer(
+            Arc::clone(&self.checksums),
+            *hash,
+            *size,
+            data.file.clone(),
+            outboard.file.clone(),
+        )
     }
 }

@@ -28,20 +28,31 @@ pub(crate) struct Progress {
 impl Progress {
     /// For a payload of which those ranges are here: whole groups, and the last.
     pub(super) fn new(size: u64, here: impl IntoIterator<Item = Range<u64>>) -> Self {
-        let mut progress = Self { size, here: BTreeMap::new(), awaited: Vec::new() };
+        let mut progress = Self {
+            size,
+            here: BTreeMap::new(),
+            awaited: Vec::new(),
+        };
         here.into_iter().for_each(|range| progress.insert(range));
         progress
     }
 
     /// The next part to fetch; `None` if everything is here.
     pub(super) fn next(&self) -> Option<Range<u64>> {
-        self.awaited.iter().chain([&0]).find_map(|offset| self.gap_from(*offset))
+        self.awaited
+            .iter()
+            .chain([&0])
+            .find_map(|offset| self.gap_from(*offset))
     }
 
     /// The first part from `offset` on that is not here.
     fn gap_from(&self, offset: u64) -> Option<Range<u64>> {
         let start = self.readable(offset - offset % GROUP);
-        let next_here = self.here.range(start..).next().map_or(self.size, |(start, _)| *start);
+        let next_here = self
+            .here
+            .range(start..)
+            .next()
+            .map_or(self.size, |(start, _)| *start);
         let end = next_here.min((start - start % PART).saturating_add(PART));
         (start < end).then_some(start..end)
     }
@@ -65,19 +76,33 @@ impl Progress {
 
     /// These verified bytes have been written.
     pub(super) fn insert(&mut self, mut range: Range<u64>) {
-        if let Some((start, end)) = self.here.range(..=range.start).next_back().filter(|(_, end)| **end >= range.start) {
+        if let Some((start, end)) = self
+            .here
+            .range(..=range.start)
+            .next_back()
+            .filter(|(_, end)| **end >= range.start)
+        {
             range = *start..range.end.max(*end);
         }
-        while let Some((start, end)) = self.here.range(range.start..=range.end).next().map(|(start, end)| (*start, *end)) {
+        while let Some((start, end)) = self
+            .here
+            .range(range.start..=range.end)
+            .next()
+            .map(|(start, end)| (*start, *end))
+        {
             self.here.remove(&start);
             range.end = range.end.max(end);
         }
         self.here.insert(range.start, range.end);
     }
 
-    /// The end of the bytes that are here from `offset` on without a gap; `offset` itself if that byte is not here.
+    /// The end of the bytes that are here from `offset` on without a gap; `offset` itself if that
+    /// byte is not here.
     pub(super) fn readable(&self, offset: u64) -> u64 {
-        self.here.range(..=offset).next_back().map_or(offset, |(_, end)| offset.max(*end))
+        self.here
+            .range(..=offset)
+            .next_back()
+            .map_or(offset, |(_, end)| offset.max(*end))
     }
 
     /// How many bytes are here.

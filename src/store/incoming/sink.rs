@@ -21,7 +21,8 @@ const STEP: u64 = 1 << 20;
 pub(super) struct Sink<'a> {
     shared: &'a Shared,
     arrival: &'a Arrival,
-    /// The file once more, if it is written around the cache. That mode would break the reads of the shared handle.
+    /// The file once more, if it is written around the cache. That mode would break the reads of
+    /// the shared handle.
     direct: Option<DiskFile>,
     /// The offset of `collected`.
     start: u64,
@@ -34,8 +35,17 @@ impl<'a> Sink<'a> {
     pub(super) fn new(shared: &'a Shared, arrival: &'a Arrival, start: u64) -> Self {
         let is_large_replica = arrival.size > MEDIUM && !shared.space.is_for_cache(arrival.hash);
         // A file that was discarded has no name any more, but its readers may still need bytes.
-        let direct = is_large_replica.then(|| arrival.data.reopen().ok()).flatten();
-        Self { shared, arrival, direct, start, collected: Vec::new(), room: None }
+        let direct = is_large_replica
+            .then(|| arrival.data.reopen().ok())
+            .flatten();
+        Self {
+            shared,
+            arrival,
+            direct,
+            start,
+            collected: Vec::new(),
+            room: None,
+        }
     }
 
     pub(super) fn push(&mut self, group: &[u8]) -> io::Result<()> {
@@ -44,13 +54,21 @@ impl<'a> Sink<'a> {
             self.flush()?;
             self.room = None;
             let step = STEP.min(self.arrival.size.saturating_sub(offset));
-            self.room = Some((self.shared.claim_room_in(&self.arrival.data, self.arrival.size, step)?, offset + step));
+            self.room = Some((
+                self.shared
+                    .claim_room_in(&self.arrival.data, self.arrival.size, step)?,
+                offset + step,
+            ));
         }
         if self.arrival.readers.load(Ordering::Acquire) > 0 {
             self.direct = None;
         }
         self.collected.extend_from_slice(group);
-        if self.direct.is_none() { self.flush() } else { Ok(()) }
+        if self.direct.is_none() {
+            self.flush()
+        } else {
+            Ok(())
+        }
     }
 
     /// Writes what was collected. After an error it is lost.
@@ -70,7 +88,9 @@ impl<'a> Sink<'a> {
     }
 
     fn count(&mut self) {
-        self.shared.checksums.learn(self.arrival.hash, self.start, &self.collected);
+        self.shared
+            .checksums
+            .learn(self.arrival.hash, self.start, &self.collected);
         let (length, mut state) = (self.collected.len() as u64, self.arrival.state());
         let before = state.progress.received();
         state.progress.insert(self.start..self.start + length);

@@ -2,10 +2,13 @@
 //!
 //! The tables use these terms:
 //!
-//! - A *slot* is a position in the Paxos log. It holds a batch of ordered messages, or the [`outcomes`] of writes.
+//! - A *slot* is a position in the Paxos log. It holds a batch of ordered messages, or the
+//!   [`outcomes`] of writes.
 //! - A message's *delivery index* is its position in this node's delivery order.
-//! - An ordered message's *number* is its position in the total order, which is the same on all nodes.
-//! - A message's *sender* is the node that accepted it from a client. Its *frontier* lists its causal dependencies.
+//! - An ordered message's *number* is its position in the total order, which is the same on all
+//!   nodes.
+//! - A message's *sender* is the node that accepted it from a client. Its *frontier* lists its
+//!   causal dependencies.
 //!
 //! | table | rest of the key | value |
 //! |---|---|---|
@@ -19,9 +22,9 @@
 //! | [`tables::FIRSTS`] | slot | delivery index of its first message |
 //! | [`tables::LAST`] | sender and channel | sequence number of the last delivered message |
 //!
-//! A causal message is stored in its row of `PLACES`, with slot and number 0. An ordered message is stored in its row
-//! of `SLOTS`. Its row of `PLACES` has only the message's id and its position within the slot's batch. A message is
-//! encoded as follows, with sizes in bytes:
+//! A causal message is stored in its row of `PLACES`, with slot and number 0. An ordered message is
+//! stored in its row of `SLOTS`. Its row of `PLACES` has only the message's id and its position
+//! within the slot's batch. A message is encoded as follows, with sizes in bytes:
 //!
 //! ```text
 //! message  sender (16), channel (1), sequence, slot of the frontier, ids in the frontier, media type,
@@ -30,10 +33,13 @@
 //!
 //! Numbers and lengths in values are LEB128 varints. Until the node joins a log, the log id is nil.
 //!
-//! 1. The rows of `SLOTS` up to [`LogState::decided`] hold decided batches, and later rows hold accepted proposals.
-//!    So a batch that is accepted and then decided is written only once: the decision only advances that counter.
-//! 2. A slot that was cut or skipped has no row in `SLOTS` or `TAIL`. The last decided slot always has one in `CHAIN`.
-//! 3. Decoding corrupt bytes returns an error and never panics. It allocates no more memory than the size of the input.
+//! 1. The rows of `SLOTS` up to [`LogState::decided`] hold decided batches, and later rows hold
+//!    accepted proposals. So a batch that is accepted and then decided is written only once: the
+//!    decision only advances that counter.
+//! 2. A slot that was cut or skipped has no row in `SLOTS` or `TAIL`. The last decided slot always
+//!    has one in `CHAIN`.
+//! 3. Decoding corrupt bytes returns an error and never panics. It allocates no more memory than
+//!    the size of the input.
 
 mod outcomes;
 
@@ -72,7 +78,8 @@ pub(crate) struct LogState {
     /// Set while the records may lack versions of the slots up to that one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) lacks: Option<u64>,
-    /// No slot of outcomes up to this one is left. The next cut begins here, and need not pass over deleted rows.
+    /// No slot of outcomes up to this one is left. The next cut begins here, and need not pass over
+    /// deleted rows.
     pub(super) cut: u64,
     /// The epoch in force after the last decided slot.
     pub(super) epoch: Option<Epoch>,
@@ -84,8 +91,8 @@ pub(crate) struct LogState {
     pub(super) number: u64,
     /// Bytes of the bodies of the messages delivered.
     pub(super) bytes: u64,
-    /// Kept messages of this node that it has not told to any other node. There are some only for moments after a
-    /// start, or while no majority can be reached.
+    /// Kept messages of this node that it has not told to any other node. There are some only for
+    /// moments after a start, or while no majority can be reached.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) withheld: BTreeSet<MessageId>,
     /// The node ids whose messages are this node's own.
@@ -110,8 +117,15 @@ pub(super) fn number_of(key: &[u8; 24]) -> u64 {
 
 /// The key of a sender's channel.
 pub(crate) fn line(log: Uuid, sender: NodeId, channel: Channel) -> [u8; 33] {
-    let channel = if channel == Channel::Causal { CAUSAL } else { ORDERED };
-    tables::join(&tables::join::<32>(log.as_bytes(), sender.0.as_bytes()), &[channel])
+    let channel = if channel == Channel::Causal {
+        CAUSAL
+    } else {
+        ORDERED
+    };
+    tables::join(
+        &tables::join::<32>(log.as_bytes(), sender.0.as_bytes()),
+        &[channel],
+    )
 }
 
 /// The sender and channel of a key.
@@ -123,14 +137,19 @@ pub(super) fn line_of(key: &[u8; 33]) -> Result<(NodeId, Channel), Error> {
 
 /// The key of a message's name.
 pub(crate) fn name(log: Uuid, id: MessageId) -> [u8; 41] {
-    tables::join(&line(log, id.sender, id.channel), &id.sequence.to_be_bytes())
+    tables::join(
+        &line(log, id.sender, id.channel),
+        &id.sequence.to_be_bytes(),
+    )
 }
 
 /// The least and the greatest key that a log can have in a table.
 pub(super) fn all_of<const N: usize>(log: Uuid) -> ([u8; N], [u8; N]) {
     let mut ends = ([0; N], [u8::MAX; N]);
     for end in [&mut ends.0, &mut ends.1] {
-        end.iter_mut().zip(log.as_bytes()).for_each(|(byte, from)| *byte = *from);
+        end.iter_mut()
+            .zip(log.as_bytes())
+            .for_each(|(byte, from)| *byte = *from);
     }
     ends
 }
@@ -149,7 +168,10 @@ pub(crate) fn slot_row(batch: &Batch, accepted: Option<Ballot>) -> Vec<u8> {
                 row.push(EPOCH);
                 write_number(&mut row, epoch.number);
                 write_number(&mut row, epoch.voters.len() as u64);
-                epoch.voters.iter().for_each(|voter| row.extend_from_slice(voter.0.as_bytes()));
+                epoch
+                    .voters
+                    .iter()
+                    .for_each(|voter| row.extend_from_slice(voter.0.as_bytes()));
             }
             Entry::Outcomes(outcomes) => {
                 row.push(OUTCOMES);
@@ -173,23 +195,33 @@ pub(crate) fn batch_of(row: &[u8]) -> Result<Batch, Error> {
 pub(super) fn accepted_of(row: &[u8]) -> Result<Accepted, Error> {
     let mut rest = Rest(row);
     let batch = read_batch(&mut rest)?;
-    Ok(Accepted { batch, ballot: read_ballot(&mut rest)? })
+    Ok(Accepted {
+        batch,
+        ballot: read_ballot(&mut rest)?,
+    })
 }
 
 /// The ballot in the row of a slot, if it has one.
 pub(super) fn ballot_of(row: &[u8]) -> Result<Option<Ballot>, Error> {
     let mut rest = Rest(row);
     read_batch(&mut rest)?;
-    (!rest.0.is_empty()).then(|| read_ballot(&mut rest)).transpose()
+    (!rest.0.is_empty())
+        .then(|| read_ballot(&mut rest))
+        .transpose()
 }
 
 fn read_ballot(rest: &mut Rest<'_>) -> Result<Ballot, Error> {
-    Ok(Ballot { round: rest.number()?, node: rest.node()? })
+    Ok(Ballot {
+        round: rest.number()?,
+        node: rest.node()?,
+    })
 }
 
 fn read_epoch(rest: &mut Rest<'_>) -> Result<Epoch, Error> {
     let (number, count) = (rest.number()?, rest.number()?);
-    let voters: BTreeSet<NodeId> = (0..count).map(|_| rest.node()).collect::<Result<_, Error>>()?;
+    let voters: BTreeSet<NodeId> = (0..count)
+        .map(|_| rest.node())
+        .collect::<Result<_, Error>>()?;
     Ok(Epoch { number, voters })
 }
 
@@ -216,7 +248,9 @@ pub(crate) enum Standing<M> {
 pub(crate) fn place_row(place: &Place, standing: Standing<&Message>) -> Vec<u8> {
     let mut row = Vec::new();
     let order = place.order.unwrap_or(Order { slot: 0, number: 0 });
-    [place.delivered.0, order.slot, order.number].into_iter().for_each(|number| write_number(&mut row, number));
+    [place.delivered.0, order.slot, order.number]
+        .into_iter()
+        .for_each(|number| write_number(&mut row, number));
     match standing {
         Standing::Here(message) => write_message(&mut row, message),
         Standing::InSlot(entry) => {
@@ -233,15 +267,32 @@ pub(super) fn place_of(index: u64, row: &[u8]) -> Result<(Place, Standing<Messag
     let (delivered, slot, number) = (WallTime(rest.number()?), rest.number()?, rest.number()?);
     if slot == 0 {
         let message = read_message(&mut rest)?;
-        return Ok((Place { id: message.id, index, order: None, delivered }, Standing::Here(message)));
+        return Ok((
+            Place {
+                id: message.id,
+                index,
+                order: None,
+                delivered,
+            },
+            Standing::Here(message),
+        ));
     }
-    let place = Place { id: read_name(&mut rest)?, index, order: Some(Order { slot, number }), delivered };
+    let place = Place {
+        id: read_name(&mut rest)?,
+        index,
+        order: Some(Order { slot, number }),
+        delivered,
+    };
     Ok((place, Standing::InSlot(rest.number()?)))
 }
 
 fn write_name(bytes: &mut Vec<u8>, id: MessageId) {
     bytes.extend_from_slice(id.sender.0.as_bytes());
-    bytes.push(if id.channel == Channel::Causal { CAUSAL } else { ORDERED });
+    bytes.push(if id.channel == Channel::Causal {
+        CAUSAL
+    } else {
+        ORDERED
+    });
     write_number(bytes, id.sequence);
 }
 
@@ -256,7 +307,11 @@ fn read_line(rest: &mut Rest<'_>) -> Result<(NodeId, Channel), Error> {
 
 fn read_name(rest: &mut Rest<'_>) -> Result<MessageId, Error> {
     let (sender, channel) = read_line(rest)?;
-    Ok(MessageId { sender, channel, sequence: rest.number()? })
+    Ok(MessageId {
+        sender,
+        channel,
+        sequence: rest.number()?,
+    })
 }
 
 /// The row of a message that is kept.
@@ -275,7 +330,11 @@ fn write_message(bytes: &mut Vec<u8>, message: &Message) {
     write_name(bytes, message.id);
     write_number(bytes, message.frontier.slot);
     write_number(bytes, message.frontier.newest.len() as u64);
-    message.frontier.newest.iter().for_each(|name| write_name(bytes, *name));
+    message
+        .frontier
+        .newest
+        .iter()
+        .for_each(|name| write_name(bytes, *name));
     write_text(bytes, &message.media_type);
     bytes.push(match &message.body {
         Body::Text(_) => TEXT,
@@ -289,15 +348,24 @@ fn write_message(bytes: &mut Vec<u8>, message: &Message) {
 fn read_message(rest: &mut Rest<'_>) -> Result<Message, Error> {
     let id = read_name(rest)?;
     let (slot, count) = (rest.number()?, rest.number()?);
-    let newest = (0..count).map(|_| read_name(rest)).collect::<Result<_, Error>>()?;
+    let newest = (0..count)
+        .map(|_| read_name(rest))
+        .collect::<Result<_, Error>>()?;
     let media_type = rest.text()?;
     let body = match rest.array()? {
         [TEXT] => Body::Text(rest.text()?),
         [BYTES] => {
-            let length = usize::try_from(rest.number()?).map_err(|_| damaged("a message body is truncated"))?;
+            let length = usize::try_from(rest.number()?)
+                .map_err(|_| damaged("a message body is truncated"))?;
             Body::Base64(rest.take(length)?.to_vec())
         }
         [_] => return Err(damaged("a stored message has an unknown body type")),
     };
-    Ok(Message { id, frontier: Frontier { slot, newest }, media_type, body, sent: WallTime(rest.number()?) })
+    Ok(Message {
+        id,
+        frontier: Frontier { slot, newest },
+        media_type,
+        body,
+        sent: WallTime(rest.number()?),
+    })
 }

@@ -27,17 +27,41 @@ impl Log {
 }
 
 fn founding(n: u8) -> Founding {
-    Founding { id: Uuid::from_u128(u128::from(n)), founder: node(n), others: [None; 2], descent: None, began_empty: false }
+    Founding {
+        id: Uuid::from_u128(u128::from(n)),
+        founder: node(n),
+        others: [None; 2],
+        descent: None,
+        began_empty: false,
+    }
 }
 
 fn id(sender: u8, channel: Channel, sequence: u64) -> MessageId {
-    MessageId { sender: node(sender), channel, sequence }
+    MessageId {
+        sender: node(sender),
+        channel,
+        sequence,
+    }
 }
 
 fn message(id: MessageId, word: u8) -> Message {
-    let body = if word == 0 { Body::of(vec![0xff, 0]) } else { Body::of(vec![b'a'; usize::from(word)]) };
-    let newest = BTreeSet::from([MessageId { sender: node(9), channel: Channel::Causal, sequence: 4 }]);
-    Message { id, frontier: Frontier { slot: 2, newest }, media_type: "text/plain".into(), body, sent: WallTime(7) }
+    let body = if word == 0 {
+        Body::of(vec![0xff, 0])
+    } else {
+        Body::of(vec![b'a'; usize::from(word)])
+    };
+    let newest = BTreeSet::from([MessageId {
+        sender: node(9),
+        channel: Channel::Causal,
+        sequence: 4,
+    }]);
+    Message {
+        id,
+        frontier: Frontier { slot: 2, newest },
+        media_type: "text/plain".into(),
+        body,
+        sent: WallTime(7),
+    }
 }
 
 fn causal(sender: u8, sequence: u64) -> Message {
@@ -57,11 +81,28 @@ fn epoch() -> Epoch {
 }
 
 fn deliver(index: u64, order: Option<Order>, message: Message) -> LogChange {
-    LogChange::Deliver(Place { id: message.id, index, order, delivered: WallTime(1000 + index) }, message)
+    LogChange::Deliver(
+        Place {
+            id: message.id,
+            index,
+            order,
+            delivered: WallTime(1000 + index),
+        },
+        message,
+    )
 }
 
 async fn change(fixture: &Fixture, log: Vec<LogChange>) {
-    fixture.store.persist(Persist { log, ..Persist::default() }).await.await.unwrap().unwrap();
+    fixture
+        .store
+        .persist(Persist {
+            log,
+            ..Persist::default()
+        })
+        .await
+        .await
+        .unwrap()
+        .unwrap();
 }
 
 /// A step of a random history. Its changes follow from the steps before it.
@@ -82,7 +123,8 @@ enum Step {
         round: u64,
         messages: Vec<(u8, u64, u8)>,
     },
-    /// Decides messages of those senders. Each is the next undecided one of its sender, or repeats an earlier one.
+    /// Decides messages of those senders. Each is the next undecided one of its sender, or repeats
+    /// an earlier one.
     Decide {
         messages: Vec<(u8, bool, u8)>,
         epoch: bool,
@@ -145,14 +187,23 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 /// The sequence that a sender's next ordered message would have in the order.
 fn next_ordered(model: &MemoryLog, sender: u8) -> u64 {
     let slots = model.slots(1, usize::MAX).unwrap();
-    let decided = slots.iter().flat_map(|(_, batch)| batch.messages()).filter(|message| message.id.sender == node(sender));
-    decided.map(|message| message.id.sequence).max().unwrap_or(0) + 1
+    let decided = slots
+        .iter()
+        .flat_map(|(_, batch)| batch.messages())
+        .filter(|message| message.id.sender == node(sender));
+    decided
+        .map(|message| message.id.sequence)
+        .max()
+        .unwrap_or(0)
+        + 1
 }
 
 /// The changes of a step. Applies them to the model too.
 fn changes(model: &mut MemoryLog, step: &Step) -> Vec<LogChange> {
     let changes = changes_after(model, step);
-    changes.iter().for_each(|change| model.apply(change.clone()));
+    changes
+        .iter()
+        .for_each(|change| model.apply(change.clone()));
     changes
 }
 
@@ -160,38 +211,92 @@ fn changes(model: &mut MemoryLog, step: &Step) -> Vec<LogChange> {
 fn changes_after(model: &MemoryLog, step: &Step) -> Vec<LogChange> {
     let before = model.remembered().unwrap();
     match step {
-        Step::Keep { sender, channel, sequence, word } => vec![LogChange::Keep(message(id(*sender, *channel, *sequence), *word))],
-        Step::Withhold(sender, sequence) => vec![LogChange::Withhold(id(*sender, Channel::Ordered, *sequence))],
+        Step::Keep {
+            sender,
+            channel,
+            sequence,
+            word,
+        } => vec![LogChange::Keep(message(
+            id(*sender, *channel, *sequence),
+            *word,
+        ))],
+        Step::Withhold(sender, sequence) => vec![LogChange::Withhold(id(
+            *sender,
+            Channel::Ordered,
+            *sequence,
+        ))],
         Step::Release => vec![LogChange::Release],
-        Step::Forget(sender, sequence) => vec![LogChange::Forget(id(*sender, Channel::Ordered, *sequence))],
-        Step::Promise(round) => vec![LogChange::Promise(Ballot { round: *round, node: node(1) })],
-        Step::Accept { ahead, round, messages } => {
-            let messages = messages.iter().map(|(sender, sequence, word)| message(id(*sender, Channel::Ordered, *sequence), *word));
-            let ballot = Ballot { round: *round, node: node(2) };
-            vec![LogChange::Accept(before.decided + 1 + ahead, Accepted { ballot, batch: batch(messages) })]
+        Step::Forget(sender, sequence) => {
+            vec![LogChange::Forget(id(*sender, Channel::Ordered, *sequence))]
         }
-        Step::Decide { messages, epoch: changes } => {
+        Step::Promise(round) => vec![LogChange::Promise(Ballot {
+            round: *round,
+            node: node(1),
+        })],
+        Step::Accept {
+            ahead,
+            round,
+            messages,
+        } => {
+            let messages = messages.iter().map(|(sender, sequence, word)| {
+                message(id(*sender, Channel::Ordered, *sequence), *word)
+            });
+            let ballot = Ballot {
+                round: *round,
+                node: node(2),
+            };
+            vec![LogChange::Accept(
+                before.decided + 1 + ahead,
+                Accepted {
+                    ballot,
+                    batch: batch(messages),
+                },
+            )]
+        }
+        Step::Decide {
+            messages,
+            epoch: changes,
+        } => {
             let mut next = BTreeMap::new();
             let mut entries = Vec::new();
             for (sender, again, word) in messages {
-                let next = next.entry(*sender).or_insert_with(|| next_ordered(model, *sender));
-                let sequence = if *again && *next > 1 { *next - 1 } else { *next };
+                let next = next
+                    .entry(*sender)
+                    .or_insert_with(|| next_ordered(model, *sender));
+                let sequence = if *again && *next > 1 {
+                    *next - 1
+                } else {
+                    *next
+                };
                 *next = (*next).max(sequence + 1);
-                entries.push(Entry::Message(message(id(*sender, Channel::Ordered, sequence), *word)));
+                entries.push(Entry::Message(message(
+                    id(*sender, Channel::Ordered, sequence),
+                    *word,
+                )));
             }
             let mut epoch = before.epoch.unwrap_or_else(epoch);
             if *changes {
                 epoch.number += 1;
                 entries.push(Entry::Epoch(epoch.clone()));
             }
-            vec![LogChange::Decide(before.decided + 1, Batch::of(entries), epoch)]
+            vec![LogChange::Decide(
+                before.decided + 1,
+                Batch::of(entries),
+                epoch,
+            )]
         }
         Step::DecideAccepted => {
-            let Some(accepted) = before.accepted.get(&(before.decided + 1)) else { return vec![] };
+            let Some(accepted) = before.accepted.get(&(before.decided + 1)) else {
+                return vec![];
+            };
             let mut next = BTreeMap::new();
             let without_gaps = accepted.batch.messages().all(|message| {
-                let sender = (1..=SENDERS).find(|sender| node(*sender) == message.id.sender).unwrap();
-                let next = next.entry(sender).or_insert_with(|| next_ordered(model, sender));
+                let sender = (1..=SENDERS)
+                    .find(|sender| node(*sender) == message.id.sender)
+                    .unwrap();
+                let next = next
+                    .entry(sender)
+                    .or_insert_with(|| next_ordered(model, sender));
                 let before = *next;
                 *next = before.max(message.id.sequence + 1);
                 message.id.sequence <= before
@@ -199,32 +304,60 @@ fn changes_after(model: &MemoryLog, step: &Step) -> Vec<LogChange> {
             if !without_gaps {
                 return vec![];
             }
-            vec![LogChange::Decide(before.decided + 1, accepted.batch.clone(), before.epoch.unwrap_or_else(epoch))]
+            vec![LogChange::Decide(
+                before.decided + 1,
+                accepted.batch.clone(),
+                before.epoch.unwrap_or_else(epoch),
+            )]
         }
         Step::AcceptOutcomes(ahead, count) => {
-            let accepted = Accepted { ballot: Ballot { round: 4, node: node(2) }, batch: tail::verdicts(*count) };
+            let accepted = Accepted {
+                ballot: Ballot {
+                    round: 4,
+                    node: node(2),
+                },
+                batch: tail::verdicts(*count),
+            };
             vec![LogChange::Accept(before.decided + 1 + ahead, accepted)]
         }
         Step::DecideOutcomes(count) => {
-            vec![LogChange::Decide(before.decided + 1, tail::verdicts(*count), before.epoch.unwrap_or_else(epoch))]
+            vec![LogChange::Decide(
+                before.decided + 1,
+                tail::verdicts(*count),
+                before.epoch.unwrap_or_else(epoch),
+            )]
         }
         Step::Skip(count) => vec![LogChange::Skip(before.decided + count)],
         Step::Cut(slot) => vec![LogChange::Cut(*slot)],
         Step::Lack(slot) => vec![LogChange::Lack(*slot)],
         Step::CaughtUp(slot) => vec![LogChange::CaughtUp(*slot)],
         Step::DeliverCausal { sender, word } => {
-            let last = before.causal.iter().find(|message| message.id.sender == node(*sender)).map_or(0, |message| message.id.sequence);
-            vec![deliver(before.index + 1, None, message(id(*sender, Channel::Causal, last + 1), *word))]
+            let last = before
+                .causal
+                .iter()
+                .find(|message| message.id.sender == node(*sender))
+                .map_or(0, |message| message.id.sequence);
+            vec![deliver(
+                before.index + 1,
+                None,
+                message(id(*sender, Channel::Causal, last + 1), *word),
+            )]
         }
         Step::DeliverSlot => {
             let (mut index, mut number, mut last) = (before.index, before.number, before.ordered);
-            let Some((slot, batch)) = model.slots(before.slot + 1, 1).unwrap().pop() else { return vec![] };
+            let Some((slot, batch)) = model.slots(before.slot + 1, 1).unwrap().pop() else {
+                return vec![];
+            };
             let mut changes = Vec::new();
             for message in batch.messages() {
                 let last = last.entry(message.id.sender).or_default();
                 if message.id.sequence > *last {
                     (index, number, *last) = (index + 1, number + 1, message.id.sequence);
-                    changes.push(deliver(index, Some(Order { slot, number }), message.clone()));
+                    changes.push(deliver(
+                        index,
+                        Some(Order { slot, number }),
+                        message.clone(),
+                    ));
                 }
             }
             changes.push(LogChange::Reach(slot));
@@ -237,30 +370,64 @@ fn changes_after(model: &MemoryLog, step: &Step) -> Vec<LogChange> {
 
 /// Compares everything that can be read with the model.
 fn check(log: Option<Log>, model: &MemoryLog) {
-    let Some(log) = log else { return assert_eq!(*model, MemoryLog::default()) };
+    let Some(log) = log else {
+        return assert_eq!(*model, MemoryLog::default());
+    };
     assert_eq!(log.remembered().unwrap(), model.remembered().unwrap());
     assert_eq!(log.tail().unwrap(), model.tail().unwrap());
     let slots = model.slots(0, usize::MAX).unwrap();
     for (from, limit) in [(0, usize::MAX), (1, 2), (2, 1), (9, 9)] {
-        assert_eq!(log.slots(from, limit).unwrap(), model.slots(from, limit).unwrap());
-        assert_eq!(log.places(from, limit).unwrap(), model.places(from, limit).unwrap());
+        assert_eq!(
+            log.slots(from, limit).unwrap(),
+            model.slots(from, limit).unwrap()
+        );
+        assert_eq!(
+            log.places(from, limit).unwrap(),
+            model.places(from, limit).unwrap()
+        );
     }
     for slot in 0..12 {
-        assert_eq!(link(&log.view, log.id, slot).unwrap(), model.link(slot).unwrap());
+        assert_eq!(
+            link(&log.view, log.id, slot).unwrap(),
+            model.link(slot).unwrap()
+        );
         // The ballot is deleted with its slot.
         let is_here = slots.iter().any(|(number, _)| *number == slot);
-        assert_eq!(log.ballot(slot).unwrap(), model.ballot(slot).unwrap().filter(|_| is_here));
-        assert_eq!(log.first_index_after(slot).unwrap(), model.first_index_after(slot).unwrap());
+        assert_eq!(
+            log.ballot(slot).unwrap(),
+            model.ballot(slot).unwrap().filter(|_| is_here)
+        );
+        assert_eq!(
+            log.first_index_after(slot).unwrap(),
+            model.first_index_after(slot).unwrap()
+        );
     }
     for sender in 1..=SENDERS {
-        for name in (1..9).flat_map(|sequence| [id(sender, Channel::Causal, sequence), id(sender, Channel::Ordered, sequence)]) {
+        for name in (1..9).flat_map(|sequence| {
+            [
+                id(sender, Channel::Causal, sequence),
+                id(sender, Channel::Ordered, sequence),
+            ]
+        }) {
             // A message that is decided and not delivered yet is known too.
-            let decided = || slots.iter().flat_map(|(_, batch)| batch.messages()).find(|message| message.id == name).cloned();
+            let decided = || {
+                slots
+                    .iter()
+                    .flat_map(|(_, batch)| batch.messages())
+                    .find(|message| message.id == name)
+                    .cloned()
+            };
             let known = model.message(name).unwrap().or_else(decided);
-            assert_eq!(log.find(name).unwrap(), known.map(|message| (message, model.place(name).unwrap())));
+            assert_eq!(
+                log.find(name).unwrap(),
+                known.map(|message| (message, model.place(name).unwrap()))
+            );
         }
     }
-    let delivered: Vec<(Place, Message)> = model.delivered().map(|(place, message)| (*place, message.clone())).collect();
+    let delivered: Vec<(Place, Message)> = model
+        .delivered()
+        .map(|(place, message)| (*place, message.clone()))
+        .collect();
     let mut pages = log.page(0, 2).unwrap();
     while let Some((last, _)) = pages.last()
         && let page = log.page(last.index, 2).unwrap()
@@ -269,20 +436,37 @@ fn check(log: Option<Log>, model: &MemoryLog) {
         pages.extend(page);
     }
     assert_eq!(pages, delivered);
-    let bytes = delivered.iter().map(|(_, message)| message.body.bytes().len() as u64).sum();
-    assert_eq!(log.size(), LogSize { messages: delivered.len() as u64, bytes });
-    assert_eq!((log.founding(), log.kept().unwrap()), (model.founding(), model.remembered().unwrap().kept));
+    let bytes = delivered
+        .iter()
+        .map(|(_, message)| message.body.bytes().len() as u64)
+        .sum();
+    assert_eq!(
+        log.size(),
+        LogSize {
+            messages: delivered.len() as u64,
+            bytes
+        }
+    );
+    assert_eq!(
+        (log.founding(), log.kept().unwrap()),
+        (model.founding(), model.remembered().unwrap().kept)
+    );
 }
 
 /// Compares what the core reads with the model.
 fn check_store(store: &Store, model: &MemoryLog) {
     assert_eq!(store.remembered(), model.remembered());
-    assert_eq!((store.slots(2, 2), store.places(2, 2)), (model.slots(2, 2), model.places(2, 2)));
+    assert_eq!(
+        (store.slots(2, 2), store.places(2, 2)),
+        (model.slots(2, 2), model.places(2, 2))
+    );
     assert_eq!(store.first_index_after(1), model.first_index_after(1));
     for name in [id(1, Channel::Causal, 1), id(2, Channel::Ordered, 1)] {
         assert_eq!(store.place(name), model.place(name));
         let known = store.message(name).unwrap();
-        assert!(known == model.message(name).unwrap() || known.is_some_and(|known| known.id == name));
+        assert!(
+            known == model.message(name).unwrap() || known.is_some_and(|known| known.id == name)
+        );
     }
 }
 
@@ -383,13 +567,25 @@ proptest! {
 
 /// How many rows a table has in the database, without those in memory.
 fn stored<K: redb::Key, V: redb::Value>(fixture: &Fixture, table: tables::StoreTable<K, V>) -> u64 {
-    fixture.store.shared.database.begin_read().unwrap().open_table(table.definition).unwrap().len().unwrap()
+    fixture
+        .store
+        .shared
+        .database
+        .begin_read()
+        .unwrap()
+        .open_table(table.definition)
+        .unwrap()
+        .len()
+        .unwrap()
 }
 
 #[tokio::test]
 async fn what_fills_the_journal_goes_into_the_tables_and_is_read_all_the_while() {
     let fixture = Fixture::new();
-    let large = |sequence| Message { body: Body::of(vec![b'a'; 60_000]), ..causal(1, sequence) };
+    let large = |sequence| Message {
+        body: Body::of(vec![b'a'; 60_000]),
+        ..causal(1, sequence)
+    };
     change(&fixture, vec![LogChange::Join(founding(1))]).await;
     for index in 1..=200 {
         change(&fixture, vec![deliver(index, None, large(index))]).await;
@@ -398,16 +594,32 @@ async fn what_fills_the_journal_goes_into_the_tables_and_is_read_all_the_while()
         assert_eq!(log.page(index - 1, 9).unwrap().len(), 1);
         assert_eq!(log.find(large(1).id).unwrap().unwrap().1.unwrap().index, 1);
         // These reads have met the checkpoint. It must end before the tables are examined.
-        while fixture.store.shared.is_checkpointing.load(Ordering::Acquire) {
+        while fixture
+            .store
+            .shared
+            .is_checkpointing
+            .load(Ordering::Acquire)
+        {
             tokio::task::yield_now().await;
         }
     }
-    let journaled = |fixture: &Fixture| tables::journaled(&fixture.store.shared.database.begin_read().unwrap()).unwrap();
-    assert!((60..200).contains(&journaled(&fixture)), "the tables have some of it");
-    assert_eq!(fixture.dir().join("journal").metadata().unwrap().len(), crate::journal::CAPACITY as u64);
+    let journaled = |fixture: &Fixture| {
+        tables::journaled(&fixture.store.shared.database.begin_read().unwrap()).unwrap()
+    };
+    assert!(
+        (60..200).contains(&journaled(&fixture)),
+        "the tables have some of it"
+    );
+    assert_eq!(
+        fixture.dir().join("journal").metadata().unwrap().len(),
+        crate::journal::CAPACITY as u64
+    );
     let crashed = fixture.after_a_crash();
     for index in 1..=200 {
-        assert_eq!(crashed.store.place(large(index).id).unwrap().unwrap().index, index);
+        assert_eq!(
+            crashed.store.place(large(index).id).unwrap().unwrap().index,
+            index
+        );
     }
 }
 
@@ -416,7 +628,16 @@ async fn a_message_is_in_the_journal_before_it_is_answered_and_in_the_tables_lat
     let fixture = Fixture::new();
     change(&fixture, vec![LogChange::Join(founding(1))]).await;
     change(&fixture, vec![LogChange::Keep(causal(1, 1))]).await;
-    assert_eq!(fixture.store.log().unwrap().unwrap().find(causal(1, 1).id).unwrap(), Some((causal(1, 1), None)));
+    assert_eq!(
+        fixture
+            .store
+            .log()
+            .unwrap()
+            .unwrap()
+            .find(causal(1, 1).id)
+            .unwrap(),
+        Some((causal(1, 1), None))
+    );
     assert_eq!(stored(&fixture, tables::KEPT), 0);
     assert_eq!(stored(&fixture.reopened(), tables::KEPT), 1);
 }
@@ -424,7 +645,12 @@ async fn a_message_is_in_the_journal_before_it_is_answered_and_in_the_tables_lat
 #[tokio::test]
 async fn a_node_without_a_log_reads_nothing() {
     let fixture = Fixture::new();
-    fixture.persist(&[(blob(1), &written(&Record::default(), 1, 5, content(b"a", None)))]).await;
+    fixture
+        .persist(&[(
+            blob(1),
+            &written(&Record::default(), 1, 5, content(b"a", None)),
+        )])
+        .await;
     assert!(fixture.store.log().unwrap().is_none());
     assert_eq!(fixture.store.logs_set_aside().unwrap(), []);
     check_store(&fixture.store, &MemoryLog::default());
@@ -433,14 +659,35 @@ async fn a_node_without_a_log_reads_nothing() {
 #[tokio::test]
 async fn what_was_taken_before_any_log_is_read_and_is_gone_from_there_with_the_first() {
     let fixture = Fixture::new();
-    change(&fixture, vec![LogChange::Keep(causal(1, 1)), LogChange::Keep(ordered(1, 1))]).await;
+    change(
+        &fixture,
+        vec![
+            LogChange::Keep(causal(1, 1)),
+            LogChange::Keep(ordered(1, 1)),
+        ],
+    )
+    .await;
     let log = fixture.store.log().unwrap().unwrap();
-    assert_eq!((log.founding(), log.kept().unwrap()), (None, vec![causal(1, 1), ordered(1, 1)]));
+    assert_eq!(
+        (log.founding(), log.kept().unwrap()),
+        (None, vec![causal(1, 1), ordered(1, 1)])
+    );
     drop(log);
-    change(&fixture, vec![LogChange::Join(founding(1)), LogChange::Keep(causal(1, 1))]).await;
+    change(
+        &fixture,
+        vec![LogChange::Join(founding(1)), LogChange::Keep(causal(1, 1))],
+    )
+    .await;
     let log = fixture.store.log().unwrap().unwrap();
-    assert_eq!((log.founding(), log.kept().unwrap()), (Some(founding(1)), vec![causal(1, 1)]));
-    assert_eq!(log.view.range(tables::KEPT, ..).unwrap().count(), 1, "nothing stands under no log");
+    assert_eq!(
+        (log.founding(), log.kept().unwrap()),
+        (Some(founding(1)), vec![causal(1, 1)])
+    );
+    assert_eq!(
+        log.view.range(tables::KEPT, ..).unwrap().count(),
+        1,
+        "nothing stands under no log"
+    );
     assert!(fixture.store.log_of(Uuid::nil()).unwrap().is_none());
 }
 
@@ -448,19 +695,43 @@ async fn what_was_taken_before_any_log_is_read_and_is_gone_from_there_with_the_f
 async fn a_log_set_aside_stays_readable_as_it_was() {
     let fixture = Fixture::new();
     let (first, second) = (causal(1, 1), causal(2, 1));
-    change(&fixture, vec![LogChange::Join(founding(1)), deliver(1, None, first.clone()), LogChange::Keep(second.clone())]).await;
+    change(
+        &fixture,
+        vec![
+            LogChange::Join(founding(1)),
+            deliver(1, None, first.clone()),
+            LogChange::Keep(second.clone()),
+        ],
+    )
+    .await;
     assert_eq!(fixture.store.logs_set_aside().unwrap(), []);
-    change(&fixture, vec![LogChange::Join(founding(2)), deliver(1, None, message(first.id, 9))]).await;
+    change(
+        &fixture,
+        vec![
+            LogChange::Join(founding(2)),
+            deliver(1, None, message(first.id, 9)),
+        ],
+    )
+    .await;
     let fixture = fixture.reopened();
-    let size = LogSize { messages: 1, bytes: 5 };
-    assert_eq!(fixture.store.logs_set_aside().unwrap(), [(founding(1), size)]);
+    let size = LogSize {
+        messages: 1,
+        bytes: 5,
+    };
+    assert_eq!(
+        fixture.store.logs_set_aside().unwrap(),
+        [(founding(1), size)]
+    );
     let aside = fixture.store.log_of(founding(1).id).unwrap().unwrap();
     assert_eq!((aside.founding(), aside.size()), (Some(founding(1)), size));
     let page = aside.page(0, 9).unwrap();
     assert_eq!((page.len(), &page[0].1), (1, &first));
     assert_eq!(aside.kept().unwrap(), [second]);
     let current = fixture.store.log().unwrap().unwrap();
-    assert_eq!(current.find(first.id).unwrap().unwrap().0, message(first.id, 9));
+    assert_eq!(
+        current.find(first.id).unwrap().unwrap().0,
+        message(first.id, 9)
+    );
     assert!(fixture.store.log_of(founding(3).id).unwrap().is_none());
 }
 
@@ -470,32 +741,90 @@ async fn a_message_is_found_with_what_became_of_it() {
     let (kept, decided) = (causal(1, 1), ordered(2, 1));
     change(
         &fixture,
-        vec![LogChange::Join(founding(1)), LogChange::Keep(kept.clone()), LogChange::Decide(1, batch([decided.clone()]), epoch())],
+        vec![
+            LogChange::Join(founding(1)),
+            LogChange::Keep(kept.clone()),
+            LogChange::Decide(1, batch([decided.clone()]), epoch()),
+        ],
     )
     .await;
     let find = |id| fixture.store.log().unwrap().unwrap().find(id).unwrap();
     assert_eq!(find(kept.id), Some((kept.clone(), None)));
-    assert_eq!(find(decided.id), Some((decided.clone(), None)), "decided, and not delivered");
+    assert_eq!(
+        find(decided.id),
+        Some((decided.clone(), None)),
+        "decided, and not delivered"
+    );
     assert_eq!(find(id(3, Channel::Causal, 1)), None);
     let order = Order { slot: 1, number: 1 };
-    change(&fixture, vec![deliver(1, Some(order), decided.clone()), LogChange::Reach(1), deliver(2, None, kept.clone())]).await;
-    let place = |id, index, order| Place { id, index, order, delivered: WallTime(1000 + index) };
-    assert_eq!(find(decided.id), Some((decided.clone(), Some(place(decided.id, 1, Some(order))))));
-    assert_eq!(find(kept.id), Some((kept.clone(), Some(place(kept.id, 2, None)))));
+    change(
+        &fixture,
+        vec![
+            deliver(1, Some(order), decided.clone()),
+            LogChange::Reach(1),
+            deliver(2, None, kept.clone()),
+        ],
+    )
+    .await;
+    let place = |id, index, order| Place {
+        id,
+        index,
+        order,
+        delivered: WallTime(1000 + index),
+    };
+    assert_eq!(
+        find(decided.id),
+        Some((decided.clone(), Some(place(decided.id, 1, Some(order)))))
+    );
+    assert_eq!(
+        find(kept.id),
+        Some((kept.clone(), Some(place(kept.id, 2, None))))
+    );
     assert_eq!(fixture.store.log().unwrap().unwrap().kept().unwrap(), []);
 }
 
 #[tokio::test]
 async fn a_message_that_was_kept_decided_and_delivered_is_stored_once() {
     let fixture = Fixture::new();
-    let large = Message { body: Body::of(vec![b'a'; 5000]), ..ordered(1, 1) };
-    let ballot = Ballot { round: 1, node: node(1) };
-    let accepted = Accepted { ballot, batch: batch([large.clone()]) };
-    change(&fixture, vec![LogChange::Join(founding(1)), LogChange::Keep(large.clone()), LogChange::Accept(1, accepted)]).await;
-    change(&fixture, vec![LogChange::Decide(1, batch([large.clone()]), epoch())]).await;
-    change(&fixture, vec![deliver(1, Some(Order { slot: 1, number: 1 }), large), LogChange::Reach(1)]).await;
+    let large = Message {
+        body: Body::of(vec![b'a'; 5000]),
+        ..ordered(1, 1)
+    };
+    let ballot = Ballot {
+        round: 1,
+        node: node(1),
+    };
+    let accepted = Accepted {
+        ballot,
+        batch: batch([large.clone()]),
+    };
+    change(
+        &fixture,
+        vec![
+            LogChange::Join(founding(1)),
+            LogChange::Keep(large.clone()),
+            LogChange::Accept(1, accepted),
+        ],
+    )
+    .await;
+    change(
+        &fixture,
+        vec![LogChange::Decide(1, batch([large.clone()]), epoch())],
+    )
+    .await;
+    change(
+        &fixture,
+        vec![
+            deliver(1, Some(Order { slot: 1, number: 1 }), large),
+            LogChange::Reach(1),
+        ],
+    )
+    .await;
     let view = &fixture.store.log().unwrap().unwrap().view;
-    let rows = view.range(tables::SLOTS, ..).unwrap().chain(view.range(tables::PLACES, ..).unwrap());
+    let rows = view
+        .range(tables::SLOTS, ..)
+        .unwrap()
+        .chain(view.range(tables::PLACES, ..).unwrap());
     let stored: usize = rows.map(|row| row.unwrap().1.value().len()).sum();
     assert_eq!(view.range(tables::KEPT, ..).unwrap().count(), 0);
     assert!((5000..5500).contains(&stored), "{stored}");
@@ -504,14 +833,29 @@ async fn a_message_that_was_kept_decided_and_delivered_is_stored_once() {
 #[tokio::test]
 async fn pages_end_at_their_bytes() {
     let fixture = Fixture::new();
-    let large = |sequence| Message { body: Body::of(vec![b'a'; PAGE_BYTES / 2]), ..causal(1, sequence) };
+    let large = |sequence| Message {
+        body: Body::of(vec![b'a'; PAGE_BYTES / 2]),
+        ..causal(1, sequence)
+    };
     let mut log = vec![LogChange::Join(founding(1))];
     log.extend((1..=5).map(|n| deliver(n, None, large(n))));
     change(&fixture, log).await;
     let log = fixture.store.log().unwrap().unwrap();
-    let indexes = |after, limit| log.page(after, limit).unwrap().into_iter().map(|(place, _)| place.index).collect::<Vec<_>>();
+    let indexes = |after, limit| {
+        log.page(after, limit)
+            .unwrap()
+            .into_iter()
+            .map(|(place, _)| place.index)
+            .collect::<Vec<_>>()
+    };
     assert_eq!(
-        (indexes(0, 9), indexes(2, 9), indexes(2, 1), indexes(4, 9), indexes(5, 9)),
+        (
+            indexes(0, 9),
+            indexes(2, 9),
+            indexes(2, 1),
+            indexes(4, 9),
+            indexes(5, 9)
+        ),
         (vec![1, 2], vec![3, 4], vec![3], vec![5], vec![])
     );
 }
@@ -519,10 +863,25 @@ async fn pages_end_at_their_bytes() {
 #[tokio::test]
 async fn a_view_stays_as_it_was_while_the_log_goes_on() {
     let fixture = Fixture::new();
-    change(&fixture, vec![LogChange::Join(founding(1)), deliver(1, None, causal(1, 1))]).await;
+    change(
+        &fixture,
+        vec![LogChange::Join(founding(1)), deliver(1, None, causal(1, 1))],
+    )
+    .await;
     let view = fixture.store.log().unwrap().unwrap();
-    change(&fixture, vec![deliver(2, None, causal(1, 2)), LogChange::Join(founding(2))]).await;
-    assert_eq!((view.page(0, 9).unwrap().len(), view.size().messages, view.founding()), (1, 1, Some(founding(1))));
+    change(
+        &fixture,
+        vec![deliver(2, None, causal(1, 2)), LogChange::Join(founding(2))],
+    )
+    .await;
+    assert_eq!(
+        (
+            view.page(0, 9).unwrap().len(),
+            view.size().messages,
+            view.founding()
+        ),
+        (1, 1, Some(founding(1)))
+    );
 }
 
 #[tokio::test]
@@ -537,18 +896,27 @@ async fn records_and_log_of_one_persist_are_durable_together_or_not_at_all() {
     for gap in gaps {
         let dir = tempfile::tempdir().unwrap();
         let (store, writer) = Store::open(dir.path(), options()).unwrap();
-        let mut bad = Persist { log: vec![LogChange::Join(founding(1)), LogChange::Keep(causal(2, 1))], ..persist(&[(blob(1), &record)]) };
+        let mut bad = Persist {
+            log: vec![LogChange::Join(founding(1)), LogChange::Keep(causal(2, 1))],
+            ..persist(&[(blob(1), &record)])
+        };
         bad.log.extend(gap);
         let durable = store.persist(bad).await;
         let writer = start(writer);
         assert!(durable.await.unwrap().is_err());
-        assert!(store.degraded().is_some(), "what contradicts the log is written by nobody");
+        assert!(
+            store.degraded().is_some(),
+            "what contradicts the log is written by nobody"
+        );
         assert!(store.log().unwrap().is_none() && store.blob(blob(1)).unwrap().is_none());
         store.close();
         writer.join().unwrap().unwrap();
     }
     let fixture = Fixture::new();
-    let good = Persist { log: vec![LogChange::Join(founding(1)), LogChange::Keep(causal(2, 1))], ..persist(&[(blob(1), &record)]) };
+    let good = Persist {
+        log: vec![LogChange::Join(founding(1)), LogChange::Keep(causal(2, 1))],
+        ..persist(&[(blob(1), &record)])
+    };
     fixture.store.persist(good).await.await.unwrap().unwrap();
     let fixture = fixture.after_a_crash();
     assert_eq!(fixture.store.blob(blob(1)).unwrap(), Some(record));

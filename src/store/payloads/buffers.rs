@@ -1,11 +1,11 @@
 //! A buffer pool that reuses memory when payloads are read.
 //!
-//! Allocating a new buffer costs more than reading into it, because the operating system has to provide and clear every
-//! page.
+//! Allocating a new buffer costs more than reading into it, because the operating system has to
+//! provide and clear every page.
 //!
 //! 1. A thread keeps at most [`KEPT`] bytes of idle buffers. Further buffers are freed.
-//! 2. A reused buffer still contains data from its previous use. Only the bytes that were newly read into it are
-//!    exposed, so one client never receives another client's data.
+//! 2. A reused buffer still contains data from its previous use. Only the bytes that were newly
+//!    read into it are exposed, so one client never receives another client's data.
 
 use std::cell::RefCell;
 
@@ -28,7 +28,11 @@ impl Idle {
     /// The smallest buffer that is large enough, but less than twice as large as needed.
     fn take(&mut self, length: usize) -> Option<Box<[u8]>> {
         let fits = length..length.saturating_mul(2);
-        let fitting = self.buffers.iter().enumerate().filter(|(_, buffer)| fits.contains(&buffer.len()));
+        let fitting = self
+            .buffers
+            .iter()
+            .enumerate()
+            .filter(|(_, buffer)| fits.contains(&buffer.len()));
         let (place, _) = fitting.min_by_key(|(_, buffer)| buffer.len())?;
         let buffer = self.buffers.swap_remove(place);
         self.bytes -= buffer.len();
@@ -54,7 +58,10 @@ impl Buffer {
     /// A buffer for `length` bytes, which may contain old data.
     pub(super) fn new(length: usize) -> Self {
         let idle = IDLE.with_borrow_mut(|idle| idle.take(length));
-        Self { memory: idle.unwrap_or_else(|| vec![0; length].into_boxed_slice()), length }
+        Self {
+            memory: idle.unwrap_or_else(|| vec![0; length].into_boxed_slice()),
+            length,
+        }
     }
 
     /// The memory to read into.
@@ -90,12 +97,21 @@ mod tests {
 
     /// Other tests may have run on this thread.
     fn afresh() {
-        IDLE.set(Idle { buffers: Vec::new(), bytes: 0 });
+        IDLE.set(Idle {
+            buffers: Vec::new(),
+            bytes: 0,
+        });
     }
 
     fn idle() -> usize {
         IDLE.with_borrow(|idle| {
-            assert_eq!(idle.bytes, idle.buffers.iter().map(|buffer| buffer.len()).sum::<usize>());
+            assert_eq!(
+                idle.bytes,
+                idle.buffers
+                    .iter()
+                    .map(|buffer| buffer.len())
+                    .sum::<usize>()
+            );
             idle.bytes
         })
     }

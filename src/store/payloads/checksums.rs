@@ -1,8 +1,11 @@
-//! Remembers a cheap checksum of each group that has matched its BLAKE3 hash, so that later reads compare only that.
+//! Remembers a cheap checksum of each group that has matched its BLAKE3 hash, so that later reads
+//! compare only that.
 //!
-//! CRC-32C is several times as fast as BLAKE3. It suffices against a faulty disk, which is no adversary.
+//! CRC-32C is several times as fast as BLAKE3. It suffices against a faulty disk, which is no
+//! adversary.
 //!
-//! 1. A checksum is computed only from verified bytes. It describes content, not a file, so it is never out of date.
+//! 1. A checksum is computed only from verified bytes. It describes content, not a file, so it is
+//!    never out of date.
 //! 2. Memory is bounded. A group whose checksum was forgotten is verified against its hash again.
 
 use crc_fast::crc32_iscsi;
@@ -15,7 +18,8 @@ use super::tree::GROUP;
 const GROUPS: usize = 64;
 /// Most entries. They take about 11 MiB, and cover 32 GiB of large files or 32,768 small ones.
 const ENTRIES: usize = 32 << 10;
-/// Stands for a checksum that is not known. A group that really has this one is always verified against its hash.
+/// Stands for a checksum that is not known. A group that really has this one is always verified
+/// against its hash.
 const UNKNOWN: u32 = 0;
 
 /// The checksums of recently read payloads.
@@ -26,16 +30,27 @@ pub(crate) struct Checksums {
 
 impl Default for Checksums {
     fn default() -> Self {
-        Self { entries: Cache::new(ENTRIES) }
+        Self {
+            entries: Cache::new(ENTRIES),
+        }
     }
 }
 
 impl Checksums {
     /// Remembers the checksums of whole, verified groups that begin at `offset`.
     pub(crate) fn learn(&self, hash: ContentHash, offset: u64, groups: &[u8]) {
-        for Run { entry, first, bytes } in runs(offset, groups) {
-            // Two readers may overwrite each other's additions. That only costs another verification.
-            let mut sums = self.entries.get(&(hash, entry)).unwrap_or_else(|| Box::new([UNKNOWN; GROUPS]));
+        for Run {
+            entry,
+            first,
+            bytes,
+        } in runs(offset, groups)
+        {
+            // Two readers may overwrite each other's additions. That only costs another
+            // verification.
+            let mut sums = self
+                .entries
+                .get(&(hash, entry))
+                .unwrap_or_else(|| Box::new([UNKNOWN; GROUPS]));
             for (sum, group) in sums[first..].iter_mut().zip(bytes.chunks(GROUP)) {
                 *sum = crc32_iscsi(group);
             }
@@ -45,16 +60,29 @@ impl Checksums {
 
     /// Whether the checksums of whole groups that begin at `offset` are all known, and match.
     pub(crate) fn confirm(&self, hash: ContentHash, offset: u64, groups: &[u8]) -> bool {
-        runs(offset, groups).all(|Run { entry, first, bytes }| {
-            let Some(sums) = self.entries.get(&(hash, entry)) else { return false };
-            sums[first..].iter().zip(bytes.chunks(GROUP)).all(|(sum, group)| *sum != UNKNOWN && *sum == crc32_iscsi(group))
-        })
+        runs(offset, groups).all(
+            |Run {
+                 entry,
+                 first,
+                 bytes,
+             }| {
+                let Some(sums) = self.entries.get(&(hash, entry)) else {
+                    return false;
+                };
+                sums[first..]
+                    .iter()
+                    .zip(bytes.chunks(GROUP))
+                    .all(|(sum, group)| *sum != UNKNOWN && *sum == crc32_iscsi(group))
+            },
+        )
     }
 
     /// Whether the checksum of the group at `offset` is known.
     pub(crate) fn knows(&self, hash: ContentHash, offset: u64) -> bool {
         let (entry, group) = place(offset);
-        self.entries.get(&(hash, entry)).is_some_and(|sums| sums[group] != UNKNOWN)
+        self.entries
+            .get(&(hash, entry))
+            .is_some_and(|sums| sums[group] != UNKNOWN)
     }
 }
 
@@ -73,14 +101,21 @@ fn runs(mut offset: u64, mut groups: &[u8]) -> impl Iterator<Item = Run<'_>> {
         let (bytes, rest) = groups.split_at(groups.len().min((GROUPS - first) * GROUP));
         offset += bytes.len() as u64;
         groups = rest;
-        (!bytes.is_empty()).then_some(Run { entry, first, bytes })
+        (!bytes.is_empty()).then_some(Run {
+            entry,
+            first,
+            bytes,
+        })
     })
 }
 
 /// The entry of the group at `offset`, and its position there.
 fn place(offset: u64) -> (u64, usize) {
     let group = offset / GROUP as u64;
-    (group / GROUPS as u64, usize::try_from(group % GROUPS as u64).unwrap_or_default())
+    (
+        group / GROUPS as u64,
+        usize::try_from(group % GROUPS as u64).unwrap_or_default(),
+    )
 }
 
 #[cfg(test)]
@@ -97,9 +132,15 @@ mod tests {
         let bytes = noise(4 * GROUP + 5, 1);
         assert!(!checksums.confirm(hash, offset, &bytes));
         checksums.learn(hash, offset, &bytes);
-        assert!(checksums.confirm(hash, offset, &bytes) && checksums.confirm(hash, offset + 3 * GROUP as u64, &bytes[3 * GROUP..]));
+        assert!(
+            checksums.confirm(hash, offset, &bytes)
+                && checksums.confirm(hash, offset + 3 * GROUP as u64, &bytes[3 * GROUP..])
+        );
         assert!(checksums.knows(hash, offset) && !checksums.knows(hash, offset - 1));
-        assert!(!checksums.confirm(ContentHash([2; 32]), offset, &bytes) && !checksums.confirm(hash, offset - GROUP as u64, &bytes));
+        assert!(
+            !checksums.confirm(ContentHash([2; 32]), offset, &bytes)
+                && !checksums.confirm(hash, offset - GROUP as u64, &bytes)
+        );
         for at in [0, 2 * GROUP - 1, 2 * GROUP, bytes.len() - 1] {
             let mut flipped = bytes.clone();
             flipped[at] ^= 1;

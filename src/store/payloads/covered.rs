@@ -1,13 +1,16 @@
-//! Keeps the payload of an overwritten (*covered*) version for a short time, for readers at other nodes.
+//! Keeps the payload of an overwritten (*covered*) version for a short time, for readers at other
+//! nodes.
 //!
-//! Another node may not know of the overwrite yet, or may be relaying the old payload to a client range by range. A
-//! reader at this node needs no such help, because it has the file open.
+//! Another node may not know of the overwrite yet, or may be relaying the old payload to a client
+//! range by range. A reader at this node needs no such help, because it has the file open.
 //!
-//! 1. A covered payload stays for [`GRACE`] after the overwrite, and after each request of a peer for it.
+//! 1. A covered payload stays for [`GRACE`] after the overwrite, and after each request of a peer
+//!    for it.
 //! 2. It stays as cache, so it is evicted when space is short. A restart removes it too.
-//! 3. Nothing stays at a node that no peer has asked for any payload within [`GRACE`]. The payload of a deleted blob
-//!    never stays, and neither does one that is only in the remote tier.
-//! 4. At most [`MOST_COVERED`] payloads stay. Beyond that the oldest one goes, preferably one that was not requested.
+//! 3. Nothing stays at a node that no peer has asked for any payload within [`GRACE`]. The payload
+//!    of a deleted blob never stays, and neither does one that is only in the remote tier.
+//! 4. At most [`MOST_COVERED`] payloads stay. Beyond that the oldest one goes, preferably one that
+//!    was not requested.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +22,8 @@ use crate::Store;
 
 /// How long a covered payload stays without a request. As long as a client may stall by default.
 const GRACE: Duration = Duration::from_secs(30);
-/// Most covered payloads that stay. A guess: seconds of overwrites at a high rate, and at most 256 MiB of the database.
+/// Most covered payloads that stay. A guess: seconds of overwrites at a high rate, and at most 256
+/// MiB of the database.
 const MOST_COVERED: usize = 4096;
 
 /// How long a payload stays. The least lease is the first to be given up.
@@ -41,11 +45,21 @@ pub(crate) struct Covered {
 }
 
 impl Covered {
-    /// Notes that the version of a payload was overwritten. Returns the payload that has to make way for it.
+    /// Notes that the version of a payload was overwritten. Returns the payload that has to make
+    /// way for it.
     pub(crate) fn on_covered(&mut self, hash: ContentHash, now: Instant) -> Option<ContentHash> {
         self.last_request.filter(|last| now < *last + GRACE)?;
-        self.grant(hash, Lease { was_requested: false, until: now + GRACE });
-        let (_, least) = *self.ranked.first().filter(|_| self.leases.len() > MOST_COVERED)?;
+        self.grant(
+            hash,
+            Lease {
+                was_requested: false,
+                until: now + GRACE,
+            },
+        );
+        let (_, least) = *self
+            .ranked
+            .first()
+            .filter(|_| self.leases.len() > MOST_COVERED)?;
         self.remove(least);
         Some(least)
     }
@@ -55,7 +69,13 @@ impl Covered {
         self.last_request = Some(now);
         let is_covered = self.contains(hash);
         if is_covered {
-            self.grant(hash, Lease { was_requested: true, until: now + GRACE });
+            self.grant(
+                hash,
+                Lease {
+                    was_requested: true,
+                    until: now + GRACE,
+                },
+            );
         }
         is_covered
     }
@@ -72,7 +92,12 @@ impl Covered {
 
     /// Removes and returns the payloads whose time is over.
     pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<ContentHash> {
-        let expired: Vec<_> = self.ranked.iter().filter(|(lease, _)| lease.until <= now).map(|(_, hash)| *hash).collect();
+        let expired: Vec<_> = self
+            .ranked
+            .iter()
+            .filter(|(lease, _)| lease.until <= now)
+            .map(|(_, hash)| *hash)
+            .collect();
         expired.iter().for_each(|hash| self.remove(*hash));
         expired
     }
@@ -85,14 +110,16 @@ impl Covered {
 }
 
 impl Store {
-    /// Notes that a peer asks for a payload, whether it is here or not. If its version was overwritten, it stays longer.
+    /// Notes that a peer asks for a payload, whether it is here or not. If its version was
+    /// overwritten, it stays longer.
     pub fn on_peer_request(&self, hash: ContentHash) {
         if self.shared.pins.on_peer_request(hash) {
             self.shared.space.on_read(hash);
         }
     }
 
-    /// Has the payloads of overwritten versions collected, if their time is over. Call it about once a second.
+    /// Has the payloads of overwritten versions collected, if their time is over. Call it about
+    /// once a second.
     pub fn expire_covered(&self, now: Instant) {
         if self.shared.pins.expire_covered(now) {
             self.shared.queue.wake();
@@ -132,13 +159,22 @@ mod tests {
         covered.on_request(hash(0), start);
         assert!((0..MOST_COVERED).all(|n| covered.on_covered(hash(n), at(n)).is_none()));
         covered.on_request(hash(0), start);
-        assert_eq!(covered.on_covered(hash(MOST_COVERED), at(MOST_COVERED)), Some(hash(1)));
-        assert_eq!((covered.leases.len(), covered.ranked.len()), (MOST_COVERED, MOST_COVERED));
+        assert_eq!(
+            covered.on_covered(hash(MOST_COVERED), at(MOST_COVERED)),
+            Some(hash(1))
+        );
+        assert_eq!(
+            (covered.leases.len(), covered.ranked.len()),
+            (MOST_COVERED, MOST_COVERED)
+        );
     }
 
     /// Writes the next version of one blob, and returns its record.
     async fn overwrite(fixture: &Fixture, old: &Record, stamp: u64, bytes: &[u8]) -> Record {
-        let (stored, record) = (fixture.upload(bytes).await, write(old, 1, stamp, content(bytes, None)));
+        let (stored, record) = (
+            fixture.upload(bytes).await,
+            write(old, 1, stamp, content(bytes, None)),
+        );
         fixture.persist(&[(blob(1), &record)]).await;
         drop(stored);
         fixture.drain().await;
@@ -152,15 +188,23 @@ mod tests {
             fixture.store.on_peer_request(hash(0));
             let first = overwrite(&fixture, &Record::default(), 1, &old).await;
             let second = overwrite(&fixture, &first, 2, &new).await;
-            fixture.persist(&[(blob(1), &write(&second, 1, 3, Content::Tombstone))]).await;
-            assert!(fixture.bytes(ContentHash::of(&old)) == Some(old) && fixture.bytes(ContentHash::of(&new)).is_none());
+            fixture
+                .persist(&[(blob(1), &write(&second, 1, 3, Content::Tombstone))])
+                .await;
+            assert!(
+                fixture.bytes(ContentHash::of(&old)) == Some(old)
+                    && fixture.bytes(ContentHash::of(&new)).is_none()
+            );
             assert_eq!(fixture.store.usage().cached_bytes, size as u64);
 
             let crashed = fixture.after_a_crash();
             fixture.store.expire_covered(Instant::now() + GRACE);
             for fixture in [fixture, crashed] {
                 fixture.drain().await;
-                assert_eq!((fixture.store.usage().payloads, fixture.store.usage().cached), (0, 0));
+                assert_eq!(
+                    (fixture.store.usage().payloads, fixture.store.usage().cached),
+                    (0, 0)
+                );
                 assert!(fixture.files("payloads").is_empty());
             }
         }
@@ -176,7 +220,13 @@ mod tests {
         }
         fixture.store.expire_covered(Instant::now() + GRACE);
         fixture.drain().await;
-        assert!(fixture.store.copy(ContentHash::of(b"a")).unwrap().is_some_and(|copy| copy.is_kept));
+        assert!(
+            fixture
+                .store
+                .copy(ContentHash::of(b"a"))
+                .unwrap()
+                .is_some_and(|copy| copy.is_kept)
+        );
         assert_eq!(fixture.store.usage().payloads, 1);
     }
 }

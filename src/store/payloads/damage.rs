@@ -1,10 +1,13 @@
-//! Holds the reports of copies that failed a read or a check, until the next commit makes them [suspects](crate::suspects).
+//! Holds the reports of copies that failed a read or a check, until the next commit makes them
+//! [suspects](crate::suspects).
 //!
-//! 1. As soon as a copy is reported here, readers, peers and transfers treat the payload as missing.
-//! 2. Before the store's writer acts on a report, it checks that the reported copy is still the stored copy
-//!    ([`Evidence`]). A good copy may have replaced the corrupt copy in the meantime.
+//! 1. As soon as a copy is reported here, readers, peers and transfers treat the payload as
+//!    missing.
+//! 2. Before the store's writer acts on a report, it checks that the reported copy is still the
+//!    stored copy ([`Evidence`]). A good copy may have replaced the corrupt copy in the meantime.
 //!
-//! The number of reports is bounded by the number of running reads, plus one batch of [`super::presence`].
+//! The number of reports is bounded by the number of running reads, plus one batch of
+//! [`super::presence`].
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -98,11 +101,15 @@ impl Damages {
 
     /// What is noted. It stays until it is [cleared](Self::clear).
     pub(crate) fn noted(&self) -> Noted {
-        if self.any.load(Ordering::Acquire) { self.noted.lock().clone() } else { Noted::new() }
+        if self.any.load(Ordering::Acquire) {
+            self.noted.lock().clone()
+        } else {
+            Noted::new()
+        }
     }
 
-    /// Removes notes that the writer has checked. If the damage was noted again meanwhile, the next read notes it
-    /// again.
+    /// Removes notes that the writer has checked. If the damage was noted again meanwhile, the next
+    /// read notes it again.
     pub(crate) fn clear(&self, looked_at: &Noted) {
         let mut noted = self.noted.lock();
         noted.retain(|hash, _| !looked_at.contains_key(hash));

@@ -1,9 +1,11 @@
-//! The one reader of large payloads. It verifies every byte that it returns, and the store hands out no open file.
+//! The one reader of large payloads. It verifies every byte that it returns, and the store hands
+//! out no open file.
 //!
-//! 1. The unit of verification is a group of 16 KiB. A group is compared with its BLAKE3 hash when it is first read,
-//!    and afterwards with a cheaper checksum ([`super::checksums`]).
+//! 1. The unit of verification is a group of 16 KiB. A group is compared with its BLAKE3 hash when
+//!    it is first read, and afterwards with a cheaper checksum ([`super::checksums`]).
 //! 2. The bytes that are returned are those that were verified, not a second reading of them.
-//! 3. A copy that fails a read or its hash becomes a [suspect](crate::suspects), which this reader no longer opens.
+//! 3. A copy that fails a read or its hash becomes a [suspect](crate::suspects), which this reader
+//!    no longer opens.
 //! 4. A file on a further disk is opened by the first read, because only reads may block.
 
 use std::fs::File;
@@ -29,7 +31,8 @@ use crate::remote::object::RemoteObject;
 /// Why bytes cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The bytes are not those of the payload, or the disk cannot read them. It has to come from another node.
+    /// The bytes are not those of the payload, or the disk cannot read them. It has to come from
+    /// another node.
     #[error("this node's copy of the payload is corrupt or unreadable")]
     Damaged,
     /// The operating system refuses the read.
@@ -52,13 +55,14 @@ pub struct FileReader {
 #[derive(Clone)]
 pub(super) struct Files {
     pub(super) medium: Medium,
-    /// `None` if the payload is so short that it has no tree. Then its hash is compared with all of it.
+    /// `None` if the payload is so short that it has no tree. Then its hash is compared with all of
+    /// it.
     pub(super) tree: Option<DiskFile>,
 }
 
 impl Files {
-    /// Adds the tree on that disk to the file or object of a payload. Returns `None` and notes the damage if the tree
-    /// is gone or the file has another length.
+    /// Adds the tree on that disk to the file or object of a payload. Returns `None` and notes the
+    /// damage if the tree is gone or the file has another length.
     pub(super) fn with_tree(
         shared: &Shared,
         disk: &Arc<Disk>,
@@ -66,8 +70,14 @@ impl Files {
         medium: Medium,
     ) -> io::Result<Option<Self>> {
         let has_tree = size > TREELESS_MAX as u64;
-        let tree = if has_tree { disk.open(disk.outboard(hash))? } else { None };
-        if has_tree != tree.is_some() || matches!(&medium, Medium::File(file, _) if file.length().is_ok_and(|length| length != size)) {
+        let tree = if has_tree {
+            disk.open(disk.outboard(hash))?
+        } else {
+            None
+        };
+        if has_tree != tree.is_some()
+            || matches!(&medium, Medium::File(file, _) if file.length().is_ok_and(|length| length != size))
+        {
             shared.note_damage(hash, medium.evidence());
             return Ok(None);
         }
@@ -77,21 +87,51 @@ impl Files {
 
 impl std::fmt::Debug for FileReader {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("FileReader").field("hash", &self.hash).field("size", &self.size).finish_non_exhaustive()
+        f.debug_struct("FileReader")
+            .field("hash", &self.hash)
+            .field("size", &self.size)
+            .finish_non_exhaustive()
     }
 }
 
 impl FileReader {
     /// Without `files`, the first read opens them.
-    pub(super) fn new(shared: &Arc<Shared>, hash: ContentHash, size: u64, files: Option<Files>) -> Self {
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        hash: ContentHash,
+        size: u64,
+        files: Option<Files>,
+    ) -> Self {
         let files = Arc::new(files.map(OnceLock::from).unwrap_or_default());
-        Self { shared: Arc::downgrade(shared), checksums: Arc::clone(&shared.checksums), hash, size, files }
+        Self {
+            shared: Arc::downgrade(shared),
+            checksums: Arc::clone(&shared.checksums),
+            hash,
+            size,
+            files,
+        }
     }
 
-    /// Reads the groups that a transfer has written so far. It notes no damage, because the store has no copy yet.
-    pub(crate) fn of_transfer(checksums: Arc<Checksums>, hash: ContentHash, size: u64, file: DiskFile, tree: DiskFile) -> Self {
-        let files = Files { medium: Medium::File(file, Location::default()), tree: Some(tree) };
-        Self { shared: Weak::new(), checksums, hash, size, files: Arc::new(files.into()) }
+    /// Reads the groups that a transfer has written so far. It notes no damage, because the store
+    /// has no copy yet.
+    pub(crate) fn of_transfer(
+        checksums: Arc<Checksums>,
+        hash: ContentHash,
+        size: u64,
+        file: DiskFile,
+        tree: DiskFile,
+    ) -> Self {
+        let files = Files {
+            medium: Medium::File(file, Location::default()),
+            tree: Some(tree),
+        };
+        Self {
+            shared: Weak::new(),
+            checksums,
+            hash,
+            size,
+            files: Arc::new(files.into()),
+        }
     }
 
     /// Opens the files, unless they are open. Blocks.
@@ -100,7 +140,9 @@ impl FileReader {
             return Ok(files);
         }
         let shared = self.shared.upgrade().ok_or(ReadError::Damaged)?;
-        let Some(PayloadReader::File(opened)) = super::open_now(&shared, self.hash).map_err(io::Error::other)? else {
+        let Some(PayloadReader::File(opened)) =
+            super::open_now(&shared, self.hash).map_err(io::Error::other)?
+        else {
             return Err(ReadError::Damaged);
         };
         let files = opened.files.get().cloned().ok_or(ReadError::Damaged)?;
@@ -109,12 +151,18 @@ impl FileReader {
         Ok(self.files.get_or_init(|| files))
     }
 
-    /// Runs `work` where the disk wants it, so that its many small reads need not each change threads.
-    fn on_disk<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> Result<T, ReadError> + Send + 'static) -> Result<T, ReadError> {
+    /// Runs `work` where the disk wants it, so that its many small reads need not each change
+    /// threads.
+    fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, ReadError> {
         match &self.files()?.medium {
             Medium::File(file, _) if !file.disk().is_at_hand() => {
                 let reader = self.clone();
-                file.disk().run(move || Ok(work(&reader))).map_err(|error| self.judge(error))?
+                file.disk()
+                    .run(move || Ok(work(&reader)))
+                    .map_err(|error| self.judge(error))?
             }
             Medium::File(..) | Medium::Object(_) => work(self),
         }
@@ -122,7 +170,11 @@ impl FileReader {
 
     /// The object that it reads, if it reads from the remote tier.
     pub(crate) fn object(&self) -> Option<&RemoteObject> {
-        if let Medium::Object(object) = &self.files.get()?.medium { Some(object) } else { None }
+        if let Medium::Object(object) = &self.files.get()?.medium {
+            Some(object)
+        } else {
+            None
+        }
     }
 
     /// Whether it reads from the remote tier.
@@ -156,19 +208,27 @@ impl FileReader {
         Ok(excerpt(&bytes, &groups, &wanted))
     }
 
-    /// The same without blocking. `None` unless the system has all these bytes in memory, and their checksums are known
-    /// and match.
+    /// The same without blocking. `None` unless the system has all these bytes in memory, and their
+    /// checksums are known and match.
     pub fn read_if_cached(&self, offset: u64, length: usize) -> Option<Bytes> {
-        let Medium::File(file, _) = &self.files.get()?.medium else { return None };
-        let wanted = self.range(offset, length).ok().filter(|_| self.checksums.knows(self.hash, offset))?;
+        let Medium::File(file, _) = &self.files.get()?.medium else {
+            return None;
+        };
+        let wanted = self
+            .range(offset, length)
+            .ok()
+            .filter(|_| self.checksums.knows(self.hash, offset))?;
         let groups = tree::groups(&wanted, self.size);
         let mut buffer = Buffer::new(length_of(&groups));
-        let is_right = file.fill_if_cached(groups.start, buffer.room()) && self.checksums.confirm(self.hash, groups.start, buffer.room());
+        let is_right = file.fill_if_cached(groups.start, buffer.room())
+            && self
+                .checksums
+                .confirm(self.hash, groups.start, buffer.room());
         is_right.then(|| excerpt(&buffer.filled(length_of(&groups)), &groups, &wanted))
     }
 
-    /// Compares `length` bytes from `offset` on with the hash, whatever is known of them. So it checks the tree too.
-    /// Blocks.
+    /// Compares `length` bytes from `offset` on with the hash, whatever is known of them. So it
+    /// checks the tree too. Blocks.
     pub(crate) fn verify(&self, offset: u64, length: usize) -> Result<(), ReadError> {
         let wanted = self.range(offset, length)?;
         self.on_disk(move |reader| reader.load_and_hash(&reader.hashed_with(&wanted)).map(drop))
@@ -185,20 +245,33 @@ impl FileReader {
 
     /// The groups that must be hashed in order to verify a range.
     fn hashed_with(&self, wanted: &Range<u64>) -> Range<u64> {
-        if self.files.get().is_some_and(|files| files.tree.is_some()) { tree::groups(wanted, self.size) } else { 0..self.size }
+        if self.files.get().is_some_and(|files| files.tree.is_some()) {
+            tree::groups(wanted, self.size)
+        } else {
+            0..self.size
+        }
     }
 
     /// Reads groups without verifying them.
     fn load(&self, groups: &Range<u64>) -> Result<Bytes, ReadError> {
         let mut buffer = Buffer::new(length_of(groups));
-        self.files()?.medium.read_exact_at(groups.start, buffer.room()).map_err(|error| self.judge(error))?;
+        self.files()?
+            .medium
+            .read_exact_at(groups.start, buffer.room())
+            .map_err(|error| self.judge(error))?;
         Ok(buffer.filled(length_of(groups)))
     }
 
     fn load_and_hash(&self, groups: &Range<u64>) -> Result<Bytes, ReadError> {
         let bytes = self.load(groups)?;
         let verdict = match &self.files()?.tree {
-            Some(tree) => Tree { hash: self.hash, size: self.size, outboard: tree }.check(groups.start, &bytes).map_err(io::Error::from),
+            Some(tree) => Tree {
+                hash: self.hash,
+                size: self.size,
+                outboard: tree,
+            }
+            .check(groups.start, &bytes)
+            .map_err(io::Error::from),
             None if ContentHash::of(&bytes) == self.hash => Ok(()),
             None => Err(io::ErrorKind::InvalidData.into()),
         };
@@ -207,7 +280,13 @@ impl FileReader {
 
     /// Notes the damage, if that is what an error means.
     fn judge(&self, error: io::Error) -> ReadError {
-        let Some(evidence) = self.files.get().and_then(|files| files.medium.evidence_in(&error)) else { return error.into() };
+        let Some(evidence) = self
+            .files
+            .get()
+            .and_then(|files| files.medium.evidence_in(&error))
+        else {
+            return error.into();
+        };
         if let Some(shared) = self.shared.upgrade() {
             shared.note_damage(self.hash, evidence);
         }
@@ -229,7 +308,12 @@ fn excerpt(bytes: &Bytes, groups: &Range<u64>, wanted: &Range<u64>) -> Bytes {
 #[cfg(target_os = "linux")]
 pub fn fill_if_cached(file: &File, offset: u64, buffer: &mut [u8]) -> bool {
     let length = buffer.len();
-    rustix::io::preadv2(file, &mut [io::IoSliceMut::new(buffer)], offset, rustix::io::ReadWriteFlags::NOWAIT) == Ok(length)
+    rustix::io::preadv2(
+        file,
+        &mut [io::IoSliceMut::new(buffer)],
+        offset,
+        rustix::io::ReadWriteFlags::NOWAIT,
+    ) == Ok(length)
 }
 
 /// Other systems cannot tell.

@@ -1,13 +1,14 @@
 //! An in-memory cache of frequently read payloads.
 //!
-//! File access accounts for a quarter of the time of a 64 KiB download. Serving the payload from memory saves that
-//! time.
+//! File access accounts for a quarter of the time of a 64 KiB download. Serving the payload from
+//! memory saves that time.
 //!
-//! 1. Payloads are content-addressed, so entries never need invalidation. Only verified bytes enter the cache, and they
-//!    are not verified again.
+//! 1. Payloads are content-addressed, so entries never need invalidation. Only verified bytes enter
+//!    the cache, and they are not verified again.
 //! 2. The cache only serves reads. It is never used to decide whether a payload is on disk.
-//! 3. A payload is admitted on its second read, so a scan does not evict popular payloads. A payload file is admitted
-//!    only if its bytes are in the operating system's page cache, so no reader waits for the disk to fill this cache.
+//! 3. A payload is admitted on its second read, so a scan does not evict popular payloads. A
+//!    payload file is admitted only if its bytes are in the operating system's page cache, so no
+//!    reader waits for the disk to fill this cache.
 
 use bytes::Bytes;
 use gossip_cdn_protocol::ContentHash;
@@ -40,8 +41,11 @@ impl Weighter<ContentHash, Option<Bytes>> for HotWeight {
 impl Hot {
     /// A cache of at most `capacity` bytes.
     pub(crate) fn new(capacity: usize) -> Self {
-        // With this number of expected entries, each shard of the cache has room for large payloads.
-        Self { payloads: Cache::with_weighter(capacity / INLINE_MAX, capacity as u64, HotWeight) }
+        // With this number of expected entries, each shard of the cache has room for large
+        // payloads.
+        Self {
+            payloads: Cache::with_weighter(capacity / INLINE_MAX, capacity as u64, HotWeight),
+        }
     }
 
     /// All bytes of a payload, if they are cached.
@@ -49,10 +53,15 @@ impl Hot {
         self.payloads.get(&hash).flatten()
     }
 
-    /// Notes that a payload is about to be read. From the second time on, caches its bytes and returns them, if the
-    /// system has them in memory.
+    /// Notes that a payload is about to be read. From the second time on, caches its bytes and
+    /// returns them, if the system has them in memory.
     pub(crate) fn keep(&self, hash: ContentHash, reader: PayloadReader) -> PayloadReader {
-        let Some(length) = usize::try_from(reader.size()).ok().filter(|length| *length <= TREELESS_MAX) else { return reader };
+        let Some(length) = usize::try_from(reader.size())
+            .ok()
+            .filter(|length| *length <= TREELESS_MAX)
+        else {
+            return reader;
+        };
         if self.payloads.get(&hash).is_none() {
             self.payloads.insert(hash, None);
             return reader;
@@ -62,7 +71,9 @@ impl Hot {
             PayloadReader::File(file) => file.read_if_cached(0, length),
         };
         // A copy, because these bytes may be a slice of a larger buffer.
-        let Some(bytes) = cached.as_deref().map(Bytes::copy_from_slice) else { return reader };
+        let Some(bytes) = cached.as_deref().map(Bytes::copy_from_slice) else {
+            return reader;
+        };
         self.payloads.insert(hash, Some(bytes.clone()));
         PayloadReader::Inline(bytes)
     }
@@ -88,7 +99,9 @@ mod tests {
             let stored = fixture.upload(&bytes).await;
             fixture.drain().await;
             let reader = fixture.store.payload(stored.hash).unwrap().unwrap();
-            let PayloadReader::File(file) = hot.keep(stored.hash, reader) else { panic!("it was kept at once") };
+            let PayloadReader::File(file) = hot.keep(stored.hash, reader) else {
+                panic!("it was kept at once")
+            };
             file.read(0, size).unwrap();
             // If the folder is on a disk that cannot tell what is in memory, nothing is cached.
             let is_to_be_kept = size <= TREELESS_MAX && file.read_if_cached(0, size).is_some();
@@ -99,7 +112,11 @@ mod tests {
 
     #[test]
     fn a_small_payload_is_kept_from_the_second_time_on() {
-        let (hot, bytes, hash) = (Hot::new(1 << 20), Bytes::from("small"), ContentHash::of(b"small"));
+        let (hot, bytes, hash) = (
+            Hot::new(1 << 20),
+            Bytes::from("small"),
+            ContentHash::of(b"small"),
+        );
         for expected in [None, Some(bytes.clone())] {
             hot.keep(hash, PayloadReader::Inline(bytes.clone()));
             assert_eq!(hot.get(hash), expected);

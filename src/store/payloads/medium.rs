@@ -1,4 +1,5 @@
-//! Provides one interface for reading a large payload, whether it is a local file or in an external object store.
+//! Provides one interface for reading a large payload, whether it is a local file or in an external
+//! object store.
 
 use std::io;
 use std::sync::Arc;
@@ -39,15 +40,20 @@ impl Medium {
     }
 }
 
-/// What an error says about the file that was being read. `None` if it concerns the process, as too many open files do.
+/// What an error says about the file that was being read. `None` if it concerns the process, as too
+/// many open files do.
 pub(crate) fn cause_of(error: &io::Error) -> Option<SuspectCause> {
-    if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData) {
+    if matches!(
+        error.kind(),
+        io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData
+    ) {
         return Some(SuspectCause::Mismatch);
     }
     if error.kind() == io::ErrorKind::ResourceBusy {
         return Some(SuspectCause::Offline);
     }
-    let concerns_process = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::INTR].contains(&Errno::from_io_error(error)?);
+    let concerns_process = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::INTR]
+        .contains(&Errno::from_io_error(error)?);
     (!concerns_process).then_some(SuspectCause::ReadError)
 }
 

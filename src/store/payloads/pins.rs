@@ -1,20 +1,23 @@
-//! Pins: temporary references that protect a payload (blob content) from garbage collection. For example, an upload
-//! pins its payload until a blob refers to it.
+//! Pins: temporary references that protect a payload (blob content) from garbage collection. For
+//! example, an upload pins its payload until a blob refers to it.
 //!
 //! A payload is *condemned* while the garbage collector removes its row and unlinks its file.
 //!
 //! 1. A pinned payload is never condemned.
-//! 2. An upload or transfer of a condemned payload waits until the old file is gone ([`Pins::wait_until_spared`]).
-//!    Files are named by their hash, so the pending unlink would otherwise delete the new file.
-//! 3. If garbage collection skipped a payload only because of a pin, the store's writer checks the payload again when
-//!    its last pin is dropped.
-//! 4. The bytes of a small upload are held here, in memory, until a record or a stored pin refers to them. This puts
-//!    the bytes and the reference into one commit. Without such a reference, the bytes are discarded when the last pin
-//!    is dropped.
+//! 2. An upload or transfer of a condemned payload waits until the old file is gone
+//!    ([`Pins::wait_until_spared`]). Files are named by their hash, so the pending unlink would
+//!    otherwise delete the new file.
+//! 3. If garbage collection skipped a payload only because of a pin, the store's writer checks the
+//!    payload again when its last pin is dropped.
+//! 4. The bytes of a small upload are held here, in memory, until a record or a stored pin refers
+//!    to them. This puts the bytes and the reference into one commit. Without such a reference, the
+//!    bytes are discarded when the last pin is dropped.
 //! 5. During a [`Pause`], every payload counts as pinned.
-//! 6. A *cache pin* lets its payload be handed off. It may last for months, and must not hold up a drain.
+//! 6. A *cache pin* lets its payload be handed off. It may last for months, and must not hold up a
+//!    drain.
 //!
-//! Memory is bounded by the running uploads and transfers, and by [`MOST_WAITING`] and [`WAITING_BYTES`].
+//! Memory is bounded by the running uploads and transfers, and by [`MOST_WAITING`] and
+//! [`WAITING_BYTES`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,10 +30,11 @@ use tokio::time::Instant;
 use super::covered::Covered;
 use crate::{Booking, Shared};
 
-/// Most payloads that wait for their records. Further ones are queued at once. As many as the writer's queue has
-/// places.
+/// Most payloads that wait for their records. Further ones are queued at once. As many as the
+/// writer's queue has places.
 const MOST_WAITING: usize = 2048;
-/// Most bytes of these payloads. A form keeps the bytes of its files until the form ends, however slowly it arrives.
+/// Most bytes of these payloads. A form keeps the bytes of its files until the form ends, however
+/// slowly it arrives.
 const WAITING_BYTES: usize = 16 << 20;
 
 #[derive(Default)]
@@ -75,10 +79,12 @@ pub(crate) struct Pins {
 }
 
 impl Pins {
-    /// Lets the bytes of a pinned payload wait for a record that claims them. Gives them back if too many wait.
+    /// Lets the bytes of a pinned payload wait for a record that claims them. Gives them back if
+    /// too many wait.
     pub(crate) fn await_record(&self, hash: ContentHash, bytes: Bytes) -> Result<(), Bytes> {
         let mut state = self.state.lock();
-        if state.waiting.len() >= MOST_WAITING || state.waiting_bytes + bytes.len() > WAITING_BYTES {
+        if state.waiting.len() >= MOST_WAITING || state.waiting_bytes + bytes.len() > WAITING_BYTES
+        {
             return Err(bytes);
         }
         // The same bytes may wait already.
@@ -93,7 +99,8 @@ impl Pins {
         self.state.lock().take_waiting(hash)
     }
 
-    /// The bytes that wait. They go on waiting, because the record of another upload may reach the queue first.
+    /// The bytes that wait. They go on waiting, because the record of another upload may reach the
+    /// queue first.
     pub(crate) fn peek_waiting(&self, hash: ContentHash) -> Option<Bytes> {
         self.state.lock().waiting.get(&hash).cloned()
     }
@@ -111,8 +118,8 @@ impl Pins {
         !pinned
     }
 
-    /// Condemns the files of a payload that has no row or loses it, unless it is pinned: then a good copy may be taking
-    /// their names. Returns whether it did.
+    /// Condemns the files of a payload that has no row or loses it, unless it is pinned: then a
+    /// good copy may be taking their names. Returns whether it did.
     pub(crate) fn condemn_files(&self, hash: ContentHash) -> bool {
         let mut state = self.state.lock();
         let free = !state.protects(hash);
@@ -156,13 +163,15 @@ impl Pins {
         self.state.lock().covered.on_request(hash, Instant::now())
     }
 
-    /// Whether an unclaimed payload is to stay as cache. A pinned one is not, because a record may be about to name it.
+    /// Whether an unclaimed payload is to stay as cache. A pinned one is not, because a record may
+    /// be about to name it.
     pub(crate) fn stays_as_cache(&self, hash: ContentHash) -> bool {
         let state = self.state.lock();
         state.covered.contains(hash) && !state.counts.contains_key(&hash)
     }
 
-    /// Whether readers here or at other nodes may still need an unclaimed block. If so, the writer looks at it again later.
+    /// Whether readers here or at other nodes may still need an unclaimed block. If so, the writer
+    /// looks at it again later.
     pub(crate) fn is_still_read(&self, hash: ContentHash) -> bool {
         let mut state = self.state.lock();
         let is_pinned = state.protects(hash);
@@ -170,7 +179,8 @@ impl Pins {
         is_pinned || state.covered.contains(hash)
     }
 
-    /// Releases the covered payloads whose time is over. Returns whether the writer has any payload to look at.
+    /// Releases the covered payloads whose time is over. Returns whether the writer has any payload
+    /// to look at.
     pub(crate) fn expire_covered(&self, now: Instant) -> bool {
         let mut state = self.state.lock();
         let expired = state.covered.take_expired(now);
@@ -198,15 +208,18 @@ impl Pins {
         std::mem::take(&mut self.state.lock().released)
     }
 
-    /// Takes over all unclaimed payloads of a reopened store. The writer looks at those without pins next, and at the
-    /// others when their pins are dropped.
+    /// Takes over all unclaimed payloads of a reopened store. The writer looks at those without
+    /// pins next, and at the others when their pins are dropped.
     pub(crate) fn release_unpinned(&self, unclaimed: Vec<ContentHash>) {
         let mut state = self.state.lock();
-        let (spared, released) = unclaimed.into_iter().partition(|hash| state.counts.contains_key(hash));
+        let (spared, released) = unclaimed
+            .into_iter()
+            .partition(|hash| state.counts.contains_key(hash));
         (state.spared, state.released) = (spared, released);
     }
 
-    /// Blocks while the payload is being collected, at most for a commit and an unlink. The caller must have pinned it.
+    /// Blocks while the payload is being collected, at most for a commit and an unlink. The caller
+    /// must have pinned it.
     pub(crate) fn wait_until_spared(&self, hash: ContentHash) {
         let mut state = self.state.lock();
         while state.condemned.contains(&hash) {
@@ -223,7 +236,9 @@ impl Shared {
     pub(crate) fn pause_collection(&self) -> Pause<'_> {
         let mut state = self.pins.state.lock();
         state.pauses += 1;
-        self.pins.changed.wait_while(&mut state, |state| !state.condemned.is_empty());
+        self.pins
+            .changed
+            .wait_while(&mut state, |state| !state.condemned.is_empty());
         Pause(self)
     }
 }
@@ -231,7 +246,13 @@ impl Shared {
 impl Drop for Pause<'_> {
     fn drop(&mut self) {
         let mut state = self.0.pins.state.lock();
-        let PinState { pauses, spared, released, counts, .. } = &mut *state;
+        let PinState {
+            pauses,
+            spared,
+            released,
+            counts,
+            ..
+        } = &mut *state;
         *pauses -= 1;
         released.extend(spared.extract_if(.., |hash| !counts.contains_key(hash)));
         drop(state);
@@ -251,12 +272,24 @@ pub struct Pin {
 impl Pin {
     pub(crate) fn new(shared: &Arc<Shared>, hash: ContentHash) -> Self {
         *shared.pins.state.lock().counts.entry(hash).or_default() += 1;
-        Self { shared: Arc::clone(shared), hash, is_cache_pin: false, _booking: None }
+        Self {
+            shared: Arc::clone(shared),
+            hash,
+            is_cache_pin: false,
+            _booking: None,
+        }
     }
 
     /// Turns an ordinary pin into a cache pin.
     pub(crate) fn into_cache_pin(mut self) -> Self {
-        *self.shared.pins.state.lock().cache_counts.entry(self.hash).or_default() += 1;
+        *self
+            .shared
+            .pins
+            .state
+            .lock()
+            .cache_counts
+            .entry(self.hash)
+            .or_default() += 1;
         self.is_cache_pin = true;
         self
     }
@@ -275,7 +308,9 @@ impl Drop for Pin {
         {
             state.cache_counts.insert(self.hash, count - 1);
         }
-        let Some(count) = state.counts.get_mut(&self.hash) else { return };
+        let Some(count) = state.counts.get_mut(&self.hash) else {
+            return;
+        };
         *count -= 1;
         if *count > 0 {
             return;
@@ -311,14 +346,21 @@ mod tests {
         let stored = fixture.upload(&bytes).await;
         let first = write(&Record::default(), 1, 5, content(&bytes, None));
         fixture.persist(&[(blob(1), &first)]).await;
-        fixture.persist(&[(blob(1), &write(&first, 1, 6, Content::Tombstone))]).await;
+        fixture
+            .persist(&[(blob(1), &write(&first, 1, 6, Content::Tombstone))])
+            .await;
         fixture.drain().await;
-        let Some(PayloadReader::File(file)) = fixture.store.payload(stored.hash).unwrap() else { panic!("it is pinned") };
+        let Some(PayloadReader::File(file)) = fixture.store.payload(stored.hash).unwrap() else {
+            panic!("it is pinned")
+        };
         let hash = stored.hash;
         drop(stored);
         fixture.drain().await;
         assert!(fixture.bytes(hash).is_none() && fixture.files("payloads").is_empty());
-        assert!(file.read(0, bytes.len()).unwrap() == bytes, "who has it open reads on");
+        assert!(
+            file.read(0, bytes.len()).unwrap() == bytes,
+            "who has it open reads on"
+        );
     }
 
     #[tokio::test]
@@ -345,27 +387,54 @@ mod tests {
         let hash = |n: usize| ContentHash::of(&n.to_le_bytes());
         let mut held = Vec::new();
         for n in 0..MOST_WAITING {
-            held.push([Pin::new(&fixture.store.shared, hash(n)), Pin::new(&fixture.store.shared, hash(n))]);
+            held.push([
+                Pin::new(&fixture.store.shared, hash(n)),
+                Pin::new(&fixture.store.shared, hash(n)),
+            ]);
             assert_eq!(pins.await_record(hash(n), Bytes::from_static(b"x")), Ok(()));
         }
         let last = Pin::new(&fixture.store.shared, hash(MOST_WAITING));
-        assert!(pins.await_record(hash(MOST_WAITING), Bytes::from_static(b"y")).is_err(), "there is no room");
+        assert!(
+            pins.await_record(hash(MOST_WAITING), Bytes::from_static(b"y"))
+                .is_err(),
+            "there is no room"
+        );
         let [one, other] = held.remove(0);
         drop(one);
-        assert!(pins.await_record(hash(MOST_WAITING), Bytes::from_static(b"y")).is_err(), "it is pinned still");
+        assert!(
+            pins.await_record(hash(MOST_WAITING), Bytes::from_static(b"y"))
+                .is_err(),
+            "it is pinned still"
+        );
         drop(other);
         assert_eq!(pins.take_waiting(hash(0)), None);
-        assert_eq!(pins.await_record(hash(MOST_WAITING), Bytes::from_static(b"y")), Ok(()));
+        assert_eq!(
+            pins.await_record(hash(MOST_WAITING), Bytes::from_static(b"y")),
+            Ok(())
+        );
         assert_eq!(pins.take_waiting(hash(1)).as_deref(), Some(&b"x"[..]));
         assert_eq!(pins.take_waiting(hash(1)), None, "it is taken once");
         drop((held, last));
         let bytes = Bytes::from(vec![7; WAITING_BYTES / 2]);
-        let _pins: Vec<Pin> = (0..3).map(|n| Pin::new(&fixture.store.shared, hash(n))).collect();
-        assert!(pins.await_record(hash(0), bytes.clone()).is_ok() && pins.await_record(hash(1), bytes).is_ok());
-        assert!(pins.await_record(hash(2), Bytes::from_static(b"x")).is_err(), "they are bytes enough");
+        let _pins: Vec<Pin> = (0..3)
+            .map(|n| Pin::new(&fixture.store.shared, hash(n)))
+            .collect();
+        assert!(
+            pins.await_record(hash(0), bytes.clone()).is_ok()
+                && pins.await_record(hash(1), bytes).is_ok()
+        );
+        assert!(
+            pins.await_record(hash(2), Bytes::from_static(b"x"))
+                .is_err(),
+            "they are bytes enough"
+        );
         assert!(pins.take_waiting(hash(0)).is_some());
         for _ in 0..2 {
-            assert_eq!(pins.await_record(hash(2), Bytes::from_static(b"x")), Ok(()), "the same bytes count once");
+            assert_eq!(
+                pins.await_record(hash(2), Bytes::from_static(b"x")),
+                Ok(()),
+                "the same bytes count once"
+            );
         }
         assert_eq!(pins.state.lock().waiting_bytes, WAITING_BYTES / 2 + 1);
     }

@@ -1,17 +1,19 @@
-//! Notices payload files that are gone, and files that have come back, without waiting for a reader or a scrub.
+//! Notices payload files that are gone, and files that have come back, without waiting for a reader
+//! or a scrub.
 //!
-//! A check compares the names in a folder of payloads with the database, one subfolder (*shelf*) at a time.
+//! A check compares the names in a folder of payloads with the database, one subfolder (*shelf*) at
+//! a time.
 //!
-//! 1. A payload whose file is gone counts as damaged ([`super::damage`]). At a start, a small store notes that
-//!    before the node serves anything.
-//! 2. A running node checks again whenever [`crate::disks::upkeep`] sees a reason. It also looks for one file in the
-//!    data folder each second, so it notices if most files are gone.
-//! 3. The file of a missing payload is never swept. If its bytes match its name, it counts as the node's copy again. So
-//!    nothing is lost if the folder was only moved away for a while.
+//! 1. A payload whose file is gone counts as damaged ([`super::damage`]). At a start, a small store
+//!    notes that before the node serves anything.
+//! 2. A running node checks again whenever [`crate::disks::upkeep`] sees a reason. It also looks
+//!    for one file in the data folder each second, so it notices if most files are gone.
+//! 3. The file of a missing payload is never swept. If its bytes match its name, it counts as the
+//!    node's copy again. So nothing is lost if the folder was only moved away for a while.
 //! 4. A tree that is gone is computed again from its file.
-//! 5. A further disk has too many files to read them all when it returns. There a file of the right length counts again
-//!    at once, and is verified when it is read, like any other. That does not hold for a file that has failed a read or
-//!    a check before.
+//! 5. A further disk has too many files to read them all when it returns. There a file of the right
+//!    length counts again at once, and is verified when it is read, like any other. That does not
+//!    hold for a file that has failed a read or a check before.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -66,25 +68,38 @@ pub(crate) fn compare(shared: &Shared, disk: &Arc<Disk>, byte: u8) -> Result<Dif
         }
         let has_tree = shelf.trees.remove(&hash);
         if shelf.files.remove(&hash) {
-            found.incomplete.extend((size > TREELESS_MAX as u64 && !has_tree).then_some(hash));
-        } else if let Some(location) = Some(view.location(hash)?).filter(|location| location.disk == disk.id)
+            found
+                .incomplete
+                .extend((size > TREELESS_MAX as u64 && !has_tree).then_some(hash));
+        } else if let Some(location) =
+            Some(view.location(hash)?).filter(|location| location.disk == disk.id)
             && is_local(&view, hash)?
         {
-            // A listing may lack a file because the disk is unmounted, or has failed to read a part of the folder.
+            // A listing may lack a file because the disk is unmounted, or has failed to read a part
+            // of the folder.
             match disk.open(disk.payload(hash)) {
                 Ok(Some(_)) => {}
                 Ok(None) => found.gone.push((hash, Evidence::NoFile(location))),
-                Err(error) => found.gone.push((hash, Evidence::File(location, cause_of(&error).ok_or(error)?))),
+                Err(error) => found.gone.push((
+                    hash,
+                    Evidence::File(location, cause_of(&error).ok_or(error)?),
+                )),
             }
         }
     }
     for &hash in shelf.files.union(&shelf.trees) {
-        if view.suspect(hash)?.is_some_and(|suspect| suspect.location.disk == disk.id && suspect.cause != SuspectCause::Offline) {
+        if view.suspect(hash)?.is_some_and(|suspect| {
+            suspect.location.disk == disk.id && suspect.cause != SuspectCause::Offline
+        }) {
             // It has its own schedule of checks.
             continue;
         }
         let is_wanted = shelf.files.contains(&hash) && view.lacks(hash)?;
-        if is_wanted { found.incomplete.push(hash) } else { found.strays.push(hash) }
+        if is_wanted {
+            found.incomplete.push(hash)
+        } else {
+            found.strays.push(hash)
+        }
     }
     Ok(found)
 }
@@ -97,35 +112,64 @@ fn is_local(view: &View, hash: ContentHash) -> Result<bool, Error> {
 /// Whether the file of one of the first payloads from that shelf on is gone from the data folder.
 pub(crate) fn misses_sample(shared: &Shared, byte: u8) -> Result<bool, Error> {
     let (view, first) = (shared.view()?, tables::join::<32>(&[byte], &[0; 31]));
-    for row in view.range(tables::PAYLOADS, &first..)?.chain(view.range(tables::PAYLOADS, ..&first)?).take(SAMPLED) {
+    for row in view
+        .range(tables::PAYLOADS, &first..)?
+        .chain(view.range(tables::PAYLOADS, ..&first)?)
+        .take(SAMPLED)
+    {
         let hash = ContentHash(*row?.0.value());
-        if view.file(hash)?.is_some_and(|(_, location)| location.disk == DiskId::FOLDER) && is_local(&view, hash)? {
+        if view
+            .file(hash)?
+            .is_some_and(|(_, location)| location.disk == DiskId::FOLDER)
+            && is_local(&view, hash)?
+        {
             return Ok(!shared.folder.disk.payload(hash).try_exists()?);
         }
     }
     Ok(false)
 }
 
-/// Makes a file that the disk has the node's copy of its payload, if it is that payload. Writes its tree if necessary.
-/// Returns `None` if there is no such file, and fails with [`io::ErrorKind::InvalidData`] if it has other bytes. The
-/// caller queues the row. Blocks.
-pub(crate) fn recognise(shared: &Arc<Shared>, disk: &Arc<Disk>, hash: ContentHash) -> io::Result<Option<PayloadRow>> {
+/// Makes a file that the disk has the node's copy of its payload, if it is that payload. Writes its
+/// tree if necessary. Returns `None` if there is no such file, and fails with
+/// [`io::ErrorKind::InvalidData`] if it has other bytes. The caller queues the row. Blocks.
+pub(crate) fn recognise(
+    shared: &Arc<Shared>,
+    disk: &Arc<Disk>,
+    hash: ContentHash,
+) -> io::Result<Option<PayloadRow>> {
     let _pin = Pin::new(shared, hash);
     shared.pins.wait_until_spared(hash);
     disk.await_deletions()?;
-    let Some(file) = disk.open(disk.payload(hash))? else { return Ok(None) };
+    let Some(file) = disk.open(disk.payload(hash))? else {
+        return Ok(None);
+    };
     let size = file.length()?;
     let needs_tree = size > TREELESS_MAX as u64;
-    let wrong = || io::Error::new(io::ErrorKind::InvalidData, "its bytes do not match its name");
+    let wrong = || {
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            "its bytes do not match its name",
+        )
+    };
     if size <= INLINE_MAX as u64 {
         return Err(wrong());
     }
     let suspect = reading(|| shared.view()?.suspect(hash)).map_err(io::Error::other)?;
     let trusted_size = match suspect {
-        Some(suspect) => (suspect.cause == SuspectCause::Offline && suspect.location.disk == disk.id).then_some(suspect.size),
-        None => reading(|| Ok(shared.view()?.get(tables::MISSING, &hash.0)?.map(|row| row.value().0))).map_err(io::Error::other)?,
+        Some(suspect) => (suspect.cause == SuspectCause::Offline
+            && suspect.location.disk == disk.id)
+            .then_some(suspect.size),
+        None => reading(|| {
+            Ok(shared
+                .view()?
+                .get(tables::MISSING, &hash.0)?
+                .map(|row| row.value().0))
+        })
+        .map_err(io::Error::other)?,
     };
-    let is_trusted = disk.is_further() && trusted_size == Some(size) && (!needs_tree || disk.open(disk.outboard(hash))?.is_some());
+    let is_trusted = disk.is_further()
+        && trusted_size == Some(size)
+        && (!needs_tree || disk.open(disk.outboard(hash))?.is_some());
     if !is_trusted {
         // The page cache may still hold what a faulty controller once returned.
         file.drop_page_cache()?;
@@ -142,29 +186,42 @@ pub(crate) fn recognise(shared: &Arc<Shared>, disk: &Arc<Disk>, hash: ContentHas
         }
     }
     let is_cache = suspect.is_some_and(|suspect| suspect.is_cache);
-    Ok(Some(PayloadRow { is_cache, ..PayloadRow::of_file(shared, hash, size, shared.disks.locate(disk)) }))
+    Ok(Some(PayloadRow {
+        is_cache,
+        ..PayloadRow::of_file(shared, hash, size, shared.disks.locate(disk))
+    }))
 }
 
 /// Whether the disk has exactly this tree for a payload, and can read it.
 fn has_tree(disk: &Arc<Disk>, hash: ContentHash, outboard: &[u8]) -> bool {
-    let Ok(Some(file)) = disk.open(disk.outboard(hash)) else { return false };
+    let Ok(Some(file)) = disk.open(disk.outboard(hash)) else {
+        return false;
+    };
     let mut stored = vec![0; outboard.len()];
     file.read_exact_at(0, &mut stored).is_ok() && stored == outboard
 }
 
 /// Makes a file the node's copy as in [`recognise`], and waits for the commit.
 pub(crate) fn restore(shared: &Arc<Shared>, disk: &Arc<Disk>, hash: ContentHash) -> io::Result<()> {
-    let Some(row) = recognise(shared, disk, hash)? else { return Ok(()) };
-    Handle::current().block_on(shared.queue.ask(|reply| Request::Payload(row, Some(reply)))).map_err(io::Error::other)
+    let Some(row) = recognise(shared, disk, hash)? else {
+        return Ok(());
+    };
+    Handle::current()
+        .block_on(shared.queue.ask(|reply| Request::Payload(row, Some(reply))))
+        .map_err(io::Error::other)
 }
 
-/// Checks all shelves of a disk of a running store. After an error, the check must be repeated. Blocks.
+/// Checks all shelves of a disk of a running store. After an error, the check must be repeated.
+/// Blocks.
 pub(crate) fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreError> {
     let mut incomplete = Vec::new();
     let mut result = Ok(());
     for byte in 0..=u8::MAX {
         let mut differences = reading(|| compare(shared, disk, byte))?;
-        differences.gone.chunks(AT_ONCE).try_for_each(|gone| give_up(shared, gone.iter().cloned().collect()))?;
+        differences
+            .gone
+            .chunks(AT_ONCE)
+            .try_for_each(|gone| give_up(shared, gone.iter().cloned().collect()))?;
         incomplete.extend(differences.incomplete);
         if disk.was_inherited() {
             for hash in std::mem::take(&mut differences.strays) {
@@ -176,16 +233,22 @@ pub(crate) fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreE
                 }
             }
         }
-        // Otherwise the start has removed them, and a file that an operator copies here may wait for its record.
+        // Otherwise the start has removed them, and a file that an operator copies here may wait
+        // for its record.
         if shared.disks.has_further() && !disk.is_inherited() {
             disk.chores.lock().strays.extend(differences.strays);
             upkeep::delete_strays(shared, disk)?;
         }
     }
-    for hash in incomplete.into_iter().take_while(|_| !shared.queue.is_closed() && disk.is_online()) {
+    for hash in incomplete
+        .into_iter()
+        .take_while(|_| !shared.queue.is_closed() && disk.is_online())
+    {
         match recognise(shared, disk, hash) {
             Ok(None) => {}
-            Ok(Some(row)) => Handle::current().block_on(shared.queue.send(Request::Payload(row, None)))?,
+            Ok(Some(row)) => {
+                Handle::current().block_on(shared.queue.send(Request::Payload(row, None)))?
+            }
             Err(error) => result = result.and(keep_as_suspect(shared, disk, hash, error)),
         }
     }
@@ -193,12 +256,26 @@ pub(crate) fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreE
     result.map_err(|error| StoreError(error.to_string()))
 }
 
-/// Makes the file of a missing payload a suspect, after [`recognise`] has failed with that error. Blocks.
-pub(crate) fn keep_as_suspect(shared: &Shared, disk: &Arc<Disk>, hash: ContentHash, error: io::Error) -> io::Result<()> {
+/// Makes the file of a missing payload a suspect, after [`recognise`] has failed with that error.
+/// Blocks.
+pub(crate) fn keep_as_suspect(
+    shared: &Shared,
+    disk: &Arc<Disk>,
+    hash: ContentHash,
+    error: io::Error,
+) -> io::Result<()> {
     tracing::warn!(%hash, %error, "cannot use a file in the folder of payloads; it is kept, and will be checked again");
     let cause = cause_of(&error).ok_or(error)?.max(SuspectCause::ReadError);
-    let Some(file) = disk.open(disk.payload(hash))? else { return Ok(()) };
-    let suspect = SuspectRow { size: file.length()?, location: shared.disks.locate(disk), object: None, cause, is_cache: false };
+    let Some(file) = disk.open(disk.payload(hash))? else {
+        return Ok(());
+    };
+    let suspect = SuspectRow {
+        size: file.length()?,
+        location: shared.disks.locate(disk),
+        object: None,
+        cause,
+        is_cache: false,
+    };
     if suspect.size <= INLINE_MAX as u64 {
         return Ok(());
     }
@@ -206,7 +283,9 @@ pub(crate) fn keep_as_suspect(shared: &Shared, disk: &Arc<Disk>, hash: ContentHa
 }
 
 fn list_as_shard(shared: &Arc<Shared>, disk: &Arc<Disk>, hash: ContentHash) -> io::Result<bool> {
-    disk.open(disk.payload(hash))?.map_or(Ok(false), |file| shards::list_by_label(shared, hash, &file, file.length()?))
+    disk.open(disk.payload(hash))?.map_or(Ok(false), |file| {
+        shards::list_by_label(shared, hash, &file, file.length()?)
+    })
 }
 
 /// Stops counting the payloads on an absent disk, unless it returns meanwhile. Blocks.
@@ -216,25 +295,36 @@ pub(crate) fn give_up_disk(shared: &Shared, disk: DiskId) -> Result<(), StoreErr
         let mut gone = Vec::new();
         reading(|| {
             for row in shared.view()?.range(tables::LOCATIONS, &first..=&last)? {
-                let (hash, (id, serial)) = row.map(|(hash, location)| (ContentHash(*hash.value()), location.value()))?;
-                gone.extend((id == disk.0).then_some((hash, shared.evidence_of_absent_disk(Location { disk, serial }))));
+                let (hash, (id, serial)) =
+                    row.map(|(hash, location)| (ContentHash(*hash.value()), location.value()))?;
+                gone.extend((id == disk.0).then_some((
+                    hash,
+                    shared.evidence_of_absent_disk(Location { disk, serial }),
+                )));
             }
             Ok(())
         })?;
-        gone.chunks(AT_ONCE).try_for_each(|gone| give_up(shared, gone.iter().cloned().collect()))?;
+        gone.chunks(AT_ONCE)
+            .try_for_each(|gone| give_up(shared, gone.iter().cloned().collect()))?;
     }
     Ok(())
 }
 
 fn give_up(shared: &Shared, gone: Noted) -> Result<(), StoreError> {
-    gone.into_iter().for_each(|(hash, evidence)| shared.note_damage(hash, evidence));
+    gone.into_iter()
+        .for_each(|(hash, evidence)| shared.note_damage(hash, evidence));
     Handle::current().block_on(shared.queue.ask(Request::Evict))
 }
 
 pub(crate) fn fingerprint(disk: &Arc<Disk>) -> io::Result<Fingerprint> {
     let path = disk.payloads();
     let folder = disk.run(move || path.metadata())?;
-    Ok([folder.ino().into(), folder.nlink().into(), folder.ctime().into(), folder.ctime_nsec().into()])
+    Ok([
+        folder.ino().into(),
+        folder.nlink().into(),
+        folder.ctime().into(),
+        folder.ctime_nsec().into(),
+    ])
 }
 
 #[cfg(test)]
@@ -246,21 +336,33 @@ mod tests {
 
     /// A store with a payload in the database, one in a file, and one in a file with a tree.
     async fn filled() -> (Fixture, [Vec<u8>; 3]) {
-        let (fixture, all) = (Fixture::new(), [10, 100_000, TREELESS_MAX + 5].map(|size| noise(size, 1)));
+        let (fixture, all) = (
+            Fixture::new(),
+            [10, 100_000, TREELESS_MAX + 5].map(|size| noise(size, 1)),
+        );
         for (n, bytes) in (0..).zip(&all) {
             let _stored = fixture.upload(bytes).await;
-            fixture.persist(&[(blob(n), &write(&Record::default(), 1, 5, content(bytes, None)))]).await;
+            fixture
+                .persist(&[(
+                    blob(n),
+                    &write(&Record::default(), 1, 5, content(bytes, None)),
+                )])
+                .await;
         }
         (fixture, all)
     }
 
     async fn run_check(fixture: &Fixture) {
         let shared = Arc::clone(&fixture.store.shared);
-        tokio::task::spawn_blocking(move || check(&shared, &shared.folder.disk)).await.unwrap().unwrap();
+        tokio::task::spawn_blocking(move || check(&shared, &shared.folder.disk))
+            .await
+            .unwrap()
+            .unwrap();
     }
 
     fn held(fixture: &Fixture, all: &[Vec<u8>; 3]) -> [bool; 3] {
-        all.each_ref().map(|bytes| fixture.store.holds(ContentHash::of(bytes)).unwrap())
+        all.each_ref()
+            .map(|bytes| fixture.store.holds(ContentHash::of(bytes)).unwrap())
     }
 
     #[tokio::test]
@@ -271,35 +373,78 @@ mod tests {
         std::fs::remove_dir_all(&folder).unwrap();
         let fixture = fixture.reopened();
         assert_eq!(held(&fixture, &all), [true, false, false]);
-        assert_eq!((fixture.store.usage().damaged, fixture.store.missing(None, 9).unwrap().len()), (2, 2));
+        assert_eq!(
+            (
+                fixture.store.usage().damaged,
+                fixture.store.missing(None, 9).unwrap().len()
+            ),
+            (2, 2)
+        );
 
         std::fs::remove_dir_all(&folder).unwrap();
         std::fs::rename(away.path(), &folder).unwrap();
-        std::fs::write(fixture.store.shared.folder.disk.payload(ContentHash::of(&all[1])), noise(100_000, 2)).unwrap();
+        std::fs::write(
+            fixture
+                .store
+                .shared
+                .folder
+                .disk
+                .payload(ContentHash::of(&all[1])),
+            noise(100_000, 2),
+        )
+        .unwrap();
         let fixture = fixture.reopened();
         run_check(&fixture).await;
-        assert_eq!((held(&fixture, &all), fixture.store.usage().damaged), ([true, false, true], 1), "one came back with other bytes");
-        assert_eq!(fixture.store.usage().suspects, 1, "some of those may be right");
+        assert_eq!(
+            (held(&fixture, &all), fixture.store.usage().damaged),
+            ([true, false, true], 1),
+            "one came back with other bytes"
+        );
+        assert_eq!(
+            fixture.store.usage().suspects,
+            1,
+            "some of those may be right"
+        );
         assert!(fixture.reopened().bytes(ContentHash::of(&all[2])).as_ref() == Some(&all[2]));
     }
 
     #[tokio::test]
     async fn a_sample_from_any_shelf_notices_that_all_files_are_gone() {
         let (fixture, all) = filled().await;
-        let misses = || Vec::from_iter((0..=u8::MAX).map(|byte| misses_sample(&fixture.store.shared, byte).unwrap()));
+        let misses = || {
+            Vec::from_iter(
+                (0..=u8::MAX).map(|byte| misses_sample(&fixture.store.shared, byte).unwrap()),
+            )
+        };
         assert_eq!(misses(), [false; 256]);
-        all[1..].iter().for_each(|bytes| std::fs::remove_file(fixture.store.shared.folder.disk.payload(ContentHash::of(bytes))).unwrap());
+        all[1..].iter().for_each(|bytes| {
+            std::fs::remove_file(
+                fixture
+                    .store
+                    .shared
+                    .folder
+                    .disk
+                    .payload(ContentHash::of(bytes)),
+            )
+            .unwrap()
+        });
         assert_eq!(misses(), [true; 256]);
     }
 
     #[tokio::test]
     async fn a_running_store_gives_up_a_file_that_is_gone_and_computes_a_tree_again() {
         let (fixture, all) = filled().await;
-        let (folder, hashes) = (&fixture.store.shared.folder, all.each_ref().map(|bytes| ContentHash::of(bytes)));
+        let (folder, hashes) = (
+            &fixture.store.shared.folder,
+            all.each_ref().map(|bytes| ContentHash::of(bytes)),
+        );
         std::fs::remove_file(folder.disk.payload(hashes[1])).unwrap();
         std::fs::remove_file(folder.disk.outboard(hashes[2])).unwrap();
         run_check(&fixture).await;
-        assert_eq!((held(&fixture, &all), fixture.store.usage().damaged), ([true, false, true], 1));
+        assert_eq!(
+            (held(&fixture, &all), fixture.store.usage().damaged),
+            ([true, false, true], 1)
+        );
         assert!(fixture.reopened().bytes(hashes[2]).as_ref() == Some(&all[2]));
     }
 }

@@ -1,15 +1,19 @@
-//! Builds the BLAKE3 Merkle tree of a payload during an upload, and verifies byte ranges against that tree.
+//! Builds the BLAKE3 Merkle tree of a payload during an upload, and verifies byte ranges against
+//! that tree.
 //!
-//! The tree is stored in a separate file, the *outboard*, in the format of the bao-tree crate: leaves are groups of 16
-//! KiB, and each inner node is stored as the hashes of its two children, in post-order, without a length prefix.
+//! The tree is stored in a separate file, the *outboard*, in the format of the bao-tree crate:
+//! leaves are groups of 16 KiB, and each inner node is stored as the hashes of its two children, in
+//! post-order, without a length prefix.
 //!
-//! bao-tree can build an outboard only from a complete file, which would mean reading every upload twice. So the tree
-//! is built incrementally, as in the BLAKE3 paper (O'Connor, Aumasson, Neves, Wilcox-O'Hearn, section 5.1.2). A stack
-//! holds the hashes of the complete subtrees, one for each set bit in the number of groups so far. Two subtrees of
-//! equal size are merged as soon as more data shows that their parent is not the root.
+//! bao-tree can build an outboard only from a complete file, which would mean reading every upload
+//! twice. So the tree is built incrementally, as in the BLAKE3 paper (O'Connor, Aumasson, Neves,
+//! Wilcox-O'Hearn, section 5.1.2). A stack holds the hashes of the complete subtrees, one for each
+//! set bit in the number of groups so far. Two subtrees of equal size are merged as soon as more
+//! data shows that their parent is not the root.
 //!
-//! [`Tree::verified`] finds the valid groups of a partly transferred payload by checking them against the tree. So
-//! there is no separate list of received ranges that a crash could leave out of date.
+//! [`Tree::verified`] finds the valid groups of a partly transferred payload by checking them
+//! against the tree. So there is no separate list of received ranges that a crash could leave out
+//! of date.
 
 use std::io::{self, Write};
 use std::ops::Range;
@@ -18,7 +22,9 @@ use bao_tree::io::outboard::{PostOrderMemOutboard, PostOrderOutboard};
 use bao_tree::io::sync::{DecodeResponseIter, ReadAt, encode_ranges_validated};
 use bao_tree::io::{BaoContentItem, EncodeError};
 use bao_tree::{BaoTree, BlockSize, ChunkNum, ChunkRanges};
-use blake3::hazmat::{ChainingValue, HasherExt, Mode, merge_subtrees_non_root, merge_subtrees_root};
+use blake3::hazmat::{
+    ChainingValue, HasherExt, Mode, merge_subtrees_non_root, merge_subtrees_root,
+};
 use gossip_cdn_protocol::ContentHash;
 
 use crate::disks::file::TempFile;
@@ -28,8 +34,8 @@ pub(crate) const BLOCK: BlockSize = BlockSize::from_chunk_log(4);
 /// Length of a group in bytes.
 pub(crate) const GROUP: usize = 16 << 10;
 
-/// Longest payload whose file has no tree beside it, in bytes. Hashing all of it when a tree is needed costs less than
-/// a second file at every upload.
+/// Longest payload whose file has no tree beside it, in bytes. Hashing all of it when a tree is
+/// needed costs less than a second file at every upload.
 pub(crate) const TREELESS_MAX: usize = 1 << 20;
 
 /// Hashes a payload of several groups in one pass, and writes its outboard meanwhile.
@@ -46,7 +52,12 @@ pub(crate) struct TreeHasher<W> {
 impl<W: Write> TreeHasher<W> {
     /// Writes the outboard to `outboard`, which should be buffered.
     pub(crate) fn new(outboard: W) -> Self {
-        Self { outboard, groups: 0, open: Box::default(), stack: Vec::new() }
+        Self {
+            outboard,
+            groups: 0,
+            open: Box::default(),
+            stack: Vec::new(),
+        }
     }
 
     /// Takes the next bytes.
@@ -72,7 +83,8 @@ impl<W: Write> TreeHasher<W> {
                 let root = merge_subtrees_root(&left, &right, Mode::Hash);
                 return Ok((ContentHash(*root.as_bytes()), self.outboard));
             }
-            self.stack.push(merge_subtrees_non_root(&left, &right, Mode::Hash));
+            self.stack
+                .push(merge_subtrees_non_root(&left, &right, Mode::Hash));
         }
     }
 
@@ -80,7 +92,8 @@ impl<W: Write> TreeHasher<W> {
         let complete = usize::try_from(self.groups.count_ones()).unwrap_or(usize::MAX);
         while self.stack.len() > complete {
             let (left, right) = self.pair()?;
-            self.stack.push(merge_subtrees_non_root(&left, &right, Mode::Hash));
+            self.stack
+                .push(merge_subtrees_non_root(&left, &right, Mode::Hash));
         }
         self.stack.push(self.open.finalize_non_root());
         self.groups += 1;
@@ -112,7 +125,11 @@ impl TreeFile {
     const BUFFER: usize = 64 << 10;
 
     pub(crate) fn new(outboard: TempFile) -> Self {
-        Self { hasher: TreeHasher::new(Vec::new()), outboard, length: 0 }
+        Self {
+            hasher: TreeHasher::new(Vec::new()),
+            outboard,
+            length: 0,
+        }
     }
 
     /// Takes the next bytes.
@@ -129,10 +146,14 @@ impl TreeFile {
     /// Returns the hash of a payload of several groups, and its finished outboard.
     pub(crate) fn finish(self) -> io::Result<(ContentHash, TempFile)> {
         let (hash, nodes) = self.hasher.finish()?;
-        self.outboard.file.write(self.length, &nodes).map(|()| (hash, self.outboard))
+        self.outboard
+            .file
+            .write(self.length, &nodes)
+            .map(|()| (hash, self.outboard))
     }
 
-    /// Hashes a payload of `size` bytes and several groups. `on_block` gets each block with its offset.
+    /// Hashes a payload of `size` bytes and several groups. `on_block` gets each block with its
+    /// offset.
     pub(crate) fn of(
         data: &dyn ReadAt,
         size: u64,
@@ -140,12 +161,15 @@ impl TreeFile {
         on_block: impl Fn(u64, &[u8]) -> io::Result<()>,
     ) -> io::Result<(ContentHash, TempFile)> {
         let mut tree = Self::new(outboard);
-        read_blocks(data, size, |offset, block| on_block(offset, block).and_then(|()| tree.update(block)))?;
+        read_blocks(data, size, |offset, block| {
+            on_block(offset, block).and_then(|()| tree.update(block))
+        })?;
         tree.finish()
     }
 }
 
-/// Hashes a payload of `size` bytes and several groups. Returns its hash, and its outboard in memory. Blocks.
+/// Hashes a payload of `size` bytes and several groups. Returns its hash, and its outboard in
+/// memory. Blocks.
 pub(crate) fn compute(data: &dyn ReadAt, size: u64) -> io::Result<(ContentHash, Vec<u8>)> {
     let mut hasher = TreeHasher::new(Vec::new());
     read_blocks(data, size, |_, block| hasher.update(block))?;
@@ -153,7 +177,11 @@ pub(crate) fn compute(data: &dyn ReadAt, size: u64) -> io::Result<(ContentHash, 
 }
 
 /// Reads `size` bytes in blocks, and gives each to `on_block` with its offset.
-fn read_blocks(data: &dyn ReadAt, size: u64, mut on_block: impl FnMut(u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
+fn read_blocks(
+    data: &dyn ReadAt,
+    size: u64,
+    mut on_block: impl FnMut(u64, &[u8]) -> io::Result<()>,
+) -> io::Result<()> {
     let mut block = vec![0; TREELESS_MAX];
     for offset in (0..size).step_by(TREELESS_MAX) {
         block.truncate(usize::try_from(size - offset).unwrap_or(usize::MAX));
@@ -177,30 +205,54 @@ pub(crate) struct Tree<'a> {
 }
 
 impl Tree<'_> {
-    /// Writes a range of the payload in bao encoding. Fails at a group that does not match the hash, without writing
-    /// it.
-    pub(crate) fn encode(self, data: impl ReadAt, range: &Range<u64>, sink: impl Write) -> Result<(), EncodeError> {
-        let outboard = PostOrderOutboard { root: self.hash.0.into(), tree: BaoTree::new(self.size, BLOCK), data: self.outboard };
+    /// Writes a range of the payload in bao encoding. Fails at a group that does not match the
+    /// hash, without writing it.
+    pub(crate) fn encode(
+        self,
+        data: impl ReadAt,
+        range: &Range<u64>,
+        sink: impl Write,
+    ) -> Result<(), EncodeError> {
+        let outboard = PostOrderOutboard {
+            root: self.hash.0.into(),
+            tree: BaoTree::new(self.size, BLOCK),
+            data: self.outboard,
+        };
         encode_ranges_validated(data, outboard, &chunks(range), sink)
     }
 
     /// Checks groups in memory that begin at `start`, without writing anything.
     pub(crate) fn check(self, start: u64, groups: &[u8]) -> Result<(), EncodeError> {
-        self.encode(Excerpt { start, bytes: groups }, &(start..start + groups.len() as u64), io::sink())
+        self.encode(
+            Excerpt {
+                start,
+                bytes: groups,
+            },
+            &(start..start + groups.len() as u64),
+            io::sink(),
+        )
     }
 
-    /// Finds the parts of a file of `length` bytes that match the payload, in order. Any part of file and outboard may
-    /// be missing.
+    /// Finds the parts of a file of `length` bytes that match the payload, in order. Any part of
+    /// file and outboard may be missing.
     ///
     /// It reads little else: it skips a subtree whose pair is wrong.
     pub(crate) fn verified(self, data: &dyn ReadAt, length: u64) -> io::Result<Vec<Range<u64>>> {
-        let end = if length < self.size { length / GROUP as u64 * GROUP as u64 } else { self.size };
+        let end = if length < self.size {
+            length / GROUP as u64 * GROUP as u64
+        } else {
+            self.size
+        };
         let (mut found, mut start) = (Vec::new(), 0);
         while start < end {
             let wrong = match self.encode(data, &(start..end), io::sink()) {
                 Ok(()) => end..end,
-                Err(EncodeError::LeafHashMismatch(chunk)) => chunk.to_bytes()..chunk.to_bytes() + GROUP as u64,
-                Err(EncodeError::ParentHashMismatch(node)) => node.chunk_range().start.to_bytes()..node.chunk_range().end.to_bytes(),
+                Err(EncodeError::LeafHashMismatch(chunk)) => {
+                    chunk.to_bytes()..chunk.to_bytes() + GROUP as u64
+                }
+                Err(EncodeError::ParentHashMismatch(node)) => {
+                    node.chunk_range().start.to_bytes()..node.chunk_range().end.to_bytes()
+                }
                 Err(error) => return Err(error.into()),
             };
             found.extend(Some(start..wrong.start).filter(|right| !right.is_empty()));
@@ -223,13 +275,24 @@ impl ReadAt for Excerpt<'_> {
     }
 }
 
-/// Writes a range of a payload without an outboard in bao encoding. Fails if `bytes` are not the whole payload.
-pub(crate) fn encode_whole(hash: ContentHash, bytes: &[u8], range: &Range<u64>, sink: impl Write) -> io::Result<()> {
+/// Writes a range of a payload without an outboard in bao encoding. Fails if `bytes` are not the
+/// whole payload.
+pub(crate) fn encode_whole(
+    hash: ContentHash,
+    bytes: &[u8],
+    range: &Range<u64>,
+    sink: impl Write,
+) -> io::Result<()> {
     let outboard = PostOrderMemOutboard::create(bytes, BLOCK);
     if outboard.root != hash.0 {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    Ok(encode_ranges_validated(bytes, outboard, &chunks(range), sink)?)
+    Ok(encode_ranges_validated(
+        bytes,
+        outboard,
+        &chunks(range),
+        sink,
+    )?)
 }
 
 /// The whole groups that a range of a payload touches. Only whole groups are encoded and decoded.
@@ -238,15 +301,30 @@ pub fn groups(range: &Range<u64>, size: u64) -> Range<u64> {
     range.start / group * group..range.end.next_multiple_of(group).min(size)
 }
 
-/// Decodes the bytes of some [`groups`] from their bao encoding. Fails if they do not match the hash.
-pub fn decode(hash: ContentHash, size: u64, groups: &Range<u64>, encoded: &[u8]) -> io::Result<Vec<u8>> {
+/// Decodes the bytes of some [`groups`] from their bao encoding. Fails if they do not match the
+/// hash.
+pub fn decode(
+    hash: ContentHash,
+    size: u64,
+    groups: &Range<u64>,
+    encoded: &[u8],
+) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    for item in DecodeResponseIter::new(hash.0.into(), BaoTree::new(size, BLOCK), encoded, &chunks(groups)) {
+    for item in DecodeResponseIter::new(
+        hash.0.into(),
+        BaoTree::new(size, BLOCK),
+        encoded,
+        &chunks(groups),
+    ) {
         if let BaoContentItem::Leaf(leaf) = item.map_err(io::Error::other)? {
             bytes.extend_from_slice(&leaf.data);
         }
     }
-    if bytes.len() as u64 == groups.end - groups.start { Ok(bytes) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    if bytes.len() as u64 == groups.end - groups.start {
+        Ok(bytes)
+    } else {
+        Err(io::ErrorKind::UnexpectedEof.into())
+    }
 }
 
 #[cfg(test)]
@@ -257,13 +335,21 @@ mod tests {
 
     #[test]
     fn hash_and_outboard_are_those_of_bao_tree_for_every_shape_of_tree() {
-        let bytes: Vec<u8> = (0..40 * GROUP).map(|n| u8::try_from(n * 31 % 251).unwrap_or_default()).collect();
+        let bytes: Vec<u8> = (0..40 * GROUP)
+            .map(|n| u8::try_from(n * 31 % 251).unwrap_or_default())
+            .collect();
         for groups in 1..40 {
-            for size in [groups * GROUP + 1, groups * GROUP + GROUP / 2, (groups + 1) * GROUP] {
+            for size in [
+                groups * GROUP + 1,
+                groups * GROUP + GROUP / 2,
+                (groups + 1) * GROUP,
+            ] {
                 let bytes = &bytes[..size.min(bytes.len())];
                 let mut hasher = TreeHasher::new(Vec::new());
                 bytes
-                    .chunks(GROUP * (groups % 7) + groups % 3 * 1000 + usize::from(groups % 21 == 0))
+                    .chunks(
+                        GROUP * (groups % 7) + groups % 3 * 1000 + usize::from(groups % 21 == 0),
+                    )
                     .for_each(|piece| hasher.update(piece).unwrap());
                 let (hash, outboard) = hasher.finish().unwrap();
                 let expected = PostOrderMemOutboard::create(bytes, BLOCK);
@@ -275,14 +361,19 @@ mod tests {
 
     #[test]
     fn a_range_reads_back_from_its_encoding_and_a_wrong_byte_is_an_error() {
-        let bytes: Vec<u8> = (0..5 * GROUP + 100).map(|n| u8::try_from(n * 31 % 251).unwrap_or_default()).collect();
+        let bytes: Vec<u8> = (0..5 * GROUP + 100)
+            .map(|n| u8::try_from(n * 31 % 251).unwrap_or_default())
+            .collect();
         let (hash, size) = (ContentHash::of(&bytes), bytes.len() as u64);
         for range in [0..size, 0..1, 17..40_000, size - 1..size, 16_384..32_768] {
             let range = groups(&range, size);
             let mut encoded = Vec::new();
             encode_whole(hash, &bytes, &range, &mut encoded).unwrap();
             let part = usize::try_from(range.start).unwrap()..usize::try_from(range.end).unwrap();
-            assert!(decode(hash, size, &range, &encoded).unwrap() == bytes[part], "{range:?}");
+            assert!(
+                decode(hash, size, &range, &encoded).unwrap() == bytes[part],
+                "{range:?}"
+            );
             assert!(decode(hash, size, &range, &encoded[..encoded.len() - 1]).is_err());
             *encoded.last_mut().unwrap() ^= 1;
             assert!(decode(hash, size, &range, &encoded).is_err());
@@ -297,39 +388,85 @@ mod tests {
 
     #[test]
     fn what_is_right_is_found_and_nothing_else_for_every_shape_of_tree() {
-        let bytes: Vec<u8> = (0..40 * GROUP).map(|n| u8::try_from(n * 31 % 251).unwrap_or_default()).collect();
+        let bytes: Vec<u8> = (0..40 * GROUP)
+            .map(|n| u8::try_from(n * 31 % 251).unwrap_or_default())
+            .collect();
         for groups in 1..40_u64 {
             let size = groups * GROUP as u64 - groups % 3;
             let bytes = &bytes[..usize::try_from(size).unwrap()];
             let tree = PostOrderMemOutboard::create(bytes, BLOCK);
             let hash = ContentHash(*tree.root.as_bytes());
             let check = |data: &[u8], outboard: &[u8]| {
-                Tree { hash, size, outboard: &file(outboard) }.verified(&file(data), data.len() as u64).unwrap()
+                Tree {
+                    hash,
+                    size,
+                    outboard: &file(outboard),
+                }
+                .verified(&file(data), data.len() as u64)
+                .unwrap()
             };
-            assert_eq!(check(bytes, &tree.data), std::iter::once(0..size).collect::<Vec<_>>(), "{groups}");
+            assert_eq!(
+                check(bytes, &tree.data),
+                std::iter::once(0..size).collect::<Vec<_>>(),
+                "{groups}"
+            );
             let spoilt = (groups / 2) * GROUP as u64;
             let mut data = bytes.to_vec();
             data[usize::try_from(spoilt).unwrap()] ^= 1;
-            let right: Vec<Range<u64>> =
-                [0..spoilt, (spoilt + GROUP as u64).min(size)..size].into_iter().filter(|range| !range.is_empty()).collect();
+            let right: Vec<Range<u64>> = [0..spoilt, (spoilt + GROUP as u64).min(size)..size]
+                .into_iter()
+                .filter(|range| !range.is_empty())
+                .collect();
             assert_eq!(check(&data, &tree.data), right, "{groups}");
             let tree_file = file(&tree.data);
             for from in [0, groups / 3, groups / 2, groups - 1] {
-                for to in [from + 1, groups / 2 + 1, groups].into_iter().filter(|to| *to > from) {
-                    let part = usize::try_from(from).unwrap() * GROUP..bytes.len().min(usize::try_from(to).unwrap() * GROUP);
-                    let tree = Tree { hash, size, outboard: &tree_file };
-                    let is_right = |data: &[u8]| tree.check(from * GROUP as u64, &data[part.clone()]).is_ok();
+                for to in [from + 1, groups / 2 + 1, groups]
+                    .into_iter()
+                    .filter(|to| *to > from)
+                {
+                    let part = usize::try_from(from).unwrap() * GROUP
+                        ..bytes.len().min(usize::try_from(to).unwrap() * GROUP);
+                    let tree = Tree {
+                        hash,
+                        size,
+                        outboard: &tree_file,
+                    };
+                    let is_right =
+                        |data: &[u8]| tree.check(from * GROUP as u64, &data[part.clone()]).is_ok();
                     assert!(is_right(bytes), "{from}..{to} of {groups}");
-                    assert_eq!(is_right(&data), !(from..to).contains(&(groups / 2)), "{from}..{to} of {groups}");
+                    assert_eq!(
+                        is_right(&data),
+                        !(from..to).contains(&(groups / 2)),
+                        "{from}..{to} of {groups}"
+                    );
                 }
             }
             let short = usize::try_from(size.saturating_sub(1)).unwrap();
             let whole = (size - 1) / GROUP as u64 * GROUP as u64;
-            assert_eq!(check(&bytes[..short], &tree.data).last().map_or(0, |range| range.end), whole, "the last group is cut");
+            assert_eq!(
+                check(&bytes[..short], &tree.data)
+                    .last()
+                    .map_or(0, |range| range.end),
+                whole,
+                "the last group is cut"
+            );
             if groups > 1 {
-                assert_eq!(check(bytes, &tree.data[..tree.data.len() - 64]), [], "without the root nothing is known");
+                assert_eq!(
+                    check(bytes, &tree.data[..tree.data.len() - 64]),
+                    [],
+                    "without the root nothing is known"
+                );
                 assert_eq!(check(bytes, &[]), []);
-                assert_eq!(Tree { hash: ContentHash([1; 32]), size, outboard: &tree_file }.verified(&file(bytes), size).unwrap(), []);
+                assert_eq!(
+                    Tree {
+                        hash: ContentHash([1; 32]),
+                        size,
+                        outboard: &tree_file
+                    }
+                    .verified(&file(bytes), size)
+                    .unwrap(),
+                    []
+                );
             }
         }
     }

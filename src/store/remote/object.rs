@@ -1,5 +1,5 @@
-//! Reads an object in the external object store as if it were a file, using range requests with read-ahead. The caller
-//! verifies the bytes.
+//! Reads an object in the external object store as if it were a file, using range requests with
+//! read-ahead. The caller verifies the bytes.
 
 use std::io;
 use std::ops::Range;
@@ -30,21 +30,44 @@ pub(crate) struct RemoteObject {
 
 impl Shared {
     /// The object of a payload, if it is offloaded. This makes no request.
-    pub(crate) fn object(&self, hash: ContentHash, size: u64) -> Result<Option<Arc<RemoteObject>>, StoreError> {
+    pub(crate) fn object(
+        &self,
+        hash: ContentHash,
+        size: u64,
+    ) -> Result<Option<Arc<RemoteObject>>, StoreError> {
         if self.usage.lock().remote.is_none() {
             return Ok(None);
         }
-        let Some(serial) = reading(|| Ok(self.view()?.get(tables::OFFLOADED, &hash.0)?.map(|row| row.value())))? else { return Ok(None) };
-        self.open_object(ObjectName { hash, serial }, size).map(Some)
+        let Some(serial) = reading(|| {
+            Ok(self
+                .view()?
+                .get(tables::OFFLOADED, &hash.0)?
+                .map(|row| row.value()))
+        })?
+        else {
+            return Ok(None);
+        };
+        self.open_object(ObjectName { hash, serial }, size)
+            .map(Some)
     }
 
     /// The object with that name, whether the database lists it or not. This makes no request.
-    pub(crate) fn open_object(&self, name: ObjectName, size: u64) -> Result<Arc<RemoteObject>, StoreError> {
-        let link = Arc::clone(
-            self.remote.get().ok_or_else(|| StoreError("the payload is in an object store, but --payloads is not set".to_owned()))?,
-        );
+    pub(crate) fn open_object(
+        &self,
+        name: ObjectName,
+        size: u64,
+    ) -> Result<Arc<RemoteObject>, StoreError> {
+        let link = Arc::clone(self.remote.get().ok_or_else(|| {
+            StoreError("the payload is in an object store, but --payloads is not set".to_owned())
+        })?);
         let me = self.identity.lock().id;
-        Ok(Arc::new(RemoteObject { link, me, name, size, window: Mutex::default() }))
+        Ok(Arc::new(RemoteObject {
+            link,
+            me,
+            name,
+            size,
+            window: Mutex::default(),
+        }))
     }
 }
 
@@ -57,10 +80,13 @@ impl RemoteObject {
         }
     }
 
-    /// Fails with [`io::ErrorKind::InvalidData`] only if the remote tier says that the object is gone or has another
-    /// length.
+    /// Fails with [`io::ErrorKind::InvalidData`] only if the remote tier says that the object is
+    /// gone or has another length.
     fn fetch(&self, range: Range<u64>) -> io::Result<Bytes> {
-        let (remote, name) = (self.link.usable(self.me).map_err(io::Error::other)?, self.name.to_string());
+        let (remote, name) = (
+            self.link.usable(self.me).map_err(io::Error::other)?,
+            self.name.to_string(),
+        );
         let why = match remote.read(&name, range.clone()) {
             Ok(bytes) if bytes.len() as u64 == range.end - range.start => return Ok(bytes),
             Ok(_) => "the object store returned the wrong number of bytes".to_owned(),
@@ -69,7 +95,14 @@ impl RemoteObject {
         // A missing bucket or a confused proxy says "not found" too, but then also of the marker.
         let is_lost = || remote.size(&name).is_ok_and(|size| size != Some(self.size));
         let is_damaged = is_lost() && self.link.look(self.me).is_ok() && is_lost();
-        Err(io::Error::new(if is_damaged { io::ErrorKind::InvalidData } else { io::ErrorKind::Other }, why))
+        Err(io::Error::new(
+            if is_damaged {
+                io::ErrorKind::InvalidData
+            } else {
+                io::ErrorKind::Other
+            },
+            why,
+        ))
     }
 }
 
@@ -80,7 +113,10 @@ impl ReadAt for RemoteObject {
         if !(*start..end).contains(&position) {
             let ahead = if position == end { 2 * bytes.len() } else { 0 };
             let length = ahead.max(buffer.len()).clamp(FIRST_WINDOW, MAX_WINDOW) as u64;
-            (*start, *bytes) = (position, self.fetch(position..self.size.min(position + length))?);
+            (*start, *bytes) = (
+                position,
+                self.fetch(position..self.size.min(position + length))?,
+            );
         }
         (&bytes[..]).read_at(position - *start, buffer)
     }

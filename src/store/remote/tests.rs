@@ -22,11 +22,20 @@ struct MemoryTier {
 impl MemoryTier {
     fn reach(&self) -> io::Result<parking_lot::MutexGuard<'_, BTreeMap<String, Vec<u8>>>> {
         // From a file, this kind of error means damage.
-        if self.is_away.load(Ordering::Relaxed) { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(self.objects.lock()) }
+        if self.is_away.load(Ordering::Relaxed) {
+            Err(io::ErrorKind::UnexpectedEof.into())
+        } else {
+            Ok(self.objects.lock())
+        }
     }
 
     fn names(&self) -> Vec<String> {
-        self.objects.lock().keys().filter(|name| *name != MARKER).cloned().collect()
+        self.objects
+            .lock()
+            .keys()
+            .filter(|name| *name != MARKER)
+            .cloned()
+            .collect()
     }
 }
 
@@ -37,11 +46,22 @@ impl RemoteTier for MemoryTier {
 
     fn read(&self, name: &str, range: Range<u64>) -> io::Result<Bytes> {
         let range = usize::try_from(range.start).unwrap()..usize::try_from(range.end).unwrap();
-        Ok(Bytes::copy_from_slice(self.reach()?.get(name).and_then(|bytes| bytes.get(range)).ok_or(io::ErrorKind::NotFound)?))
+        Ok(Bytes::copy_from_slice(
+            self.reach()?
+                .get(name)
+                .and_then(|bytes| bytes.get(range))
+                .ok_or(io::ErrorKind::NotFound)?,
+        ))
     }
 
-    fn write(&self, name: &str, size: u64, source: &dyn Fn(Range<u64>) -> io::Result<Bytes>) -> io::Result<()> {
-        self.reach()?.insert(name.to_owned(), source(0..size)?.to_vec());
+    fn write(
+        &self,
+        name: &str,
+        size: u64,
+        source: &dyn Fn(Range<u64>) -> io::Result<Bytes>,
+    ) -> io::Result<()> {
+        self.reach()?
+            .insert(name.to_owned(), source(0..size)?.to_vec());
         Ok(())
     }
 
@@ -61,16 +81,38 @@ struct Scene {
 
 async fn publish(fixture: &Fixture, n: u128, bytes: &[u8]) {
     let _stored = fixture.upload(bytes).await;
-    fixture.persist(&[(blob(n), &write(&Record::default(), 1, 5, content(bytes, None)))]).await;
+    fixture
+        .persist(&[(
+            blob(n),
+            &write(&Record::default(), 1, 5, content(bytes, None)),
+        )])
+        .await;
 }
 
 impl Scene {
     async fn unsent() -> Self {
-        let fixture = Fixture::with(tempfile::tempdir().unwrap(), Options { space: Some(SPACE), ..options() }).unwrap();
+        let fixture = Fixture::with(
+            tempfile::tempdir().unwrap(),
+            Options {
+                space: Some(SPACE),
+                ..options()
+            },
+        )
+        .unwrap();
         let (remote, bytes) = (Arc::<MemoryTier>::default(), noise(SIZE, 1));
         publish(&fixture, 1, &bytes).await;
-        let offloader = fixture.store.attach(Arc::<MemoryTier>::clone(&remote)).await.unwrap();
-        Self { fixture, remote, offloader, hash: ContentHash::of(&bytes), bytes }
+        let offloader = fixture
+            .store
+            .attach(Arc::<MemoryTier>::clone(&remote))
+            .await
+            .unwrap();
+        Self {
+            fixture,
+            remote,
+            offloader,
+            hash: ContentHash::of(&bytes),
+            bytes,
+        }
     }
 
     async fn only_offloaded() -> Self {
@@ -87,14 +129,28 @@ impl Scene {
 
     /// Asks for all the space. Returns whether the file went.
     async fn squeeze(&self) -> bool {
-        drop(self.fixture.store.book(ContentHash([0; 32]), SPACE, false).await);
+        drop(
+            self.fixture
+                .store
+                .book(ContentHash([0; 32]), SPACE, false)
+                .await,
+        );
         self.fixture.drain().await;
-        !self.fixture.store.shared.folder.disk.payload(self.hash).exists()
+        !self
+            .fixture
+            .store
+            .shared
+            .folder
+            .disk
+            .payload(self.hash)
+            .exists()
     }
 
     async fn delete(&self) {
         let record = self.fixture.store.blob(blob(1)).unwrap().unwrap();
-        self.fixture.persist(&[(blob(1), &write(&record, 1, 9, Content::Tombstone))]).await;
+        self.fixture
+            .persist(&[(blob(1), &write(&record, 1, 9, Content::Tombstone))])
+            .await;
     }
 
     fn reads(&self) -> bool {
@@ -102,7 +158,13 @@ impl Scene {
     }
 
     fn name(&self) -> ObjectName {
-        self.fixture.store.shared.object(self.hash, 0).unwrap().unwrap().name
+        self.fixture
+            .store
+            .shared
+            .object(self.hash, 0)
+            .unwrap()
+            .unwrap()
+            .name
     }
 }
 
@@ -115,24 +177,48 @@ async fn a_file_goes_only_after_it_was_sent_and_comes_back() {
     scene.carry().await;
     assert!(scene.squeeze().await && scene.reads() && scene.fixture.store.is_whole(scene.hash));
     let (mut encoded, range) = (Vec::new(), 16_384..SIZE as u64);
-    assert!(scene.fixture.store.encode(scene.hash, range.clone(), &mut encoded).unwrap());
+    assert!(
+        scene
+            .fixture
+            .store
+            .encode(scene.hash, range.clone(), &mut encoded)
+            .unwrap()
+    );
     assert!(decode(scene.hash, range.end, &range, &encoded).unwrap() == scene.bytes[16_384..]);
-    scene.offloader.recall(scene.name(), range.end).await.unwrap();
+    scene
+        .offloader
+        .recall(scene.name(), range.end)
+        .await
+        .unwrap();
     scene.remote.is_away.store(true, Ordering::Relaxed);
     assert!(scene.reads() && scene.squeeze().await);
 }
 
 #[tokio::test]
 async fn a_restored_store_keeps_an_offloaded_payload_on_its_own_disk() {
-    let (scene, dir, mut dump) = (Scene::only_offloaded().await, tempfile::tempdir().unwrap(), Vec::new());
-    let (snapshot, needed) = scene.fixture.store.snapshot(OwnerId::FOUNDER, |_| false).unwrap();
+    let (scene, dir, mut dump) = (
+        Scene::only_offloaded().await,
+        tempfile::tempdir().unwrap(),
+        Vec::new(),
+    );
+    let (snapshot, needed) = scene
+        .fixture
+        .store
+        .snapshot(OwnerId::FOUNDER, |_| false)
+        .unwrap();
     assert!(matches!(needed[..], [Needed { is_here: true, .. }]) && scene.reads());
     snapshot.dump(&mut dump).unwrap();
     let [piece, data] = ["piece", "data"].map(|name| dir.path().join(name));
     std::fs::write(&piece, &scene.bytes).unwrap();
     let source = |_| std::fs::File::open(&piece).map(Some);
-    let store = Restoration::of_dump((&data, &[]), CLUSTER, [9; 32], &dump[..], &source, false).unwrap().0.finish(true).unwrap();
-    assert!(store.usage().remote.is_none() && bytes(&store, scene.hash) == Some(scene.bytes.clone()));
+    let store = Restoration::of_dump((&data, &[]), CLUSTER, [9; 32], &dump[..], &source, false)
+        .unwrap()
+        .0
+        .finish(true)
+        .unwrap();
+    assert!(
+        store.usage().remote.is_none() && bytes(&store, scene.hash) == Some(scene.bytes.clone())
+    );
 }
 
 #[tokio::test]
@@ -144,7 +230,10 @@ async fn a_remote_tier_that_is_away_or_seems_empty_confirms_nothing_and_loses_no
         assert!(!scene.fixture.store.is_whole(scene.hash));
         scene.fixture.drain().await;
     }
-    assert_eq!(scene.fixture.store.remote_error(), Some(RemoteTierError::Unmarked));
+    assert_eq!(
+        scene.fixture.store.remote_error(),
+        Some(RemoteTierError::Unmarked)
+    );
     *scene.remote.objects.lock() = objects;
     scene.offloader.look().await.unwrap();
     assert!(scene.reads());
@@ -154,10 +243,21 @@ async fn a_remote_tier_that_is_away_or_seems_empty_confirms_nothing_and_loses_no
 async fn an_object_that_changes_after_a_good_read_is_not_served_and_not_deleted() {
     let scene = Scene::only_offloaded().await;
     assert!(scene.reads());
-    scene.remote.objects.lock().get_mut(&scene.name().to_string()).unwrap()[500_000] ^= 1;
+    scene
+        .remote
+        .objects
+        .lock()
+        .get_mut(&scene.name().to_string())
+        .unwrap()[500_000] ^= 1;
     assert!(scene.fixture.bytes(scene.hash).is_none());
     scene.carry().await;
-    assert_eq!((scene.fixture.store.damaged(9).unwrap(), scene.remote.names().len()), (vec![scene.hash], 1));
+    assert_eq!(
+        (
+            scene.fixture.store.damaged(9).unwrap(),
+            scene.remote.names().len()
+        ),
+        (vec![scene.hash], 1)
+    );
 }
 
 #[tokio::test]
@@ -167,7 +267,11 @@ async fn file_and_object_stand_in_for_each_other() {
     scene.remote.delete(&scene.name().to_string()).unwrap();
     assert!(!scene.fixture.store.is_whole(scene.hash));
     scene.carry().await;
-    std::fs::write(scene.fixture.store.shared.folder.disk.payload(scene.hash), vec![0; SIZE]).unwrap();
+    std::fs::write(
+        scene.fixture.store.shared.folder.disk.payload(scene.hash),
+        vec![0; SIZE],
+    )
+    .unwrap();
     assert!(!scene.fixture.store.is_whole(scene.hash));
     scene.fixture.drain().await;
     assert!(scene.reads());
@@ -179,7 +283,12 @@ async fn late_news_of_an_old_object_does_not_touch_a_new_copy() {
     let old = scene.name();
     scene.delete().await;
     publish(&scene.fixture, 2, &scene.bytes).await;
-    scene.fixture.store.change_remote(RemoteChange::Sent(old)).await.unwrap();
+    scene
+        .fixture
+        .store
+        .change_remote(RemoteChange::Sent(old))
+        .await
+        .unwrap();
     assert!(!scene.squeeze().await);
     scene.carry().await;
     scene.remote.delete(&old.to_string()).unwrap();
@@ -203,23 +312,62 @@ async fn both_queues_outlive_a_crash() {
     publish(&scene.fixture, 2, &other).await;
     scene.fixture.drain().await;
     let after = scene.fixture.after_a_crash();
-    after.store.attach(Arc::<MemoryTier>::clone(&scene.remote)).await.unwrap().round(&mut None).await.unwrap();
-    assert!(matches!(&scene.remote.names()[..], [name] if name.starts_with(&ContentHash::of(&other).to_string())));
+    after
+        .store
+        .attach(Arc::<MemoryTier>::clone(&scene.remote))
+        .await
+        .unwrap()
+        .round(&mut None)
+        .await
+        .unwrap();
+    assert!(
+        matches!(&scene.remote.names()[..], [name] if name.starts_with(&ContentHash::of(&other).to_string()))
+    );
     let usage = after.store.usage().remote.unwrap();
-    assert_eq!((usage.bytes, usage.spare_bytes, usage.unsent_bytes, usage.undeleted), (100_000, 100_000, 0, 0));
+    assert_eq!(
+        (
+            usage.bytes,
+            usage.spare_bytes,
+            usage.unsent_bytes,
+            usage.undeleted
+        ),
+        (100_000, 100_000, 0, 0)
+    );
 }
 
 #[tokio::test]
 async fn a_copy_that_is_let_go_leaves_the_remote_and_only_a_file_can_be_kept_again() {
-    for (scene, has_file) in [(Scene::unsent().await, true), (Scene::only_offloaded().await, false)] {
+    for (scene, has_file) in [
+        (Scene::unsent().await, true),
+        (Scene::only_offloaded().await, false),
+    ] {
         scene.carry().await;
         let store = &scene.fixture.store;
-        for (change, objects) in
-            [(KeepingChange::HandOff(Piece::Whole, store.names(scene.hash).unwrap().unwrap()), 0), (KeepingChange::Keep, has_file.into())]
-        {
-            store.persist(Persist { keeping: vec![(scene.hash, change)], ..Persist::default() }).await.await.unwrap().unwrap();
+        for (change, objects) in [
+            (
+                KeepingChange::HandOff(Piece::Whole, store.names(scene.hash).unwrap().unwrap()),
+                0,
+            ),
+            (KeepingChange::Keep, has_file.into()),
+        ] {
+            store
+                .persist(Persist {
+                    keeping: vec![(scene.hash, change)],
+                    ..Persist::default()
+                })
+                .await
+                .await
+                .unwrap()
+                .unwrap();
             scene.carry().await;
-            assert_eq!((scene.remote.names().len(), store.holds(scene.hash), store.usage().damaged), (objects, Ok(has_file), 0));
+            assert_eq!(
+                (
+                    scene.remote.names().len(),
+                    store.holds(scene.hash),
+                    store.usage().damaged
+                ),
+                (objects, Ok(has_file), 0)
+            );
         }
     }
 }
@@ -258,7 +406,14 @@ async fn an_object_outlasts_damage_to_its_tree_on_the_disk() {
     scene.carry().await;
     let suspect = store.suspects_after(None, 9).unwrap().remove(0);
     let (block, piece) = suspect.piece().unwrap().unwrap();
-    let read = async |number| Ok(crate::Stripe::combine(block, number, &[(piece, store.read_unverified(block, piece, number)?)]).unwrap());
+    let read = async |number| {
+        Ok(crate::Stripe::combine(
+            block,
+            number,
+            &[(piece, store.read_unverified(block, piece, number)?)],
+        )
+        .unwrap())
+    };
     suspect.rebuild(read).await.unwrap();
     scene.carry().await;
     assert!(scene.squeeze().await && scene.reads() && scene.remote.names() == names);

@@ -1,5 +1,5 @@
-//! Implements the steps of the scrub (the periodic check for bit rot): find the next payload, verify its hash, and save
-//! the progress.
+//! Implements the steps of the scrub (the periodic check for bit rot): find the next payload,
+//! verify its hash, and save the progress.
 //!
 //! 1. Every byte is read and hashed, even if it was verified before.
 //! 2. The saved progress survives a restart of the node.
@@ -72,7 +72,10 @@ impl Steps {
     pub fn step(&mut self) -> Result<u64, ReadError> {
         let length = STEP.min(self.file.size() - self.offset);
         if length > 0 {
-            self.file.verify(self.offset, usize::try_from(length).map_err(std::io::Error::other)?)?;
+            self.file.verify(
+                self.offset,
+                usize::try_from(length).map_err(std::io::Error::other)?,
+            )?;
             self.offset += length;
         }
         Ok(length)
@@ -81,11 +84,19 @@ impl Steps {
 
 impl Store {
     /// The payload after `behind`, in the order of hashes.
-    pub fn next_payload(&self, behind: Option<ContentHash>) -> Result<Option<ContentHash>, StoreError> {
-        let start = behind.as_ref().map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0));
+    pub fn next_payload(
+        &self,
+        behind: Option<ContentHash>,
+    ) -> Result<Option<ContentHash>, StoreError> {
+        let start = behind
+            .as_ref()
+            .map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0));
         reading(|| {
             let view = self.shared.view()?;
-            let next = view.range(tables::PAYLOADS, (start, Bound::Unbounded))?.next().transpose()?;
+            let next = view
+                .range(tables::PAYLOADS, (start, Bound::Unbounded))?
+                .next()
+                .transpose()?;
             Ok(next.map(|(hash, _)| ContentHash(*hash.value())))
         })
     }
@@ -109,7 +120,11 @@ impl Store {
                     shared.note_damage(hash, Evidence::Object(object.name));
                     return Ok(Inspection::Damaged);
                 }
-                Err(error) => return Err(StoreError(format!("cannot read payload {hash} from the object store: {error}"))),
+                Err(error) => {
+                    return Err(StoreError(format!(
+                        "cannot read payload {hash} from the object store: {error}"
+                    )));
+                }
             }
         }
         Ok(Inspection::Begun(Steps { file, offset: 0 }))
@@ -142,22 +157,35 @@ impl Store {
                 if self.shared.queue.is_closed() {
                     return Err(redb::Error::DatabaseClosed);
                 }
-                checked.join(rows::check_share(&view, &self.shared.hasher, partition..=partition)?);
+                checked.join(rows::check_share(
+                    &view,
+                    &self.shared.hasher,
+                    partition..=partition,
+                )?);
             }
             let damaged = checked.damaged.len();
-            Ok(RowCheck { damaged, are_indexes_right: damaged > 0 || checked.matches_indexes(&view)? })
+            Ok(RowCheck {
+                damaged,
+                are_indexes_right: damaged > 0 || checked.matches_indexes(&view)?,
+            })
         })
     }
 
-    /// Does the check that the opening has left out, if it has. A fault degrades the store, and the reopening repairs
-    /// it. Blocks.
+    /// Does the check that the opening has left out, if it has. A fault degrades the store, and the
+    /// reopening repairs it. Blocks.
     pub(crate) fn verify_records(&self) -> Result<(), StoreError> {
         if self.shared.is_verified.load(Ordering::Relaxed) {
             return Ok(());
         }
         match self.check_rows()? {
-            RowCheck { damaged: 0, are_indexes_right: true } => self.shared.is_verified.store(true, Ordering::Relaxed),
-            _ => self.shared.database.health.degrade(Degraded { why: "a record or an index is damaged".to_owned(), no_room: false }),
+            RowCheck {
+                damaged: 0,
+                are_indexes_right: true,
+            } => self.shared.is_verified.store(true, Ordering::Relaxed),
+            _ => self.shared.database.health.degrade(Degraded {
+                why: "a record or an index is damaged".to_owned(),
+                no_room: false,
+            }),
         }
         Ok(())
     }

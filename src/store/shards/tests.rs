@@ -27,11 +27,34 @@ impl Coded {
         let source = Fixture::new();
         let stored = source.upload(&bytes).await;
         source.persist(&[(blob(1), &record_of(&bytes))]).await;
-        let striping = Striping { block: Block { hash: stored.hash, size: stored.size }, code: code.parse().unwrap() };
-        let file =
-            |shard| [&source.store.read_shard(striping.block, shard, 0..striping.count()).unwrap()[..], &striping.label(shard)].concat();
-        let shards = striping.code.shards().map(|shard| (shard, file(shard).into())).collect();
-        Self { bytes, striping, shards, hashes: source.store.shard_hashes(striping).await.unwrap() }
+        let striping = Striping {
+            block: Block {
+                hash: stored.hash,
+                size: stored.size,
+            },
+            code: code.parse().unwrap(),
+        };
+        let file = |shard| {
+            [
+                &source
+                    .store
+                    .read_shard(striping.block, shard, 0..striping.count())
+                    .unwrap()[..],
+                &striping.label(shard),
+            ]
+            .concat()
+        };
+        let shards = striping
+            .code
+            .shards()
+            .map(|shard| (shard, file(shard).into()))
+            .collect();
+        Self {
+            bytes,
+            striping,
+            shards,
+            hashes: source.store.shard_hashes(striping).await.unwrap(),
+        }
     }
 
     fn hash(&self) -> ContentHash {
@@ -40,7 +63,16 @@ impl Coded {
 
     /// Offers a store some bytes as the first shard.
     async fn offer(&self, fixture: &Fixture, file: &[u8]) -> bool {
-        fixture.store.keep_shard(self.hash(), self.shards[0].0, fixture.upload(file).await, self.hashes.clone()).await.unwrap()
+        fixture
+            .store
+            .keep_shard(
+                self.hash(),
+                self.shards[0].0,
+                fixture.upload(file).await,
+                self.hashes.clone(),
+            )
+            .await
+            .unwrap()
     }
 
     /// Gives a store the record and the first shard.
@@ -52,12 +84,18 @@ impl Coded {
     /// Whether a store has the first shard, and can read it.
     pub(crate) fn is_at(&self, fixture: &Fixture) -> bool {
         let (shard, file) = &self.shards[0];
-        let read = fixture.store.read_shard(self.striping.block, *shard, 0..self.striping.count());
-        fixture.store.usage().shards == 1 && read.is_ok_and(|span| span == file[..file.len() - LABEL])
+        let read = fixture
+            .store
+            .read_shard(self.striping.block, *shard, 0..self.striping.count());
+        fixture.store.usage().shards == 1
+            && read.is_ok_and(|span| span == file[..file.len() - LABEL])
     }
 
     fn join(&self, shards: &[(Shard, Bytes)]) -> io::Result<Vec<u8>> {
-        let stripes = self.striping.join(0..self.striping.count(), shards).map(|stripe| stripe?.verified(self.striping.block));
+        let stripes = self
+            .striping
+            .join(0..self.striping.count(), shards)
+            .map(|stripe| stripe?.verified(self.striping.block));
         Ok(stripes.collect::<io::Result<Vec<_>>>()?.concat())
     }
 }
@@ -74,48 +112,94 @@ async fn keeper() -> (Fixture, Coded) {
 }
 
 async fn replace(fixture: &Fixture, number: u128, content: Content) {
-    let record = fixture.store.blob(blob(number)).unwrap().unwrap_or_default();
-    fixture.persist(&[(blob(number), &write(&record, 1, 9, content))]).await;
+    let record = fixture
+        .store
+        .blob(blob(number))
+        .unwrap()
+        .unwrap_or_default();
+    fixture
+        .persist(&[(blob(number), &write(&record, 1, 9, content))])
+        .await;
     fixture.drain().await;
 }
 
 async fn change(fixture: &Fixture, hash: ContentHash, change: KeepingChange) {
-    fixture.store.persist(Persist { keeping: vec![(hash, change)], ..Persist::default() }).await.await.unwrap().unwrap();
+    fixture
+        .store
+        .persist(Persist {
+            keeping: vec![(hash, change)],
+            ..Persist::default()
+        })
+        .await
+        .await
+        .unwrap()
+        .unwrap();
     fixture.drain().await;
 }
 
 fn is_empty(fixture: &Fixture) -> bool {
     let usage = fixture.store.usage();
-    [usage.shards, usage.lost_shards, usage.payloads, usage.damaged] == [0; 4] && fixture.files("payloads").is_empty()
+    [
+        usage.shards,
+        usage.lost_shards,
+        usage.payloads,
+        usage.damaged,
+    ] == [0; 4]
+        && fixture.files("payloads").is_empty()
 }
 
 #[tokio::test]
 async fn any_k_shards_give_the_block_and_fewer_do_not() {
-    for (code, size) in [("2+1", 128 << 10), ("2+2", (128 << 10) + 1), ("3+2", 655_359), ("4+2", (1 << 20) + 16_385), ("5+1", 2 << 20)] {
+    for (code, size) in [
+        ("2+1", 128 << 10),
+        ("2+2", (128 << 10) + 1),
+        ("3+2", 655_359),
+        ("4+2", (1 << 20) + 16_385),
+        ("5+1", 2 << 20),
+    ] {
         let coded = Coded::of(noise(size, 1), code).await;
-        assert!(coded.shards.iter().map(|(_, file)| ContentHash::of(file)).eq(coded.hashes.iter().copied()));
+        assert!(
+            coded
+                .shards
+                .iter()
+                .map(|(_, file)| ContentHash::of(file))
+                .eq(coded.hashes.iter().copied())
+        );
         let data = coded.striping.code.data();
         assert!(coded.shards[0].1.len() * data < size + size / 100);
         for mask in 0..1_u32 << coded.shards.len() {
-            let some = Vec::from_iter(coded.shards.iter().filter(|(shard, _)| mask >> shard.index() & 1 == 1).cloned());
-            assert!(coded.join(&some).ok().as_ref() == (some.len() >= data).then_some(&coded.bytes), "{code}, shards {mask:b}");
+            let some = Vec::from_iter(
+                coded
+                    .shards
+                    .iter()
+                    .filter(|(shard, _)| mask >> shard.index() & 1 == 1)
+                    .cloned(),
+            );
+            assert!(
+                coded.join(&some).ok().as_ref() == (some.len() >= data).then_some(&coded.bytes),
+                "{code}, shards {mask:b}"
+            );
         }
     }
 }
 
 #[tokio::test]
-async fn a_shard_is_the_same_whether_it_comes_from_a_whole_copy_or_from_the_shards_of_another_code() {
+async fn a_shard_is_the_same_whether_it_comes_from_a_whole_copy_or_from_the_shards_of_another_code()
+{
     let bytes = noise(1_100_000, 1);
     let old = Coded::of(bytes.clone(), "16+4").await;
     let new = Coded::of(bytes, "3+2").await;
     for (shard, file) in &new.shards {
         let stripes = old.striping.join(0..old.striping.count(), &old.shards[4..]);
-        let units = Vec::from_iter(stripes.map(|stripe| new.striping.unit(*shard, stripe.unwrap()).unwrap()));
+        let units = Vec::from_iter(
+            stripes.map(|stripe| new.striping.unit(*shard, stripe.unwrap()).unwrap()),
+        );
         assert!(units.concat() == file[..file.len() - LABEL]);
     }
 }
 
-/// The folder has the two parity shards of a block, as the first build with shards wrote them. Never change it.
+/// The folder has the two parity shards of a block, as the first build with shards wrote them.
+/// Never change it.
 #[tokio::test]
 async fn the_kept_folder_is_read_and_written_as_it_was() {
     let pattern = |size| Vec::from_iter((0..251).cycle().take(size));
@@ -130,7 +214,10 @@ async fn the_kept_folder_is_read_and_written_as_it_was() {
     }
     assert!(coded.join(&kept).unwrap() == coded.bytes);
     let wide = Coded::of(pattern(1_100_000), "16+4").await;
-    assert_eq!(wide.hashes[19].to_string(), "ba28626b1934751e089da61f527492d3b9b292aca6ff13631b125313715441bd");
+    assert_eq!(
+        wide.hashes[19].to_string(),
+        "ba28626b1934751e089da61f527492d3b9b292aca6ff13631b125313715441bd"
+    );
 }
 
 #[tokio::test]
@@ -140,7 +227,9 @@ async fn a_shard_from_a_faulty_encoder_is_neither_kept_nor_read() {
     replace(&fixture, 1, content(&coded.bytes, None)).await;
     let mut wrong = coded.shards[0].1.to_vec();
     wrong[5000] ^= 1;
-    assert!(!coded.offer(&fixture, &wrong).await && !coded.offer(&fixture, &coded.shards[1].1).await);
+    assert!(
+        !coded.offer(&fixture, &wrong).await && !coded.offer(&fixture, &coded.shards[1].1).await
+    );
     assert!(is_empty(&fixture.reopened()));
     coded.shards[0].1 = wrong.into();
     assert!(coded.join(&coded.shards).is_err());
@@ -150,14 +239,20 @@ async fn a_shard_from_a_faulty_encoder_is_neither_kept_nor_read() {
 async fn a_shard_survives_a_crash_and_goes_with_the_last_record_of_its_block() {
     let (fixture, coded) = keeper().await;
     let fixture = fixture.after_a_crash();
-    assert_eq!(fixture.store.inventory(coded.hash()).unwrap().shards[&coded.shards[0].0], coded.hashes);
+    assert_eq!(
+        fixture.store.inventory(coded.hash()).unwrap().shards[&coded.shards[0].0],
+        coded.hashes
+    );
     replace(&fixture, 2, content(&coded.bytes, None)).await;
     replace(&fixture, 1, Content::Tombstone).await;
     assert!(coded.is_at(&fixture));
     replace(&fixture, 2, Content::Tombstone).await;
     assert!(is_empty(&fixture));
     coded.offer(&fixture, &coded.shards[0].1).await;
-    assert!(is_empty(&fixture.reopened()), "a shard that arrives too late");
+    assert!(
+        is_empty(&fixture.reopened()),
+        "a shard that arrives too late"
+    );
 }
 
 #[tokio::test]
@@ -173,7 +268,12 @@ async fn the_shard_of_an_overwritten_version_stays_until_the_new_bytes_are_safe(
 #[tokio::test]
 async fn a_handoff_deletes_a_shard_unless_its_block_has_got_another_name() {
     let (fixture, coded) = keeper().await;
-    let handoff = || KeepingChange::HandOff(Piece::Shard(coded.shards[0].0), fixture.store.names(coded.hash()).unwrap().unwrap());
+    let handoff = || {
+        KeepingChange::HandOff(
+            Piece::Shard(coded.shards[0].0),
+            fixture.store.names(coded.hash()).unwrap().unwrap(),
+        )
+    };
     let stale = handoff();
     replace(&fixture, 2, content(&coded.bytes, None)).await;
     change(&fixture, coded.hash(), stale).await;
@@ -187,7 +287,12 @@ async fn a_file_with_the_bytes_of_a_shard_cannot_take_the_shard_with_it() {
     let (fixture, coded) = keeper().await;
     replace(&fixture, 2, content(&coded.shards[0].1, None)).await;
     let names = fixture.store.names(coded.hashes[0]).unwrap().unwrap();
-    change(&fixture, coded.hashes[0], KeepingChange::HandOff(Piece::Whole, names)).await;
+    change(
+        &fixture,
+        coded.hashes[0],
+        KeepingChange::HandOff(Piece::Whole, names),
+    )
+    .await;
     assert_eq!(fixture.store.usage().cached, 0);
     replace(&fixture, 2, Content::Tombstone).await;
     assert!(coded.is_at(&fixture));
@@ -196,11 +301,20 @@ async fn a_file_with_the_bytes_of_a_shard_cannot_take_the_shard_with_it() {
 #[tokio::test]
 async fn a_rotten_shard_counts_as_lost_until_it_is_replaced() {
     let (fixture, coded) = keeper().await;
-    fs::write(&fixture.files("payloads")[0], noise(coded.shards[0].1.len(), 2)).unwrap();
+    fs::write(
+        &fixture.files("payloads")[0],
+        noise(coded.shards[0].1.len(), 2),
+    )
+    .unwrap();
     let fixture = fixture.reopened();
     assert!(!coded.is_at(&fixture));
     fixture.drain().await;
-    let counts = || [fixture.store.usage().lost_shards, fixture.store.usage().damaged];
+    let counts = || {
+        [
+            fixture.store.usage().lost_shards,
+            fixture.store.usage().damaged,
+        ]
+    };
     assert!(counts() == [1, 1] && fixture.store.shards(coded.hash()).unwrap().is_empty());
     coded.give_to(&fixture).await;
     assert!(counts() == [0, 0] && coded.is_at(&fixture));

@@ -1,7 +1,8 @@
 //! Checks the indexes against the records, without sorting or storing either.
 //!
-//! The rows that the records imply and the rows that are stored are each summed into a [`Digest`]. The sums cover the
-//! indexes of lists, the claims of live versions, the missing payloads, and the counters of blobs and buckets.
+//! The rows that the records imply and the rows that are stored are each summed into a [`Digest`].
+//! The sums cover the indexes of lists, the claims of live versions, the missing payloads, and the
+//! counters of blobs and buckets.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -20,19 +21,38 @@ use crate::{Usage, tables};
 pub(crate) struct Digest(i128);
 
 impl IndexRows for Digest {
-    fn set<K: Key, V: Value>(&mut self, table: StoreTable<K, V>, key: K::SelfType<'_>, value: V::SelfType<'_>, is_there: bool) {
-        self.count((table.number, K::as_bytes(&key).as_ref(), V::as_bytes(&value).as_ref()), if is_there { 1 } else { -1 });
+    fn set<K: Key, V: Value>(
+        &mut self,
+        table: StoreTable<K, V>,
+        key: K::SelfType<'_>,
+        value: V::SelfType<'_>,
+        is_there: bool,
+    ) {
+        self.count(
+            (
+                table.number,
+                K::as_bytes(&key).as_ref(),
+                V::as_bytes(&value).as_ref(),
+            ),
+            if is_there { 1 } else { -1 },
+        );
     }
 }
 
 impl Digest {
     /// Adds what a record implies.
     pub(crate) fn add_record(&mut self, key: &KeyBytes, record: &Record) {
-        let (blob, mut usage, mut buckets) = (tables::key_of(key).blob, Usage::default(), UsageChanges::default());
+        let (blob, mut usage, mut buckets) = (
+            tables::key_of(key).blob,
+            Usage::default(),
+            UsageChanges::default(),
+        );
         indexes::update(self, blob, None, record, &mut usage);
         self.add_usage(&usage);
         buckets.note(blob, None, record);
-        buckets.counters().for_each(|(bucket, counters)| self.add_bucket(bucket, counters));
+        buckets
+            .counters()
+            .for_each(|(bucket, counters)| self.add_bucket(bucket, counters));
         for hash in BTreeSet::from_iter(record.blocks().map(|block| block.hash)) {
             self.set(tables::OWNERS, &tables::owner_bytes(hash, key), true, true);
         }
@@ -64,11 +84,18 @@ impl Digest {
         Ok(digest)
     }
 
-    fn add_table<K: Key + Copy, V: Value + Copy>(&mut self, view: &View, table: StoreTable<K, V>) -> Result<(), Error> {
-        view.range(table, ..)?.try_for_each(|row| row.map(|(key, value)| self.set(table, key.value(), value.value(), true)))
+    fn add_table<K: Key + Copy, V: Value + Copy>(
+        &mut self,
+        view: &View,
+        table: StoreTable<K, V>,
+    ) -> Result<(), Error> {
+        view.range(table, ..)?.try_for_each(|row| {
+            row.map(|(key, value)| self.set(table, key.value(), value.value(), true))
+        })
     }
 
-    /// Adds the claims of live versions. The payloads that they lack and the rows of missing payloads cancel out.
+    /// Adds the claims of live versions. The payloads that they lack and the rows of missing
+    /// payloads cancel out.
     fn add_claims(&mut self, view: &View) -> Result<(), Error> {
         let mut last = None;
         for row in view.range(tables::OWNERS, ..)? {
@@ -82,11 +109,16 @@ impl Digest {
                 self.count(hash, 1);
             }
         }
-        view.range(tables::MISSING, ..)?.try_for_each(|row| row.map(|(hash, _)| self.count(hash.value(), -1)))
+        view.range(tables::MISSING, ..)?
+            .try_for_each(|row| row.map(|(hash, _)| self.count(hash.value(), -1)))
     }
 
     fn add_usage(&mut self, usage: &Usage) {
-        for (name, count) in [("live", usage.live_blobs), ("tombstones", usage.tombstones), ("conflicts", usage.conflicts)] {
+        for (name, count) in [
+            ("live", usage.live_blobs),
+            ("tombstones", usage.tombstones),
+            ("conflicts", usage.conflicts),
+        ] {
             self.count(name, count.into());
         }
     }
@@ -101,7 +133,9 @@ impl Digest {
         if times != 0 {
             let mut hasher = DefaultHasher::new();
             what.hash(&mut hasher);
-            self.0 = self.0.wrapping_add(times.wrapping_mul(hasher.finish().into()));
+            self.0 = self
+                .0
+                .wrapping_add(times.wrapping_mul(hasher.finish().into()));
         }
     }
 }
@@ -121,32 +155,69 @@ mod tests {
     /// A store with a row in each index.
     async fn filled() -> Fixture {
         let fixture = Fixture::new();
-        let founding = Founding { id: uuid::Uuid::from_u128(1), founder: node(1), others: [None; 2], descent: None, began_empty: true };
+        let founding = Founding {
+            id: uuid::Uuid::from_u128(1),
+            founder: node(1),
+            others: [None; 2],
+            descent: None,
+            began_empty: true,
+        };
         let log = vec![LogChange::Join(founding), LogChange::Skip(7)];
-        fixture.store.persist(Persist { log, ..Persist::default() }).await.await.unwrap().unwrap();
+        fixture
+            .store
+            .persist(Persist {
+                log,
+                ..Persist::default()
+            })
+            .await
+            .await
+            .unwrap()
+            .unwrap();
         let new = |writer, content| write(&Record::default(), writer, 5, content);
         // The name has the same further word twice, as far as the index keeps it.
         let mut conflict = new(2, content(b"here", Some(&"a ".repeat(50))));
         conflict.merge(&new(1, content(b"absent", None)));
-        let payload = Payload { kind: Object::new("app", "key").into(), ..content(b"here", None).payload().unwrap().clone() };
-        let (object_id, object) = (BlobId::of_key(OwnerId::FOUNDER, "app", "key"), new(1, Content::Payload(payload)));
+        let payload = Payload {
+            kind: Object::new("app", "key").into(),
+            ..content(b"here", None).payload().unwrap().clone()
+        };
+        let (object_id, object) = (
+            BlobId::of_key(OwnerId::FOUNDER, "app", "key"),
+            new(1, Content::Payload(payload)),
+        );
         let _stored = fixture.upload(b"here").await;
-        fixture.persist(&[(blob(1), &conflict), (blob(2), &new(1, Content::Tombstone)), (object_id, &object)]).await;
-        fixture.store.shared.queue.ask(Request::Checkpoint).await.unwrap();
+        fixture
+            .persist(&[
+                (blob(1), &conflict),
+                (blob(2), &new(1, Content::Tombstone)),
+                (object_id, &object),
+            ])
+            .await;
+        fixture
+            .store
+            .shared
+            .queue
+            .ask(Request::Checkpoint)
+            .await
+            .unwrap();
         fixture
     }
 
     /// Flips a bit in the last byte of the first key of a table.
     fn flip<K: Key, V: Value>(transaction: &WriteTransaction, table: StoreTable<K, V>) {
         let mut table = transaction.open_table(table.definition).unwrap();
-        let first = table
-            .first()
-            .unwrap()
-            .map(|(key, value)| (K::as_bytes(&key.value()).as_ref().to_vec(), V::as_bytes(&value.value()).as_ref().to_vec()));
+        let first = table.first().unwrap().map(|(key, value)| {
+            (
+                K::as_bytes(&key.value()).as_ref().to_vec(),
+                V::as_bytes(&value.value()).as_ref().to_vec(),
+            )
+        });
         let (mut key, value) = first.unwrap();
         table.remove(K::from_bytes(&key)).unwrap();
         *key.last_mut().unwrap() ^= 1;
-        table.insert(K::from_bytes(&key), V::from_bytes(&value)).unwrap();
+        table
+            .insert(K::from_bytes(&key), V::from_bytes(&value))
+            .unwrap();
     }
 
     #[tokio::test]
@@ -163,17 +234,39 @@ mod tests {
             |transaction| flip(transaction, tables::MISSING),
         ];
         let mut fixture = filled().await.reopened();
-        let state = |fixture: &Fixture| (Digest::of_indexes(&fixture.store.shared.view().unwrap()).unwrap(), fixture.store.usage());
+        let state = |fixture: &Fixture| {
+            (
+                Digest::of_indexes(&fixture.store.shared.view().unwrap()).unwrap(),
+                fixture.store.usage(),
+            )
+        };
         let right = state(&fixture);
-        assert_eq!((fixture.store.damage().indexes, fixture.store.check_rows().unwrap().are_indexes_right), (0, true));
+        assert_eq!(
+            (
+                fixture.store.damage().indexes,
+                fixture.store.check_rows().unwrap().are_indexes_right
+            ),
+            (0, true)
+        );
         for (number, flip) in flips.into_iter().enumerate() {
             let transaction = fixture.store.shared.database.begin_write().unwrap();
             flip(&transaction);
             transaction.commit().unwrap();
-            assert!(!fixture.store.check_rows().unwrap().are_indexes_right, "{number}");
+            assert!(
+                !fixture.store.check_rows().unwrap().are_indexes_right,
+                "{number}"
+            );
             fixture = fixture.reopened();
-            assert_eq!((fixture.store.damage().indexes, &state(&fixture)), (1, &right), "{number}");
+            assert_eq!(
+                (fixture.store.damage().indexes, &state(&fixture)),
+                (1, &right),
+                "{number}"
+            );
         }
-        assert_eq!(fixture.store.remembered().unwrap().lacks, None, "no record was lost");
+        assert_eq!(
+            fixture.store.remembered().unwrap().lacks,
+            None,
+            "no record was lost"
+        );
     }
 }

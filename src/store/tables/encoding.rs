@@ -1,10 +1,11 @@
 //! The binary encoding of records on disk. Numbers in parentheses are sizes in bytes.
 //!
-//! A record is the metadata of one blob. It holds the *live* versions, those that no later write has replaced. The
-//! *winner* is the version that reads return. The *state hash* is a hash of all live versions.
+//! A record is the metadata of one blob. It holds the *live* versions, those that no later write
+//! has replaced. The *winner* is the version that reads return. The *state hash* is a hash of all
+//! live versions.
 //!
-//! Each version has a *stamp* (a hybrid logical clock timestamp), a *writer* (the node that wrote it) and a vector
-//! *clock*.
+//! Each version has a *stamp* (a hybrid logical clock timestamp), a *writer* (the node that wrote
+//! it) and a vector *clock*.
 //!
 //! ```text
 //! row      state hash (8), then the live versions, the winner first
@@ -19,11 +20,12 @@
 //! payload  flags (1), optional list of blocks, hash (32), optional SHA-256 (32), size, media type
 //! ```
 //!
-//! Fixed-size integers are big-endian. Counts, sizes and the lengths of strings and JSON are LEB128 varints.
+//! Fixed-size integers are big-endian. Counts, sizes and the lengths of strings and JSON are LEB128
+//! varints.
 //!
 //! 1. Every record decodes to exactly what was encoded.
-//! 2. Decoding a corrupt row returns an error and never panics. So does a field or a flag that this release does not
-//!    know. The memory that it allocates is proportional to the size of the row.
+//! 2. Decoding a corrupt row returns an error and never panics. So does a field or a flag that this
+//!    release does not know. The memory that it allocates is proportional to the size of the row.
 //!
 //! For example, a tombstone takes 34 bytes if only one node has ever written the blob.
 
@@ -34,7 +36,10 @@ use gossip_cdn_protocol::model::blocks::BlockList;
 use gossip_cdn_protocol::model::record::json;
 use gossip_cdn_protocol::model::signing::Signature;
 use gossip_cdn_protocol::model::version::{Blob, PayloadKind};
-use gossip_cdn_protocol::{Content, ContentHash, NodeId, Payload, Record, Sha256Digest, Stamp, VectorClock, Version, WallTime};
+use gossip_cdn_protocol::{
+    Content, ContentHash, NodeId, Payload, Record, Sha256Digest, Stamp, VectorClock, Version,
+    WallTime,
+};
 use parking_lot::Mutex;
 use redb::Error;
 use serde::Serialize;
@@ -78,7 +83,8 @@ const LONG_ROW: usize = 16 << 10;
 /// Most rows that are remembered.
 const REMEMBERED: usize = 8;
 
-/// The long rows that were decoded last, with their records. The record of a large file is read for each of its blocks.
+/// The long rows that were decoded last, with their records. The record of a large file is read for
+/// each of its blocks.
 static DECODED: Mutex<VecDeque<Arc<Decoded>>> = Mutex::new(VecDeque::new());
 
 struct Decoded {
@@ -105,7 +111,10 @@ pub(crate) fn record_of(row: &[u8]) -> Result<Record, Error> {
     if let Some(decoded) = remembered.iter().find(|decoded| decoded.row == row) {
         return Ok(decoded.record.clone());
     }
-    let decoded = Arc::new(Decoded { row: row.to_vec(), record: decode(row)? });
+    let decoded = Arc::new(Decoded {
+        row: row.to_vec(),
+        record: decode(row)?,
+    });
     let mut remembered = DECODED.lock();
     remembered.truncate(REMEMBERED - 1);
     remembered.push_front(Arc::clone(&decoded));
@@ -128,7 +137,19 @@ pub(crate) fn state_of(row: &[u8]) -> Result<u64, Error> {
 }
 
 pub(crate) fn write_version(bytes: &mut Vec<u8>, version: &Version) {
-    let Version { stamp, writer, content, clock, shares_second, archive, heir, seal, coordinator, signature, more } = version;
+    let Version {
+        stamp,
+        writer,
+        content,
+        clock,
+        shares_second,
+        archive,
+        heir,
+        seal,
+        coordinator,
+        signature,
+        more,
+    } = version;
     let usual = clock.iter().any(|entry| entry == (*writer, *stamp));
     let optional = flag(ARCHIVE, archive.is_some())
         | flag(SEAL, seal.is_some())
@@ -138,7 +159,12 @@ pub(crate) fn write_version(bytes: &mut Vec<u8>, version: &Version) {
         | flag(HEIR, heir.is_some());
     bytes.extend_from_slice(&stamp.0.to_be_bytes());
     bytes.extend_from_slice(writer.0.as_bytes());
-    bytes.push(kind_of(content) | flag(ODD_CLOCK, !usual) | flag(SHARES_SECOND, *shares_second) | flag(HAS_OPTIONAL_FIELDS, optional != 0));
+    bytes.push(
+        kind_of(content)
+            | flag(ODD_CLOCK, !usual)
+            | flag(SHARES_SECOND, *shares_second)
+            | flag(HAS_OPTIONAL_FIELDS, optional != 0),
+    );
     write_number(bytes, clock.iter().len() as u64 - u64::from(usual));
     for (node, stamp) in clock.iter().filter(|(node, _)| !usual || node != writer) {
         bytes.extend_from_slice(node.0.as_bytes());
@@ -178,9 +204,18 @@ pub(crate) fn write_version(bytes: &mut Vec<u8>, version: &Version) {
 fn kind_of(content: &Content) -> u8 {
     match content {
         Content::Tombstone => TOMBSTONE,
-        Content::Payload(Payload { kind: PayloadKind::Blob(_), .. }) => BLOB,
-        Content::Payload(Payload { kind: PayloadKind::Object(_), .. }) => OBJECT,
-        Content::Payload(Payload { kind: PayloadKind::Part(_), .. }) => PART,
+        Content::Payload(Payload {
+            kind: PayloadKind::Blob(_),
+            ..
+        }) => BLOB,
+        Content::Payload(Payload {
+            kind: PayloadKind::Object(_),
+            ..
+        }) => OBJECT,
+        Content::Payload(Payload {
+            kind: PayloadKind::Part(_),
+            ..
+        }) => PART,
         Content::Upload(_) => UPLOAD,
         Content::System(_) => SYSTEM,
         Content::DeleteMarker(_) => MARKER,
@@ -194,7 +229,14 @@ pub(crate) fn flag(bit: u8, is_set: bool) -> u8 {
 }
 
 fn write_payload(bytes: &mut Vec<u8>, payload: &Payload) {
-    let Payload { hash, sha256, size, list, media_type, kind } = payload;
+    let Payload {
+        hash,
+        sha256,
+        size,
+        list,
+        media_type,
+        kind,
+    } = payload;
     bytes.push(flag(SHA256, sha256.is_some()) | flag(LIST, !list.is_empty()));
     if !list.is_empty() {
         write_counted(bytes, &list.pack());
@@ -204,8 +246,16 @@ fn write_payload(bytes: &mut Vec<u8>, payload: &Payload) {
     write_number(bytes, *size);
     write_text(bytes, media_type);
     match kind {
-        PayloadKind::Blob(Blob { file_name, is_public, expires }) => {
-            bytes.push(flag(FILE_NAME, file_name.is_some()) | flag(PUBLIC, *is_public) | flag(EXPIRES, expires.is_some()));
+        PayloadKind::Blob(Blob {
+            file_name,
+            is_public,
+            expires,
+        }) => {
+            bytes.push(
+                flag(FILE_NAME, file_name.is_some())
+                    | flag(PUBLIC, *is_public)
+                    | flag(EXPIRES, expires.is_some()),
+            );
             if let Some(name) = file_name {
                 write_text(bytes, name);
             }
@@ -247,13 +297,19 @@ pub(crate) struct Rest<'row>(pub(crate) &'row [u8]);
 
 impl<'row> Rest<'row> {
     pub(crate) fn take(&mut self, count: usize) -> Result<&'row [u8], Error> {
-        let (head, rest) = self.0.split_at_checked(count).ok_or_else(|| damaged("is truncated"))?;
+        let (head, rest) = self
+            .0
+            .split_at_checked(count)
+            .ok_or_else(|| damaged("is truncated"))?;
         self.0 = rest;
         Ok(head)
     }
 
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], Error> {
-        let (head, rest) = self.0.split_first_chunk().ok_or_else(|| damaged("is truncated"))?;
+        let (head, rest) = self
+            .0
+            .split_first_chunk()
+            .ok_or_else(|| damaged("is truncated"))?;
         self.0 = rest;
         Ok(*head)
     }
@@ -265,7 +321,11 @@ impl<'row> Rest<'row> {
             let bits = u64::from(byte & 0x7f);
             number |= bits << shift;
             if byte & 0x80 == 0 {
-                return if bits << shift >> shift == bits { Ok(number) } else { Err(damaged("has a number that overflows 64 bits")) };
+                return if bits << shift >> shift == bits {
+                    Ok(number)
+                } else {
+                    Err(damaged("has a number that overflows 64 bits"))
+                };
             }
         }
         Err(damaged("has a number that overflows 64 bits"))
@@ -278,17 +338,24 @@ impl<'row> Rest<'row> {
     }
 
     fn json<T: DeserializeOwned>(&mut self) -> Result<T, Error> {
-        serde_json::from_slice(self.counted()?).map_err(|error| damaged(&format!("has a field that cannot be read: {error}")))
+        serde_json::from_slice(self.counted()?)
+            .map_err(|error| damaged(&format!("has a field that cannot be read: {error}")))
     }
 
     /// A byte of flags, of which only the `known` ones may be set.
     fn flags(&mut self, known: u8) -> Result<u8, Error> {
         let [flags] = self.array()?;
-        if flags & !known == 0 { Ok(flags) } else { Err(damaged("has an unknown flag")) }
+        if flags & !known == 0 {
+            Ok(flags)
+        } else {
+            Err(damaged("has an unknown flag"))
+        }
     }
 
     pub(crate) fn text(&mut self) -> Result<String, Error> {
-        std::str::from_utf8(self.counted()?).map(str::to_owned).map_err(|_| damaged("has a string that is not valid UTF-8"))
+        std::str::from_utf8(self.counted()?)
+            .map(str::to_owned)
+            .map_err(|_| damaged("has a string that is not valid UTF-8"))
     }
 
     pub(crate) fn node(&mut self) -> Result<NodeId, Error> {
@@ -321,30 +388,68 @@ impl<'row> Rest<'row> {
             SYSTEM => Content::System(self.json()?),
             _ => return Err(damaged("has an unknown kind of content")),
         };
-        let optional =
-            if flags & HAS_OPTIONAL_FIELDS == 0 { 0 } else { self.flags(ARCHIVE | SEAL | COORDINATOR | SIGNATURE | MORE | HEIR)? };
+        let optional = if flags & HAS_OPTIONAL_FIELDS == 0 {
+            0
+        } else {
+            self.flags(ARCHIVE | SEAL | COORDINATOR | SIGNATURE | MORE | HEIR)?
+        };
         Ok(Version {
             stamp,
             writer,
             content,
             clock,
             shares_second: flags & SHARES_SECOND != 0,
-            archive: if optional & ARCHIVE == 0 { None } else { Some(self.json()?) },
-            seal: if optional & SEAL == 0 { None } else { Some(self.json()?) },
-            coordinator: if optional & COORDINATOR == 0 { None } else { Some(self.node()?) },
-            signature: if optional & SIGNATURE == 0 { None } else { Some(Box::new(Signature(self.array()?))) },
-            more: if optional & MORE == 0 { Default::default() } else { self.json()? },
-            heir: if optional & HEIR == 0 { None } else { Some(self.json()?) },
+            archive: if optional & ARCHIVE == 0 {
+                None
+            } else {
+                Some(self.json()?)
+            },
+            seal: if optional & SEAL == 0 {
+                None
+            } else {
+                Some(self.json()?)
+            },
+            coordinator: if optional & COORDINATOR == 0 {
+                None
+            } else {
+                Some(self.node()?)
+            },
+            signature: if optional & SIGNATURE == 0 {
+                None
+            } else {
+                Some(Box::new(Signature(self.array()?)))
+            },
+            more: if optional & MORE == 0 {
+                Default::default()
+            } else {
+                self.json()?
+            },
+            heir: if optional & HEIR == 0 {
+                None
+            } else {
+                Some(self.json()?)
+            },
         })
     }
 
-    fn payload(&mut self, kind: impl FnOnce(&mut Self) -> Result<PayloadKind, Error>) -> Result<Payload, Error> {
+    fn payload(
+        &mut self,
+        kind: impl FnOnce(&mut Self) -> Result<PayloadKind, Error>,
+    ) -> Result<Payload, Error> {
         let flags = self.flags(SHA256 | LIST)?;
         let invalid = || damaged("has an invalid list of blocks");
         Ok(Payload {
-            list: if flags & LIST == 0 { BlockList::default() } else { BlockList::unpack(self.counted()?).ok_or_else(invalid)? },
+            list: if flags & LIST == 0 {
+                BlockList::default()
+            } else {
+                BlockList::unpack(self.counted()?).ok_or_else(invalid)?
+            },
             hash: ContentHash(self.array()?),
-            sha256: if flags & SHA256 == 0 { None } else { Some(Sha256Digest(self.array()?)) },
+            sha256: if flags & SHA256 == 0 {
+                None
+            } else {
+                Some(Sha256Digest(self.array()?))
+            },
             size: self.number()?,
             media_type: self.text()?,
             kind: kind(self)?,
@@ -354,9 +459,17 @@ impl<'row> Rest<'row> {
     fn blob(&mut self) -> Result<Blob, Error> {
         let flags = self.flags(FILE_NAME | PUBLIC | EXPIRES)?;
         Ok(Blob {
-            file_name: if flags & FILE_NAME == 0 { None } else { Some(self.text()?) },
+            file_name: if flags & FILE_NAME == 0 {
+                None
+            } else {
+                Some(self.text()?)
+            },
             is_public: flags & PUBLIC != 0,
-            expires: if flags & EXPIRES == 0 { None } else { Some(WallTime(self.number()?)) },
+            expires: if flags & EXPIRES == 0 {
+                None
+            } else {
+                Some(WallTime(self.number()?))
+            },
         })
     }
 }
@@ -380,17 +493,46 @@ mod tests {
     use super::*;
 
     fn node() -> impl Strategy<Value = NodeId> {
-        prop_oneof![(1..4u128).prop_map(|n| NodeId(Uuid::from_u128(n))), any::<u128>().prop_map(|n| NodeId(Uuid::from_u128(n)))]
+        prop_oneof![
+            (1..4u128).prop_map(|n| NodeId(Uuid::from_u128(n))),
+            any::<u128>().prop_map(|n| NodeId(Uuid::from_u128(n)))
+        ]
     }
 
     fn kind() -> impl Strategy<Value = PayloadKind> {
-        let blob = (prop::option::of(".{0,200}"), any::<bool>(), any::<Option<u64>>())
-            .prop_map(|(file_name, is_public, expires)| PayloadKind::Blob(Blob { file_name, is_public, expires: expires.map(WallTime) }));
-        let object = any::<(String, String, (String, String), Option<String>)>()
-            .prop_map(|(bucket, key, header, etag)| Object { bucket, key, headers: [header].into(), etag, ..Object::default() }.into());
+        let blob = (
+            prop::option::of(".{0,200}"),
+            any::<bool>(),
+            any::<Option<u64>>(),
+        )
+            .prop_map(|(file_name, is_public, expires)| {
+                PayloadKind::Blob(Blob {
+                    file_name,
+                    is_public,
+                    expires: expires.map(WallTime),
+                })
+            });
+        let object = any::<(String, String, (String, String), Option<String>)>().prop_map(
+            |(bucket, key, header, etag)| {
+                Object {
+                    bucket,
+                    key,
+                    headers: [header].into(),
+                    etag,
+                    ..Object::default()
+                }
+                .into()
+            },
+        );
         let part = (node(), any::<u16>()).prop_map(|(node, number)| {
             PayloadKind::Part(
-                UploadPart { upload: UploadId { uuid: node.0, node }, number, target: BlobId(node.0), multipart: None }.into(),
+                UploadPart {
+                    upload: UploadId { uuid: node.0, node },
+                    number,
+                    target: BlobId(node.0),
+                    multipart: None,
+                }
+                .into(),
             )
         });
         prop_oneof![blob, object, part]
@@ -398,18 +540,46 @@ mod tests {
 
     fn content() -> impl Strategy<Value = Content> {
         let blocks = prop::collection::vec((any::<[u8; 32]>(), 1..1_u64 << 31), 1..4);
-        let payload =
-            (blocks, any::<Option<[u8; 32]>>(), any::<u64>(), ".{0,40}", kind()).prop_map(|(blocks, sha256, size, media_type, kind)| {
-                let extent = Extent::join(blocks.into_iter().map(|(hash, size)| Block { hash: ContentHash(hash), size })).unwrap();
-                Content::Payload(Payload { sha256: sha256.map(Sha256Digest), size, ..Payload::new(extent, media_type, kind) })
+        let payload = (
+            blocks,
+            any::<Option<[u8; 32]>>(),
+            any::<u64>(),
+            ".{0,40}",
+            kind(),
+        )
+            .prop_map(|(blocks, sha256, size, media_type, kind)| {
+                let extent = Extent::join(blocks.into_iter().map(|(hash, size)| Block {
+                    hash: ContentHash(hash),
+                    size,
+                }))
+                .unwrap();
+                Content::Payload(Payload {
+                    sha256: sha256.map(Sha256Digest),
+                    size,
+                    ..Payload::new(extent, media_type, kind)
+                })
             });
-        let marker = any::<(String, String, u64, bool)>().prop_map(|(bucket, key, written, has_id)| {
-            Content::DeleteMarker(DeleteMarker { bucket, key, written: Stamp(written), has_id, imported: None }.into())
-        });
-        let bucket = any::<(String, u64, Option<u64>)>().prop_map(|(name, incarnation, max_bytes)| {
-            let config = BucketConfig { max_bytes, ..BucketConfig::default() };
-            Content::Bucket(BucketSettings::new(&name, Incarnation(incarnation), config).into())
-        });
+        let marker =
+            any::<(String, String, u64, bool)>().prop_map(|(bucket, key, written, has_id)| {
+                Content::DeleteMarker(
+                    DeleteMarker {
+                        bucket,
+                        key,
+                        written: Stamp(written),
+                        has_id,
+                        imported: None,
+                    }
+                    .into(),
+                )
+            });
+        let bucket =
+            any::<(String, u64, Option<u64>)>().prop_map(|(name, incarnation, max_bytes)| {
+                let config = BucketConfig {
+                    max_bytes,
+                    ..BucketConfig::default()
+                };
+                Content::Bucket(BucketSettings::new(&name, Incarnation(incarnation), config).into())
+            });
         prop_oneof![1 => Just(Content::Tombstone), 3 => payload, 1 => marker, 1 => bucket]
     }
 
@@ -417,24 +587,57 @@ mod tests {
     fn version() -> impl Strategy<Value = Version> {
         let clock = prop::collection::btree_map(node(), any::<u64>().prop_map(Stamp), 0..5);
         let more = prop::collection::btree_map(".{0,9}", ".{0,40}", 0..3);
-        (any::<u64>(), node(), content(), clock, any::<[bool; 6]>(), more).prop_map(|(stamp, writer, content, clock, flags, more)| {
-            let [usual, shares_second, is_archived, is_sealed, is_ordered, is_signed] = flags;
-            let mut clock: VectorClock = clock.into_iter().filter(|(node, _)| !usual || *node != writer).collect();
-            if usual {
-                clock.include(writer, Stamp(stamp));
-            }
-            let signature = Signature([7; 64]);
-            Version {
-                shares_second,
-                archive: is_archived.then_some(ArchiveLink::Of { key: BlobId(writer.0), stamp: Stamp(stamp) }),
-                seal: is_sealed.then(|| Box::new(Seal { writer, period: stamp, made: WallTime(stamp), signature })),
-                heir: (!is_ordered).then(|| Box::new(Heir { blob: BlobId(writer.0), clock: VectorClock::default() })),
-                coordinator: is_ordered.then_some(writer),
-                signature: is_signed.then(|| Box::new(signature)),
-                more,
-                ..Version::new(Stamp(stamp), writer, content, clock)
-            }
-        })
+        (
+            any::<u64>(),
+            node(),
+            content(),
+            clock,
+            any::<[bool; 6]>(),
+            more,
+        )
+            .prop_map(|(stamp, writer, content, clock, flags, more)| {
+                let [
+                    usual,
+                    shares_second,
+                    is_archived,
+                    is_sealed,
+                    is_ordered,
+                    is_signed,
+                ] = flags;
+                let mut clock: VectorClock = clock
+                    .into_iter()
+                    .filter(|(node, _)| !usual || *node != writer)
+                    .collect();
+                if usual {
+                    clock.include(writer, Stamp(stamp));
+                }
+                let signature = Signature([7; 64]);
+                Version {
+                    shares_second,
+                    archive: is_archived.then_some(ArchiveLink::Of {
+                        key: BlobId(writer.0),
+                        stamp: Stamp(stamp),
+                    }),
+                    seal: is_sealed.then(|| {
+                        Box::new(Seal {
+                            writer,
+                            period: stamp,
+                            made: WallTime(stamp),
+                            signature,
+                        })
+                    }),
+                    heir: (!is_ordered).then(|| {
+                        Box::new(Heir {
+                            blob: BlobId(writer.0),
+                            clock: VectorClock::default(),
+                        })
+                    }),
+                    coordinator: is_ordered.then_some(writer),
+                    signature: is_signed.then(|| Box::new(signature)),
+                    more,
+                    ..Version::new(Stamp(stamp), writer, content, clock)
+                }
+            })
     }
 
     proptest! {
@@ -464,21 +667,44 @@ mod tests {
 
     #[test]
     fn a_row_whose_lock_cannot_be_read_is_an_error_and_not_an_unlocked_object() {
-        let retention = Some(Retention { mode: LockMode::Compliance, until: WallTime(7) });
-        let kind = Object { retention, legal_hold: Some(true), ..Object::new("app", "key") }.into();
-        let payload = Payload { kind, ..crate::fixture::content(b"a", None).payload().unwrap().clone() };
-        let row = row(1, &crate::fixture::write(&Record::default(), 1, 5, Content::Payload(payload)));
+        let retention = Some(Retention {
+            mode: LockMode::Compliance,
+            until: WallTime(7),
+        });
+        let kind = Object {
+            retention,
+            legal_hold: Some(true),
+            ..Object::new("app", "key")
+        }
+        .into();
+        let payload = Payload {
+            kind,
+            ..crate::fixture::content(b"a", None)
+                .payload()
+                .unwrap()
+                .clone()
+        };
+        let row = row(
+            1,
+            &crate::fixture::write(&Record::default(), 1, 5, Content::Payload(payload)),
+        );
         assert!(record_of(&row).is_ok());
         for word in ["retention", "COMPLIANCE", "until", "legal_hold", "true"] {
             let mut spoiled = row.clone();
-            spoiled[row.windows(word.len()).position(|bytes| bytes == word.as_bytes()).unwrap()] ^= 1;
+            spoiled[row
+                .windows(word.len())
+                .position(|bytes| bytes == word.as_bytes())
+                .unwrap()] ^= 1;
             assert!(record_of(&spoiled).is_err(), "{word}");
         }
     }
 
     #[test]
     fn a_number_beyond_64_bits_is_an_error() {
-        assert_eq!(Rest(&[&[0xff; 9][..], &[1]].concat()).number().unwrap(), u64::MAX);
+        assert_eq!(
+            Rest(&[&[0xff; 9][..], &[1]].concat()).number().unwrap(),
+            u64::MAX
+        );
         assert!(Rest(&[&[0xff; 9][..], &[2]].concat()).number().is_err());
         assert!(Rest(&[0xff; 11]).number().is_err());
     }
@@ -487,6 +713,13 @@ mod tests {
     fn a_tombstone_takes_34_bytes() {
         let (writer, stamp) = (NodeId(Uuid::from_u128(1)), Stamp(5));
         let clock = VectorClock::from_iter([(writer, stamp)]);
-        assert_eq!(row(1, &Record::from(vec![Version::new(stamp, writer, Content::Tombstone, clock)])).len(), 34);
+        assert_eq!(
+            row(
+                1,
+                &Record::from(vec![Version::new(stamp, writer, Content::Tombstone, clock)])
+            )
+            .len(),
+            34
+        );
     }
 }

@@ -1,12 +1,12 @@
 //! Stores the bytes of small payloads in the database, cut into rows that fill its pages.
 //!
-//! redb gives a large row a page of its own, whose size is a power of two. A payload in one row would therefore take up
-//! to twice its size. So it is cut into *slices* that fill a page each ([`tables::SLICES`]), and a *rest* that shares a
-//! page with other rests ([`tables::INLINE`]). Two tables are needed, because a short row between two full pages would
-//! get a page of its own.
+//! redb gives a large row a page of its own, whose size is a power of two. A payload in one row
+//! would therefore take up to twice its size. So it is cut into *slices* that fill a page each
+//! ([`tables::SLICES`]), and a *rest* that shares a page with other rests ([`tables::INLINE`]). Two
+//! tables are needed, because a short row between two full pages would get a page of its own.
 //!
-//! 1. A payload is its slices in the order of their numbers, followed by its rest. So a reader does not depend on how it
-//!    was cut.
+//! 1. A payload is its slices in the order of their numbers, followed by its rest. So a reader does
+//!    not depend on how it was cut.
 //! 2. Every small payload has a rest, which may be empty.
 
 use bytes::Bytes;
@@ -18,9 +18,11 @@ use crate::view::{Changes, View};
 
 /// The sizes of the pages that slices fill, in bytes.
 const PAGES: [usize; 5] = [64 << 10, 32 << 10, 16 << 10, 8 << 10, 4 << 10];
-/// The bytes of such a page that are not the slice: redb's header (4), the length of the value (4), and the key.
+/// The bytes of such a page that are not the slice: redb's header (4), the length of the value (4),
+/// and the key.
 const PAGE_OVERHEAD: usize = 8 + size_of::<SliceKey>();
-/// Most bytes of a page that a slice leaves unused. A rest wastes about as many, because shared pages are not full.
+/// Most bytes of a page that a slice leaves unused. A rest wastes about as many, because shared
+/// pages are not full.
 const MAX_UNUSED: usize = 1400;
 
 /// The hash of a payload, and the number of a slice.
@@ -32,14 +34,21 @@ fn key(hash: ContentHash, number: u8) -> SliceKey {
 
 /// The bytes of a small payload, unverified; `None` if it is not here.
 pub(crate) fn get(view: &View, hash: ContentHash) -> Result<Option<Bytes>, Error> {
-    let Some(rest) = view.get(tables::INLINE, &hash.0)? else { return Ok(None) };
-    let mut rows =
-        (0..=u8::MAX).map_while(|number| view.get(tables::SLICES, &key(hash, number)).transpose()).collect::<Result<Vec<_>, _>>()?;
+    let Some(rest) = view.get(tables::INLINE, &hash.0)? else {
+        return Ok(None);
+    };
+    let mut rows = (0..=u8::MAX)
+        .map_while(|number| view.get(tables::SLICES, &key(hash, number)).transpose())
+        .collect::<Result<Vec<_>, _>>()?;
     if rows.is_empty() {
         return Ok(Some(rest.into_bytes()));
     }
     rows.push(rest);
-    Ok(Some(Vec::from_iter(rows.iter().map(|row| row.value())).concat().into()))
+    Ok(Some(
+        Vec::from_iter(rows.iter().map(|row| row.value()))
+            .concat()
+            .into(),
+    ))
 }
 
 /// Stores a payload that has no rows.
@@ -65,7 +74,8 @@ pub(crate) fn remove(rows: &mut Changes, hash: ContentHash) -> Result<(), Error>
 /// The lengths of the slices of a payload of `size` bytes, the longest first.
 fn slice_lengths(mut size: usize) -> impl Iterator<Item = usize> {
     PAGES.into_iter().filter_map(move |page| {
-        let length = Some(size.min(page - PAGE_OVERHEAD)).filter(|length| length + PAGE_OVERHEAD + MAX_UNUSED >= page)?;
+        let length = Some(size.min(page - PAGE_OVERHEAD))
+            .filter(|length| length + PAGE_OVERHEAD + MAX_UNUSED >= page)?;
         size -= length;
         Some(length)
     })
@@ -83,7 +93,10 @@ mod tests {
     #[test]
     fn every_size_leaves_a_short_rest() {
         for size in 0..=INLINE_MAX {
-            assert!(size - slice_lengths(size).sum::<usize>() < 3 << 10, "{size}");
+            assert!(
+                size - slice_lengths(size).sum::<usize>() < 3 << 10,
+                "{size}"
+            );
         }
     }
 
@@ -92,7 +105,10 @@ mod tests {
         let (fixture, mut stored) = (Fixture::new(), Vec::new());
         for n in 0..100 {
             let bytes = noise((8 << 10) + usize::from(n) * 571, n);
-            let (_upload, record) = (fixture.upload(&bytes).await, write(&Record::default(), 1, 5, content(&bytes, None)));
+            let (_upload, record) = (
+                fixture.upload(&bytes).await,
+                write(&Record::default(), 1, 5, content(&bytes, None)),
+            );
             fixture.persist(&[(blob(n.into()), &record)]).await;
             stored.push((blob(n.into()), record, bytes));
         }
@@ -100,16 +116,30 @@ mod tests {
             fixture.fill_tables().await;
             let transaction = fixture.store.shared.database.begin_read().unwrap();
             let stats = [
-                transaction.open_table(tables::SLICES.definition).unwrap().stats(),
-                transaction.open_table(tables::INLINE.definition).unwrap().stats(),
+                transaction
+                    .open_table(tables::SLICES.definition)
+                    .unwrap()
+                    .stats(),
+                transaction
+                    .open_table(tables::INLINE.definition)
+                    .unwrap()
+                    .stats(),
             ];
-            stats.into_iter().flatten().map(|stats| stats.stored_bytes() + stats.metadata_bytes() + stats.fragmented_bytes()).sum::<u64>()
+            stats
+                .into_iter()
+                .flatten()
+                .map(|stats| {
+                    stats.stored_bytes() + stats.metadata_bytes() + stats.fragmented_bytes()
+                })
+                .sum::<u64>()
         };
         let size: usize = stored.iter().map(|(.., bytes)| bytes.len()).sum();
         assert!((size as u64..size as u64 * 11 / 10).contains(&pages(&fixture).await));
         for (blob, record, bytes) in stored {
             assert!(fixture.bytes(ContentHash::of(&bytes)) == Some(bytes));
-            fixture.persist(&[(blob, &write(&record, 1, 9, Content::Tombstone))]).await;
+            fixture
+                .persist(&[(blob, &write(&record, 1, 9, Content::Tombstone))])
+                .await;
         }
         assert_eq!(pages(&fixture).await, 0);
     }

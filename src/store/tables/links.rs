@@ -16,7 +16,9 @@ impl Store {
             for row in view.range(tables::LINKS, ..)? {
                 let blob = BlobId(Uuid::from_bytes(*row?.0.value()));
                 if blob.owner() == Some(owner) {
-                    links.extend(StoredLink::of(&view.record(self.key(blob))?.unwrap_or_default()).cloned());
+                    links.extend(
+                        StoredLink::of(&view.record(self.key(blob))?.unwrap_or_default()).cloned(),
+                    );
                 }
             }
             Ok(links)

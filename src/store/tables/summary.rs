@@ -1,12 +1,14 @@
-//! Keeps the summary of the records (the hashes for anti-entropy) with each checkpoint, so that a start need not read
-//! them. A small database has none, because reading it takes only a moment.
+//! Keeps the summary of the records (the hashes for anti-entropy) with each checkpoint, so that a
+//! start need not read them. A small database has none, because reading it takes only a moment.
 //!
-//! 1. A kept summary is that of the table of records in the same commit. The rows in memory are added when it is read.
-//! 2. A store that starts with it serves at once, because every block that is read has a checksum. The scrubber then
-//!    checks the records, the indexes and the summary. If it finds a fault, the store is reopened and repaired.
+//! 1. A kept summary is that of the table of records in the same commit. The rows in memory are
+//!    added when it is read.
+//! 2. A store that starts with it serves at once, because every block that is read has a checksum.
+//!    The scrubber then checks the records, the indexes and the summary. If it finds a fault, the
+//!    store is reopened and repaired.
 //!
-//! Its one row has the sum (16 bytes) and the count (8) of each partition, and then the items (16), the checks (8) and
-//! the count (2) of each cell of the sketch.
+//! Its one row has the sum (16 bytes) and the count (8) of each partition, and then the items (16),
+//! the checks (8) and the count (2) of each cell of the sketch.
 
 use gossip_cdn_protocol::model::summary::sketch::{Cell, MAX_CELLS, Sketch, SketchHasher};
 use gossip_cdn_protocol::model::summary::{PARTITIONS, Root, Summary};
@@ -17,12 +19,15 @@ use super::rows::item;
 use crate::tables::{self, KeyBytes};
 use crate::view::View;
 
-/// A database with fewer records has no summary. Checking so many takes about a quarter of a second.
+/// A database with fewer records has no summary. Checking so many takes about a quarter of a
+/// second.
 const FEWEST_RECORDS: u64 = if cfg!(test) { 3000 } else { 50_000 };
 
 /// The summary of all records in a view; `None` if the database keeps none.
 pub(crate) fn kept(view: &View, hasher: &SketchHasher) -> Result<Option<Summary>, Error> {
-    let Some(row) = view.get(tables::SUMMARY, 0)? else { return Ok(None) };
+    let Some(row) = view.get(tables::SUMMARY, 0)? else {
+        return Ok(None);
+    };
     let mut summary = decode(&mut Rest(row.value()), hasher)?;
     for (key, new) in view.recent_rows(tables::RECORDS.number) {
         let key: KeyBytes = Rest(&key).array()?;
@@ -38,17 +43,25 @@ pub(crate) fn kept(view: &View, hasher: &SketchHasher) -> Result<Option<Summary>
 
 /// Removes the summary at the beginning of a checkpoint.
 pub(crate) fn remove(checkpoint: &WriteTransaction) -> Result<(), Error> {
-    checkpoint.open_table(tables::SUMMARY.definition)?.remove(0)?;
+    checkpoint
+        .open_table(tables::SUMMARY.definition)?
+        .remove(0)?;
     Ok(())
 }
 
 /// Writes the summary of a view into the checkpoint that has all its rows.
-pub(crate) fn keep(view: &View, hasher: &SketchHasher, checkpoint: &WriteTransaction) -> Result<(), Error> {
+pub(crate) fn keep(
+    view: &View,
+    hasher: &SketchHasher,
+    checkpoint: &WriteTransaction,
+) -> Result<(), Error> {
     if checkpoint.open_table(tables::RECORDS.definition)?.len()? < FEWEST_RECORDS {
         return Ok(());
     }
     let summary = kept(view, hasher)?.map_or_else(|| count(view, hasher), Ok)?;
-    checkpoint.open_table(tables::SUMMARY.definition)?.insert(0, encode(&summary).as_slice())?;
+    checkpoint
+        .open_table(tables::SUMMARY.definition)?
+        .insert(0, encode(&summary).as_slice())?;
     Ok(())
 }
 
@@ -66,20 +79,44 @@ fn encode(summary: &Summary) -> Vec<u8> {
     for Root { sum, count } in summary.partitions() {
         row.extend(sum.to_be_bytes().into_iter().chain(count.to_be_bytes()));
     }
-    for Cell { items, checks, count } in summary.sketch().cells() {
-        row.extend(items.to_be_bytes().into_iter().chain(checks.to_be_bytes()).chain(count.to_be_bytes()));
+    for Cell {
+        items,
+        checks,
+        count,
+    } in summary.sketch().cells()
+    {
+        row.extend(
+            items
+                .to_be_bytes()
+                .into_iter()
+                .chain(checks.to_be_bytes())
+                .chain(count.to_be_bytes()),
+        );
     }
     row
 }
 
 fn decode(rest: &mut Rest<'_>, hasher: &SketchHasher) -> Result<Summary, Error> {
-    let (mut partitions, mut cells) = (Box::new([Root::default(); PARTITIONS]), Vec::with_capacity(MAX_CELLS));
+    let (mut partitions, mut cells) = (
+        Box::new([Root::default(); PARTITIONS]),
+        Vec::with_capacity(MAX_CELLS),
+    );
     for root in partitions.iter_mut() {
-        *root = Root { sum: u128::from_be_bytes(rest.array()?), count: u64::from_be_bytes(rest.array()?) };
+        *root = Root {
+            sum: u128::from_be_bytes(rest.array()?),
+            count: u64::from_be_bytes(rest.array()?),
+        };
     }
     for _ in 0..MAX_CELLS {
-        let (items, checks) = (u128::from_be_bytes(rest.array()?), u64::from_be_bytes(rest.array()?));
-        cells.push(Cell { items, checks, count: u16::from_be_bytes(rest.array()?) });
+        let (items, checks) = (
+            u128::from_be_bytes(rest.array()?),
+            u64::from_be_bytes(rest.array()?),
+        );
+        cells.push(Cell {
+            items,
+            checks,
+            count: u16::from_be_bytes(rest.array()?),
+        });
     }
     Ok(Summary::of(partitions, Sketch::of(hasher.clone(), cells)))
 }
@@ -93,8 +130,15 @@ mod tests {
     use crate::fixture::{Fixture, blob, content, write};
 
     async fn large() -> (Fixture, Record) {
-        let (fixture, record) = (Fixture::new(), write(&Record::default(), 1, 5, Content::Tombstone));
-        fixture.persist(&Vec::from_iter((0..=FEWEST_RECORDS).map(|number| (blob(number.into()), &record)))).await;
+        let (fixture, record) = (
+            Fixture::new(),
+            write(&Record::default(), 1, 5, Content::Tombstone),
+        );
+        fixture
+            .persist(&Vec::from_iter(
+                (0..=FEWEST_RECORDS).map(|number| (blob(number.into()), &record)),
+            ))
+            .await;
         (fixture.reopened(), record)
     }
 
@@ -102,10 +146,20 @@ mod tests {
     async fn a_large_store_starts_with_the_right_summary_before_it_has_checked_its_records() {
         let (fixture, old) = large().await;
         let new = write(&old, 1, 6, content(b"new", None));
-        fixture.persist(&[(blob(0), &Record::default()), (blob(1), &new), (blob(1 << 40), &new)]).await;
+        fixture
+            .persist(&[
+                (blob(0), &Record::default()),
+                (blob(1), &new),
+                (blob(1 << 40), &new),
+            ])
+            .await;
         for fixture in [fixture.after_a_crash(), fixture.reopened()] {
             let (store, hasher) = (&fixture.store, fixture.store.shared.hasher.sketch());
-            assert!(!store.is_verified() && store.count(hasher).unwrap() == count(&store.shared.view().unwrap(), hasher).unwrap());
+            assert!(
+                !store.is_verified()
+                    && store.count(hasher).unwrap()
+                        == count(&store.shared.view().unwrap(), hasher).unwrap()
+            );
             store.verify_records().unwrap();
             assert!(store.is_verified() && store.degraded().is_none());
         }
@@ -116,7 +170,11 @@ mod tests {
         let (fixture, _) = large().await;
         let transaction = fixture.store.shared.database.begin_write().unwrap();
         let empty = encode(&Summary::new(fixture.store.shared.hasher.sketch().clone()));
-        transaction.open_table(tables::SUMMARY.definition).unwrap().insert(0, empty.as_slice()).unwrap();
+        transaction
+            .open_table(tables::SUMMARY.definition)
+            .unwrap()
+            .insert(0, empty.as_slice())
+            .unwrap();
         transaction.commit().unwrap();
         let copy = fixture.after_a_crash();
         copy.store.verify_records().unwrap();
@@ -126,8 +184,18 @@ mod tests {
         let marker = unchecked_path(&fixture.store.shared.folder.database());
         std::fs::write(&marker, "").unwrap();
         for fixture in [copy, fixture.reopened()] {
-            let summary = fixture.store.count(fixture.store.shared.hasher.sketch()).unwrap();
-            assert_eq!((fixture.store.is_verified(), fixture.store.damage().indexes, summary.root().count), (true, 1, FEWEST_RECORDS + 1));
+            let summary = fixture
+                .store
+                .count(fixture.store.shared.hasher.sketch())
+                .unwrap();
+            assert_eq!(
+                (
+                    fixture.store.is_verified(),
+                    fixture.store.damage().indexes,
+                    summary.root().count
+                ),
+                (true, 1, FEWEST_RECORDS + 1)
+            );
             assert!(!marker.exists());
         }
     }

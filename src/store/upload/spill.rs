@@ -1,7 +1,8 @@
-//! Writes the file of a payload whose hash is not known yet, and moves it to another disk if its own fails or fills.
+//! Writes the file of a payload whose hash is not known yet, and moves it to another disk if its
+//! own fails or fills.
 //!
-//! The bytes that were written so far are then read back, and count only if they have the CRC-64 of those that
-//! arrived.
+//! The bytes that were written so far are then read back, and count only if they have the CRC-64 of
+//! those that arrived.
 
 use std::io;
 use std::sync::Arc;
@@ -35,16 +36,32 @@ impl Spill {
     /// Begins a payload of at least so many bytes.
     pub(crate) fn new(shared: &Shared, bytes: u64) -> io::Result<Self> {
         let mut tried = Vec::new();
-        shared.on_any_disk(bytes, &mut tried, Self::on).map(|spill| spill.after(tried))
+        shared
+            .on_any_disk(bytes, &mut tried, Self::on)
+            .map(|spill| spill.after(tried))
     }
 
     fn on(disk: &Arc<Disk>) -> io::Result<Self> {
-        let written = Written { data: disk.temporary()?, length: 0, checksum: Digest::new(CrcAlgorithm::Crc64Nvme), tried: Vec::new() };
-        Ok(Self { written, tree: TreeFile::new(disk.temporary()?) })
+        let written = Written {
+            data: disk.temporary()?,
+            length: 0,
+            checksum: Digest::new(CrcAlgorithm::Crc64Nvme),
+            tried: Vec::new(),
+        };
+        Ok(Self {
+            written,
+            tree: TreeFile::new(disk.temporary()?),
+        })
     }
 
     fn after(self, tried: Vec<DiskId>) -> Self {
-        Self { written: Written { tried, ..self.written }, ..self }
+        Self {
+            written: Written {
+                tried,
+                ..self.written
+            },
+            ..self
+        }
     }
 
     pub(crate) fn length(&self) -> u64 {
@@ -60,8 +77,14 @@ impl Spill {
     }
 
     fn append(&mut self, shared: &Shared, buffer: &[u8]) -> io::Result<()> {
-        let Written { data, length, checksum, .. } = &mut self.written;
-        let room = shared.claim_room_in(data, *length + buffer.len() as u64, buffer.len() as u64)?;
+        let Written {
+            data,
+            length,
+            checksum,
+            ..
+        } = &mut self.written;
+        let room =
+            shared.claim_room_in(data, *length + buffer.len() as u64, buffer.len() as u64)?;
         data.file.write_around_cache(*length, buffer)?;
         drop(room);
         self.tree.update(buffer)?;
@@ -75,7 +98,12 @@ impl Spill {
         loop {
             let Self { written, tree } = self;
             let place = |(hash, outboard): (ContentHash, TempFile)| {
-                shared.place(hash, written.length, &written.data, Some(&outboard).filter(|_| written.length > TREELESS_MAX as u64))
+                shared.place(
+                    hash,
+                    written.length,
+                    &written.data,
+                    Some(&outboard).filter(|_| written.length > TREELESS_MAX as u64),
+                )
             };
             match tree.finish().and_then(place) {
                 Ok(row) => return Ok(row),
@@ -86,11 +114,14 @@ impl Spill {
 }
 
 impl Written {
-    /// Copies the bytes to a disk that has room for `more` besides. Fails with `error` if there is none.
+    /// Copies the bytes to a disk that has room for `more` besides. Fails with `error` if there is
+    /// none.
     fn relocate(mut self, shared: &Shared, more: u64, error: io::Error) -> io::Result<Spill> {
         let mut tried = std::mem::take(&mut self.tried);
         let error = self.data.disk().blamed_for(error);
-        match shared.on_any_disk(self.length + more, &mut tried, |disk| self.copy_to(shared, disk)) {
+        match shared.on_any_disk(self.length + more, &mut tried, |disk| {
+            self.copy_to(shared, disk)
+        }) {
             Ok(Some(spill)) => Ok(spill.after(tried)),
             Ok(None) | Err(_) => Err(error),
         }
@@ -101,7 +132,9 @@ impl Written {
         let mut spill = Spill::on(disk)?;
         while let rest @ 1.. = self.length - spill.length() {
             let length = usize::try_from(rest).map_or(TREELESS_MAX, |rest| rest.min(TREELESS_MAX));
-            let Ok(buffer) = self.data.file.rescue(spill.length(), length) else { return Ok(None) };
+            let Ok(buffer) = self.data.file.rescue(spill.length(), length) else {
+                return Ok(None);
+            };
             spill.append(shared, &buffer)?;
         }
         Ok((spill.written.checksum.finalize() == self.checksum.finalize()).then_some(spill))

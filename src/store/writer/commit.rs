@@ -1,25 +1,30 @@
-//! Computes the rows that one commit changes: records, their indexes, and the garbage collection (GC) of payloads.
-//! [`super::committer`] makes these rows durable.
+//! Computes the rows that one commit changes: records, their indexes, and the garbage collection
+//! (GC) of payloads. [`super::committer`] makes these rows durable.
 //!
-//! Payloads are deduplicated by hash and reference-counted. A *claim* is a reference from a record to a payload. A
-//! *pin* is a temporary reference in memory, for example from a running upload. A record's *live* versions are those
-//! that no later write has superseded. [`retention`] has the rules, and this module keeps the rows that they need.
+//! Payloads are deduplicated by hash and reference-counted. A *claim* is a reference from a record
+//! to a payload. A *pin* is a temporary reference in memory, for example from a running upload. A
+//! record's *live* versions are those that no later write has superseded. [`retention`] has the
+//! rules, and this module keeps the rows that they need.
 //!
 //! 1. The indexes always match the records ([`crate::tables::indexes`]).
-//! 2. A record claims the payloads of its live versions. After an overwrite, it also claims the old payload until the
-//!    new payload has arrived on this node. A delete releases the old payload immediately. In a bucket with
-//!    versioning, both wait for the record that archives the old version.
+//! 2. A record claims the payloads of its live versions. After an overwrite, it also claims the old
+//!    payload until the new payload has arrived on this node. A delete releases the old payload
+//!    immediately. In a bucket with versioning, both wait for the record that archives the old
+//!    version.
 //! 3. A payload is *missing* exactly when a live version refers to it and this node has no copy.
-//! 4. A payload is garbage-collected in the first commit in which it has neither a claim nor a pin. The pins of
-//!    undecided writes are stored ([`pinning`]), and so are the deferrals that the core asks for ([`keeping`]).
-//! 5. A corrupt or unreadable copy stays as a suspect, with all its claims ([`suspects`]). If a live version refers to
-//!    the payload, the payload becomes missing and is fetched again.
+//! 4. A payload is garbage-collected in the first commit in which it has neither a claim nor a pin.
+//!    The pins of undecided writes are stored ([`pinning`]), and so are the deferrals that the core
+//!    asks for ([`keeping`]).
+//! 5. A corrupt or unreadable copy stays as a suspect, with all its claims ([`suspects`]). If a
+//!    live version refers to the payload, the payload becomes missing and is fetched again.
 //! 6. The usage counters match the tables after every commit.
-//! 7. As an exception to 4, an overwritten payload may stay as cache for a short time ([`crate::payloads::covered`]).
+//! 7. As an exception to 4, an overwritten payload may stay as cache for a short time
+//!    ([`crate::payloads::covered`]).
 //!
-//! Garbage collection is how a node reclaims disk space. A large payload is a file, which is unlinked after the commit.
-//! A small payload is a row in the database, whose pages are reused for later writes or given back to the file system
-//! ([`crate::database::trim`]). So are those of the tombstones that the core removes ([`floors`]).
+//! Garbage collection is how a node reclaims disk space. A large payload is a file, which is
+//! unlinked after the commit. A small payload is a row in the database, whose pages are reused for
+//! later writes or given back to the file system ([`crate::database::trim`]). So are those of the
+//! tombstones that the core removes ([`floors`]).
 
 mod eviction;
 mod floors;
@@ -118,7 +123,10 @@ impl<'pins> Batch<'pins> {
             candidates: released,
             handed_off: BTreeSet::new(),
             newly_kept: Vec::new(),
-            outcome: Outcome { usage, ..Outcome::default() },
+            outcome: Outcome {
+                usage,
+                ..Outcome::default()
+            },
         }
     }
 
@@ -128,10 +136,18 @@ impl<'pins> Batch<'pins> {
         if !self.rows.has(tables::META, tables::SECRET)? {
             self.note(tables::LAYOUT, &tables::to_json(&[], &Layout::default())?);
         }
-        self.rows.insert(tables::META, tables::SECRET, &identity.secret[..]);
-        self.rows.insert(tables::META, tables::INCARNATION, tables::to_json(&[], &identity.incarnation)?.as_slice());
+        self.rows
+            .insert(tables::META, tables::SECRET, &identity.secret[..]);
+        self.rows.insert(
+            tables::META,
+            tables::INCARNATION,
+            tables::to_json(&[], &identity.incarnation)?.as_slice(),
+        );
         if let Some(node_credentials) = &identity.node_credentials {
-            self.note(tables::CREDENTIALS, &tables::to_json(&[], node_credentials)?);
+            self.note(
+                tables::CREDENTIALS,
+                &tables::to_json(&[], node_credentials)?,
+            );
         }
         self.outcome.identity = Some(identity);
         Ok(())
@@ -144,23 +160,38 @@ impl<'pins> Batch<'pins> {
 
     /// Adds (true) or removes (false) rows of the schedule.
     pub(crate) fn reschedule(&mut self, rows: &[(Vec<u8>, bool)]) {
-        rows.iter().for_each(|(row, is_there)| self.rows.set(tables::SCHEDULE, row.as_slice(), (), *is_there));
+        rows.iter().for_each(|(row, is_there)| {
+            self.rows
+                .set(tables::SCHEDULE, row.as_slice(), (), *is_there)
+        });
     }
 
     /// Applies a change of the core.
     pub(crate) fn persist(&mut self, persist: &Persist) -> Result<(), Error> {
         for change in &persist.records {
-            persist.dropped_at.map_or(Ok(()), |now| self.keep_dropped(change, now))?;
+            persist
+                .dropped_at
+                .map_or(Ok(()), |now| self.keep_dropped(change, now))?;
             self.record(change.key, &change.record, change.state.0)?;
         }
         self.follow_floors(persist)?;
-        persist.pins.iter().try_for_each(|change| self.change_pin(*change))?;
-        persist.keeping.iter().try_for_each(|(hash, change)| self.change_keeping(*hash, *change))?;
+        persist
+            .pins
+            .iter()
+            .try_for_each(|change| self.change_pin(*change))?;
+        persist
+            .keeping
+            .iter()
+            .try_for_each(|(hash, change)| self.change_keeping(*hash, *change))?;
         if let Some(layout) = &persist.layout {
             self.note(tables::LAYOUT, &tables::to_json(&[], layout)?);
         }
         for member in &persist.members {
-            self.rows.insert(tables::MEMBERS, member.id.0.as_bytes(), tables::to_json(&[], member)?.as_slice());
+            self.rows.insert(
+                tables::MEMBERS,
+                member.id.0.as_bytes(),
+                tables::to_json(&[], member)?.as_slice(),
+            );
         }
         if let Some(incarnation) = persist.incarnation {
             self.note(tables::INCARNATION, &tables::to_json(&[], &incarnation)?);
@@ -186,9 +217,14 @@ impl<'pins> Batch<'pins> {
 
     fn record(&mut self, key: RecordKey, new: &Record, state: u64) -> Result<(), Error> {
         let bytes = tables::key_bytes(key);
-        let old = self.rows.get(tables::RECORDS, &bytes)?.map(|row| encoding::record_of(row.value())).transpose()?;
+        let old = self
+            .rows
+            .get(tables::RECORDS, &bytes)?
+            .map(|row| encoding::record_of(row.value()))
+            .transpose()?;
         if new.winner().is_some() {
-            self.rows.insert_bytes(tables::RECORDS, &bytes, encoding::row(state, new).into());
+            self.rows
+                .insert_bytes(tables::RECORDS, &bytes, encoding::row(state, new).into());
         } else {
             self.rows.remove(tables::RECORDS, &bytes);
             self.outcome.removed += floors::TOMBSTONE_BYTES;
@@ -200,7 +236,12 @@ impl<'pins> Batch<'pins> {
     }
 
     /// Updates what follows from a record, which was `old` before.
-    pub(crate) fn follow(&mut self, key: &KeyBytes, old: Option<&Record>, new: &Record) -> Result<(), Error> {
+    pub(crate) fn follow(
+        &mut self,
+        key: &KeyBytes,
+        old: Option<&Record>,
+        new: &Record,
+    ) -> Result<(), Error> {
         let blob = tables::key_of(key).blob;
         indexes::update(&mut self.rows, blob, old, new, &mut self.outcome.usage);
         self.buckets.note(blob, old, new);
@@ -211,17 +252,32 @@ impl<'pins> Batch<'pins> {
 
     /// If a record is an archived one, releases the payloads that its key has retained for it.
     fn on_archived(&mut self, blob: BlobId, archived: &Record) -> Result<(), Error> {
-        let Some((of, _)) = archive::key_of(archived) else { return Ok(()) };
+        let Some((of, _)) = archive::key_of(archived) else {
+            return Ok(());
+        };
         let key = tables::key_bytes(self.hasher.key(of));
         for hash in self.waiting(&key, archive_token(blob))? {
-            if !self.retained_version(&key, hash)?.is_some_and(|covered| retention::still_waits(&covered, blob, archived)) {
+            if !self
+                .retained_version(&key, hash)?
+                .is_some_and(|covered| retention::still_waits(&covered, blob, archived))
+            {
                 self.release_one(&key, archive_token(blob), hash)?;
             }
         }
-        let Some((owner, (bucket, name))) = blob.owner().zip(archived.place()) else { return Ok(()) };
-        let null = archive_token(BlobId::of_archived(owner, bucket, name, ObjectVersionId::Null));
+        let Some((owner, (bucket, name))) = blob.owner().zip(archived.place()) else {
+            return Ok(());
+        };
+        let null = archive_token(BlobId::of_archived(
+            owner,
+            bucket,
+            name,
+            ObjectVersionId::Null,
+        ));
         for hash in self.waiting(&key, null)? {
-            if self.retained_version(&key, hash)?.is_some_and(|covered| retention::archived_as_loser(blob, &covered) == Some(blob)) {
+            if self
+                .retained_version(&key, hash)?
+                .is_some_and(|covered| retention::archived_as_loser(blob, &covered) == Some(blob))
+            {
                 self.release_one(&key, null, hash)?;
             }
         }
@@ -246,7 +302,8 @@ impl<'pins> Batch<'pins> {
     fn claim(&mut self, key: &KeyBytes, old: &Record, new: &Record) -> Result<(), Error> {
         let (before, after) = (named(old), named(new));
         for (hash, size) in after.iter().filter(|(hash, _)| !before.contains_key(*hash)) {
-            self.rows.insert(tables::OWNERS, &tables::owner_bytes(*hash, key), true);
+            self.rows
+                .insert(tables::OWNERS, &tables::owner_bytes(*hash, key), true);
             self.need(*hash, *size, key)?;
         }
         for version in retention::removed_versions(old, new) {
@@ -256,7 +313,8 @@ impl<'pins> Batch<'pins> {
         }
         for hash in before.keys().filter(|hash| !after.contains_key(*hash)) {
             self.release(key, *hash)?;
-            self.rows.insert(tables::OWNERS, &tables::owner_bytes(*hash, key), false);
+            self.rows
+                .insert(tables::OWNERS, &tables::owner_bytes(*hash, key), false);
             self.disclaim_unless_retained(key, *hash)?;
             self.update_missing(*hash)?;
         }
@@ -264,35 +322,75 @@ impl<'pins> Batch<'pins> {
     }
 
     /// Retains the blocks of a covered version until `wait` is here.
-    fn retain(&mut self, key: &KeyBytes, covered: &Version, wait: ContentHash) -> Result<(), Error> {
-        let (outline, first) = (retained::outline_of(covered), covered.content.blocks().next());
+    fn retain(
+        &mut self,
+        key: &KeyBytes,
+        covered: &Version,
+        wait: ContentHash,
+    ) -> Result<(), Error> {
+        let (outline, first) = (
+            retained::outline_of(covered),
+            covered.content.blocks().next(),
+        );
         for block in BTreeSet::from_iter(covered.content.blocks()) {
-            // Do this even if another live version names the same bytes: that version may later be covered by one whose
-            // bytes are here. So what waited for these bytes waits for both.
+            // Do this even if another live version names the same bytes: that version may later be
+            // covered by one whose bytes are here. So what waited for these bytes waits for both.
             let mut owed = self.waiting(key, block.hash)?;
             if self.has_piece(block.hash)? {
                 owed.push(block.hash);
-                self.note_retained(key, block.hash, if Some(block) == first { covered } else { &outline })?;
+                self.note_retained(
+                    key,
+                    block.hash,
+                    if Some(block) == first {
+                        covered
+                    } else {
+                        &outline
+                    },
+                )?;
             }
             for hash in owed {
-                self.rows.insert(tables::RETAINED, &tables::retained_bytes(key, wait, hash), ());
+                self.rows.insert(
+                    tables::RETAINED,
+                    &tables::retained_bytes(key, wait, hash),
+                    (),
+                );
             }
         }
         Ok(())
     }
 
     /// The covered version for which a record retains a payload.
-    fn retained_version(&self, key: &KeyBytes, hash: ContentHash) -> Result<Option<Version>, Error> {
-        let row = self.rows.get(tables::RETAINED_VERSIONS, &retained::key_of(key, hash))?;
+    fn retained_version(
+        &self,
+        key: &KeyBytes,
+        hash: ContentHash,
+    ) -> Result<Option<Version>, Error> {
+        let row = self
+            .rows
+            .get(tables::RETAINED_VERSIONS, &retained::key_of(key, hash))?;
         Ok(row.and_then(|row| retained::version_of(row.value())))
     }
 
-    /// Of several covered versions with the same bytes, the latest is noted. But a null version is not replaced by one
-    /// with an id, because [`retention::still_waits`] needs it.
-    fn note_retained(&mut self, key: &KeyBytes, hash: ContentHash, version: &Version) -> Result<(), Error> {
-        let is_null = |version: &Version| version.content.version_id() == Some(ObjectVersionId::Null);
-        if is_null(version) || !self.retained_version(key, hash)?.is_some_and(|noted| is_null(&noted)) {
-            self.rows.insert_bytes(tables::RETAINED_VERSIONS, &retained::key_of(key, hash), retained::row_of(version).into());
+    /// Of several covered versions with the same bytes, the latest is noted. But a null version is
+    /// not replaced by one with an id, because [`retention::still_waits`] needs it.
+    fn note_retained(
+        &mut self,
+        key: &KeyBytes,
+        hash: ContentHash,
+        version: &Version,
+    ) -> Result<(), Error> {
+        let is_null =
+            |version: &Version| version.content.version_id() == Some(ObjectVersionId::Null);
+        if is_null(version)
+            || !self
+                .retained_version(key, hash)?
+                .is_some_and(|noted| is_null(&noted))
+        {
+            self.rows.insert_bytes(
+                tables::RETAINED_VERSIONS,
+                &retained::key_of(key, hash),
+                retained::row_of(version).into(),
+            );
         }
         Ok(())
     }
@@ -301,10 +399,18 @@ impl<'pins> Batch<'pins> {
         self.rows.has(tables::PAYLOADS, &hash.0)
     }
 
-    /// The payload that must arrive before the bytes of a covered version can go. `None`: they can go now.
-    fn wait(&self, key: &KeyBytes, covered: &Version, new: &Record) -> Result<Option<ContentHash>, Error> {
+    /// The payload that must arrive before the bytes of a covered version can go. `None`: they can
+    /// go now.
+    fn wait(
+        &self,
+        key: &KeyBytes,
+        covered: &Version,
+        new: &Record,
+    ) -> Result<Option<ContentHash>, Error> {
         let record_of = |blob| self.rows.record(self.hasher.key(blob));
-        let wait = retention::wait(tables::key_of(key).blob, covered, new, record_of, |hash| self.is_here(hash))?;
+        let wait = retention::wait(tables::key_of(key).blob, covered, new, record_of, |hash| {
+            self.is_here(hash)
+        })?;
         Ok(wait.map(|wait| match wait {
             Wait::Archive(archived) => archive_token(archived),
             Wait::Payload(hash) => hash,
@@ -312,25 +418,41 @@ impl<'pins> Batch<'pins> {
     }
 
     /// The retained rows between two keys.
-    fn retained(&self, (first, last): (RetainedBytes, RetainedBytes)) -> Result<Vec<RetainedBytes>, Error> {
+    fn retained(
+        &self,
+        (first, last): (RetainedBytes, RetainedBytes),
+    ) -> Result<Vec<RetainedBytes>, Error> {
         let rows = self.rows.range(tables::RETAINED, &first..=&last)?;
         rows.map(|row| Ok(*row?.0.value())).collect()
     }
 
     /// What the record retains until the bytes of `wait` are here.
     fn waiting(&self, key: &KeyBytes, wait: ContentHash) -> Result<Vec<ContentHash>, Error> {
-        Ok(self.retained(tables::retained_until(key, wait))?.iter().map(tables::retained_hash).collect())
+        Ok(self
+            .retained(tables::retained_until(key, wait))?
+            .iter()
+            .map(tables::retained_hash)
+            .collect())
     }
 
     /// Releases what the record retained until the bytes of `wait` are here.
     fn release(&mut self, key: &KeyBytes, wait: ContentHash) -> Result<(), Error> {
-        self.waiting(key, wait)?.into_iter().try_for_each(|hash| self.release_one(key, wait, hash))
+        self.waiting(key, wait)?
+            .into_iter()
+            .try_for_each(|hash| self.release_one(key, wait, hash))
     }
 
-    fn release_one(&mut self, key: &KeyBytes, wait: ContentHash, hash: ContentHash) -> Result<(), Error> {
-        self.rows.remove(tables::RETAINED, &tables::retained_bytes(key, wait, hash));
+    fn release_one(
+        &mut self,
+        key: &KeyBytes,
+        wait: ContentHash,
+        hash: ContentHash,
+    ) -> Result<(), Error> {
+        self.rows
+            .remove(tables::RETAINED, &tables::retained_bytes(key, wait, hash));
         if !self.is_retained(key, hash)? {
-            self.rows.remove(tables::RETAINED_VERSIONS, &retained::key_of(key, hash));
+            self.rows
+                .remove(tables::RETAINED_VERSIONS, &retained::key_of(key, hash));
         }
         self.disclaim_unless_retained(key, hash)
     }
@@ -339,11 +461,20 @@ impl<'pins> Batch<'pins> {
         Ok(!self.rows_retaining(key, hash)?.is_empty())
     }
 
-    /// The rows by which a record retains a payload. Costs one seek for each payload that the record waits for.
-    fn rows_retaining(&self, key: &KeyBytes, hash: ContentHash) -> Result<Vec<RetainedBytes>, Error> {
+    /// The rows by which a record retains a payload. Costs one seek for each payload that the
+    /// record waits for.
+    fn rows_retaining(
+        &self,
+        key: &KeyBytes,
+        hash: ContentHash,
+    ) -> Result<Vec<RetainedBytes>, Error> {
         let (first, last) = tables::retained_by(key);
         let (mut rows, mut start) = (Vec::new(), Bound::Included(first));
-        while let Some(row) = self.rows.range(tables::RETAINED, (start.as_ref(), Bound::Included(&last)))?.next() {
+        while let Some(row) = self
+            .rows
+            .range(tables::RETAINED, (start.as_ref(), Bound::Included(&last)))?
+            .next()
+        {
             let wait = tables::awaited_hash(row?.0.value());
             let row = tables::retained_bytes(key, wait, hash);
             rows.extend(self.rows.has(tables::RETAINED, &row)?.then_some(row));
@@ -352,15 +483,24 @@ impl<'pins> Batch<'pins> {
         Ok(rows)
     }
 
-    /// Ends a claim, unless a live version of the record names the payload or the record still retains it for another
-    /// covered version. Several versions of one record may have the same bytes.
+    /// Ends a claim, unless a live version of the record names the payload or the record still
+    /// retains it for another covered version. Several versions of one record may have the same
+    /// bytes.
     fn disclaim_unless_retained(&mut self, key: &KeyBytes, hash: ContentHash) -> Result<(), Error> {
-        let named = self.rows.get(tables::OWNERS, &tables::owner_bytes(hash, key))?.is_some_and(|live| live.value());
-        if named || self.is_retained(key, hash)? { Ok(()) } else { self.disclaim(key, hash) }
+        let named = self
+            .rows
+            .get(tables::OWNERS, &tables::owner_bytes(hash, key))?
+            .is_some_and(|live| live.value());
+        if named || self.is_retained(key, hash)? {
+            Ok(())
+        } else {
+            self.disclaim(key, hash)
+        }
     }
 
     fn disclaim(&mut self, key: &KeyBytes, hash: ContentHash) -> Result<(), Error> {
-        self.rows.remove(tables::OWNERS, &tables::owner_bytes(hash, key));
+        self.rows
+            .remove(tables::OWNERS, &tables::owner_bytes(hash, key));
         self.candidates.insert(hash);
         if self.has_piece(hash)? && self.has_payload(key)? {
             self.pins.on_covered(hash);
@@ -368,7 +508,8 @@ impl<'pins> Batch<'pins> {
         Ok(())
     }
 
-    /// A live version no longer names a payload. If it is missing, another record takes over, or it is missing no more.
+    /// A live version no longer names a payload. If it is missing, another record takes over, or it
+    /// is missing no more.
     fn update_missing(&mut self, hash: ContentHash) -> Result<(), Error> {
         if !self.rows.has(tables::MISSING, &hash.0)? {
             return Ok(());
@@ -389,7 +530,11 @@ impl<'pins> Batch<'pins> {
 
     /// Whether a live version of a record names any payload.
     fn has_payload(&self, key: &KeyBytes) -> Result<bool, Error> {
-        let record = self.rows.get(tables::RECORDS, key)?.map(|row| encoding::record_of(row.value())).transpose()?;
+        let record = self
+            .rows
+            .get(tables::RECORDS, key)?
+            .map(|row| encoding::record_of(row.value()))
+            .transpose()?;
         Ok(record.is_some_and(|record| record.payloads().next().is_some()))
     }
 
@@ -415,7 +560,8 @@ impl<'pins> Batch<'pins> {
     fn claimants(&self, hash: ContentHash) -> Result<Vec<(KeyBytes, bool)>, Error> {
         let (first, last) = tables::owners_of(hash);
         let rows = self.rows.range(tables::OWNERS, &first..=&last)?;
-        rows.map(|row| row.map(|(pair, live)| (tables::owner_key(pair.value()), live.value()))).collect()
+        rows.map(|row| row.map(|(pair, live)| (tables::owner_key(pair.value()), live.value())))
+            .collect()
     }
 
     /// Whether an undecided write has pinned a payload, or it is a shard.
@@ -426,7 +572,12 @@ impl<'pins> Batch<'pins> {
     fn references(&self, hash: ContentHash) -> Result<References, Error> {
         let (first, last) = tables::owners_of(hash);
         Ok(References {
-            is_claimed: self.rows.range(tables::OWNERS, &first..=&last)?.next().transpose()?.is_some(),
+            is_claimed: self
+                .rows
+                .range(tables::OWNERS, &first..=&last)?
+                .next()
+                .transpose()?
+                .is_some(),
             is_pinned: self.is_pinned(hash)?,
             is_deferred: self.rows.has(tables::DEFERRED, &hash.0)?,
             is_in_use: self.pins.is_pinned(hash),
@@ -434,12 +585,24 @@ impl<'pins> Batch<'pins> {
     }
 
     fn named_size(&self, key: &KeyBytes, hash: ContentHash) -> Result<u64, Error> {
-        let record = self.rows.get(tables::RECORDS, key)?.map(|row| encoding::record_of(row.value())).transpose()?;
-        Ok(record.and_then(|record| record.blocks().find(|block| block.hash == hash)).map_or(0, |block| block.size))
+        let record = self
+            .rows
+            .get(tables::RECORDS, key)?
+            .map(|row| encoding::record_of(row.value()))
+            .transpose()?;
+        Ok(record
+            .and_then(|record| record.blocks().find(|block| block.hash == hash))
+            .map_or(0, |block| block.size))
     }
 
     /// Adds a payload whose bytes are here: in `inline`, or else in a file at that location.
-    pub(crate) fn payload(&mut self, hash: ContentHash, size: u64, inline: Option<&Bytes>, location: Location) -> Result<(), Error> {
+    pub(crate) fn payload(
+        &mut self,
+        hash: ContentHash,
+        size: u64,
+        inline: Option<&Bytes>,
+        location: Location,
+    ) -> Result<(), Error> {
         self.candidates.insert(hash);
         self.outcome.resolved.push(hash);
         self.replace_suspect(hash, location)?;
@@ -484,7 +647,11 @@ impl<'pins> Batch<'pins> {
         let was_cache = self.unmark_cache(hash)?;
         self.unlist_payload(hash, size)?;
         self.on_shard_lost(hash)?;
-        if let Some((key, _)) = self.claimants(hash)?.into_iter().find(|(_, is_live)| *is_live) {
+        if let Some((key, _)) = self
+            .claimants(hash)?
+            .into_iter()
+            .find(|(_, is_live)| *is_live)
+        {
             let size = self.named_size(&key, hash)?;
             self.rows.insert(tables::MISSING, &hash.0, (size, &key));
             if !was_cache {
@@ -494,7 +661,8 @@ impl<'pins> Batch<'pins> {
         self.drop_empty_claims(hash)
     }
 
-    /// Drops the claims of covered versions on a block, unless a shard or a suspect still needs them.
+    /// Drops the claims of covered versions on a block, unless a shard or a suspect still needs
+    /// them.
     fn drop_empty_claims(&mut self, hash: ContentHash) -> Result<(), Error> {
         if self.has_piece(hash)? {
             self.candidates.insert(hash);
@@ -503,7 +671,8 @@ impl<'pins> Batch<'pins> {
         for (key, is_live) in self.claimants(hash)? {
             self.drop_retained(&key, hash)?;
             if !is_live {
-                self.rows.remove(tables::OWNERS, &tables::owner_bytes(hash, &key));
+                self.rows
+                    .remove(tables::OWNERS, &tables::owner_bytes(hash, &key));
             }
         }
         Ok(())
@@ -513,7 +682,8 @@ impl<'pins> Batch<'pins> {
     fn drop_retained(&mut self, key: &KeyBytes, hash: ContentHash) -> Result<(), Error> {
         for row in self.rows_retaining(key, hash)? {
             self.rows.remove(tables::RETAINED, &row);
-            self.rows.remove(tables::RETAINED_VERSIONS, &retained::key_of(key, hash));
+            self.rows
+                .remove(tables::RETAINED_VERSIONS, &retained::key_of(key, hash));
         }
         Ok(())
     }
@@ -544,27 +714,44 @@ impl<'pins> Batch<'pins> {
     }
 
     fn reason_to_collect(&self, hash: ContentHash) -> Reason {
-        if self.handed_off.contains(&hash) { Reason::HandedOff } else { Reason::Unnamed }
+        if self.handed_off.contains(&hash) {
+            Reason::HandedOff
+        } else {
+            Reason::Unnamed
+        }
     }
 
-    /// Collects payloads that no record claims, and writes the counters. Returns the rows for the journal.
+    /// Collects payloads that no record claims, and writes the counters. Returns the rows for the
+    /// journal.
     pub(crate) fn finish(mut self) -> Result<(Outcome, Vec<u8>), Error> {
         self.collect_shards()?;
         for hash in std::mem::take(&mut self.candidates) {
-            let Some(size) = self.rows.get(tables::PAYLOADS, &hash.0)?.map(|row| row.value()) else {
+            let Some(size) = self
+                .rows
+                .get(tables::PAYLOADS, &hash.0)?
+                .map(|row| row.value())
+            else {
                 self.collect_suspect(hash)?;
                 continue;
             };
             if self.references(hash)?.are_durable() {
                 continue;
             }
-            // Another thread may begin to use the payload at any time, so `condemn` checks that under its lock.
+            // Another thread may begin to use the payload at any time, so `condemn` checks that
+            // under its lock.
             if self.keep_covered(hash)? || !self.pins.condemn(hash) {
                 self.rows.insert(tables::UNOWNED, &hash.0, ());
                 continue;
             }
             self.unmark_cache(hash)?;
-            self.remove_bytes(self.disk_of(hash)?, Removal { hash, size: Some(size), reason: self.reason_to_collect(hash) })?;
+            self.remove_bytes(
+                self.disk_of(hash)?,
+                Removal {
+                    hash,
+                    size: Some(size),
+                    reason: self.reason_to_collect(hash),
+                },
+            )?;
             self.unlist_payload(hash, size)?;
             if self.has_piece(hash)? {
                 self.rows.insert(tables::UNOWNED, &hash.0, ());
@@ -576,20 +763,31 @@ impl<'pins> Batch<'pins> {
         }
         self.buckets.apply(&mut self.rows)?;
         if self.outcome.usage != self.known {
-            self.rows.insert(tables::META, tables::USAGE, tables::to_json(&[], &self.outcome.usage)?.as_slice());
+            self.rows.insert(
+                tables::META,
+                tables::USAGE,
+                tables::to_json(&[], &self.outcome.usage)?.as_slice(),
+            );
         }
         Ok((self.outcome, self.rows.into_body()))
     }
 }
 
-/// Stands for an archived record in the rows that name the payload for which a covered version waits.
+/// Stands for an archived record in the rows that name the payload for which a covered version
+/// waits.
 fn archive_token(archived: BlobId) -> ContentHash {
-    ContentHash(blake3::derive_key("gossip-cdn 2026 an awaited archived record", archived.0.as_bytes()))
+    ContentHash(blake3::derive_key(
+        "gossip-cdn 2026 an awaited archived record",
+        archived.0.as_bytes(),
+    ))
 }
 
 /// The payloads that live versions name, with their sizes.
 fn named(record: &Record) -> BTreeMap<ContentHash, u64> {
-    record.blocks().map(|block| (block.hash, block.size)).collect()
+    record
+        .blocks()
+        .map(|block| (block.hash, block.size))
+        .collect()
 }
 
 #[cfg(test)]
@@ -636,14 +834,27 @@ mod tests {
         fixture.persist(&[(blob(1), &third)]).await;
         fixture.drain().await;
         assert!(fixture.bytes(hash(&old)).is_some());
-        assert_eq!(fixture.store.missing(None, 9).unwrap().iter().map(|missing| missing.hash).collect::<Vec<_>>(), [hash(&newest)]);
+        assert_eq!(
+            fixture
+                .store
+                .missing(None, 9)
+                .unwrap()
+                .iter()
+                .map(|missing| missing.hash)
+                .collect::<Vec<_>>(),
+            [hash(&newest)]
+        );
         // The bytes of the second version cover nothing any more, and are not kept.
         let stored = fixture.upload(&newer).await;
         drop(stored);
         fixture.drain().await;
         assert!(fixture.bytes(hash(&newer)).is_none() && fixture.bytes(hash(&old)).is_some());
         let fixture = fixture.reopened();
-        fixture.store.put_verified(hash(&newest), newest.clone().into()).await.unwrap();
+        fixture
+            .store
+            .put_verified(hash(&newest), newest.clone().into())
+            .await
+            .unwrap();
         fixture.drain().await;
         assert!(fixture.bytes(hash(&old)).is_none() && fixture.files("payloads").is_empty());
         assert!(fixture.bytes(hash(&newest)) == Some(newest));
@@ -653,8 +864,8 @@ mod tests {
     async fn bytes_that_two_covered_versions_named_wait_for_what_covers_either() {
         let fixture = Fixture::new();
         let first = uploaded(&fixture).await;
-        // The first version is covered by one whose bytes are elsewhere. A sibling of that one names the old bytes
-        // again.
+        // The first version is covered by one whose bytes are elsewhere. A sibling of that one
+        // names the old bytes again.
         let mut record = write(&first, 1, 6, content(b"elsewhere", None));
         fixture.persist(&[(blob(1), &record)]).await;
         let sibling = write(&Record::default(), 3, 7, content(b"old", None));
@@ -663,29 +874,46 @@ mod tests {
         // A node that does not know the first two versions deletes the sibling.
         record.merge(&write(&sibling, 3, 8, Content::Tombstone));
         fixture.persist(&[(blob(1), &record)]).await;
-        assert!(fixture.bytes(ContentHash::of(b"old")).is_some(), "the first version is still covered by bytes that are not here");
-        fixture.store.put_verified(ContentHash::of(b"elsewhere"), b"elsewhere".to_vec().into()).await.unwrap();
+        assert!(
+            fixture.bytes(ContentHash::of(b"old")).is_some(),
+            "the first version is still covered by bytes that are not here"
+        );
+        fixture
+            .store
+            .put_verified(ContentHash::of(b"elsewhere"), b"elsewhere".to_vec().into())
+            .await
+            .unwrap();
         assert!(fixture.bytes(ContentHash::of(b"old")).is_none());
     }
 
     #[tokio::test]
     async fn bytes_that_two_siblings_named_wait_for_what_covers_each() {
         let fixture = Fixture::new();
-        let (a, b) = (write(&Record::default(), 1, 5, content(b"same", None)), write(&Record::default(), 2, 6, content(b"same", None)));
+        let (a, b) = (
+            write(&Record::default(), 1, 5, content(b"same", None)),
+            write(&Record::default(), 2, 6, content(b"same", None)),
+        );
         let mut record = a.clone();
         record.merge(&b);
         let stored = [fixture.upload(b"same").await, fixture.upload(b"here").await];
         fixture.persist(&[(blob(1), &record)]).await;
-        // One sibling is covered by bytes that are elsewhere, while the other still names the same bytes. Then the
-        // other is covered by bytes that are here.
+        // One sibling is covered by bytes that are elsewhere, while the other still names the same
+        // bytes. Then the other is covered by bytes that are here.
         record.merge(&write(&a, 1, 7, content(b"elsewhere", None)));
         fixture.persist(&[(blob(1), &record)]).await;
         record.merge(&write(&b, 2, 8, content(b"here", None)));
         fixture.persist(&[(blob(1), &record)]).await;
         drop(stored);
         fixture.drain().await;
-        assert!(fixture.bytes(ContentHash::of(b"same")).is_some(), "the first sibling is covered by bytes that are not here");
-        fixture.store.put_verified(ContentHash::of(b"elsewhere"), b"elsewhere".to_vec().into()).await.unwrap();
+        assert!(
+            fixture.bytes(ContentHash::of(b"same")).is_some(),
+            "the first sibling is covered by bytes that are not here"
+        );
+        fixture
+            .store
+            .put_verified(ContentHash::of(b"elsewhere"), b"elsewhere".to_vec().into())
+            .await
+            .unwrap();
         fixture.drain().await;
         assert!(fixture.bytes(ContentHash::of(b"same")).is_none());
     }
@@ -695,41 +923,91 @@ mod tests {
         let fixture = Fixture::new();
         let first = uploaded(&fixture).await;
         // Two siblings name bytes that are elsewhere. One of them covers the first version.
-        let (second, sibling) = (write(&first, 1, 6, content(b"both", None)), write(&Record::default(), 2, 7, content(b"both", None)));
+        let (second, sibling) = (
+            write(&first, 1, 6, content(b"both", None)),
+            write(&Record::default(), 2, 7, content(b"both", None)),
+        );
         let mut record = second.clone();
-        for change in [&sibling, &write(&second, 1, 8, content(b"newest", None)), &write(&sibling, 2, 9, Content::Tombstone)] {
+        for change in [
+            &sibling,
+            &write(&second, 1, 8, content(b"newest", None)),
+            &write(&sibling, 2, 9, Content::Tombstone),
+        ] {
             record.merge(change);
             fixture.persist(&[(blob(1), &record)]).await;
             assert!(fixture.bytes(ContentHash::of(b"old")).is_some());
         }
-        fixture.store.put_verified(ContentHash::of(b"newest"), b"newest".to_vec().into()).await.unwrap();
+        fixture
+            .store
+            .put_verified(ContentHash::of(b"newest"), b"newest".to_vec().into())
+            .await
+            .unwrap();
         fixture.drain().await;
         assert!(fixture.bytes(ContentHash::of(b"old")).is_none());
     }
 
     #[tokio::test]
-    async fn the_bytes_of_a_replaced_null_version_outlast_an_earlier_state_of_its_archived_record() {
+    async fn the_bytes_of_a_replaced_null_version_outlast_an_earlier_state_of_its_archived_record()
+    {
         let fixture = Fixture::new();
         let key = BlobId::of_key(OwnerId::FOUNDER, "app", "key");
         let null = BlobId::of_archived(OwnerId::FOUNDER, "app", "key", ObjectVersionId::Null);
-        let linked = |record: Record, link| Record::from(vec![Version { archive: Some(link), ..record.versions()[0].clone() }]);
-        let old = |object: Object| Content::Payload(Payload { kind: object.into(), ..content(b"old", None).payload().unwrap().clone() });
+        let linked = |record: Record, link| {
+            Record::from(vec![Version {
+                archive: Some(link),
+                ..record.versions()[0].clone()
+            }])
+        };
+        let old = |object: Object| {
+            Content::Payload(Payload {
+                kind: object.into(),
+                ..content(b"old", None).payload().unwrap().clone()
+            })
+        };
         let first = write(&Record::default(), 1, 5, old(Object::new("app", "key")));
         let stored = fixture.upload(b"old").await;
         fixture.persist(&[(key, &first)]).await;
         drop(stored);
         // A version with an id and the same bytes replaces it, and is replaced in turn.
         let since = ArchiveLink::Since(Stamp::default());
-        let with_id = Object { has_id: true, written: Some(Stamp(6)), ..Object::new("app", "key") };
+        let with_id = Object {
+            has_id: true,
+            written: Some(Stamp(6)),
+            ..Object::new("app", "key")
+        };
         let second = linked(write(&first, 1, 6, old(with_id)), since);
         fixture.persist(&[(key, &second)]).await;
-        fixture.persist(&[(key, &linked(write(&second, 1, 7, Content::Tombstone), since))]).await;
-        let destroyed = linked(write(&Record::default(), 1, 8, Content::Tombstone), ArchiveLink::Of { key, stamp: Stamp(7) });
-        fixture.persist(&[(BlobId::of_archived(OwnerId::FOUNDER, "app", "key", ObjectVersionId::Stamp(Stamp(6))), &destroyed)]).await;
+        fixture
+            .persist(&[(
+                key,
+                &linked(write(&second, 1, 7, Content::Tombstone), since),
+            )])
+            .await;
+        let destroyed = linked(
+            write(&Record::default(), 1, 8, Content::Tombstone),
+            ArchiveLink::Of {
+                key,
+                stamp: Stamp(7),
+            },
+        );
+        fixture
+            .persist(&[(
+                BlobId::of_archived(
+                    OwnerId::FOUNDER,
+                    "app",
+                    "key",
+                    ObjectVersionId::Stamp(Stamp(6)),
+                ),
+                &destroyed,
+            )])
+            .await;
 
         let mut archived = Record::default();
         for (state, is_kept) in [(&first, true), (&second, false)] {
-            let link = ArchiveLink::Of { key, stamp: state.versions()[0].stamp };
+            let link = ArchiveLink::Of {
+                key,
+                stamp: state.versions()[0].stamp,
+            };
             archived = linked(write(&archived, 1, 7, Content::Tombstone), link);
             fixture.persist(&[(null, &archived)]).await;
             fixture.drain().await;
@@ -741,18 +1019,63 @@ mod tests {
     async fn the_bytes_of_a_losing_null_version_wait_only_until_it_is_archived_under_its_stamp() {
         let fixture = Fixture::new();
         let key = BlobId::of_key(OwnerId::FOUNDER, "app", "key");
-        let own = BlobId::of_archived(OwnerId::FOUNDER, "app", "key", ObjectVersionId::Stamp(Stamp(5)));
-        let linked = |record: Record, link| Record::from(vec![Version { archive: Some(link), ..record.versions()[0].clone() }]);
-        let old = |object: Object| Content::Payload(Payload { kind: object.into(), ..content(b"old", None).payload().unwrap().clone() });
-        let loser = write(&Record::default(), 1, 5, old(Object { written: Some(Stamp(5)), ..Object::new("app", "key") }));
+        let own = BlobId::of_archived(
+            OwnerId::FOUNDER,
+            "app",
+            "key",
+            ObjectVersionId::Stamp(Stamp(5)),
+        );
+        let linked = |record: Record, link| {
+            Record::from(vec![Version {
+                archive: Some(link),
+                ..record.versions()[0].clone()
+            }])
+        };
+        let old = |object: Object| {
+            Content::Payload(Payload {
+                kind: object.into(),
+                ..content(b"old", None).payload().unwrap().clone()
+            })
+        };
+        let loser = write(
+            &Record::default(),
+            1,
+            5,
+            old(Object {
+                written: Some(Stamp(5)),
+                ..Object::new("app", "key")
+            }),
+        );
         let stored = fixture.upload(b"old").await;
         fixture.persist(&[(key, &loser)]).await;
         drop(stored);
-        fixture.persist(&[(key, &linked(write(&loser, 1, 7, Content::Tombstone), ArchiveLink::Since(Stamp::default())))]).await;
-        let link = ArchiveLink::Of { key, stamp: Stamp(u64::MAX >> 8) };
-        let object = Object { has_id: true, is_archived: true, written: Some(Stamp(5)), ..Object::new("app", "key") };
+        fixture
+            .persist(&[(
+                key,
+                &linked(
+                    write(&loser, 1, 7, Content::Tombstone),
+                    ArchiveLink::Since(Stamp::default()),
+                ),
+            )])
+            .await;
+        let link = ArchiveLink::Of {
+            key,
+            stamp: Stamp(u64::MAX >> 8),
+        };
+        let object = Object {
+            has_id: true,
+            is_archived: true,
+            written: Some(Stamp(5)),
+            ..Object::new("app", "key")
+        };
         let archived = linked(write(&Record::default(), 1, 8, old(object)), link);
-        for (state, is_kept) in [(&archived, true), (&linked(write(&archived, 1, 9, Content::Tombstone), link), false)] {
+        for (state, is_kept) in [
+            (&archived, true),
+            (
+                &linked(write(&archived, 1, 9, Content::Tombstone), link),
+                false,
+            ),
+        ] {
             fixture.persist(&[(own, state)]).await;
             fixture.drain().await;
             assert_eq!(fixture.bytes(ContentHash::of(b"old")).is_some(), is_kept);
@@ -766,7 +1089,9 @@ mod tests {
         let waiting = write(&first, 2, 6, content(b"elsewhere", None));
         fixture.persist(&[(blob(1), &waiting)]).await;
         assert!(fixture.bytes(ContentHash::of(b"old")).is_some());
-        fixture.persist(&[(blob(1), &write(&waiting, 2, 7, Content::Tombstone))]).await;
+        fixture
+            .persist(&[(blob(1), &write(&waiting, 2, 7, Content::Tombstone))])
+            .await;
         assert!(fixture.bytes(ContentHash::of(b"old")).is_none());
         assert_eq!(fixture.store.missing(None, 9).unwrap(), []);
     }
@@ -776,11 +1101,17 @@ mod tests {
         let fixture = Fixture::new();
         let stored = fixture.upload(b"both").await;
         let first = write(&Record::default(), 1, 5, content(b"both", None));
-        fixture.persist(&[(blob(1), &first), (blob(2), &first)]).await;
+        fixture
+            .persist(&[(blob(1), &first), (blob(2), &first)])
+            .await;
         drop(stored);
-        fixture.persist(&[(blob(1), &write(&first, 1, 6, Content::Tombstone))]).await;
+        fixture
+            .persist(&[(blob(1), &write(&first, 1, 6, Content::Tombstone))])
+            .await;
         assert!(fixture.bytes(ContentHash::of(b"both")).is_some());
-        fixture.persist(&[(blob(2), &write(&first, 1, 6, Content::Tombstone))]).await;
+        fixture
+            .persist(&[(blob(2), &write(&first, 1, 6, Content::Tombstone))])
+            .await;
         assert!(fixture.bytes(ContentHash::of(b"both")).is_none());
     }
 
@@ -789,13 +1120,22 @@ mod tests {
         let fixture = Fixture::new();
         let hasher = ItemHasher::new(CLUSTER);
         let first = write(&Record::default(), 1, 5, content(b"both", None));
-        fixture.persist(&[(blob(1), &first), (blob(2), &first)]).await;
-        fixture.persist(&[(blob(1), &write(&first, 1, 6, Content::Tombstone))]).await;
+        fixture
+            .persist(&[(blob(1), &first), (blob(2), &first)])
+            .await;
+        fixture
+            .persist(&[(blob(1), &write(&first, 1, 6, Content::Tombstone))])
+            .await;
         let missing = fixture.store.missing(None, 9).unwrap();
         assert_eq!(missing.len(), 1);
         assert_eq!((missing[0].size, missing[0].key), (4, hasher.key(blob(2))));
         for n in 3..10 {
-            let record = write(&Record::default(), 1, 5, content(&[u8::try_from(n).unwrap()], None));
+            let record = write(
+                &Record::default(),
+                1,
+                5,
+                content(&[u8::try_from(n).unwrap()], None),
+            );
             fixture.persist(&[(blob(n), &record)]).await;
         }
         let mut after = None;
@@ -812,9 +1152,14 @@ mod tests {
     /// A step in a random sequence of what a node hears.
     #[derive(Debug, Clone)]
     enum Step {
-        /// A node writes a version of blob `at`. `bytes` 0 means a tombstone. `apart`: the node had seen no other
-        /// version.
-        Hear { at: u128, writer: u8, bytes: u8, apart: bool },
+        /// A node writes a version of blob `at`. `bytes` 0 means a tombstone. `apart`: the node had
+        /// seen no other version.
+        Hear {
+            at: u128,
+            writer: u8,
+            bytes: u8,
+            apart: bool,
+        },
         /// Bytes arrive.
         Arrive(u8),
         /// The copy of these bytes is found damaged, if there is one.
@@ -846,27 +1191,59 @@ mod tests {
     impl Heard {
         fn note_readable(&mut self, here: &BTreeSet<ContentHash>) {
             for (at, record) in &self.records {
-                let readable = record.versions().iter().filter(|version| hash_of(version).is_some_and(|hash| here.contains(&hash)));
-                self.readable.extend(readable.map(|version| (*at, version.clone())));
+                let readable = record
+                    .versions()
+                    .iter()
+                    .filter(|version| hash_of(version).is_some_and(|hash| here.contains(&hash)));
+                self.readable
+                    .extend(readable.map(|version| (*at, version.clone())));
             }
         }
     }
 
-    fn hear(heard: &mut Heard, batch: &mut Batch<'_>, at: u128, writer: u8, bytes: u8, apart: bool) {
+    fn hear(
+        heard: &mut Heard,
+        batch: &mut Batch<'_>,
+        at: u128,
+        writer: u8,
+        bytes: u8,
+        apart: bool,
+    ) {
         let old = heard.records.entry(at).or_default();
         let stamp = u64::try_from(heard.versions.len()).unwrap() + 1;
-        let seen = if apart { Record::default() } else { old.clone() };
-        let content = if bytes == 0 { Content::Tombstone } else { content(&[bytes], Some("name")) };
+        let seen = if apart {
+            Record::default()
+        } else {
+            old.clone()
+        };
+        let content = if bytes == 0 {
+            Content::Tombstone
+        } else {
+            content(&[bytes], Some("name"))
+        };
         let written = write(&seen, writer, stamp, content);
-        let version = written.versions().iter().find(|version| version.stamp.0 == stamp).unwrap().clone();
+        let version = written
+            .versions()
+            .iter()
+            .find(|version| version.stamp.0 == stamp)
+            .unwrap()
+            .clone();
         old.insert(version.clone());
         heard.versions.push((at, version));
         let hasher = ItemHasher::new(CLUSTER);
-        batch.record(hasher.key(blob(at)), old, hasher.state(old).0).unwrap();
+        batch
+            .record(hasher.key(blob(at)), old, hasher.state(old).0)
+            .unwrap();
     }
 
-    fn hashes<V: redb::Value>(rows: &View, table: StoreTable<&'static [u8; 32], V>) -> BTreeSet<ContentHash> {
-        rows.range(table, ..).unwrap().map(|row| ContentHash(*row.unwrap().0.value())).collect()
+    fn hashes<V: redb::Value>(
+        rows: &View,
+        table: StoreTable<&'static [u8; 32], V>,
+    ) -> BTreeSet<ContentHash> {
+        rows.range(table, ..)
+            .unwrap()
+            .map(|row| ContentHash(*row.unwrap().0.value()))
+            .collect()
     }
 
     fn here(rows: &View) -> BTreeSet<ContentHash> {
@@ -877,19 +1254,51 @@ mod tests {
     fn check(rows: &View, heard: &Heard, usage: &Usage) {
         let here = here(rows);
         let winners = heard.records.values().filter_map(Record::winner);
-        let (live, deleted): (Vec<&Version>, Vec<&Version>) = winners.partition(|winner| hash_of(winner).is_some());
+        let (live, deleted): (Vec<&Version>, Vec<&Version>) =
+            winners.partition(|winner| hash_of(winner).is_some());
         assert_eq!(rows.range(tables::NEWEST, ..).unwrap().count(), live.len());
         assert_eq!(rows.range(tables::NAMES, ..).unwrap().count(), live.len());
         assert_eq!(rows.range(tables::IDS, ..).unwrap().count(), live.len());
-        assert_eq!(rows.range(tables::TOMBSTONES, ..).unwrap().count(), deleted.len());
-        let conflicts = heard.records.iter().filter(|(_, record)| record.versions().len() > 1);
-        let conflicts: BTreeSet<_> = conflicts.map(|(at, record)| tables::stamp_bytes(record.winner().unwrap().stamp, blob(*at))).collect();
-        assert_eq!(rows.range(tables::CONFLICTS, ..).unwrap().map(|row| *row.unwrap().0.value()).collect::<BTreeSet<_>>(), conflicts);
+        assert_eq!(
+            rows.range(tables::TOMBSTONES, ..).unwrap().count(),
+            deleted.len()
+        );
+        let conflicts = heard
+            .records
+            .iter()
+            .filter(|(_, record)| record.versions().len() > 1);
+        let conflicts: BTreeSet<_> = conflicts
+            .map(|(at, record)| tables::stamp_bytes(record.winner().unwrap().stamp, blob(*at)))
+            .collect();
+        assert_eq!(
+            rows.range(tables::CONFLICTS, ..)
+                .unwrap()
+                .map(|row| *row.unwrap().0.value())
+                .collect::<BTreeSet<_>>(),
+            conflicts
+        );
         assert_eq!(usage.conflicts, conflicts.len() as u64);
-        let expected = (live.len() as u64, deleted.len() as u64, here.len() as u64, here.len() as u64);
-        assert_eq!((usage.live_blobs, usage.tombstones, usage.payloads, usage.payload_bytes), expected);
+        let expected = (
+            live.len() as u64,
+            deleted.len() as u64,
+            here.len() as u64,
+            here.len() as u64,
+        );
+        assert_eq!(
+            (
+                usage.live_blobs,
+                usage.tombstones,
+                usage.payloads,
+                usage.payload_bytes
+            ),
+            expected
+        );
 
-        let named: BTreeSet<ContentHash> = heard.records.values().flat_map(|record| named(record).into_keys()).collect();
+        let named: BTreeSet<ContentHash> = heard
+            .records
+            .values()
+            .flat_map(|record| named(record).into_keys())
+            .collect();
         let missing = hashes(rows, tables::MISSING);
         assert_eq!(missing, named.difference(&here).copied().collect());
         let damaged = hashes(rows, tables::DAMAGED);
@@ -902,30 +1311,64 @@ mod tests {
             let (key, rest) = row.value().split_first_chunk::<24>().unwrap();
             let wait = ContentHash(*rest.first_chunk().unwrap());
             let hash = tables::retained_hash(row.value());
-            assert!(rows.has(tables::OWNERS, &tables::owner_bytes(hash, key)).unwrap());
-            assert_eq!(rows.get(tables::OWNERS, &tables::owner_bytes(wait, key)).unwrap().map(|row| row.value()), Some(true));
-            assert!(here.contains(&hash) && missing.contains(&wait), "it waits for what is missing");
+            assert!(
+                rows.has(tables::OWNERS, &tables::owner_bytes(hash, key))
+                    .unwrap()
+            );
+            assert_eq!(
+                rows.get(tables::OWNERS, &tables::owner_bytes(wait, key))
+                    .unwrap()
+                    .map(|row| row.value()),
+                Some(true)
+            );
+            assert!(
+                here.contains(&hash) && missing.contains(&wait),
+                "it waits for what is missing"
+            );
             claimed.insert(hash);
             described.insert(retained::key_of(key, hash));
         }
-        assert_eq!(described, rows.range(tables::RETAINED_VERSIONS, ..).unwrap().map(|row| *row.unwrap().0.value()).collect());
-        assert!(here.is_subset(&claimed), "nothing is here that nobody claims");
+        assert_eq!(
+            described,
+            rows.range(tables::RETAINED_VERSIONS, ..)
+                .unwrap()
+                .map(|row| *row.unwrap().0.value())
+                .collect()
+        );
+        assert!(
+            here.is_subset(&claimed),
+            "nothing is here that nobody claims"
+        );
         assert!(hashes(rows, tables::UNOWNED).is_empty() && hashes(rows, tables::INLINE) == here);
         for row in rows.range(tables::OWNERS, ..).unwrap() {
             let (pair, live) = row.unwrap();
             let hash = ContentHash(*pair.value().first_chunk().unwrap());
-            let record = &heard.records[&tables::key_of(&tables::owner_key(pair.value())).blob.0.as_u128()];
+            let record = &heard.records[&tables::key_of(&tables::owner_key(pair.value()))
+                .blob
+                .0
+                .as_u128()];
             assert_eq!(live.value(), super::named(record).contains_key(&hash));
             assert!(live.value() || here.contains(&hash));
         }
     }
 
-    /// Checks a payload that was removed: every version that could be read from it is covered by one whose bytes are
-    /// here, or by a tombstone.
+    /// Checks a payload that was removed: every version that could be read from it is covered by
+    /// one whose bytes are here, or by a tombstone.
     fn check_gone(gone: ContentHash, heard: &Heard, here: &BTreeSet<ContentHash>) {
-        for (at, version) in heard.readable.iter().filter(|(_, version)| hash_of(version) == Some(gone)) {
-            let mut coverers = heard.versions.iter().filter(|(other, coverer)| other == at && coverer.dominates(version));
-            assert!(coverers.any(|(_, coverer)| hash_of(coverer).is_none_or(|hash| here.contains(&hash))), "{gone} went too early");
+        for (at, version) in heard
+            .readable
+            .iter()
+            .filter(|(_, version)| hash_of(version) == Some(gone))
+        {
+            let mut coverers = heard
+                .versions
+                .iter()
+                .filter(|(other, coverer)| other == at && coverer.dominates(version));
+            assert!(
+                coverers
+                    .any(|(_, coverer)| hash_of(coverer).is_none_or(|hash| here.contains(&hash))),
+                "{gone} went too early"
+            );
         }
     }
 
@@ -954,7 +1397,8 @@ mod tests {
                             inline::remove(&mut batch.rows, hash).unwrap();
                             batch.damaged(hash, &crate::payloads::damage::Evidence::Inline, false).unwrap();
                             before.remove(&hash);
-                            // Versions with these bytes, and versions that they cover, need not stay readable.
+                            // Versions with these bytes, and versions that they cover, need not
+                            // stay readable.
                             let lost = heard.versions.iter().filter(|(_, version)| hash_of(version) == Some(hash));
                             let free = |at: u128, version: &Version| {
                                 lost.clone().any(|(other, lost)| *other == at && (lost == version || lost.dominates(version)))

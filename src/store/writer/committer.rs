@@ -1,15 +1,17 @@
-//! Makes a batch of write requests durable: first in the journal (the write-ahead log), and later in the database
-//! tables.
+//! Makes a batch of write requests durable: first in the journal (the write-ahead log), and later
+//! in the database tables.
 //!
-//! The rows of a batch are appended to the journal with one fsync, and readers find them in the memtable. When one half
-//! of the journal is full, a [`checkpoint`] moves its rows to the tables while appends go to the other half.
+//! The rows of a batch are appended to the journal with one fsync, and readers find them in the
+//! memtable. When one half of the journal is full, a [`checkpoint`] moves its rows to the tables
+//! while appends go to the other half.
 //!
 //! 1. A request is acknowledged only after its batch is durable and visible to readers.
-//! 2. After a disk error nothing is written until the store is reopened ([`crate::Store::reopen`]). A failed fsync is
-//!    never retried.
+//! 2. After a disk error nothing is written until the store is reopened ([`crate::Store::reopen`]).
+//!    A failed fsync is never retried.
 //! 3. A payload file is unlinked only after the removal of its row is durable.
 //! 4. Checkpoints apply rows in the order of the journal.
-//! 5. A batch that is larger than half of the journal is written directly to the tables, along with all earlier rows.
+//! 5. A batch that is larger than half of the journal is written directly to the tables, along with
+//!    all earlier rows.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,11 +42,16 @@ pub(crate) struct Committer {
 impl Committer {
     /// Continues at the end of the journal.
     pub(crate) fn new(shared: Arc<Shared>, journal: Journal) -> Self {
-        Self { shared, journal, error: None, checkpoint: None }
+        Self {
+            shared,
+            journal,
+            error: None,
+            checkpoint: None,
+        }
     }
 
-    /// Makes the first commit of a generation, with the identity of this node. No record claims the payloads in
-    /// `released`. `rows` replace those of the same name in the table of metadata.
+    /// Makes the first commit of a generation, with the identity of this node. No record claims the
+    /// payloads in `released`. `rows` replace those of the same name in the table of metadata.
     pub(crate) fn begin_generation(
         &mut self,
         identity: Identity,
@@ -59,15 +66,29 @@ impl Committer {
         let (outcome, rows) = changes.finish()?;
         self.log(&rows, &outcome)?;
         self.shared.pins.spare(&outcome.collected);
-        self.shared.space.has_cache.store(outcome.usage.has_evictable(), Ordering::Relaxed);
+        self.shared
+            .space
+            .has_cache
+            .store(outcome.usage.has_evictable(), Ordering::Relaxed);
         (*self.shared.usage.lock(), *self.shared.identity.lock()) = (outcome.usage, identity);
         Ok(())
     }
 
     fn begin(&self, released: BTreeSet<ContentHash>) -> Result<Batch<'_>, Error> {
-        let Shared { recent, database, pins, usage, .. } = &*self.shared;
+        let Shared {
+            recent,
+            database,
+            pins,
+            usage,
+            ..
+        } = &*self.shared;
         let rows = recent.change(self.journal.sequence(), || database.begin_read())?;
-        Ok(Batch::new(rows, (pins, &self.shared.hasher), usage.lock().clone(), released))
+        Ok(Batch::new(
+            rows,
+            (pins, &self.shared.hasher),
+            usage.lock().clone(),
+            released,
+        ))
     }
 
     /// Stops writing after an error. The last commit can still be read.
@@ -77,10 +98,15 @@ impl Committer {
         }
         let shared = &self.shared;
         shared.database.health.degrade(Degraded::of(error));
-        // Condemned payloads are not collected any more. Uploads that wait for that continue, and are refused.
+        // Condemned payloads are not collected any more. Uploads that wait for that continue, and
+        // are refused.
         shared.pins.spare_all();
         shared.database.open_read_only(shared.folder.database());
-        let why = shared.database.health.degraded().map_or_else(|| error.to_string(), |degraded| degraded.why);
+        let why = shared
+            .database
+            .health
+            .degraded()
+            .map_or_else(|| error.to_string(), |degraded| degraded.why);
         self.error = Some(StoreError(why));
     }
 
@@ -111,9 +137,14 @@ impl Committer {
         })
     }
 
-    /// Makes a batch durable, with released payloads and noted damage, and answers it. The caller has to unlink the
-    /// files in the outcome.
-    pub(crate) fn write(&mut self, batch: Vec<Request>, released: BTreeSet<ContentHash>, noted: &Noted) -> Option<Outcome> {
+    /// Makes a batch durable, with released payloads and noted damage, and answers it. The caller
+    /// has to unlink the files in the outcome.
+    pub(crate) fn write(
+        &mut self,
+        batch: Vec<Request>,
+        released: BTreeSet<ContentHash>,
+        noted: &Noted,
+    ) -> Option<Outcome> {
         if let Some(error) = self.error.clone() {
             self.shared.pins.spare_all();
             answer_all(batch, &Err(error));
@@ -130,11 +161,17 @@ impl Committer {
         match unless_damaged(commit) {
             Ok(outcome) => {
                 self.shared.usage.lock().clone_from(&outcome.usage);
-                self.shared.space.has_cache.store(outcome.usage.has_evictable(), Ordering::Relaxed);
+                self.shared
+                    .space
+                    .has_cache
+                    .store(outcome.usage.has_evictable(), Ordering::Relaxed);
                 if let Some(identity) = &outcome.identity {
                     self.shared.identity.lock().clone_from(identity);
                 }
-                outcome.resolved.iter().for_each(|hash| self.shared.arrivals.forget(*hash));
+                outcome
+                    .resolved
+                    .iter()
+                    .for_each(|hash| self.shared.arrivals.forget(*hash));
                 self.note_chores(&outcome);
                 self.count_damage(&outcome);
                 log_damage(&outcome);
@@ -152,14 +189,20 @@ impl Committer {
     }
 
     /// Applies the changes of a batch. Returns the rows for the journal.
-    fn change(&self, batch: &[Request], released: BTreeSet<ContentHash>, noted: &Noted) -> Result<(Outcome, Vec<u8>), Error> {
+    fn change(
+        &self,
+        batch: &[Request],
+        released: BTreeSet<ContentHash>,
+        noted: &Noted,
+    ) -> Result<(Outcome, Vec<u8>), Error> {
         let mut changes = self.begin(released)?;
         // Damaged copies go before new ones are added.
         for (hash, evidence) in noted {
             changes.damaged(*hash, evidence, self.shared.may_shed())?;
         }
         let mut key = None;
-        // Everything becomes durable at once, so payloads can come first. Then no record of this commit lacks them.
+        // Everything becomes durable at once, so payloads can come first. Then no record of this
+        // commit lacks them.
         for row in batch.iter().flat_map(Request::payloads) {
             if row.is_cache {
                 changes.cached_payload(row)
@@ -174,10 +217,18 @@ impl Committer {
                 Request::Key(secret, _) => key = Some(*secret),
                 Request::RemoteTier(change, _) => changes.change_remote(*change)?,
                 Request::Schedule(rows, _) => changes.reschedule(rows),
-                Request::Strays(disk, hashes, _) => changes.delete_strays(*disk, hashes, &self.shared)?,
-                Request::ForgetDropped(keys, _) => keys.iter().try_for_each(|key| changes.forget_dropped(key))?,
+                Request::Strays(disk, hashes, _) => {
+                    changes.delete_strays(*disk, hashes, &self.shared)?
+                }
+                Request::ForgetDropped(keys, _) => keys
+                    .iter()
+                    .try_for_each(|key| changes.forget_dropped(key))?,
                 Request::Meta(name, value, _) => changes.note(name, value),
-                Request::Payload(..) | Request::Reopen(_) | Request::Checkpoint(_) | Request::Evict(_) | Request::Wake => (),
+                Request::Payload(..)
+                | Request::Reopen(_)
+                | Request::Checkpoint(_)
+                | Request::Evict(_)
+                | Request::Wake => (),
             }
         }
         changes.evict(&self.shared.excess_of_payloads(), &self.shared)?;
@@ -196,10 +247,19 @@ impl Committer {
                 return self.checkpoint_all();
             }
             self.shared.commits.fetch_add(1, Ordering::Relaxed);
-            self.shared.journal_backlog.fetch_add(rows.len() as u64, Ordering::Relaxed);
-            self.shared.owed.fetch_add(reserve::growth(rows.len() as u64, outcome.inline_added), Ordering::Relaxed);
-            let freed = |before: u64| Some((before + outcome.removed).saturating_sub(outcome.inline_added));
-            self.shared.freed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, freed).ok();
+            self.shared
+                .journal_backlog
+                .fetch_add(rows.len() as u64, Ordering::Relaxed);
+            self.shared.owed.fetch_add(
+                reserve::growth(rows.len() as u64, outcome.inline_added),
+                Ordering::Relaxed,
+            );
+            let freed =
+                |before: u64| Some((before + outcome.removed).saturating_sub(outcome.inline_added));
+            self.shared
+                .freed
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, freed)
+                .ok();
             self.shared.recent.show(self.journal.sequence());
         }
         self.checkpoint_if_due()
@@ -214,12 +274,14 @@ impl Committer {
         Ok(self.journal.turn() && self.journal.append(body)?)
     }
 
-    /// Starts a background checkpoint if half of the journal is full, or if the disk is nearly full.
+    /// Starts a background checkpoint if half of the journal is full, or if the disk is nearly
+    /// full.
     fn checkpoint_if_due(&mut self) -> Result<(), Error> {
         if !self.shared.is_checkpointing.load(Ordering::Acquire) {
             self.await_checkpoint()?;
         }
-        let is_due = self.journal.has_full_half() || !self.journal.is_empty() && self.shared.is_nearly_full();
+        let is_due = self.journal.has_full_half()
+            || !self.journal.is_empty() && self.shared.is_nearly_full();
         if is_due && self.checkpoint.is_none() {
             self.checkpoint = Some(Checkpoint::begin(&self.shared, self.journal.sequence())?);
         }
@@ -231,7 +293,9 @@ impl Committer {
         if let Some(checkpoint) = self.checkpoint.take() {
             let Checkpointed { until, bytes, owed } = checkpoint.wait()?;
             self.journal.release(until);
-            self.shared.journal_backlog.fetch_sub(bytes, Ordering::Relaxed);
+            self.shared
+                .journal_backlog
+                .fetch_sub(bytes, Ordering::Relaxed);
             self.shared.owed.fetch_sub(owed, Ordering::Relaxed);
         }
         Ok(())
@@ -240,14 +304,23 @@ impl Committer {
     /// Checkpoints the whole journal, and waits for the end.
     pub(crate) fn checkpoint(&mut self) -> Result<(), Error> {
         self.await_checkpoint()?;
-        if self.journal.is_empty() { Ok(()) } else { self.checkpoint_all() }
+        if self.journal.is_empty() {
+            Ok(())
+        } else {
+            self.checkpoint_all()
+        }
     }
 
     /// Puts all rows in memory into the tables, including those that did not fit into the journal.
     pub(crate) fn checkpoint_all(&mut self) -> Result<(), Error> {
         self.await_checkpoint()?;
         let until = self.journal.sequence();
-        checkpoint::put(&self.shared, &self.shared.recent.freeze(until), until, usize::MAX)?;
+        checkpoint::put(
+            &self.shared,
+            &self.shared.recent.freeze(until),
+            until,
+            usize::MAX,
+        )?;
         self.journal.restart();
         self.shared.journal_backlog.store(0, Ordering::Relaxed);
         self.shared.owed.store(0, Ordering::Relaxed);
@@ -256,9 +329,15 @@ impl Committer {
 
     fn note_chores(&self, outcome: &Outcome) {
         for (disk, hash) in &outcome.strays {
-            self.shared.online_disk(*disk).inspect(|disk| _ = disk.chores.lock().strays.insert(*hash));
+            self.shared
+                .online_disk(*disk)
+                .inspect(|disk| _ = disk.chores.lock().strays.insert(*hash));
         }
-        for disk in outcome.filled.iter().filter_map(|disk| self.shared.online_disk(*disk)) {
+        for disk in outcome
+            .filled
+            .iter()
+            .filter_map(|disk| self.shared.online_disk(*disk))
+        {
             disk.chores.lock().has_files = true;
         }
     }
@@ -276,19 +355,28 @@ fn log_damage(outcome: &Outcome) {
     let mut gone = 0;
     for (hash, cause) in &outcome.damaged {
         match cause {
-            Some(SuspectCause::Mismatch) => tracing::error!(%hash, "found a corrupt payload; it is kept until it can be repaired"),
-            Some(SuspectCause::ReadError) => tracing::error!(%hash, "cannot read a payload; it is kept, and will be checked again"),
+            Some(SuspectCause::Mismatch) => {
+                tracing::error!(%hash, "found a corrupt payload; it is kept until it can be repaired")
+            }
+            Some(SuspectCause::ReadError) => {
+                tracing::error!(%hash, "cannot read a payload; it is kept, and will be checked again")
+            }
             // The disk has logged that it is offline.
             Some(SuspectCause::Offline) => {}
             None => gone += 1,
         }
     }
     if gone > 0 {
-        tracing::error!(files = gone, "payload files are gone from their disk; they will be fetched again if another node has a copy");
+        tracing::error!(
+            files = gone,
+            "payload files are gone from their disk; they will be fetched again if another node \
+             has a copy"
+        );
     }
 }
 
-/// Removes the files that a commit has released. Those on an offline disk are strays when it returns.
+/// Removes the files that a commit has released. Those on an offline disk are strays when it
+/// returns.
 pub(crate) fn unlink(shared: &Shared, outcome: &Outcome) {
     for (disk, removal) in &outcome.removals {
         if let Some(disk) = shared.online_disk(*disk) {
@@ -299,5 +387,7 @@ pub(crate) fn unlink(shared: &Shared, outcome: &Outcome) {
 }
 
 fn answer_all(batch: Vec<Request>, result: &Result<(), StoreError>) {
-    batch.into_iter().for_each(|request| answer(request, result.clone()));
+    batch
+        .into_iter()
+        .for_each(|request| answer(request, result.clone()));
 }

@@ -1,4 +1,5 @@
-//! The writer's request queue. It is bounded, so callers wait when the disk cannot keep up (backpressure).
+//! The writer's request queue. It is bounded, so callers wait when the disk cannot keep up
+//! (backpressure).
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,9 +20,11 @@ use crate::shards::ShardRow;
 use crate::tables::KeyBytes;
 use crate::{Booking, Shared, Store, log};
 
-/// Most requests in the queue. Callers wait while it is full. Two full batches: one is being committed, one waits.
+/// Most requests in the queue. Callers wait while it is full. Two full batches: one is being
+/// committed, one waits.
 const QUEUE: usize = 2048;
-/// With more bytes in unanswered requests, a client's write might soon wait. About what one message of a peer brings.
+/// With more bytes in unanswered requests, a client's write might soon wait. About what one message
+/// of a peer brings.
 const BEHIND: usize = 1 << 20;
 /// Weight of a member in a batch, in bytes: about its row.
 const MEMBER_BYTES: usize = 1024;
@@ -47,22 +50,42 @@ impl PayloadRow {
     /// A kept payload that goes into the database.
     pub(crate) fn small(shared: &Arc<Shared>, hash: ContentHash, bytes: Bytes) -> Self {
         let size = bytes.len() as u64;
-        Self { inline: Some(bytes), ..Self::of_file(shared, hash, size, Location::default()) }
+        Self {
+            inline: Some(bytes),
+            ..Self::of_file(shared, hash, size, Location::default())
+        }
     }
 
     /// A kept payload whose file has its final name.
-    pub(crate) fn of_file(shared: &Arc<Shared>, hash: ContentHash, size: u64, location: Location) -> Self {
-        Self { hash, size, inline: None, location, is_cache: false, _pin: Pin::new(shared, hash), _unlisted: None }
+    pub(crate) fn of_file(
+        shared: &Arc<Shared>,
+        hash: ContentHash,
+        size: u64,
+        location: Location,
+    ) -> Self {
+        Self {
+            hash,
+            size,
+            inline: None,
+            location,
+            is_cache: false,
+            _pin: Pin::new(shared, hash),
+            _unlisted: None,
+        }
     }
 
     /// Keeps the space of an upload booked until the row counts it.
     pub(crate) fn with(self, booking: Booking) -> Self {
-        Self { _pin: self._pin.with(booking), ..self }
+        Self {
+            _pin: self._pin.with(booking),
+            ..self
+        }
     }
 }
 
 impl Shared {
-    /// Makes the file of a payload durable under its name, with its tree if it has one. The caller queues the row.
+    /// Makes the file of a payload durable under its name, with its tree if it has one. The caller
+    /// queues the row.
     pub(crate) fn place(
         self: &Arc<Self>,
         hash: ContentHash,
@@ -73,7 +96,10 @@ impl Shared {
         let row = PayloadRow::of_file(self, hash, size, self.disks.locate(data.disk()));
         self.pins.wait_until_spared(hash);
         data.disk().place(hash, data, tree)?;
-        Ok(PayloadRow { _unlisted: Some(Arc::clone(&data.unlisted)), ..row })
+        Ok(PayloadRow {
+            _unlisted: Some(Arc::clone(&data.unlisted)),
+            ..row
+        })
     }
 }
 
@@ -91,7 +117,8 @@ pub(crate) enum Request {
     Schedule(Vec<(Vec<u8>, bool)>, Reply),
     /// Notes what happened in the remote tier.
     RemoteTier(RemoteChange, Reply),
-    /// Deletes those files on a disk that the database does not list there, and that nothing waits for.
+    /// Deletes those files on a disk that the database does not list there, and that nothing waits
+    /// for.
     Strays(DiskId, Vec<ContentHash>, Reply),
     /// Gives up the dropped objects of these records.
     ForgetDropped(Vec<KeyBytes>, Reply),
@@ -107,9 +134,20 @@ pub(crate) enum Request {
 
 impl Request {
     pub(crate) fn weight(&self) -> usize {
-        let bytes = self.payloads().iter().filter_map(|row| row.inline.as_ref()).map(Bytes::len).sum::<usize>();
-        let Self::Persist(persist, ..) = self else { return bytes };
-        let records = persist.records.iter().map(|change| record_size(&change.record)).sum::<usize>();
+        let bytes = self
+            .payloads()
+            .iter()
+            .filter_map(|row| row.inline.as_ref())
+            .map(Bytes::len)
+            .sum::<usize>();
+        let Self::Persist(persist, ..) = self else {
+            return bytes;
+        };
+        let records = persist
+            .records
+            .iter()
+            .map(|change| record_size(&change.record))
+            .sum::<usize>();
         records + persist.members.len() * MEMBER_BYTES + log::weight(&persist.log) + bytes
     }
 
@@ -174,29 +212,43 @@ impl Store {
             Some(sender) => sender.reserve_owned().await.ok(),
             None => None,
         };
-        Room { store: self, permit }
+        Room {
+            store: self,
+            permit,
+        }
     }
 
     /// The same without waiting; `None` if the queue is full.
     pub fn try_room(&self) -> Option<Room> {
-        let permit = match self.shared.queue.sender().map(mpsc::Sender::try_reserve_owned) {
+        let permit = match self
+            .shared
+            .queue
+            .sender()
+            .map(mpsc::Sender::try_reserve_owned)
+        {
             Some(Ok(permit)) => Some(permit),
             Some(Err(TrySendError::Full(_))) => return None,
             Some(Err(TrySendError::Closed(_))) | None => None,
         };
-        Some(Room { store: self.clone(), permit })
+        Some(Room {
+            store: self.clone(),
+            permit,
+        })
     }
 
-    /// Calls `listener` after every commit, on the writer's thread, when all its requests are answered. There is one
-    /// listener, the first.
+    /// Calls `listener` after every commit, on the writer's thread, when all its requests are
+    /// answered. There is one listener, the first.
     pub fn on_commit(&self, listener: impl Fn() + Send + Sync + 'static) {
-        self.shared.queue.listener.get_or_init(|| Box::new(listener));
+        self.shared
+            .queue
+            .listener
+            .get_or_init(|| Box::new(listener));
     }
 }
 
 impl Room {
-    /// Queues one atomic change behind all earlier ones, with the bytes that waited for its records. `reply` gets the
-    /// result when the change is on disk or has failed.
+    /// Queues one atomic change behind all earlier ones, with the bytes that waited for its
+    /// records. `reply` gets the result when the change is on disk or has failed.
     pub fn persist(self, persist: Persist, reply: Reply) {
         let payloads = self.store.shared.take_waiting(&persist);
         let request = Request::Persist(persist, payloads, reply);
@@ -211,7 +263,14 @@ impl Room {
 impl Queue {
     pub(crate) fn new() -> (Self, mpsc::Receiver<Request>) {
         let (sender, receiver) = mpsc::channel(QUEUE);
-        (Self { sender: Mutex::new(Some(sender)), weight: AtomicUsize::new(0), listener: OnceLock::new() }, receiver)
+        (
+            Self {
+                sender: Mutex::new(Some(sender)),
+                weight: AtomicUsize::new(0),
+                listener: OnceLock::new(),
+            },
+            receiver,
+        )
     }
 
     fn count(&self, request: &Request) {
@@ -236,8 +295,12 @@ impl Queue {
 
     /// Queues a request. Waits for room.
     pub(crate) async fn send(&self, request: Request) -> Result<(), StoreError> {
-        let Some(sender) = self.sender() else { return Err(refuse(request)) };
-        let Ok(permit) = sender.reserve().await else { return Err(refuse(request)) };
+        let Some(sender) = self.sender() else {
+            return Err(refuse(request));
+        };
+        let Ok(permit) = sender.reserve().await else {
+            return Err(refuse(request));
+        };
         // Count the request only now: a caller that gives up waiting for room has queued nothing.
         self.count(&request);
         permit.send(request);
@@ -245,10 +308,17 @@ impl Queue {
     }
 
     /// Queues a request, and waits until it is done.
-    pub(crate) async fn ask(&self, request: impl FnOnce(Reply) -> Request) -> Result<(), StoreError> {
+    pub(crate) async fn ask(
+        &self,
+        request: impl FnOnce(Reply) -> Request,
+    ) -> Result<(), StoreError> {
         let (reply, done) = oneshot::channel();
         self.send(request(reply)).await?;
-        done.await.unwrap_or_else(|_| Err(StoreError("the store's writer thread has stopped".to_owned())))
+        done.await.unwrap_or_else(|_| {
+            Err(StoreError(
+                "the store's writer thread has stopped".to_owned(),
+            ))
+        })
     }
 
     /// Wakes the writer. A full queue needs no wake-up: its next batch looks at everything anyway.
@@ -256,7 +326,10 @@ impl Queue {
         if let Some(sender) = self.sender()
             && let Err(TrySendError::Closed(_)) = sender.try_send(Request::Wake)
         {
-            tracing::trace!("the store is closed; garbage collection of an unused payload is postponed until the next start");
+            tracing::trace!(
+                "the store is closed; garbage collection of an unused payload is postponed until \
+                 the next start"
+            );
         }
     }
 

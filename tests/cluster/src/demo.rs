@@ -26,15 +26,36 @@ impl Demo {
     /// Starts a demo with its data in that folder, and reads the addresses that it prints.
     pub fn start(data: &Path, flags: &[&str]) -> Self {
         let mut command = node_command();
-        command.args(["demo", "--base-port", "0", "--data"]).arg(data).args(flags);
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
+        command
+            .args(["demo", "--base-port", "0", "--data"])
+            .arg(data)
+            .args(flags);
+        let mut child = command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
         let running = Running::new(&child);
         let mut output = BufReader::new(child.stdout.take().unwrap());
-        let table = output.by_ref().lines().map(Result::unwrap).skip(2).take_while(|line| !line.is_empty());
-        let mut urls: Vec<String> = table.map(|line| line.split_whitespace().nth(1).unwrap().to_owned()).collect();
+        let table = output
+            .by_ref()
+            .lines()
+            .map(Result::unwrap)
+            .skip(2)
+            .take_while(|line| !line.is_empty());
+        let mut urls: Vec<String> = table
+            .map(|line| line.split_whitespace().nth(1).unwrap().to_owned())
+            .collect();
         let bootstrap = urls.pop().expect("the demo has started");
         let console = urls.remove(0);
-        Self { child, _running: running, output, console, bootstrap, nodes: urls }
+        Self {
+            child,
+            _running: running,
+            output,
+            console,
+            bootstrap,
+            nodes: urls,
+        }
     }
 
     /// Sends a `GET` to the node at that position.
@@ -44,7 +65,12 @@ impl Demo {
 
     /// Sends a `PUT` to the node at that position.
     pub fn put(&self, node: usize, path: &str, body: &[u8]) -> Answer {
-        send("PUT", &format!("{}{path}", self.nodes[node]), &[], Some(body))
+        send(
+            "PUT",
+            &format!("{}{path}", self.nodes[node]),
+            &[],
+            Some(body),
+        )
     }
 
     /// What the console knows.
@@ -54,19 +80,35 @@ impl Demo {
 
     /// Runs `gossip-cdn demo` with these words, such as `cut node-3`.
     pub fn try_control(&self, words: &str) -> Output {
-        node_command().arg("demo").args(words.split(' ')).args(["--console", &self.console]).output().unwrap()
+        node_command()
+            .arg("demo")
+            .args(words.split(' '))
+            .args(["--console", &self.console])
+            .output()
+            .unwrap()
     }
 
     /// Like [`Self::try_control`] for a command that must succeed. Returns what it has printed.
     pub fn control(&self, words: &str) -> String {
         let output = self.try_control(words);
-        assert!(output.status.success(), "demo {words}: {}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "demo {words}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Sends Ctrl-C, waits for a clean exit, and returns what the demo has printed after its addresses.
+    /// Sends Ctrl-C, waits for a clean exit, and returns what the demo has printed after its
+    /// addresses.
     pub fn interrupt(mut self) -> String {
-        assert!(Command::new("kill").args(["-INT", &self.child.id().to_string()]).status().unwrap().success());
+        assert!(
+            Command::new("kill")
+                .args(["-INT", &self.child.id().to_string()])
+                .status()
+                .unwrap()
+                .success()
+        );
         assert_eq!(self.child.wait().unwrap().code(), Some(0));
         let mut rest = String::new();
         self.output.read_to_string(&mut rest).unwrap();

@@ -21,9 +21,19 @@ impl std::error::Error for Interrupted {}
 /// From now on, SIGINT and SIGTERM do not end the process. [`go_on`] reports them instead.
 pub fn heed() {
     std::thread::spawn(|| {
-        let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_io().build() else { return };
+        let Ok(runtime) = tokio::runtime::Builder::new_current_thread()
+            .enable_io()
+            .build()
+        else {
+            return;
+        };
         runtime.block_on(async {
-            let (Ok(mut interrupt), Ok(mut terminate)) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate())) else { return };
+            let (Ok(mut interrupt), Ok(mut terminate)) = (
+                signal(SignalKind::interrupt()),
+                signal(SignalKind::terminate()),
+            ) else {
+                return;
+            };
             tokio::select! {
                 _ = interrupt.recv() => {}
                 _ = terminate.recv() => {}
@@ -35,5 +45,9 @@ pub fn heed() {
 
 /// Fails once a signal has arrived. Every loop calls it.
 pub fn go_on() -> Result<(), Interrupted> {
-    if WANTED.load(Ordering::Relaxed) { Err(Interrupted) } else { Ok(()) }
+    if WANTED.load(Ordering::Relaxed) {
+        Err(Interrupted)
+    } else {
+        Ok(())
+    }
 }

@@ -1,4 +1,5 @@
-//! Starts locked nodes, and sends requests with an access key. Every key here is a string of the form `ID:SECRET`.
+//! Starts locked nodes, and sends requests with an access key. Every key here is a string of the
+//! form `ID:SECRET`.
 
 use crate::peers::Peers;
 use crate::{Answer, Node, Start, send};
@@ -19,31 +20,48 @@ impl Node {
 
     /// A node with these flags, and with that key as the root key in its environment.
     pub fn with_root_key(key: &str, flags: &[&str]) -> Self {
-        Self::start_with(Start { flags: crate::owned(flags), variables: root_key_variables(key), ..Start::default() })
+        Self::start_with(Start {
+            flags: crate::owned(flags),
+            variables: root_key_variables(key),
+            ..Start::default()
+        })
     }
 
-    /// Starts a node with these flags that joins this node's closed network, and waits until the two have met.
+    /// Starts a node with these flags that joins this node's closed network, and waits until the
+    /// two have met.
     pub fn add_member(&self, flags: &[&str]) -> Self {
         let member = Self::start(&[&["--join", &self.invitation()], flags].concat());
         let knows = |node: &Self, other: &Self| node.read("/-/members").text().contains(other.id());
-        crate::eventually("the two nodes have met", || knows(self, &member) && knows(&member, self));
+        crate::eventually("the two nodes have met", || {
+            knows(self, &member) && knows(&member, self)
+        });
         member
     }
 
     /// The network secret that this node has.
     pub fn secret(&self) -> String {
-        self.as_admin("POST", "/-/secret").json()["secret"].as_str().unwrap().to_owned()
+        self.as_admin("POST", "/-/secret").json()["secret"]
+            .as_str()
+            .unwrap()
+            .to_owned()
     }
 
-    /// The environment of a node that has this node's secret and the root key [`ROOT`], and finds the network at
-    /// `peer`.
+    /// The environment of a node that has this node's secret and the root key [`ROOT`], and finds
+    /// the network at `peer`.
     pub fn variables_with_peer(&self, peer: &Self) -> Vec<(String, String)> {
-        Peers { addresses: vec![peer.server.authority().to_owned()], secret: self.secret() }.variables()
+        Peers {
+            addresses: vec![peer.server.authority().to_owned()],
+            secret: self.secret(),
+        }
+        .variables()
     }
 
     /// Starts a node with this node's secret, and waits until it has joined.
     pub fn add_peer(&self) -> Self {
-        let peer = Self::start_with(Start { variables: self.variables_with_peer(self), ..Start::default() });
+        let peer = Self::start_with(Start {
+            variables: self.variables_with_peer(self),
+            ..Start::default()
+        });
         crate::eventually("the peer has joined", || {
             peer.get("/readyz").status == 200 && self.read("/-/members").text().contains(peer.id())
         });
@@ -60,7 +78,10 @@ impl Node {
     /// The admin key in its data folder. It is empty if the node is open.
     pub fn admin_key(&self) -> String {
         let file = std::fs::read_to_string(self.data.join("admin-key"));
-        file.or_else(|_| std::fs::read_to_string(self.folder().join("admin-key"))).unwrap_or_default().trim().to_owned()
+        file.or_else(|_| std::fs::read_to_string(self.folder().join("admin-key")))
+            .unwrap_or_default()
+            .trim()
+            .to_owned()
     }
 
     /// Issues a key with these permissions, such as `read,write:app`.
@@ -71,10 +92,20 @@ impl Node {
     /// Issues a key with this body for `POST /-/keys`.
     pub fn issue_with(&self, request: &serde_json::Value) -> String {
         let headers = [("content-type", "application/json")];
-        let answer = self.ask_with(&self.admin_key(), "POST", "/-/keys", &headers, Some(request.to_string().as_bytes()));
+        let answer = self.ask_with(
+            &self.admin_key(),
+            "POST",
+            "/-/keys",
+            &headers,
+            Some(request.to_string().as_bytes()),
+        );
         assert_eq!(answer.status, 201, "{}", answer.text());
         let key = answer.json();
-        format!("{}:{}", key["id"].as_str().unwrap(), key["secret"].as_str().unwrap())
+        format!(
+            "{}:{}",
+            key["id"].as_str().unwrap(),
+            key["secret"].as_str().unwrap()
+        )
     }
 
     /// Revokes an issued key.
@@ -83,21 +114,49 @@ impl Node {
         assert_eq!(answer.status, 204, "{}", answer.text());
     }
 
-    /// Sends a request with a key, or without a credential if the key is empty. PUT and POST send ten bytes.
+    /// Sends a request with a key, or without a credential if the key is empty. PUT and POST send
+    /// ten bytes.
     pub fn ask(&self, key: &str, method: &str, path: &str) -> Answer {
-        self.ask_with(key, method, path, &[], matches!(method, "PUT" | "POST").then_some(b"0123456789"))
+        self.ask_with(
+            key,
+            method,
+            path,
+            &[],
+            matches!(method, "PUT" | "POST").then_some(b"0123456789"),
+        )
     }
 
     /// The same with these headers and this body.
-    pub fn ask_with(&self, key: &str, method: &str, path: &str, headers: &[(&str, &str)], body: Option<&[u8]>) -> Answer {
+    pub fn ask_with(
+        &self,
+        key: &str,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Option<&[u8]>,
+    ) -> Answer {
         let bearer = format!("Bearer {key}");
         let credential = (!key.is_empty()).then_some(("authorization", bearer.as_str()));
-        send(method, &self.url(path), &credential.into_iter().chain(headers.iter().copied()).collect::<Vec<_>>(), body)
+        send(
+            method,
+            &self.url(path),
+            &credential
+                .into_iter()
+                .chain(headers.iter().copied())
+                .collect::<Vec<_>>(),
+            body,
+        )
     }
 
     /// Sends a request without a body, with the admin key if the node has one.
     pub fn as_admin(&self, method: &str, path: &str) -> Answer {
-        self.ask_with(&self.admin_key(), method, path, &[], matches!(method, "PUT" | "POST" | "PATCH").then_some(b""))
+        self.ask_with(
+            &self.admin_key(),
+            method,
+            path,
+            &[],
+            matches!(method, "PUT" | "POST" | "PATCH").then_some(b""),
+        )
     }
 
     /// Sends a GET, with the admin key if the node has one.
@@ -109,7 +168,9 @@ impl Node {
     pub fn guid_of(&self, path: &str) -> String {
         let answer = self.as_admin("HEAD", path);
         assert_eq!(answer.status, 200, "{path}");
-        let named = path.strip_prefix("/blobs/").and_then(|rest| rest.split(['/', '?']).next());
+        let named = path
+            .strip_prefix("/blobs/")
+            .and_then(|rest| rest.split(['/', '?']).next());
         named.unwrap_or_else(|| answer.header("blob")).to_owned()
     }
 
@@ -127,6 +188,11 @@ pub fn key_id(key: &str) -> &str {
 /// The environment variables that give a node this root key.
 pub fn root_key_variables(key: &str) -> Vec<(String, String)> {
     let (id, secret) = key.split_once(':').unwrap();
-    let variables = [("GOSSIP_CDN_ROOT_KEY", id), ("GOSSIP_CDN_ROOT_SECRET", secret)];
-    variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into()
+    let variables = [
+        ("GOSSIP_CDN_ROOT_KEY", id),
+        ("GOSSIP_CDN_ROOT_SECRET", secret),
+    ];
+    variables
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .into()
 }

@@ -1,11 +1,12 @@
-//! Starts real nodes as child processes for tests and benchmarks, and provides a simple HTTP client for them.
+//! Starts real nodes as child processes for tests and benchmarks, and provides a simple HTTP client
+//! for them.
 //!
-//! Each process listens on a free loopback port and stores its data in a temporary folder. It is killed when its handle
-//! is dropped, even if the test fails.
+//! Each process listens on a free loopback port and stores its data in a temporary folder. It is
+//! killed when its handle is dropped, even if the test fails.
 //!
-//! The binaries must be in the folder of the running program, or in the parent folder for tests, which Cargo puts in
-//! `deps`. Cargo builds the node's binary automatically only for the node's own tests. Otherwise, build it first, for
-//! example with `cargo build --workspace`.
+//! The binaries must be in the folder of the running program, or in the parent folder for tests,
+//! which Cargo puts in `deps`. Cargo builds the node's binary automatically only for the node's own
+//! tests. Otherwise, build it first, for example with `cargo build --workspace`.
 
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 #![expect(clippy::disallowed_methods, reason = "waiting needs a clock")]
@@ -44,9 +45,17 @@ pub fn node_binary() -> &'static Path {
 fn find_binary() -> PathBuf {
     let own = std::env::current_exe().unwrap();
     let folder = own.parent().unwrap();
-    let folder = if folder.ends_with("deps") { folder.parent().unwrap() } else { folder };
+    let folder = if folder.ends_with("deps") {
+        folder.parent().unwrap()
+    } else {
+        folder
+    };
     let path = folder.join("gossip-cdn");
-    assert!(path.exists(), "{} is not built: build the package gossip-cdn in the same profile", path.display());
+    assert!(
+        path.exists(),
+        "{} is not built: build the package gossip-cdn in the same profile",
+        path.display()
+    );
     path
 }
 
@@ -57,16 +66,25 @@ pub fn node_command() -> Command {
     command
 }
 
-/// Hides the developer's own settings, keys, saved logins and certificate authorities from a command. Variables that are
-/// set later still apply.
+/// Hides the developer's own settings, keys, saved logins and certificate authorities from a
+/// command. Variables that are set later still apply.
 pub fn isolate(command: &mut Command) -> &mut Command {
-    let is_setting = |name: &str| ["AWS_", "MINIO_", "GOSSIP_CDN_", "S3_BUCKET"].iter().any(|start| name.starts_with(start));
+    let is_setting = |name: &str| {
+        ["AWS_", "MINIO_", "GOSSIP_CDN_", "S3_BUCKET"]
+            .iter()
+            .any(|start| name.starts_with(start))
+    };
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_setting)) {
         command.env_remove(name);
     }
-    command.env("SSL_CERT_FILE", "/dev/null").env_remove("SSL_CERT_DIR");
+    command
+        .env("SSL_CERT_FILE", "/dev/null")
+        .env_remove("SSL_CERT_DIR");
     // Without this variable, the command line would look in the home folder.
-    command.env("XDG_CONFIG_HOME", std::env::temp_dir().join(format!("gossip-cdn-no-config-{}", std::process::id())))
+    command.env(
+        "XDG_CONFIG_HOME",
+        std::env::temp_dir().join(format!("gossip-cdn-no-config-{}", std::process::id())),
+    )
 }
 
 /// The command that runs a bootstrap node, without its flags.
@@ -89,17 +107,36 @@ pub struct Server {
 impl Server {
     /// Starts a command and waits for `listening on <url> ...`.
     pub fn start(command: &mut Command) -> Self {
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut child = command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
         let running = Some(Running::new(&child));
         let mut line = String::new();
-        BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        let Some((url, said)) = line.trim().strip_prefix("listening on ").and_then(|rest| rest.split_once(' ')) else {
+        BufReader::new(child.stdout.take().unwrap())
+            .read_line(&mut line)
+            .unwrap();
+        let Some((url, said)) = line
+            .trim()
+            .strip_prefix("listening on ")
+            .and_then(|rest| rest.split_once(' '))
+        else {
             let status = child.wait();
             panic!("{command:?} said {line:?} and ended with {status:?}");
         };
         // A wildcard address has no scheme, because no browser could open it.
-        let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
-        Self { url, said: said.to_owned(), child, running }
+        let url = if url.contains("://") {
+            url.to_owned()
+        } else {
+            format!("http://{url}")
+        };
+        Self {
+            url,
+            said: said.to_owned(),
+            child,
+            running,
+        }
     }
 
     /// Kills the process at once.
@@ -123,7 +160,10 @@ impl Server {
 
     /// Sends a signal by name.
     pub fn signal(&self, name: &str) {
-        let status = Command::new("kill").args([format!("-{name}"), self.pid().to_string()]).status().unwrap();
+        let status = Command::new("kill")
+            .args([format!("-{name}"), self.pid().to_string()])
+            .status()
+            .unwrap();
         assert!(status.success());
     }
 
@@ -161,13 +201,15 @@ pub struct Node {
 pub struct Start {
     /// The address it listens on; a free port of loopback if it is empty.
     pub listen: String,
-    /// The base URL under which this program reaches it, if it differs from the one that the node prints.
+    /// The base URL under which this program reaches it, if it differs from the one that the node
+    /// prints.
     pub reached: Option<String>,
     /// Its flags.
     pub flags: Vec<String>,
     /// Variables of its environment.
     pub variables: Vec<(String, String)>,
-    /// If set, the folder is an in-memory disk of this size. It vanishes with the process, and creating it needs root.
+    /// If set, the folder is an in-memory disk of this size. It vanishes with the process, and
+    /// creating it needs root.
     pub disk: Option<String>,
     /// If set, its log is appended to this file.
     pub log: Option<PathBuf>,
@@ -186,7 +228,10 @@ impl Node {
 
     /// A node with these flags, in a folder of its own.
     pub fn start(flags: &[&str]) -> Self {
-        Self::start_with(Start { flags: owned(flags), ..Start::default() })
+        Self::start_with(Start {
+            flags: owned(flags),
+            ..Start::default()
+        })
     }
 
     /// A node with these settings, in a folder of its own.
@@ -199,12 +244,23 @@ impl Node {
 
     /// A node with these flags in that folder.
     pub fn start_in(data: &Path, flags: &[&str]) -> Self {
-        Self::start_as(data, Start { flags: owned(flags), ..Start::default() })
+        Self::start_as(
+            data,
+            Start {
+                flags: owned(flags),
+                ..Start::default()
+            },
+        )
     }
 
     /// A node in that folder with these settings.
     pub fn start_as(data: &Path, start: Start) -> Self {
-        let mut node = Self { server: start.server(data), data: data.to_owned(), start, _folder: None };
+        let mut node = Self {
+            server: start.server(data),
+            data: data.to_owned(),
+            start,
+            _folder: None,
+        };
         if node.start.listen.is_empty() {
             node.start.listen = node.server.authority().to_owned();
         }
@@ -242,14 +298,21 @@ impl Node {
 
     /// Declares its folder a restored copy, after it has ended.
     pub fn restore_in_place(&self) {
-        let output = node_command().args(["restore", "--in-place", "--data"]).arg(&self.data).output().unwrap();
+        let output = node_command()
+            .args(["restore", "--in-place", "--data"])
+            .arg(&self.data)
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{output:?}");
     }
 
     /// The path of its folder as the process sees it: the folder may be a disk of its own.
     pub fn folder(&self) -> PathBuf {
         let within = self.data.strip_prefix("/").unwrap();
-        Path::new("/proc").join(self.server.pid().to_string()).join("root").join(within)
+        Path::new("/proc")
+            .join(self.server.pid().to_string())
+            .join("root")
+            .join(within)
     }
 
     /// Its id.
@@ -297,7 +360,8 @@ impl Node {
         send("DELETE", &self.url(path), &[], None)
     }
 
-    /// Uploads bytes as a new blob, with the admin key if the node has one. Returns its path, `/blobs/<id>`.
+    /// Uploads bytes as a new blob, with the admin key if the node has one. Returns its path,
+    /// `/blobs/<id>`.
     pub fn upload(&self, name: &str, body: &[u8]) -> String {
         let answer = self.write(&format!("/{name}"), body);
         assert_eq!(answer.status, 201, "{}", answer.text());
@@ -309,7 +373,13 @@ impl Node {
     /// Makes this node and `other` known to each other.
     pub fn introduce(&self, other: &Self) {
         let body = serde_json::json!({"address": other.server.url}).to_string();
-        let answer = self.ask_with(&self.admin_key(), "POST", "/-/members", &[("content-type", "application/json")], Some(body.as_bytes()));
+        let answer = self.ask_with(
+            &self.admin_key(),
+            "POST",
+            "/-/members",
+            &[("content-type", "application/json")],
+            Some(body.as_bytes()),
+        );
         assert_eq!(answer.status, 200, "{}", answer.text());
     }
 
@@ -336,14 +406,21 @@ impl Node {
 
 impl Start {
     fn server(&self, data: &Path) -> Server {
-        let listen = if self.listen.is_empty() { "127.0.0.1:0" } else { &self.listen };
+        let listen = if self.listen.is_empty() {
+            "127.0.0.1:0"
+        } else {
+            &self.listen
+        };
         let mut command = match &self.disk {
             None => Command::new(node_binary()),
             Some(size) => {
                 std::fs::create_dir_all(data).unwrap();
                 let mounted = r#"mount -t tmpfs -o "size=$1" none "$2" && shift 2 && exec "$@""#;
                 let mut command = Command::new("unshare");
-                command.args(["--mount", "--", "sh", "-ec", mounted, "sh", size]).arg(data).arg(node_binary());
+                command
+                    .args(["--mount", "--", "sh", "-ec", mounted, "sh", size])
+                    .arg(data)
+                    .arg(node_binary());
                 command
             }
         };
@@ -355,7 +432,13 @@ impl Start {
             .env_remove("RUST_LOG")
             .env("GOSSIP_CDN_LOG", "warn");
         if let Some(log) = &self.log {
-            command.stderr(std::fs::File::options().create(true).append(true).open(log).unwrap());
+            command.stderr(
+                std::fs::File::options()
+                    .create(true)
+                    .append(true)
+                    .open(log)
+                    .unwrap(),
+            );
         }
         let mut server = Server::start(&mut command);
         if let Some(url) = &self.reached {
@@ -372,7 +455,11 @@ fn owned(flags: &[&str]) -> Vec<String> {
 /// Starts a bootstrap node. Its folder is removed when the second value is dropped.
 pub fn bootstrap() -> (Server, TempDir) {
     let folder = TempDir::new().unwrap();
-    let server = Server::start(bootstrap_command().args(["--listen", "127.0.0.1:0", "--data"]).arg(folder.path().join("data")));
+    let server = Server::start(
+        bootstrap_command()
+            .args(["--listen", "127.0.0.1:0", "--data"])
+            .arg(folder.path().join("data")),
+    );
     (server, folder)
 }
 
@@ -400,59 +487,109 @@ impl Network {
     pub fn voting(count: usize) -> Self {
         let network = Self::founded(count);
         eventually("all nodes vote", || {
-            network.nodes.iter().all(|node| node.voters().len() == count && node.get("/readyz?strong").status == 200)
+            network.nodes.iter().all(|node| {
+                node.voters().len() == count && node.get("/readyz?strong").status == 200
+            })
         });
         network
     }
 
     fn begun(count: usize, flags: &[&str]) -> Self {
         let (bootstrap, folder) = bootstrap();
-        // The first node founds the message history, because the bootstrap node would take ten seconds to name it.
-        let flags: Vec<&str> = ["--bootstrap", &bootstrap.url, "--found"].into_iter().chain(flags.iter().copied()).collect();
+        // The first node founds the message history, because the bootstrap node would take ten
+        // seconds to name it.
+        let flags: Vec<&str> = ["--bootstrap", &bootstrap.url, "--found"]
+            .into_iter()
+            .chain(flags.iter().copied())
+            .collect();
         let first = Node::start(&flags);
-        let nodes: Vec<Node> = std::iter::once(first).chain((1..count).map(|_| Node::joined(&bootstrap))).collect();
+        let nodes: Vec<Node> = std::iter::once(first)
+            .chain((1..count).map(|_| Node::joined(&bootstrap)))
+            .collect();
         for node in &nodes {
-            // Every two seconds a node calls one that it has not met, so two dozen nodes take a while.
-            within(4 * PATIENCE, "every node has met every other", || node.status()["live_members"] == count);
+            // Every two seconds a node calls one that it has not met, so two dozen nodes take a
+            // while.
+            within(4 * PATIENCE, "every node has met every other", || {
+                node.status()["live_members"] == count
+            });
         }
-        Self { nodes, bootstrap, _folder: folder }
+        Self {
+            nodes,
+            bootstrap,
+            _folder: folder,
+        }
     }
 
-    /// A network that keeps so many copies. Its nodes give these spaces, and all know that of each other.
+    /// A network that keeps so many copies. Its nodes give these spaces, and all know that of each
+    /// other.
     pub fn placed(copies: usize, spaces: &[u64]) -> Self {
         let (bootstrap, folder) = bootstrap();
-        let mut network = Self { nodes: Vec::new(), bootstrap, _folder: folder };
-        network.add(&["--found", "--copies", &copies.to_string(), "--space", &spaces[0].to_string()]);
-        spaces[1..].iter().for_each(|space| network.add(&["--space", &space.to_string()]));
-        let knows_all = |node: &Node| {
-            node.placement("nodes").as_array().unwrap().len() == spaces.len() && node.status()["live_members"] == spaces.len()
+        let mut network = Self {
+            nodes: Vec::new(),
+            bootstrap,
+            _folder: folder,
         };
-        eventually("every node has every offer", || network.nodes.iter().all(knows_all));
+        network.add(&[
+            "--found",
+            "--copies",
+            &copies.to_string(),
+            "--space",
+            &spaces[0].to_string(),
+        ]);
+        spaces[1..]
+            .iter()
+            .for_each(|space| network.add(&["--space", &space.to_string()]));
+        let knows_all = |node: &Node| {
+            node.placement("nodes").as_array().unwrap().len() == spaces.len()
+                && node.status()["live_members"] == spaces.len()
+        };
+        eventually("every node has every offer", || {
+            network.nodes.iter().all(knows_all)
+        });
         // Until three nodes vote, the network cannot write without the first.
-        eventually("enough nodes vote", || network.nodes.iter().all(|node| node.voters().len() >= spaces.len().min(3)));
+        eventually("enough nodes vote", || {
+            network
+                .nodes
+                .iter()
+                .all(|node| node.voters().len() >= spaces.len().min(3))
+        });
         network
     }
 
     /// Starts one more node, with these flags.
     pub fn add(&mut self, flags: &[&str]) {
-        self.nodes.push(Node::start(&[&["--bootstrap", &self.bootstrap.url], flags].concat()));
+        self.nodes.push(Node::start(
+            &[&["--bootstrap", &self.bootstrap.url], flags].concat(),
+        ));
     }
 
     /// The sum of a number in `/-/placement` over all nodes.
     pub fn total(&self, name: &str) -> u64 {
-        self.nodes.iter().map(|node| node.placement(name).as_u64().unwrap()).sum()
+        self.nodes
+            .iter()
+            .map(|node| node.placement(name).as_u64().unwrap())
+            .sum()
     }
 
     /// Waits until all nodes have the same records.
     pub fn converge(&self) {
-        eventually("all roots are equal", || self.nodes.iter().all(|node| node.root() == self.nodes[0].root()));
+        eventually("all roots are equal", || {
+            self.nodes
+                .iter()
+                .all(|node| node.root() == self.nodes[0].root())
+        });
     }
 }
 
 /// How many members a node believes alive, itself included.
 pub fn alive(node: &Node) -> usize {
     let members = node.read("/-/members").json();
-    members["members"].as_array().unwrap().iter().filter(|member| member["state"] == "alive").count()
+    members["members"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|member| member["state"] == "alive")
+        .count()
 }
 
 /// A server's answer.
@@ -469,7 +606,9 @@ pub struct Answer {
 impl Answer {
     /// A header's value; empty if it is not there.
     pub fn header(&self, name: &str) -> &str {
-        self.headers.get(name).map_or("", |value| value.to_str().unwrap())
+        self.headers
+            .get(name)
+            .map_or("", |value| value.to_str().unwrap())
     }
 
     /// The body as text.
@@ -479,7 +618,8 @@ impl Answer {
 
     /// The body as JSON.
     pub fn json(&self) -> serde_json::Value {
-        serde_json::from_slice(&self.body).unwrap_or_else(|fault| panic!("{fault}: {}", self.text()))
+        serde_json::from_slice(&self.body)
+            .unwrap_or_else(|fault| panic!("{fault}: {}", self.text()))
     }
 
     /// Asserts that it is a problem of that status, and returns its detail.
@@ -489,7 +629,12 @@ impl Answer {
         let problem = self.json();
         assert_eq!(problem["status"], status);
         for member in ["type", "title", "detail"] {
-            assert!(problem[member].as_str().is_some_and(|text| !text.is_empty()), "{member} in {problem}");
+            assert!(
+                problem[member]
+                    .as_str()
+                    .is_some_and(|text| !text.is_empty()),
+                "{member} in {problem}"
+            );
         }
         problem["detail"].as_str().unwrap().to_owned()
     }
@@ -498,15 +643,27 @@ impl Answer {
 /// Sends a request and reads the whole answer, whatever its status.
 pub fn send(method: &str, url: &str, headers: &[(&str, &str)], body: Option<&[u8]>) -> Answer {
     // Some requests ask the node to wait for a minute, and the client must not give up first.
-    exchange(method, url, headers, body, 3 * PATIENCE).unwrap_or_else(|fault| panic!("{method} {url}: {fault}"))
+    exchange(method, url, headers, body, 3 * PATIENCE)
+        .unwrap_or_else(|fault| panic!("{method} {url}: {fault}"))
 }
 
 /// The same to a server that may be gone.
-pub fn try_send(method: &str, url: &str, headers: &[(&str, &str)], body: Option<&[u8]>) -> Result<Answer, ureq::Error> {
+pub fn try_send(
+    method: &str,
+    url: &str,
+    headers: &[(&str, &str)],
+    body: Option<&[u8]>,
+) -> Result<Answer, ureq::Error> {
     exchange(method, url, headers, body, PATIENCE)
 }
 
-fn exchange(method: &str, url: &str, headers: &[(&str, &str)], body: Option<&[u8]>, timeout: Duration) -> Result<Answer, ureq::Error> {
+fn exchange(
+    method: &str,
+    url: &str,
+    headers: &[(&str, &str)],
+    body: Option<&[u8]>,
+    timeout: Duration,
+) -> Result<Answer, ureq::Error> {
     let agent: ureq::Agent = ureq::Agent::config_builder()
         .http_status_as_error(false)
         .timeout_global(Some(timeout))
@@ -524,13 +681,20 @@ fn exchange(method: &str, url: &str, headers: &[(&str, &str)], body: Option<&[u8
     };
     let (parts, mut body) = response?.into_parts();
     let body = body.with_config().limit(1 << 30).read_to_vec()?;
-    Ok(Answer { status: parts.status.as_u16(), headers: parts.headers, body })
+    Ok(Answer {
+        status: parts.status.as_u16(),
+        headers: parts.headers,
+        body,
+    })
 }
 
-/// Sends bytes as they are and reads until the server closes the connection or nothing comes for two seconds.
+/// Sends bytes as they are and reads until the server closes the connection or nothing comes for
+/// two seconds.
 pub fn send_raw(authority: &str, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(authority).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+    stream
+        .set_read_timeout(Some(Duration::from_secs(2)))
+        .unwrap();
     stream.write_all(bytes).unwrap();
     let mut answer = Vec::new();
     let mut piece = [0; 4096];
@@ -549,7 +713,13 @@ pub struct Events {
 impl Events {
     /// Opens a stream; `last` is the id of the last event seen, if any.
     pub fn open(server: &Server, path: &str, last: Option<&str>) -> Self {
-        Self::open_with(server, path, &last.map(|last| format!("Last-Event-ID: {last}\r\n")).unwrap_or_default())
+        Self::open_with(
+            server,
+            path,
+            &last
+                .map(|last| format!("Last-Event-ID: {last}\r\n"))
+                .unwrap_or_default(),
+        )
     }
 
     /// Opens a stream with an access key.
@@ -560,9 +730,15 @@ impl Events {
     fn open_with(server: &Server, path: &str, headers: &str) -> Self {
         let mut connection = TcpStream::connect(server.authority()).unwrap();
         connection.set_read_timeout(Some(PATIENCE)).unwrap();
-        let head = format!("GET {path} HTTP/1.1\r\nHost: {}\r\n{headers}\r\n", server.authority());
+        let head = format!(
+            "GET {path} HTTP/1.1\r\nHost: {}\r\n{headers}\r\n",
+            server.authority()
+        );
         connection.write_all(head.as_bytes()).unwrap();
-        let mut events = Self { connection, text: String::new() };
+        let mut events = Self {
+            connection,
+            text: String::new(),
+        };
         // Every stream begins with a comment. No event after it is missed.
         while !events.text.contains(":\n\n") {
             assert!(events.read() > 0, "{}", events.text);
@@ -570,7 +746,8 @@ impl Events {
         events
     }
 
-    /// The id and the data of the next event of that name. Events of other names wait until they are asked for.
+    /// The id and the data of the next event of that name. Events of other names wait until they
+    /// are asked for.
     pub fn next(&mut self, name: &str) -> (String, serde_json::Value) {
         let wanted = format!("event: {name}\ndata: ");
         let start = Instant::now();
@@ -578,24 +755,32 @@ impl Events {
             if let Some((before, rest)) = self.text.split_once(&wanted)
                 && let Some((data, rest)) = rest.split_once('\n')
             {
-                let id = before.rsplit_once("id: ").map(|(_, id)| id.trim().to_owned()).unwrap_or_default();
+                let id = before
+                    .rsplit_once("id: ")
+                    .map(|(_, id)| id.trim().to_owned())
+                    .unwrap_or_default();
                 let data = serde_json::from_str(data).unwrap();
                 self.text = format!("{before}{rest}");
                 return (id, data);
             }
             // An idle stream still sends a sign of life now and then, so this loop goes on.
-            assert!(start.elapsed() < PATIENCE, "no event {name} within {PATIENCE:?}: {}", self.text);
+            assert!(
+                start.elapsed() < PATIENCE,
+                "no event {name} within {PATIENCE:?}: {}",
+                self.text
+            );
             assert!(self.read() > 0, "the stream ended: {}", self.text);
         }
     }
 
-    /// Whether the server's end of the connection is open, according to the kernel. A client that does not read need
-    /// not notice that the server gave up.
+    /// Whether the server's end of the connection is open, according to the kernel. A client that
+    /// does not read need not notice that the server gave up.
     pub fn is_open_at_the_server(&self) -> bool {
         is_open_at_the_server(&self.connection)
     }
 
-    /// Reads until the server ends the stream, and returns the text that [`Events::next`] did not take.
+    /// Reads until the server ends the stream, and returns the text that [`Events::next`] did not
+    /// take.
     pub fn end(mut self) -> String {
         // The connection stays open after the last chunk.
         while !self.text.ends_with("\r\n0\r\n\r\n") && self.read() > 0 {}
@@ -618,7 +803,10 @@ pub fn is_open_at_the_server(stream: &TcpStream) -> bool {
     let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
     table.lines().any(|line| {
         let mut fields = line.split_whitespace().skip(1);
-        let (Some(own), Some(other), Some(state)) = (fields.next(), fields.next(), fields.next()) else { return false };
+        let (Some(own), Some(other), Some(state)) = (fields.next(), fields.next(), fields.next())
+        else {
+            return false;
+        };
         own.ends_with(&local) && other.ends_with(&remote) && state == ESTABLISHED
     })
 }
@@ -631,15 +819,23 @@ pub fn eventually(what: &str, claim: impl FnMut() -> bool) {
 fn within(patience: Duration, what: &str, mut claim: impl FnMut() -> bool) {
     let start = Instant::now();
     while !claim() {
-        assert!(start.elapsed() < patience, "not within {patience:?}: {what}");
+        assert!(
+            start.elapsed() < patience,
+            "not within {patience:?}: {what}"
+        );
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// Runs a program that must refuse to start, and returns its error: one sentence, with exit code 2. If the program
-/// starts after all, it is killed.
+/// Runs a program that must refuse to start, and returns its error: one sentence, with exit code 2.
+/// If the program starts after all, it is killed.
 pub fn refusal(command: &mut Command) -> String {
-    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut child = command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     let start = Instant::now();
     while child.try_wait().unwrap().is_none() && start.elapsed() < PATIENCE {
         std::thread::sleep(Duration::from_millis(20));

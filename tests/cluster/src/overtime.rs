@@ -30,7 +30,8 @@ pub fn allow() {
     UNLIMITED.store(true, Ordering::Relaxed);
 }
 
-/// A running process. Drop this value once the process was waited for, because the system may then reuse its id.
+/// A running process. Drop this value once the process was waited for, because the system may then
+/// reuse its id.
 #[derive(Debug)]
 pub struct Running(u32);
 
@@ -55,9 +56,17 @@ fn running() -> MutexGuard<'static, BTreeMap<u32, (Instant, String)>> {
 
 fn end_overdue(limit: Duration) {
     for (id, (_, test)) in running().extract_if(.., |_, (start, _)| start.elapsed() > limit) {
-        // This writes to stderr directly, because the output of a test is shown only when it has ended.
-        drop(writeln!(std::io::stderr(), "{test} is not done after {limit:?}: its process {id} is ended"));
-        drop(Command::new("kill").args(["-KILL", &id.to_string()]).status());
+        // This writes to stderr directly, because the output of a test is shown only when it has
+        // ended.
+        drop(writeln!(
+            std::io::stderr(),
+            "{test} is not done after {limit:?}: its process {id} is ended"
+        ));
+        drop(
+            Command::new("kill")
+                .args(["-KILL", &id.to_string()])
+                .status(),
+        );
     }
 }
 

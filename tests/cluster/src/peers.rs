@@ -1,4 +1,5 @@
-//! Starts equal nodes: all have the same network secret, the same list of peers and the root key [`ROOT`].
+//! Starts equal nodes: all have the same network secret, the same list of peers and the root key
+//! [`ROOT`].
 
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -19,18 +20,32 @@ pub struct Peers {
 impl Peers {
     /// Settings for so many nodes, with a new secret.
     pub fn of(count: usize) -> Self {
-        Self { addresses: (0..count).map(|_| free_address()).collect(), secret: new_secret() }
+        Self {
+            addresses: (0..count).map(|_| free_address()).collect(),
+            secret: new_secret(),
+        }
     }
 
     /// The environment of every node.
     pub fn variables(&self) -> Vec<(String, String)> {
-        let own = [("GOSSIP_CDN_SECRET", self.secret.clone()), ("GOSSIP_CDN_PEERS", self.addresses.join(","))];
-        own.into_iter().map(|(name, value)| (name.to_owned(), value)).chain(root_key_variables(ROOT)).collect()
+        let own = [
+            ("GOSSIP_CDN_SECRET", self.secret.clone()),
+            ("GOSSIP_CDN_PEERS", self.addresses.join(",")),
+        ];
+        own.into_iter()
+            .map(|(name, value)| (name.to_owned(), value))
+            .chain(root_key_variables(ROOT))
+            .collect()
     }
 
     /// The settings of one node.
     pub fn settings(&self, index: usize, flags: &[&str]) -> Start {
-        Start { listen: self.addresses[index].clone(), flags: owned(flags), variables: self.variables(), ..Start::default() }
+        Start {
+            listen: self.addresses[index].clone(),
+            flags: owned(flags),
+            variables: self.variables(),
+            ..Start::default()
+        }
     }
 
     /// Starts one node, which may have to wait for the others.
@@ -53,11 +68,13 @@ pub fn await_whole(nodes: &[Node]) {
     for node in nodes {
         eventually("the node is ready, and all nodes vote", || {
             // A node closes its connections when it has found its network.
-            try_send("GET", &node.url("/readyz?strong"), &[], None).is_ok_and(|answer| answer.status == 200) && {
-                let mut voters = node.voters();
-                voters.sort();
-                voters == ids
-            }
+            try_send("GET", &node.url("/readyz?strong"), &[], None)
+                .is_ok_and(|answer| answer.status == 200)
+                && {
+                    let mut voters = node.voters();
+                    voters.sort();
+                    voters == ids
+                }
         });
     }
 }
@@ -71,6 +88,15 @@ pub fn new_secret() -> String {
 pub fn free_address() -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
-    let host = format!("127.{}.{}.{}", 64 + std::process::id() % 128, number / 250 % 250, 1 + number % 250);
-    TcpListener::bind((host, 0)).unwrap().local_addr().unwrap().to_string()
+    let host = format!(
+        "127.{}.{}.{}",
+        64 + std::process::id() % 128,
+        number / 250 % 250,
+        1 + number % 250
+    );
+    TcpListener::bind((host, 0))
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .to_string()
 }

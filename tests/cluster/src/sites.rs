@@ -5,14 +5,25 @@ use crate::{Answer, Node, eventually};
 impl Node {
     /// Sends the file of a site.
     pub fn put_site(&self, site: &str, file: &str) -> Answer {
-        self.ask_with(&self.admin_key(), "PUT", &format!("/-/sites/{site}"), &[], Some(file.as_bytes()))
+        self.ask_with(
+            &self.admin_key(),
+            "PUT",
+            &format!("/-/sites/{site}"),
+            &[],
+            Some(file.as_bytes()),
+        )
     }
 
-    /// Creates or replaces a site, and returns when the live nodes serve it. The node's network may still be forming.
+    /// Creates or replaces a site, and returns when the live nodes serve it. The node's network may
+    /// still be forming.
     pub fn apply_site(&self, site: &str, file: &str) {
         eventually("the nodes serve the site", || {
             let answer = self.put_site(site, file);
-            assert!([200, 503, 504].contains(&answer.status), "{}", answer.text());
+            assert!(
+                [200, 503, 504].contains(&answer.status),
+                "{}",
+                answer.text()
+            );
             answer.status == 200 && answer.json()["pending"][0].is_null()
         });
     }
@@ -24,15 +35,23 @@ impl Node {
         self
     }
 
-    /// This node, with a site in front of the server at that base URL. The site has the first label of the host name.
+    /// This node, with a site in front of the server at that base URL. The site has the first label
+    /// of the host name.
     #[must_use]
     pub fn caching(self, host: &str, url: &str) -> Self {
-        self.apply_site(host.split('.').next().unwrap_or(host), &site_in_front_of(host, url));
+        self.apply_site(
+            host.split('.').next().unwrap_or(host),
+            &site_in_front_of(host, url),
+        );
         self
     }
 }
 
-/// The file of a site that sends all requests to one origin, `app`. Further settings of its only rule may follow.
+/// The file of a site that sends all requests to one origin, `app`. Further settings of its only
+/// rule may follow.
 pub fn site_in_front_of(host: &str, url: &str) -> String {
-    format!("domains = ['{host}']\norigins.app.urls = ['{url}']\n[[rules]]\npath = '/*'\norigin = 'app'\n")
+    format!(
+        "domains = ['{host}']\norigins.app.urls = ['{url}']\n[[rules]]\npath = '/*'\norigin = \
+         'app'\n"
+    )
 }

@@ -1,7 +1,7 @@
 //! Lets a test impersonate a node using plain HTTP.
 //!
-//! Nodes authenticate each other with mutual TLS. A [`Voice`] holds a node key, either a new one or that of a real
-//! node, and adds TLS to connections in both directions.
+//! Nodes authenticate each other with mutual TLS. A [`Voice`] holds a node key, either a new one or
+//! that of a real node, and adds TLS to connections in both directions.
 
 use std::future::Future;
 use std::io::{self, Read as _, Write as _};
@@ -31,7 +31,11 @@ impl Voice {
     pub fn new(seed: [u8; 32]) -> Self {
         let key = OwnKey::new(move || seed);
         let public = key.public().unwrap();
-        Self { key, public, id: NodeId::from_public_key(&public.0) }
+        Self {
+            key,
+            public,
+            id: NodeId::from_public_key(&public.0),
+        }
     }
 
     /// A base URL of plain HTTP for whoever speaks to `node` with this key.
@@ -41,7 +45,10 @@ impl Voice {
     }
 
     /// The same for the node to which `connect` leads.
-    pub fn towards(&self, connect: impl Fn() -> io::Result<TcpStream> + Clone + Send + 'static) -> String {
+    pub fn towards(
+        &self,
+        connect: impl Fn() -> io::Result<TcpStream> + Clone + Send + 'static,
+    ) -> String {
         let secure = TlsConnector::from(Arc::new(self.key.client()));
         bridge(move |mut inner| {
             let (secure, outer) = (secure.clone(), connect());
@@ -53,22 +60,27 @@ impl Voice {
         })
     }
 
-    /// Asks the relay at `authority` for a connection to `target`. No TLS session runs on the result yet.
+    /// Asks the relay at `authority` for a connection to `target`. No TLS session runs on the
+    /// result yet.
     pub fn through(&self, authority: &str, target: NodeId) -> io::Result<TcpStream> {
         let mut config = self.key.client();
         config.alpn_protocols = vec![b"gossip-cdn-relay".to_vec()];
         let name = ServerName::try_from("node").map_err(io::Error::other)?;
-        let session = rustls::ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
+        let session =
+            rustls::ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
         let mut to_relay = rustls::StreamOwned::new(session, TcpStream::connect(authority)?);
         to_relay.write_all(&[&[1], &target.0.as_bytes()[..]].concat())?;
         to_relay.read_exact(&mut [0])?;
         Ok(to_relay.sock)
     }
 
-    /// A base URL where other nodes find this one. What they say is passed on to the server at `authority`, which speaks
-    /// plain HTTP.
+    /// A base URL where other nodes find this one. What they say is passed on to the server at
+    /// `authority`, which speaks plain HTTP.
     pub fn before(&self, authority: &str) -> String {
-        let (secure, authority) = (TlsAcceptor::from(Arc::new(self.key.server())), authority.to_owned());
+        let (secure, authority) = (
+            TlsAcceptor::from(Arc::new(self.key.server())),
+            authority.to_owned(),
+        );
         bridge(move |outer| {
             let (secure, authority) = (secure.clone(), authority.clone());
             async move {
@@ -86,14 +98,18 @@ fn ready(stream: TcpStream) -> io::Result<tokio::net::TcpStream> {
     tokio::net::TcpStream::from_std(stream)
 }
 
-/// Listens on a free port, and passes on each connection until the process ends. Returns the base URL.
+/// Listens on a free port, and passes on each connection until the process ends. Returns the base
+/// URL.
 fn bridge<F>(pass_on: impl Fn(tokio::net::TcpStream) -> F + Send + 'static) -> String
 where
     F: Future<Output = io::Result<(u64, u64)>> + Send + 'static,
 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .build()
+        .unwrap();
     std::thread::spawn(move || {
         runtime.block_on(async {
             listener.set_nonblocking(true).unwrap();

@@ -1,5 +1,5 @@
-//! Generates conditional and range requests of every form. The validators (`ETag` and `Last-Modified`) are filled in
-//! separately for each server.
+//! Generates conditional and range requests of every form. The validators (`ETag` and
+//! `Last-Modified`) are filled in separately for each server.
 
 use std::time::{Duration, SystemTime};
 
@@ -105,18 +105,37 @@ impl Asked {
         });
         let fields = [
             ("if-match", self.if_match.map(|tag| tag.value(own))),
-            ("if-none-match", self.if_none_match.map(|tag| tag.value(own))),
-            ("if-modified-since", self.if_modified_since.map(|date| date.value(own))),
-            ("if-unmodified-since", self.if_unmodified_since.map(|date| date.value(own))),
+            (
+                "if-none-match",
+                self.if_none_match.map(|tag| tag.value(own)),
+            ),
+            (
+                "if-modified-since",
+                self.if_modified_since.map(|date| date.value(own)),
+            ),
+            (
+                "if-unmodified-since",
+                self.if_unmodified_since.map(|date| date.value(own)),
+            ),
             ("range", self.range.clone()),
             ("if-range", if_range),
         ];
-        fields.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+        fields
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?)))
+            .collect()
     }
 }
 
 fn tag() -> impl Strategy<Value = Tag> {
-    select(vec![Tag::Own, Tag::OwnWeak, Tag::Other, Tag::List, Tag::Star, Tag::Malformed])
+    select(vec![
+        Tag::Own,
+        Tag::OwnWeak,
+        Tag::Other,
+        Tag::List,
+        Tag::Star,
+        Tag::Malformed,
+    ])
 }
 
 fn date() -> impl Strategy<Value = Date> {
@@ -148,24 +167,45 @@ fn ranges(size: usize) -> impl Strategy<Value = String> {
     let unit = prop_oneof![20 => Just("bytes="), 1 => Just("Bytes="), 1 => Just("bytes ="), 1 => Just("lines="), 1 => Just("bytes:")];
     let count = prop_oneof![8 => Just(1..=1usize), 4 => Just(2..=4), 1 => Just(17..=20)];
     let list = count.prop_flat_map(move |count| prop::collection::vec(range(size), count));
-    (unit, list, select(vec![",", ", ", " ,"])).prop_map(|(unit, list, comma)| format!("{unit}{}", list.join(comma)))
+    (unit, list, select(vec![",", ", ", " ,"]))
+        .prop_map(|(unit, list, comma)| format!("{unit}{}", list.join(comma)))
 }
 
 /// Requests of every kind.
 pub(crate) fn any_request() -> impl Strategy<Value = Asked> {
-    let validator = prop_oneof![tag().prop_map(Validator::Tag), date().prop_map(Validator::Date)];
-    let conditions = (weighted(0.2, tag()), weighted(0.2, tag()), weighted(0.2, date()), weighted(0.2, date()));
-    let file = (0..SIZES.len()).prop_flat_map(|file| (Just(file), weighted(0.7, ranges(SIZES[file]))));
-    (select(vec!["GET", "GET", "GET", "HEAD"]), file, conditions, weighted(0.2, validator)).prop_map(
-        |(method, (file, range), (if_match, if_none_match, if_modified_since, if_unmodified_since), if_range)| Asked {
-            method,
-            file,
-            if_match,
-            if_none_match,
-            if_modified_since,
-            if_unmodified_since,
-            range,
-            if_range,
-        },
+    let validator = prop_oneof![
+        tag().prop_map(Validator::Tag),
+        date().prop_map(Validator::Date)
+    ];
+    let conditions = (
+        weighted(0.2, tag()),
+        weighted(0.2, tag()),
+        weighted(0.2, date()),
+        weighted(0.2, date()),
+    );
+    let file =
+        (0..SIZES.len()).prop_flat_map(|file| (Just(file), weighted(0.7, ranges(SIZES[file]))));
+    (
+        select(vec!["GET", "GET", "GET", "HEAD"]),
+        file,
+        conditions,
+        weighted(0.2, validator),
     )
+        .prop_map(
+            |(
+                method,
+                (file, range),
+                (if_match, if_none_match, if_modified_since, if_unmodified_since),
+                if_range,
+            )| Asked {
+                method,
+                file,
+                if_match,
+                if_none_match,
+                if_modified_since,
+                if_unmodified_since,
+                range,
+                if_range,
+            },
+        )
 }

@@ -1,4 +1,5 @@
-//! Runs nginx and Apache httpd, as installed by their packages, to serve a folder of files for comparison.
+//! Runs nginx and Apache httpd, as installed by their packages, to serve a folder of files for
+//! comparison.
 
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -27,40 +28,59 @@ impl Drop for Peer {
 impl Peer {
     /// nginx over these files.
     pub(crate) fn nginx(files: &Path) -> Self {
-        Self::nginx_with(&format!("server {{ listen 80; root {}; }}", files.display()))
+        Self::nginx_with(&format!(
+            "server {{ listen 80; root {}; }}",
+            files.display()
+        ))
     }
 
-    /// nginx with that server block, which listens on a free port of this machine instead of port 80. Its cache is in a
-    /// folder that is removed.
+    /// nginx with that server block, which listens on a free port of this machine instead of
+    /// port 80. Its cache is in a folder that is removed.
     pub(crate) fn nginx_with(server: &str) -> Self {
         Self::start("nginx", |port, folder| {
             let config = format!(
-                "daemon off; master_process off; pid {own}/pid; error_log {own}/errors;\n\
-                 events {{}}\n\
-                 http {{ access_log off; client_body_temp_path {own}; proxy_temp_path {own}; fastcgi_temp_path {own}; uwsgi_temp_path {own};\n\
-                 scgi_temp_path {own}; {server} }}\n",
+                "daemon off; master_process off; pid {own}/pid; error_log {own}/errors;\nevents \
+                 {{}}\nhttp {{ access_log off; client_body_temp_path {own}; proxy_temp_path \
+                 {own}; fastcgi_temp_path {own}; uwsgi_temp_path {own};\nscgi_temp_path {own}; \
+                 {server} }}\n",
                 own = folder.display(),
-                server =
-                    server.replace("listen 80", &format!("listen 127.0.0.1:{port}")).replace("/var/cache", &folder.display().to_string()),
+                server = server
+                    .replace("listen 80", &format!("listen 127.0.0.1:{port}"))
+                    .replace("/var/cache", &folder.display().to_string()),
             );
             let path = written(folder, &config);
             let mut command = Command::new("nginx");
-            command.arg("-e").arg(folder.join("errors")).arg("-c").arg(path);
+            command
+                .arg("-e")
+                .arg(folder.join("errors"))
+                .arg("-c")
+                .arg(path);
             command
         })
     }
 
     /// Apache httpd over these files.
     pub(crate) fn httpd(files: &Path) -> Self {
-        let program = ["apache2", "httpd"].into_iter().find(|name| on_path(name)).unwrap();
-        let modules = ["/usr/lib/apache2/modules", "/etc/httpd/modules", "/usr/lib64/httpd/modules"];
-        let modules = modules.into_iter().find(|folder| Path::new(folder).exists()).unwrap();
+        let program = ["apache2", "httpd"]
+            .into_iter()
+            .find(|name| on_path(name))
+            .unwrap();
+        let modules = [
+            "/usr/lib/apache2/modules",
+            "/etc/httpd/modules",
+            "/usr/lib64/httpd/modules",
+        ];
+        let modules = modules
+            .into_iter()
+            .find(|folder| Path::new(folder).exists())
+            .unwrap();
         Self::start(program, |port, folder| {
             let config = format!(
-                "ServerName localhost\nListen 127.0.0.1:{port}\nServerRoot {own}\nPidFile {own}/pid\nErrorLog {own}/errors\n\
-                 LoadModule mpm_event_module {modules}/mod_mpm_event.so\n\
-                 LoadModule authz_core_module {modules}/mod_authz_core.so\n\
-                 DefaultRuntimeDir {own}\nMutex pthread\nDocumentRoot {files}\n",
+                "ServerName localhost\nListen 127.0.0.1:{port}\nServerRoot {own}\nPidFile \
+                 {own}/pid\nErrorLog {own}/errors\nLoadModule mpm_event_module \
+                 {modules}/mod_mpm_event.so\nLoadModule authz_core_module \
+                 {modules}/mod_authz_core.so\nDefaultRuntimeDir {own}\nMutex \
+                 pthread\nDocumentRoot {files}\n",
                 own = folder.display(),
                 files = files.display(),
             );
@@ -73,11 +93,20 @@ impl Peer {
 
     fn start(name: &str, command: impl Fn(u16, &Path) -> Command) -> Self {
         let folder = TempDir::new().unwrap();
-        // The server cannot choose a free port itself, and another process may take this one in between.
+        // The server cannot choose a free port itself, and another process may take this one in
+        // between.
         for _ in 0..5 {
-            let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-            let mut process =
-                command(port, folder.path()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+            let port = TcpListener::bind("127.0.0.1:0")
+                .unwrap()
+                .local_addr()
+                .unwrap()
+                .port();
+            let mut process = command(port, folder.path())
+                .stdin(Stdio::null())
+                .stdout(Stdio::null())
+                .stderr(Stdio::null())
+                .spawn()
+                .unwrap();
             let mut ended = false;
             eventually(name, || {
                 ended = process.try_wait().unwrap().is_some();
@@ -85,10 +114,17 @@ impl Peer {
             });
             std::thread::sleep(Duration::from_millis(20));
             if !ended && process.try_wait().unwrap().is_none() {
-                return Self { process, url: format!("http://127.0.0.1:{port}"), _folder: folder };
+                return Self {
+                    process,
+                    url: format!("http://127.0.0.1:{port}"),
+                    _folder: folder,
+                };
             }
         }
-        panic!("{name} does not start: {}", std::fs::read_to_string(folder.path().join("errors")).unwrap_or_default());
+        panic!(
+            "{name} does not start: {}",
+            std::fs::read_to_string(folder.path().join("errors")).unwrap_or_default()
+        );
     }
 }
 
@@ -102,5 +138,7 @@ fn on_path(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap();
     // Server programs are here, even if the user's PATH does not name these folders.
     let usual = [PathBuf::from("/usr/sbin"), PathBuf::from("/sbin")];
-    std::env::split_paths(&path).chain(usual).any(|folder| folder.join(program).exists())
+    std::env::split_paths(&path)
+        .chain(usual)
+        .any(|folder| folder.join(program).exists())
 }

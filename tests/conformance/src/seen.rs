@@ -1,5 +1,5 @@
-//! Normalizes a response for comparison by removing what is specific to a server: validators, boundaries and error
-//! pages.
+//! Normalizes a response for comparison by removing what is specific to a server: validators,
+//! boundaries and error pages.
 
 use std::ops::Range;
 
@@ -20,14 +20,18 @@ pub(crate) struct Seen {
 }
 
 impl Seen {
-    /// Reads the answer to a request for a file of these bytes. Panics if bytes are wrong or a part does not match its
-    /// head.
+    /// Reads the answer to a request for a file of these bytes. Panics if bytes are wrong or a part
+    /// does not match its head.
     pub(crate) fn of(answer: &Answer, method: &str, file: &[u8]) -> Self {
-        let content_range = (!answer.header("content-range").is_empty()).then(|| answer.header("content-range").to_owned());
+        let content_range = (!answer.header("content-range").is_empty())
+            .then(|| answer.header("content-range").to_owned());
         let successful = matches!(answer.status, 200 | 206);
         let parts = if method == "HEAD" || !successful {
             Vec::new()
-        } else if let Some(boundary) = answer.header("content-type").strip_prefix("multipart/byteranges; boundary=") {
+        } else if let Some(boundary) = answer
+            .header("content-type")
+            .strip_prefix("multipart/byteranges; boundary=")
+        {
             parts_of(&answer.body, boundary, file)
         } else if let Some(range) = content_range.as_deref().filter(|_| answer.status == 206) {
             let part = part(range, file);
@@ -38,9 +42,20 @@ impl Seen {
             std::iter::once(0..file.len()).collect()
         };
         let is_multipart = answer.header("content-type").starts_with("multipart/");
-        let length = answer.header("content-length").parse().ok().filter(|_| successful && !is_multipart);
-        let validated = !answer.header("etag").is_empty() && !answer.header("last-modified").is_empty();
-        Self { status: answer.status, parts, content_range, length, validated: validated && matches!(answer.status, 200 | 206 | 304) }
+        let length = answer
+            .header("content-length")
+            .parse()
+            .ok()
+            .filter(|_| successful && !is_multipart);
+        let validated =
+            !answer.header("etag").is_empty() && !answer.header("last-modified").is_empty();
+        Self {
+            status: answer.status,
+            parts,
+            content_range,
+            length,
+            validated: validated && matches!(answer.status, 200 | 206 | 304),
+        }
     }
 
     /// Whether the client gets the same status and bytes, whatever the other headers say.
@@ -51,7 +66,10 @@ impl Seen {
 
 /// The range that a `Content-Range` names.
 fn part(range: &str, file: &[u8]) -> Range<usize> {
-    let (range, size) = range.strip_prefix("bytes ").and_then(|range| range.split_once('/')).unwrap();
+    let (range, size) = range
+        .strip_prefix("bytes ")
+        .and_then(|range| range.split_once('/'))
+        .unwrap();
     let (first, last) = range.split_once('-').unwrap();
     assert_eq!(size, file.len().to_string());
     first.parse().unwrap()..last.parse::<usize>().unwrap() + 1
@@ -66,11 +84,21 @@ fn parts_of(body: &[u8], boundary: &str, file: &[u8]) -> Vec<Range<usize>> {
     while !rest.starts_with(b"--") {
         let content = after(rest, b"\r\n\r\n");
         let head = std::str::from_utf8(&rest[..rest.len() - content.len()]).unwrap();
-        let range = head.lines().find_map(|line| line.to_ascii_lowercase().strip_prefix("content-range: ").map(str::to_owned)).unwrap();
+        let range = head
+            .lines()
+            .find_map(|line| {
+                line.to_ascii_lowercase()
+                    .strip_prefix("content-range: ")
+                    .map(str::to_owned)
+            })
+            .unwrap();
         let part = part(&range, file);
         assert!(content[..part.len()] == file[part.clone()], "{range}");
         let behind = &content[part.len()..];
-        assert!(behind.starts_with(format!("\r\n{delimiter}").as_bytes()), "{range} ends at the delimiter");
+        assert!(
+            behind.starts_with(format!("\r\n{delimiter}").as_bytes()),
+            "{range} ends at the delimiter"
+        );
         rest = after(behind, delimiter.as_bytes());
         parts.push(part);
     }
@@ -79,6 +107,9 @@ fn parts_of(body: &[u8], boundary: &str, file: &[u8]) -> Vec<Range<usize>> {
 
 /// What follows the first `needle`.
 fn after<'a>(bytes: &'a [u8], needle: &[u8]) -> &'a [u8] {
-    let at = bytes.windows(needle.len()).position(|window| window == needle).unwrap();
+    let at = bytes
+        .windows(needle.len())
+        .position(|window| window == needle)
+        .unwrap();
     &bytes[at + needle.len()..]
 }

@@ -1,4 +1,5 @@
-//! A minimal HTTP/1.1 client with keep-alive. Unlike a library, it does not normalize the requests that it sends.
+//! A minimal HTTP/1.1 client with keep-alive. Unlike a library, it does not normalize the requests
+//! that it sends.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -14,7 +15,10 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) fn new(authority: &str) -> Self {
-        Self { authority: authority.to_owned(), stream: None }
+        Self {
+            authority: authority.to_owned(),
+            stream: None,
+        }
     }
 
     /// Sends a request. Returns the status line, the headers and the decoded body of the answer.
@@ -28,16 +32,21 @@ impl Connection {
         while !head.ends_with("\r\n\r\n") {
             head += &line(&mut stream)?;
         }
-        let has_body = request.method != "HEAD" && !["204", "304"].contains(&head.split(' ').nth(1).unwrap_or_default());
+        let has_body = request.method != "HEAD"
+            && !["204", "304"].contains(&head.split(' ').nth(1).unwrap_or_default());
         let mut body = Vec::new();
         if has_body && header(&head, "transfer-encoding").is_some() {
-            while let length @ 1.. = u64::from_str_radix(line(&mut stream)?.trim(), 16).map_err(io::Error::other)? {
+            while let length @ 1.. =
+                u64::from_str_radix(line(&mut stream)?.trim(), 16).map_err(io::Error::other)?
+            {
                 stream.by_ref().take(length).read_to_end(&mut body)?;
                 line(&mut stream)?;
             }
             line(&mut stream)?;
         } else if has_body {
-            let length = header(&head, "content-length").map_or(Ok(u64::MAX), str::parse).map_err(io::Error::other)?;
+            let length = header(&head, "content-length")
+                .map_or(Ok(u64::MAX), str::parse)
+                .map_err(io::Error::other)?;
             stream.by_ref().take(length).read_to_end(&mut body)?;
         }
         self.stream = Some(stream);
@@ -54,14 +63,23 @@ impl Connection {
 
 /// The value of a header in an answer.
 pub(crate) fn header<'a>(answer: &'a str, name: &str) -> Option<&'a str> {
-    let mut fields = answer.lines().take_while(|line| !line.is_empty()).filter_map(|line| line.split_once(':'));
-    fields.find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
+    let mut fields = answer
+        .lines()
+        .take_while(|line| !line.is_empty())
+        .filter_map(|line| line.split_once(':'));
+    fields
+        .find(|(found, _)| found.eq_ignore_ascii_case(name))
+        .map(|(_, value)| value.trim())
 }
 
 /// Writes the request, and waits for the first byte of the answer.
 fn send(mut stream: BufReader<TcpStream>, request: &Request) -> io::Result<BufReader<TcpStream>> {
     stream.get_mut().write_all(request.to_string().as_bytes())?;
-    if stream.fill_buf()?.is_empty() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(stream) }
+    if stream.fill_buf()?.is_empty() {
+        Err(io::ErrorKind::UnexpectedEof.into())
+    } else {
+        Ok(stream)
+    }
 }
 
 fn line(stream: &mut BufReader<TcpStream>) -> io::Result<String> {

@@ -7,9 +7,15 @@ fn no_spelling_of_a_request_reveals_a_private_object() {
     let (node, target) = start_node();
     run(&target, 1, 800, 2).unwrap_or_else(|finding| panic!("{finding}"));
 
-    let leaky = Target { other_key: node.issue(&["admin:other", "read:backups"]), ..target };
+    let leaky = Target {
+        other_key: node.issue(&["admin:other", "read:backups"]),
+        ..target
+    };
     let finding = run(&leaky, 1, 1000, 1).unwrap_err();
-    assert!(finding.contains("a client with the other key learns"), "the fuzzer can tell: {finding}");
+    assert!(
+        finding.contains("a client with the other key learns"),
+        "the fuzzer can tell: {finding}"
+    );
 }
 
 #[test]

@@ -1,7 +1,8 @@
-//! Sends every route of the native API with every kind of credential, and compares the answers with a table.
+//! Sends every route of the native API with every kind of credential, and compares the answers with
+//! a table.
 //!
-//! The table names the clients that each route admits. It shares no code with the node's own check. A route that has no
-//! row fails the test.
+//! The table names the clients that each route admits. It shares no code with the node's own check.
+//! A route that has no row fails the test.
 
 use std::collections::BTreeSet;
 
@@ -34,15 +35,19 @@ enum Admits {
     Deleters,
 }
 
-use Admits::{AdminsAnd, AnyKey, Anybody, Creators, Deleters, Listers, ListersWithKey, Only, Readers, Sharers, Writers};
+use Admits::{
+    AdminsAnd, AnyKey, Anybody, Creators, Deleters, Listers, ListersWithKey, Only, Readers,
+    Sharers, Writers,
+};
 
 /// The clients that may do everything that an issued key can be allowed to do.
 const ADMINS: &str = "admin-key root admin";
 /// The other issued keys. Each is named after its permission.
-const ISSUED: &str = "read write create delete metrics read:app write:app create:app delete:app admin:app admin:other \
-                      read,write,delete:app/in/ read,write,delete:app/out/";
+const ISSUED: &str = "read write create delete metrics read:app write:app create:app delete:app \
+                      admin:app admin:other read,write,delete:app/in/ read,write,delete:app/out/";
 
-/// The routes that do not depend on a target. They come with the path that is sent, if it differs from the route.
+/// The routes that do not depend on a target. They come with the path that is sent, if it differs
+/// from the route.
 const NODE_ROUTES: &[(&str, &str, Admits)] = &[
     ("GET /", "", Anybody),
     ("GET /healthz", "", Anybody),
@@ -61,7 +66,14 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
     ("GET /-/health", "", AdminsAnd("read")),
     ("GET /-/health/files", "", AdminsAnd("read")),
     ("GET /metrics", "", AdminsAnd("read metrics")),
-    ("GET /-/events", "", AdminsAnd("read read:app admin:app admin:other read,write,delete:app/in/ read,write,delete:app/out/")),
+    (
+        "GET /-/events",
+        "",
+        AdminsAnd(
+            "read read:app admin:app admin:other read,write,delete:app/in/ \
+             read,write,delete:app/out/",
+        ),
+    ),
     ("GET /blobs", "", AdminsAnd("read")),
     ("POST /blobs", "", AdminsAnd("write create")),
     ("PUT /", "", AdminsAnd("write create")),
@@ -84,22 +96,41 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
     ("POST /-/scrub", "", AdminsAnd("")),
     ("GET /-/keys", "", AdminsAnd("")),
     ("POST /-/keys", "", AdminsAnd("")),
-    ("DELETE /-/keys/{id}", "/-/keys/GCDN0123456789ABCDEF", AdminsAnd("")),
+    (
+        "DELETE /-/keys/{id}",
+        "/-/keys/GCDN0123456789ABCDEF",
+        AdminsAnd(""),
+    ),
     // The key `read:app` has created this link.
     ("DELETE /-/shares/{token}", "", AdminsAnd("read:app")),
     ("POST /-/invitations", "", Only("admin-key")),
     ("POST /-/members/{id}/expel", "", Only("admin-key")),
-    ("POST /-/owners/{name}/expel", "/-/owners/ada/expel", Only("admin-key")),
+    (
+        "POST /-/owners/{name}/expel",
+        "/-/owners/ada/expel",
+        Only("admin-key"),
+    ),
     ("POST /-/secret", "", Only("admin-key")),
     ("POST /-/backup", "", Only("admin-key")),
     ("GET /-/buckets", "", AnyKey),
-    ("GET /-/buckets/{bucket}", "/-/buckets/app", AdminsAnd("read read:app admin:app")),
+    (
+        "GET /-/buckets/{bucket}",
+        "/-/buckets/app",
+        AdminsAnd("read read:app admin:app"),
+    ),
     (
         "PUT /-/buckets/{bucket}",
         "/-/buckets/app",
-        AdminsAnd("write create write:app create:app admin:app read,write,delete:app/in/ read,write,delete:app/out/"),
+        AdminsAnd(
+            "write create write:app create:app admin:app read,write,delete:app/in/ \
+             read,write,delete:app/out/",
+        ),
     ),
-    ("PATCH /-/buckets/{bucket}", "/-/buckets/app?public=true&prefix=www/", AdminsAnd("admin:app")),
+    (
+        "PATCH /-/buckets/{bucket}",
+        "/-/buckets/app?public=true&prefix=www/",
+        AdminsAnd("admin:app"),
+    ),
     (
         "POST /-/buckets/{bucket}/restore",
         "/-/buckets/app/restore?prefix=in/&at=2020-01-01T00:00:00Z",
@@ -107,14 +138,25 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
     ),
     ("GET /-/sites/{bucket}", "/-/sites/app", AdminsAnd("")),
     ("PUT /-/sites/{bucket}", "/-/sites/app", AdminsAnd("")),
-    ("PATCH /-/sites/{bucket}", "/-/sites/app?dry_run=true", AdminsAnd("")),
+    (
+        "PATCH /-/sites/{bucket}",
+        "/-/sites/app?dry_run=true",
+        AdminsAnd(""),
+    ),
     ("DELETE /-/sites/{bucket}", "/-/sites/app", AdminsAnd("")),
     (
         "POST /-/sites/{bucket}/rollout",
         "/-/sites/app/rollout",
-        AdminsAnd("write create write:app create:app admin:app read,write,delete:app/in/ read,write,delete:app/out/"),
+        AdminsAnd(
+            "write create write:app create:app admin:app read,write,delete:app/in/ \
+             read,write,delete:app/out/",
+        ),
     ),
-    ("POST /-/sites/{bucket}/rollback", "/-/sites/app/rollback?to=1", AdminsAnd("admin:app")),
+    (
+        "POST /-/sites/{bucket}/rollback",
+        "/-/sites/app/rollback?to=1",
+        AdminsAnd("admin:app"),
+    ),
     // The further rights depend on the body, or on the link: see `stored_links`.
     ("POST /-/links", "", AnyKey),
     ("GET /-/links", "", AnyKey),
@@ -123,36 +165,109 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
     ("PUT /-/setup", "", AdminsAnd("")),
     ("GET /-/webhooks", "", AdminsAnd("read")),
     ("PUT /-/webhooks/{name}", "/-/webhooks/hook", AdminsAnd("")),
-    ("DELETE /-/webhooks/{name}", "/-/webhooks/hook", AdminsAnd("")),
-    ("DELETE /-/webhooks/{name}/dropped", "/-/webhooks/hook/dropped", AdminsAnd("")),
+    (
+        "DELETE /-/webhooks/{name}",
+        "/-/webhooks/hook",
+        AdminsAnd(""),
+    ),
+    (
+        "DELETE /-/webhooks/{name}/dropped",
+        "/-/webhooks/hook/dropped",
+        AdminsAnd(""),
+    ),
     ("GET /-/hosts", "", AdminsAnd("")),
     ("PATCH /-/hosts", "", AdminsAnd("")),
     ("GET /-/dns", "", AdminsAnd("read")),
     ("GET /-/dns/delegation", "", AdminsAnd("read")),
-    ("PATCH /-/dns/domains/{name}", "/-/dns/domains/cdn.example.org", AdminsAnd("")),
-    ("DELETE /-/dns/domains/{name}", "/-/dns/domains/cdn.example.org", AdminsAnd("")),
-    ("PUT /-/dns/withheld/{id}", "/-/dns/withheld/nobody", AdminsAnd("")),
-    ("DELETE /-/dns/withheld/{id}", "/-/dns/withheld/nobody", AdminsAnd("")),
+    (
+        "PATCH /-/dns/domains/{name}",
+        "/-/dns/domains/cdn.example.org",
+        AdminsAnd(""),
+    ),
+    (
+        "DELETE /-/dns/domains/{name}",
+        "/-/dns/domains/cdn.example.org",
+        AdminsAnd(""),
+    ),
+    (
+        "PUT /-/dns/withheld/{id}",
+        "/-/dns/withheld/nobody",
+        AdminsAnd(""),
+    ),
+    (
+        "DELETE /-/dns/withheld/{id}",
+        "/-/dns/withheld/nobody",
+        AdminsAnd(""),
+    ),
     ("GET /-/traffic", "", AdminsAnd("")),
     ("GET /-/access-logs", "", AdminsAnd("")),
-    ("GET /-/traffic/{bucket}", "/-/traffic/app", AdminsAnd("admin:app")),
-    ("GET /-/tail/{bucket}", "/-/tail/app", AdminsAnd("admin:app")),
-    ("PUT /-/access-logs/{bucket}", "/-/access-logs/app", AdminsAnd("admin:app")),
-    ("DELETE /-/access-logs/{bucket}", "/-/access-logs/app", AdminsAnd("admin:app")),
+    (
+        "GET /-/traffic/{bucket}",
+        "/-/traffic/app",
+        AdminsAnd("admin:app"),
+    ),
+    (
+        "GET /-/tail/{bucket}",
+        "/-/tail/app",
+        AdminsAnd("admin:app"),
+    ),
+    (
+        "PUT /-/access-logs/{bucket}",
+        "/-/access-logs/app",
+        AdminsAnd("admin:app"),
+    ),
+    (
+        "DELETE /-/access-logs/{bucket}",
+        "/-/access-logs/app",
+        AdminsAnd("admin:app"),
+    ),
     ("GET /-/imports", "", AnyKey),
-    ("GET /-/imports/{bucket}", "/-/imports/app", AdminsAnd("admin:app")),
-    ("PUT /-/imports/{bucket}", "/-/imports/app", AdminsAnd("admin:app")),
+    (
+        "GET /-/imports/{bucket}",
+        "/-/imports/app",
+        AdminsAnd("admin:app"),
+    ),
+    (
+        "PUT /-/imports/{bucket}",
+        "/-/imports/app",
+        AdminsAnd("admin:app"),
+    ),
     ("POST /-/explain", "", AdminsAnd("")),
-    ("POST /-/purges", "/-/purges?url=http://app/", AdminsAnd("write")),
-    ("GET /-/versions/{bucket}", "/-/versions/app", AdminsAnd("read read:app admin:app")),
-    ("POST /-/versions/{bucket}", "/-/versions/app?key=in/a&version=null", AdminsAnd("admin:app read,write,delete:app/in/")),
-    ("DELETE /-/buckets/{bucket}", "/-/buckets/other", AdminsAnd("delete admin:other")),
-    ("DELETE /-/buckets/{bucket}", "/-/buckets/app", AdminsAnd("delete delete:app admin:app")),
+    (
+        "POST /-/purges",
+        "/-/purges?url=http://app/",
+        AdminsAnd("write"),
+    ),
+    (
+        "GET /-/versions/{bucket}",
+        "/-/versions/app",
+        AdminsAnd("read read:app admin:app"),
+    ),
+    (
+        "POST /-/versions/{bucket}",
+        "/-/versions/app?key=in/a&version=null",
+        AdminsAnd("admin:app read,write,delete:app/in/"),
+    ),
+    (
+        "DELETE /-/buckets/{bucket}",
+        "/-/buckets/other",
+        AdminsAnd("delete admin:other"),
+    ),
+    (
+        "DELETE /-/buckets/{bucket}",
+        "/-/buckets/app",
+        AdminsAnd("delete delete:app admin:app"),
+    ),
     // OpenAPI cannot describe this route.
-    ("GET /{bucket}", "/app", AdminsAnd("read read:app admin:app")),
+    (
+        "GET /{bucket}",
+        "/app",
+        AdminsAnd("read read:app admin:app"),
+    ),
 ];
 
-/// The routes that are sent for each target. Those with a bucket in the path are sent only for objects.
+/// The routes that are sent for each target. Those with a bucket in the path are sent only for
+/// objects.
 const TARGET_ROUTES: &[(&str, &str, Admits)] = &[
     ("GET /blobs/{id}", "", Readers),
     ("HEAD /blobs/{id}", "", Readers),
@@ -170,8 +285,16 @@ const TARGET_ROUTES: &[(&str, &str, Admits)] = &[
     ("DELETE /blobs/{id}", "", Deleters),
     ("DELETE /blobs/{id}/{name}", "", Deleters),
     ("POST /-/shares", "/-/shares?blob={id}", Sharers),
-    ("POST /-/shares", "/-/shares?bucket={bucket}&key={key}", Sharers),
-    ("POST /-/shares", "/-/shares?bucket={bucket}&key={folder}", Sharers),
+    (
+        "POST /-/shares",
+        "/-/shares?bucket={bucket}&key={key}",
+        Sharers,
+    ),
+    (
+        "POST /-/shares",
+        "/-/shares?bucket={bucket}&key={folder}",
+        Sharers,
+    ),
     ("GET /{bucket}/{key}", "", Readers),
     ("GET /{bucket}/{key}", "/-/buckets/{bucket}/{key}", Readers),
     ("GET /{bucket}/{key}", "/~founder/{bucket}/{key}", Readers),
@@ -179,11 +302,19 @@ const TARGET_ROUTES: &[(&str, &str, Admits)] = &[
     ("GET /{bucket}/{key}", "/{bucket}/{folder}?zip", Listers),
     ("GET /{bucket}/{key}", "/{bucket}/{folder}?qr", Listers),
     ("GET /{bucket}/{key}", "/{bucket}/{key}?thumbnail", Readers),
-    ("GET /-/buckets/{bucket}", "/-/buckets/{bucket}?prefix={folder}", ListersWithKey),
+    (
+        "GET /-/buckets/{bucket}",
+        "/-/buckets/{bucket}?prefix={folder}",
+        ListersWithKey,
+    ),
     ("HEAD /{bucket}/{key}", "", Readers),
     ("OPTIONS /{bucket}/{key}", "", Anybody),
     ("PUT /{bucket}/{key}", "", Writers),
-    ("PUT /{bucket}/{key}", "/{bucket}/{key}-of-{client}", Creators),
+    (
+        "PUT /{bucket}/{key}",
+        "/{bucket}/{key}-of-{client}",
+        Creators,
+    ),
     ("DELETE /{bucket}/{key}", "", Deleters),
 ];
 
@@ -199,18 +330,40 @@ struct Target {
     links: &'static str,
 }
 
-const PRIVATE: Target = Target { place: None, is_public: false, is_listable: false, scoped: "", links: "" };
+const PRIVATE: Target = Target {
+    place: None,
+    is_public: false,
+    is_listable: false,
+    scoped: "",
+    links: "",
+};
 const TARGETS: [Target; 5] = [
-    Target { links: "blob-link", ..PRIVATE },
-    Target { is_public: true, ..PRIVATE },
+    Target {
+        links: "blob-link",
+        ..PRIVATE
+    },
+    Target {
+        is_public: true,
+        ..PRIVATE
+    },
     Target {
         place: Some(("app", "in/")),
         scoped: "read:app write:app create:app delete:app admin:app read,write,delete:app/in/",
         links: "object-link folder-link",
         ..PRIVATE
     },
-    Target { place: Some(("app", "www/")), is_public: true, scoped: "read:app write:app create:app delete:app admin:app", ..PRIVATE },
-    Target { place: Some(("site", "docs/")), is_public: true, is_listable: true, ..PRIVATE },
+    Target {
+        place: Some(("app", "www/")),
+        is_public: true,
+        scoped: "read:app write:app create:app delete:app admin:app",
+        ..PRIVATE
+    },
+    Target {
+        place: Some(("site", "docs/")),
+        is_public: true,
+        is_listable: true,
+        ..PRIVATE
+    },
 ];
 
 struct Client {
@@ -232,9 +385,19 @@ fn has(list: &str, name: &str) -> bool {
 
 impl Admits {
     fn includes(self, client: &str, target: &Target) -> bool {
-        let (is_admin, has_key) = (has(ADMINS, client), has(ADMINS, client) || has(ISSUED, client));
-        let rights = client.split_once(':').filter(|_| has(target.scoped, client)).map_or(client, |(rights, _)| rights);
-        let may = |right| is_admin || rights == "admin" || !rights.contains(':') && rights.split(',').any(|named| named == right);
+        let (is_admin, has_key) = (
+            has(ADMINS, client),
+            has(ADMINS, client) || has(ISSUED, client),
+        );
+        let rights = client
+            .split_once(':')
+            .filter(|_| has(target.scoped, client))
+            .map_or(client, |(rights, _)| rights);
+        let may = |right| {
+            is_admin
+                || rights == "admin"
+                || !rights.contains(':') && rights.split(',').any(|named| named == right)
+        };
         let has_link = has(target.links, client);
         match self {
             Anybody => true,
@@ -257,10 +420,21 @@ impl Target {
     fn store(&self, node: &Node) -> String {
         let path = match self.place {
             Some((bucket, folder)) => format!("/{bucket}/{folder}a.txt"),
-            None => format!("/blobs/00000000-0000-4000-8000-00000000000{}/a.txt?public={}", u8::from(self.is_public), self.is_public),
+            None => format!(
+                "/blobs/00000000-0000-4000-8000-00000000000{}/a.txt?public={}",
+                u8::from(self.is_public),
+                self.is_public
+            ),
         };
         // A small picture is its own thumbnail.
-        let answer = node.put_with(&path, &[("authorization", &format!("Bearer {ROOT}")), ("content-type", "image/png")], b"content");
+        let answer = node.put_with(
+            &path,
+            &[
+                ("authorization", &format!("Bearer {ROOT}")),
+                ("content-type", "image/png"),
+            ],
+            b"content",
+        );
         assert!(answer.status < 300, "{path}: {}", answer.text());
         node.guid_of(&path)
     }
@@ -269,15 +443,28 @@ impl Target {
 impl Matrix {
     fn new() -> Self {
         let node = Node::locked_with(&["--failed-logins", "0"]);
-        let (expired, revoked) = (node.issue_with(&json!({"may": ["admin"], "seconds": 1})), node.issue(&["admin"]));
+        let (expired, revoked) = (
+            node.issue_with(&json!({"may": ["admin"], "seconds": 1})),
+            node.issue(&["admin"]),
+        );
         node.revoke(&revoked);
         let guids = TARGETS.each_ref().map(|target| target.store(&node));
-        for change in ["app?public=true&prefix=www/", "site?public=true&listable=true"] {
-            assert_eq!(node.as_admin("PATCH", &format!("/-/buckets/{change}")).status, 200);
+        for change in [
+            "app?public=true&prefix=www/",
+            "site?public=true&listable=true",
+        ] {
+            assert_eq!(
+                node.as_admin("PATCH", &format!("/-/buckets/{change}"))
+                    .status,
+                200
+            );
         }
         let admin = node.issue(&["admin"]);
         let links = [
-            ("blob-link", share_blob(&node, ROOT, &format!("/blobs/{}", guids[0]))),
+            (
+                "blob-link",
+                share_blob(&node, ROOT, &format!("/blobs/{}", guids[0])),
+            ),
             ("object-link", share(&node, ROOT, "bucket=app&key=in/a.txt")),
             ("folder-link", share(&node, ROOT, "bucket=app&key=in/")),
         ];
@@ -290,18 +477,49 @@ impl Matrix {
             ("root", ROOT.to_owned()),
             ("admin", admin),
         ];
-        let keys = keys.into_iter().chain(ISSUED.split_whitespace().map(|permission| (permission, node.issue(&[permission]))));
-        let links = links.map(|(name, link)| Client { name, key: String::new(), link: Some(link.split_once('?').unwrap().1.to_owned()) });
-        let clients = keys.map(|(name, key)| Client { name, key, link: None }).chain(links).collect();
-        eventually("the key has expired", || node.ask(&expired, "GET", "/-/whoami").status == 401);
-        let config = ureq::Agent::config_builder().http_status_as_error(false).max_redirects(0).timeout_global(Some(PATIENCE));
-        Self { node, agent: config.build().into(), clients }
+        let keys = keys.into_iter().chain(
+            ISSUED
+                .split_whitespace()
+                .map(|permission| (permission, node.issue(&[permission]))),
+        );
+        let links = links.map(|(name, link)| Client {
+            name,
+            key: String::new(),
+            link: Some(link.split_once('?').unwrap().1.to_owned()),
+        });
+        let clients = keys
+            .map(|(name, key)| Client {
+                name,
+                key,
+                link: None,
+            })
+            .chain(links)
+            .collect();
+        eventually("the key has expired", || {
+            node.ask(&expired, "GET", "/-/whoami").status == 401
+        });
+        let config = ureq::Agent::config_builder()
+            .http_status_as_error(false)
+            .max_redirects(0)
+            .timeout_global(Some(PATIENCE));
+        Self {
+            node,
+            agent: config.build().into(),
+            clients,
+        }
     }
 
-    /// Sends a request as a client. This reuses the connection, and does not wait for the end of a stream.
+    /// Sends a request as a client. This reuses the connection, and does not wait for the end of a
+    /// stream.
     fn status(&self, client: &Client, method: &str, path: &str) -> u16 {
-        let link = client.link.as_ref().map(|link| format!("{}{link}", if path.contains('?') { '&' } else { '?' }));
-        let url = self.node.url(&path.replace("{client}", &client.name.replace('/', "-"))) + &link.unwrap_or_default();
+        let link = client
+            .link
+            .as_ref()
+            .map(|link| format!("{}{link}", if path.contains('?') { '&' } else { '?' }));
+        let url = self
+            .node
+            .url(&path.replace("{client}", &client.name.replace('/', "-")))
+            + &link.unwrap_or_default();
         let mut request = ureq::http::Request::builder().method(method).uri(url);
         if !client.key.is_empty() {
             request = request.header("authorization", format!("Bearer {}", client.key));
@@ -319,33 +537,53 @@ impl Matrix {
 
     /// Sends a request as every client, and describes the answers that differ from the table.
     fn check(&self, method: &str, path: &str, admits: Admits, target: &Target) -> Vec<String> {
-        let (admitted, refused): (Vec<_>, Vec<_>) = self.clients.iter().partition(|client| admits.includes(client.name, target));
+        let (admitted, refused): (Vec<_>, Vec<_>) = self
+            .clients
+            .iter()
+            .partition(|client| admits.includes(client.name, target));
         let (mut wrong, before) = (Vec::new(), self.node.root());
         for client in refused {
             let expected = match client.name {
                 // A client with a valid key is never asked to log in.
                 name if AnyKey.includes(name, target) => &[403][..],
-                _ if client.link.is_some() || target.is_public && matches!(admits, Listers) => &[401, 403],
+                _ if client.link.is_some() || target.is_public && matches!(admits, Listers) => {
+                    &[401, 403]
+                }
                 _ => &[401],
             };
             let status = self.status(client, method, path);
             if !expected.contains(&status) {
-                wrong.push(format!("{method} {path} must refuse {} with {expected:?}, but answers {status}", client.name));
+                wrong.push(format!(
+                    "{method} {path} must refuse {} with {expected:?}, but answers {status}",
+                    client.name
+                ));
             }
         }
         if self.node.root() != before {
             wrong.push(format!("a refused {method} {path} has changed a record"));
         }
-        // An object has no file name, so its GUID has no index page and no link that ends in a name.
-        let lacks_name = target.place.is_some() && path.starts_with("/blobs/") && (path.ends_with('/') || path.ends_with("/a.txt"));
+        // An object has no file name, so its GUID has no index page and no link that ends in a
+        // name.
+        let lacks_name = target.place.is_some()
+            && path.starts_with("/blobs/")
+            && (path.ends_with('/') || path.ends_with("/a.txt"));
         for client in admitted {
             let status = self.status(client, method, path);
-            // Many requests are incomplete on purpose, so that they have no effect. They fail after the access check.
-            let is_failed_read = matches!(admits, Readers | Listers | ListersWithKey) && status >= 400 && !lacks_name;
+            // Many requests are incomplete on purpose, so that they have no effect. They fail after
+            // the access check.
+            let is_failed_read = matches!(admits, Readers | Listers | ListersWithKey)
+                && status >= 400
+                && !lacks_name;
             if is_failed_read || matches!(status, 401 | 403 | 405 | 500..) {
-                wrong.push(format!("{method} {path} must admit {}, but answers {status}", client.name));
+                wrong.push(format!(
+                    "{method} {path} must admit {}, but answers {status}",
+                    client.name
+                ));
             }
-            if status < 300 && (matches!(admits, Writers | Deleters) || method == "PUT" && path.starts_with("/blobs/")) {
+            if status < 300
+                && (matches!(admits, Writers | Deleters)
+                    || method == "PUT" && path.starts_with("/blobs/"))
+            {
                 target.store(&self.node);
             }
         }
@@ -364,20 +602,38 @@ fn every_route_has_a_row() {
     let document = Node::alone().get("/openapi.json").json();
     let mut routes = BTreeSet::from(["GET /{bucket}".to_owned()]);
     for (path, item) in document["paths"].as_object().unwrap() {
-        routes.extend(item.as_object().unwrap().keys().map(|method| format!("{} {path}", method.to_uppercase())));
+        routes.extend(
+            item.as_object()
+                .unwrap()
+                .keys()
+                .map(|method| format!("{} {path}", method.to_uppercase())),
+        );
     }
-    let rows: BTreeSet<_> = NODE_ROUTES.iter().chain(TARGET_ROUTES).map(|(route, ..)| (*route).to_owned()).collect();
-    assert_eq!(routes.symmetric_difference(&rows).collect::<Vec<_>>(), [""; 0]);
+    let rows: BTreeSet<_> = NODE_ROUTES
+        .iter()
+        .chain(TARGET_ROUTES)
+        .map(|(route, ..)| (*route).to_owned())
+        .collect();
+    assert_eq!(
+        routes.symmetric_difference(&rows).collect::<Vec<_>>(),
+        [""; 0]
+    );
 }
 
 #[test]
 fn every_route_admits_exactly_the_clients_in_its_row() {
     let (matrix, mut wrong) = (Matrix::new(), Vec::new());
-    let creator = matrix.clients.iter().find(|client| client.name == "read:app").unwrap();
+    let creator = matrix
+        .clients
+        .iter()
+        .find(|client| client.name == "read:app")
+        .unwrap();
     let link = share(&matrix.node, &creator.key, "bucket=app&key=in/a.txt");
     for &(route, path, admits) in NODE_ROUTES {
         let (method, path) = request_of(route, path);
-        let path = path.replace("{id}", GUID).replace("{token}", link.split_once("?share=").unwrap().1);
+        let path = path
+            .replace("{id}", GUID)
+            .replace("{token}", link.split_once("?share=").unwrap().1);
         wrong.extend(matrix.check(method, &path, admits, &PRIVATE));
     }
     // The node answers HEAD wherever it answers GET, although OpenAPI does not say so.
@@ -396,16 +652,30 @@ fn every_route_admits_exactly_the_clients_in_its_row() {
         "echo",
         "greeting",
     ]) {
-        let statuses = ["", ROOT].map(|key| matrix.node.ask(key, "POST", &format!("/gossip/{name}")).status);
+        let statuses = ["", ROOT].map(|key| {
+            matrix
+                .node
+                .ask(key, "POST", &format!("/gossip/{name}"))
+                .status
+        });
         assert_eq!(statuses, [403; 2], "/gossip/{name}");
     }
     for target in &TARGETS {
-        let (guid, (bucket, folder)) = (target.store(&matrix.node), target.place.unwrap_or_default());
+        let (guid, (bucket, folder)) =
+            (target.store(&matrix.node), target.place.unwrap_or_default());
         for &(route, path, admits) in TARGET_ROUTES {
             let (method, path) = request_of(route, path);
             if target.place.is_some() || !path.contains("{bucket}") {
-                let path = path.replace("{key}", "{folder}{name}").replace("{folder}", folder).replace("{name}", "a.txt");
-                wrong.extend(matrix.check(method, &path.replace("{bucket}", bucket).replace("{id}", &guid), admits, target));
+                let path = path
+                    .replace("{key}", "{folder}{name}")
+                    .replace("{folder}", folder)
+                    .replace("{name}", "a.txt");
+                wrong.extend(matrix.check(
+                    method,
+                    &path.replace("{bucket}", bucket).replace("{id}", &guid),
+                    admits,
+                    target,
+                ));
             }
         }
     }

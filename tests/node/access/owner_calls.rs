@@ -1,4 +1,5 @@
-//! Tests who may make the calls between the nodes of one owner: those for the cache, certificates, DNS and traffic.
+//! Tests who may make the calls between the nodes of one owner: those for the cache, certificates,
+//! DNS and traffic.
 
 use gossip_cdn_cluster::voice::Voice;
 use gossip_cdn_cluster::{Answer, Node, send};
@@ -7,15 +8,28 @@ use serde_json::json;
 
 use crate::access::keys::{enter, invited};
 
-const CALLS: [&str; 6] = ["cache", "purges", "certificates", "visitors", "traffic", "tail"];
-/// The statuses of these calls once they are admitted, at a node that has no origin and no certificate.
+const CALLS: [&str; 6] = [
+    "cache",
+    "purges",
+    "certificates",
+    "visitors",
+    "traffic",
+    "tail",
+];
+/// The statuses of these calls once they are admitted, at a node that has no origin and no
+/// certificate.
 const ADMITTED: [u16; 6] = [409, 200, 404, 200, 200, 200];
 /// A body that has the fields of all these calls.
 const BODY: &str = r#"{"stamps": {}, "lists": {}, "name": "a.example", "directory": "", "subject": "all", "filter": {}, "positions": {},
     "window": {"from": 0, "last": 0, "series_step": 60, "summary_step": 60}}"#;
 
 fn post(base: &str, path: &str, body: &str) -> Answer {
-    send("POST", &format!("{base}/gossip/{path}"), &[("content-type", "application/json")], Some(body.as_bytes()))
+    send(
+        "POST",
+        &format!("{base}/gossip/{path}"),
+        &[("content-type", "application/json")],
+        Some(body.as_bytes()),
+    )
 }
 
 fn statuses(base: &str, query: &str) -> [u16; 6] {
@@ -38,7 +52,10 @@ fn a_node_of_the_same_owner_needs_a_compatible_version() {
     let node = Node::locked();
     let own = enter(&node, &invited(&node, &[], 1));
     assert_eq!(statuses(&own, &format!("v={VERSION}")), ADMITTED);
-    assert_eq!(statuses(&own, &format!("v={}&new=1", VERSION + 1)), ADMITTED);
+    assert_eq!(
+        statuses(&own, &format!("v={}&new=1", VERSION + 1)),
+        ADMITTED
+    );
     assert_eq!(statuses(&own, &format!("v={}", VERSION + 2)), [426; 6]);
     assert_eq!(statuses(&own, "new=1"), [400; 6]);
 }
@@ -48,9 +65,17 @@ fn the_members_of_an_open_network_share_their_caches_but_no_certificates() {
     let node = Node::alone();
     let voice = Voice::new([1; 32]);
     let base = voice.to(&node);
-    assert_eq!(statuses(&base, &format!("v={VERSION}")), [403; 6], "it is not a member yet");
+    assert_eq!(
+        statuses(&base, &format!("v={VERSION}")),
+        [403; 6],
+        "it is not a member yet"
+    );
     let claim = json!({"id": voice.id, "address": "http://127.0.0.1:9", "incarnation": 1, "state": "alive", "key": voice.public});
-    let message = json!({"v": VERSION, "c": "gossip-cdn", "i": 1, "b": {"members": [claim], "full": false}});
+    let message =
+        json!({"v": VERSION, "c": "gossip-cdn", "i": 1, "b": {"members": [claim], "full": false}});
     assert_eq!(post(&base, "members", &message.to_string()).status, 200);
-    assert_eq!(statuses(&base, &format!("v={VERSION}")), [409, 200, 403, 200, 200, 200]);
+    assert_eq!(
+        statuses(&base, &format!("v={VERSION}")),
+        [409, 200, 403, 200, 200, 200]
+    );
 }

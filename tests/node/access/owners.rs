@@ -1,4 +1,5 @@
-//! Tests closed networks with several owners (tenants), including key replacement and recovery from a backup.
+//! Tests closed networks with several owners (tenants), including key replacement and recovery from
+//! a backup.
 
 use gossip_cdn_cluster::{Node, Start, alive, eventually};
 
@@ -15,24 +16,60 @@ fn a_guest_brings_its_own_nodes_writes_only_its_own_blobs_and_is_expelled_with_a
     eventually("the guest is in", || alive(&ada) == 2);
     let printed = run(&ada, &["invite", "--nodes", "2"]);
     let second = join(&printed);
-    let (ours, hers) = (founder.upload("a.txt", b"ours"), second.upload("b.txt", b"hers"));
-    eventually("each has the other's blob", || founder.read(&hers).body == b"hers" && second.read(&ours).body == b"ours");
-    assert_eq!(run(&founder, &["members"]).lines().filter(|line| line.ends_with("ada")).count(), 2);
-    for refused in [ada.write(&ours, b"mine"), second.as_admin("DELETE", &ours), founder.as_admin("DELETE", &hers)] {
+    let (ours, hers) = (
+        founder.upload("a.txt", b"ours"),
+        second.upload("b.txt", b"hers"),
+    );
+    eventually("each has the other's blob", || {
+        founder.read(&hers).body == b"hers" && second.read(&ours).body == b"ours"
+    });
+    assert_eq!(
+        run(&founder, &["members"])
+            .lines()
+            .filter(|line| line.ends_with("ada"))
+            .count(),
+        2
+    );
+    for refused in [
+        ada.write(&ours, b"mine"),
+        second.as_admin("DELETE", &ours),
+        founder.as_admin("DELETE", &hers),
+    ] {
         assert!(refused.problem(403).contains("another owner"));
     }
-    assert!(ada.as_admin("POST", "/-/invitations?owner=bob").problem(403).contains("founder"));
-    assert!(ada.as_admin("POST", &format!("/-/members/{}/expel", founder.id())).problem(403).contains("founder"));
-    assert!(founder.as_admin("POST", "/-/invitations?owner=ada").problem(400).contains("already"));
+    assert!(
+        ada.as_admin("POST", "/-/invitations?owner=bob")
+            .problem(403)
+            .contains("founder")
+    );
+    assert!(
+        ada.as_admin("POST", &format!("/-/members/{}/expel", founder.id()))
+            .problem(403)
+            .contains("founder")
+    );
+    assert!(
+        founder
+            .as_admin("POST", "/-/invitations?owner=ada")
+            .problem(400)
+            .contains("already")
+    );
     run(&second, &["say", "hello", "--wait"]);
-    eventually("her message is delivered", || run(&founder, &["history"]).contains("hello"));
+    eventually("her message is delivered", || {
+        run(&founder, &["history"]).contains("hello")
+    });
     assert_eq!(voters(&founder), 1);
 
     run(&founder, &["expel", "ada", "--yes"]);
     let late = join(&printed);
     assert_eq!(states(&founder), ["alive", "expelled", "expelled"]);
-    let knows = |node: &Node| node.status()["refused"].as_str().is_some_and(|why| why.contains("expelled"));
-    eventually("all her nodes know", || [&ada, &second, &late].into_iter().all(knows));
+    let knows = |node: &Node| {
+        node.status()["refused"]
+            .as_str()
+            .is_some_and(|why| why.contains("expelled"))
+    };
+    eventually("all her nodes know", || {
+        [&ada, &second, &late].into_iter().all(knows)
+    });
     assert_eq!(founder.as_admin("DELETE", &hers).status, 204);
 }
 
@@ -41,15 +78,27 @@ fn two_nodes_that_replace_their_keys_at_once_keep_their_ids_seats_and_blobs() {
     let mut founder = Node::start(&["--closed"]);
     let mut ada = join(&run(&founder, &["invite", "--owner", "ada", "--vote"]));
     eventually("both vote", || voters(&founder) == 2 && voters(&ada) == 2);
-    let before = |node: &Node| (node.status()["id"].clone(), node.status()["epoch"]["voters"].clone());
-    let (blob, was) = (ada.upload("a.txt", b"old key"), [before(&founder), before(&ada)]);
+    let before = |node: &Node| {
+        (
+            node.status()["id"].clone(),
+            node.status()["epoch"]["voters"].clone(),
+        )
+    };
+    let (blob, was) = (
+        ada.upload("a.txt", b"old key"),
+        [before(&founder), before(&ada)],
+    );
     founder.server.kill();
     ada.server.kill();
     founder.restart_with(&["--new-key"]);
     ada.restart_with(&["--new-key"]);
-    eventually("the old signature holds", || founder.read(&blob).body == b"old key");
+    eventually("the old signature holds", || {
+        founder.read(&blob).body == b"old key"
+    });
     assert_eq!(ada.write(&blob, b"new key").status, 200);
-    eventually("the new signature holds", || founder.read(&blob).body == b"new key");
+    eventually("the new signature holds", || {
+        founder.read(&blob).body == b"new key"
+    });
     run(&ada, &["say", "both vote", "--ordered", "--wait"]);
     assert_eq!([before(&founder), before(&ada)], was);
 }
@@ -59,11 +108,18 @@ fn a_founder_that_lost_its_only_machine_gets_its_blobs_back_from_a_guest_with_th
     let founder = Node::start(&["--closed"]);
     let ada = join(&run(&founder, &["invite", "--owner", "ada"]));
     let blob = founder.upload("a.txt", b"precious");
-    eventually("the guest has a copy", || ada.read(&blob).body == b"precious");
+    eventually("the guest has a copy", || {
+        ada.read(&blob).body == b"precious"
+    });
     let (variables, lost) = (founder.variables_with_peer(&ada), founder.id().to_owned());
     drop(founder);
-    let again = Node::start_with(Start { variables, ..Start::default() });
+    let again = Node::start_with(Start {
+        variables,
+        ..Start::default()
+    });
     eventually("the blob is back", || again.read(&blob).body == b"precious");
     run(&again, &["expel", &lost, "--yes"]);
-    eventually("the guest knows", || states(&ada) == ["alive", "alive", "expelled"]);
+    eventually("the guest knows", || {
+        states(&ada) == ["alive", "alive", "expelled"]
+    });
 }

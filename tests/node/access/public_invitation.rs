@@ -4,7 +4,9 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 
-use gossip_cdn_cluster::{Node, Server, alive, bootstrap_command, eventually, node_command, refusal, send};
+use gossip_cdn_cluster::{
+    Node, Server, alive, bootstrap_command, eventually, node_command, refusal, send,
+};
 
 use crate::access::closed::run;
 
@@ -12,14 +14,32 @@ use crate::access::closed::run;
 fn opened(folder: &Path, printed: &str, listen: &str) -> Command {
     fs::write(folder.join("invitation"), printed).unwrap();
     let mut command = bootstrap_command();
-    command.current_dir(folder).args(["--listen", listen, "--data", "bootstrap", "--open", "invitation", "--log", "warn"]);
+    command.current_dir(folder).args([
+        "--listen",
+        listen,
+        "--data",
+        "bootstrap",
+        "--open",
+        "invitation",
+        "--log",
+        "warn",
+    ]);
     command
 }
 
 /// The command of a node that knows only its bootstrap node.
 fn newcomer(data: &Path, bootstrap: &Server) -> Command {
     let mut command = node_command();
-    command.args(["node", "--listen", "127.0.0.1:0", "--bootstrap", &bootstrap.url, "--data"]).arg(data);
+    command
+        .args([
+            "node",
+            "--listen",
+            "127.0.0.1:0",
+            "--bootstrap",
+            &bootstrap.url,
+            "--data",
+        ])
+        .arg(data);
     command
 }
 
@@ -31,26 +51,43 @@ fn new_nodes_join_by_the_bootstrap_node_alone_also_without_the_founder() {
     let blob = founder.upload("a.txt", b"for everybody");
     let history = |node: &Node| node.status()["epoch"]["history"].clone();
     let second = Node::joined(&bootstrap);
-    eventually("the second node has the blob", || second.read(&blob).body == b"for everybody");
-    eventually("it has the founder's history", || history(&second).is_string() && history(&second) == history(&founder));
+    eventually("the second node has the blob", || {
+        second.read(&blob).body == b"for everybody"
+    });
+    eventually("it has the founder's history", || {
+        history(&second).is_string() && history(&second) == history(&founder)
+    });
     drop(founder);
     let third = Node::joined(&bootstrap);
-    eventually("the third node has the blob", || third.read(&blob).body == b"for everybody");
+    eventually("the third node has the blob", || {
+        third.read(&blob).body == b"for everybody"
+    });
     assert_eq!(third.status()["closed"], true);
 }
 
 #[test]
 fn a_node_that_started_before_the_bootstrap_node_is_told_how_to_join() {
     let (founder, folder) = (Node::start(&["--closed"]), tempfile::tempdir().unwrap());
-    let (printed, data, log) = (run(&founder, &["invite"]), folder.path().join("node"), folder.path().join("log"));
+    let (printed, data, log) = (
+        run(&founder, &["invite"]),
+        folder.path().join("node"),
+        folder.path().join("log"),
+    );
     let mut bootstrap = Server::start(&mut opened(folder.path(), &printed, "127.0.0.1:0"));
     bootstrap.kill();
     let early = Server::start(newcomer(&data, &bootstrap).stderr(File::create(&log).unwrap()));
     let bootstrap = Server::start(&mut opened(folder.path(), &printed, bootstrap.authority()));
-    let remedy = "--join and the text that this bootstrap node serves at /invitation, or start it with a new data folder.";
-    eventually("its log says what to do", || fs::read_to_string(&log).unwrap().contains(remedy));
+    let remedy = "--join and the text that this bootstrap node serves at /invitation, or start it \
+                  with a new data folder.";
+    eventually("its log says what to do", || {
+        fs::read_to_string(&log).unwrap().contains(remedy)
+    });
     drop(early);
-    assert_eq!(Node::start_in(&data, &["--bootstrap", &bootstrap.url]).status()["closed"], false, "a used folder stays where it is");
+    assert_eq!(
+        Node::start_in(&data, &["--bootstrap", &bootstrap.url]).status()["closed"],
+        false,
+        "a used folder stays where it is"
+    );
     let invitation = send("GET", &format!("{}/invitation", bootstrap.url), &[], None).text();
     let _joined = Server::start(newcomer(&data, &bootstrap).args(["--join", &invitation]));
     eventually("it is a member", || alive(&founder) == 2);
@@ -59,11 +96,26 @@ fn a_node_that_started_before_the_bootstrap_node_is_told_how_to_join() {
 #[test]
 fn a_file_without_an_invitation_and_an_invitation_that_has_ended_are_refused() {
     let (founder, folder) = (Node::start(&["--closed"]), tempfile::tempdir().unwrap());
-    let refused = opened(folder.path(), "nothing", "127.0.0.1:0").output().unwrap();
-    assert!(refused.status.code() == Some(2) && String::from_utf8_lossy(&refused.stderr).contains("gossip-cdn invite"), "{refused:?}");
-    let bootstrap = Server::start(&mut opened(folder.path(), &run(&founder, &["invite", "--for", "1s"]), "127.0.0.1:0"));
-    eventually("it has ended", || send("GET", &format!("{}/invitation", bootstrap.url), &[], None).status == 410);
+    let refused = opened(folder.path(), "nothing", "127.0.0.1:0")
+        .output()
+        .unwrap();
+    assert!(
+        refused.status.code() == Some(2)
+            && String::from_utf8_lossy(&refused.stderr).contains("gossip-cdn invite"),
+        "{refused:?}"
+    );
+    let bootstrap = Server::start(&mut opened(
+        folder.path(),
+        &run(&founder, &["invite", "--for", "1s"]),
+        "127.0.0.1:0",
+    ));
+    eventually("it has ended", || {
+        send("GET", &format!("{}/invitation", bootstrap.url), &[], None).status == 410
+    });
     let data = folder.path().join("node");
-    assert!(refusal(newcomer(&data, &bootstrap).args(["--log", "warn"])).contains("pass a new one to --open"));
+    assert!(
+        refusal(newcomer(&data, &bootstrap).args(["--log", "warn"]))
+            .contains("pass a new one to --open")
+    );
     assert!(!data.exists(), "the next start is a first one again");
 }

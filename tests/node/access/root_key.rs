@@ -15,18 +15,31 @@ fn with_a_root_key_strangers_neither_read_nor_overwrite_nor_delete() {
         node.delete("/backups/k").problem(401);
         node.post_with("/-/messages", &[], b"x").problem(401);
         node.post_with("/-/scrub", &[], b"").problem(401);
-        for wrong in ["admin:wrong", "admin:", "long-secret", ":long-secret", "gossip:gossip-cdn"] {
+        for wrong in [
+            "admin:wrong",
+            "admin:",
+            "long-secret",
+            ":long-secret",
+            "gossip:gossip-cdn",
+        ] {
             node.ask(wrong, "DELETE", "/backups/k").problem(401);
         }
         assert_eq!(node.get_with("/backups/k", &[BASIC]).text(), "kept");
-        assert_eq!(send("DELETE", &node.url("/backups/k"), &[BASIC], None).status, 204);
+        assert_eq!(
+            send("DELETE", &node.url("/backups/k"), &[BASIC], None).status,
+            204
+        );
     }
 }
 
 #[test]
 fn a_secret_may_contain_colons() {
     let node = Node::with_root_key("team:long:secret:a:b", &["--closed"]);
-    assert_eq!(["team:long:secret:a:b", "team:long:secret:a"].map(|key| node.ask(key, "PUT", "/a.txt").status), [201, 401]);
+    assert_eq!(
+        ["team:long:secret:a:b", "team:long:secret:a"]
+            .map(|key| node.ask(key, "PUT", "/a.txt").status),
+        [201, 401]
+    );
 }
 
 #[test]
@@ -35,16 +48,29 @@ fn an_issued_key_in_the_environment_of_a_node_keeps_its_limits_and_its_revocatio
     let (key, invitation) = (founder.issue(&["read"]), founder.invitation());
     founder.server.kill();
     let (id, secret) = key.split_once(':').unwrap();
-    let variables = vec![("AWS_ACCESS_KEY_ID".into(), id.into()), ("AWS_SECRET_ACCESS_KEY".into(), secret.into())];
-    let node = Node::start_with(Start { flags: vec!["--join".into(), invitation], variables, ..Start::default() });
+    let variables = vec![
+        ("AWS_ACCESS_KEY_ID".into(), id.into()),
+        ("AWS_SECRET_ACCESS_KEY".into(), secret.into()),
+    ];
+    let node = Node::start_with(Start {
+        flags: vec!["--join".into(), invitation],
+        variables,
+        ..Start::default()
+    });
     // The node has not met anybody yet, so its ledger is empty.
     node.ask(&key, "PUT", "/a.txt").problem(503);
     founder.restart();
-    eventually("the node has the ledger", || node.read("/-/keys").text().contains(id));
+    eventually("the node has the ledger", || {
+        node.read("/-/keys").text().contains(id)
+    });
     assert_eq!(node.ask(&key, "GET", "/blobs").status, 200);
     node.ask(&key, "PUT", "/a.txt").problem(403);
     node.revoke(&key);
-    assert!(node.ask(&key, "GET", "/blobs").problem(401).contains("revoked"));
+    assert!(
+        node.ask(&key, "GET", "/blobs")
+            .problem(401)
+            .contains("revoked")
+    );
 }
 
 #[test]
@@ -54,15 +80,48 @@ fn nothing_that_another_node_knows_gets_the_network_secret() {
     stolen.server.kill();
     stolen.restart_with_variables(root_key_variables(ROOT));
     for key in [&founder, &stolen].map(|node| node.issue(&["admin"])) {
-        eventually("both nodes know the key", || [&founder, &stolen].iter().all(|node| node.read("/-/keys").text().contains(key_id(&key))));
-        assert_eq!([&founder, &stolen].map(|node| node.ask(&key, "PUT", "/a.txt").status), [201; 2]);
-        assert!(founder.ask(&key, "POST", "/-/secret").problem(403).contains("admin key"));
-        for path in ["/-/invitations".to_owned(), format!("/-/members/{}/expel", stolen.id())] {
-            assert!(founder.ask(&key, "POST", &path).problem(403).contains("admin key"));
+        eventually("both nodes know the key", || {
+            [&founder, &stolen]
+                .iter()
+                .all(|node| node.read("/-/keys").text().contains(key_id(&key)))
+        });
+        assert_eq!(
+            [&founder, &stolen].map(|node| node.ask(&key, "PUT", "/a.txt").status),
+            [201; 2]
+        );
+        assert!(
+            founder
+                .ask(&key, "POST", "/-/secret")
+                .problem(403)
+                .contains("admin key")
+        );
+        for path in [
+            "/-/invitations".to_owned(),
+            format!("/-/members/{}/expel", stolen.id()),
+        ] {
+            assert!(
+                founder
+                    .ask(&key, "POST", &path)
+                    .problem(403)
+                    .contains("admin key")
+            );
         }
     }
-    assert!(founder.ask(ROOT, "POST", "/-/secret").problem(403).contains("admin key"));
-    founder.ask(&stolen.admin_key(), "POST", "/-/secret").problem(401);
+    assert!(
+        founder
+            .ask(ROOT, "POST", "/-/secret")
+            .problem(403)
+            .contains("admin key")
+    );
+    founder
+        .ask(&stolen.admin_key(), "POST", "/-/secret")
+        .problem(401);
     stolen.as_admin("POST", "/-/secret").problem(409);
-    assert_eq!([founder.ask(ROOT, "POST", "/-/invitations").status, founder.as_admin("POST", "/-/secret").status], [403, 200]);
+    assert_eq!(
+        [
+            founder.ask(ROOT, "POST", "/-/invitations").status,
+            founder.as_admin("POST", "/-/secret").status
+        ],
+        [403, 200]
+    );
 }

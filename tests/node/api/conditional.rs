@@ -1,4 +1,5 @@
-//! Tests conditional reads, including the order in which preconditions are evaluated (RFC 9110 section 13.2.2).
+//! Tests conditional reads, including the order in which preconditions are evaluated (RFC 9110
+//! section 13.2.2).
 
 use crate::api::expected::{OTHER_TAG, PATH, etag};
 use gossip_cdn_cluster::{Answer, Node, eventually, send};
@@ -19,8 +20,17 @@ impl Fixture {
         let path = node.upload("a.txt", BODY);
         let modified = node.get(&path).header("last-modified").to_owned();
         // A date proves nothing until its second is over.
-        eventually("the date counts", || node.get_with(&path, &[("if-modified-since", &modified)]).status == 304);
-        Self { node, path, tag: etag(BODY), modified }
+        eventually("the date counts", || {
+            node.get_with(&path, &[("if-modified-since", &modified)])
+                .status
+                == 304
+        });
+        Self {
+            node,
+            path,
+            tag: etag(BODY),
+            modified,
+        }
     }
 
     /// The answer to GET. Asserts that HEAD gets the same answer.
@@ -42,10 +52,20 @@ impl Fixture {
 fn what_the_client_has_is_304_with_the_headers_of_the_whole() {
     let fixture = Fixture::new();
     let whole = fixture.get(&[]);
-    for headers in [[("if-none-match", fixture.tag.as_str())], [("if-modified-since", &fixture.modified)], [("if-none-match", "*")]] {
+    for headers in [
+        [("if-none-match", fixture.tag.as_str())],
+        [("if-modified-since", &fixture.modified)],
+        [("if-none-match", "*")],
+    ] {
         let answer = fixture.get(&headers);
         assert_eq!((answer.status, answer.body.len()), (304, 0), "{headers:?}");
-        for header in ["etag", "last-modified", "cache-control", "version", "access-control-allow-origin"] {
+        for header in [
+            "etag",
+            "last-modified",
+            "cache-control",
+            "version",
+            "access-control-allow-origin",
+        ] {
             assert!(!answer.header(header).is_empty(), "{header}");
             assert_eq!(answer.header(header), whole.header(header), "{header}");
         }
@@ -55,14 +75,24 @@ fn what_the_client_has_is_304_with_the_headers_of_the_whole() {
         }
     }
     let version = whole.header("version");
-    let pinned = fixture.node.get_with(&format!("{}?version={version}", fixture.path), &[("if-none-match", &fixture.tag)]);
-    assert_eq!((pinned.status, pinned.header("cache-control")), (304, "public, max-age=31536000, immutable"));
+    let pinned = fixture.node.get_with(
+        &format!("{}?version={version}", fixture.path),
+        &[("if-none-match", &fixture.tag)],
+    );
+    assert_eq!(
+        (pinned.status, pinned.header("cache-control")),
+        (304, "public, max-age=31536000, immutable")
+    );
 }
 
 #[test]
 fn a_demand_that_is_not_met_is_412_and_names_what_is_here() {
     let fixture = Fixture::new();
-    for headers in [[("if-match", OTHER_TAG)], [("if-unmodified-since", LONG_AGO)], [("if-match", &format!("W/{}", fixture.tag))]] {
+    for headers in [
+        [("if-match", OTHER_TAG)],
+        [("if-unmodified-since", LONG_AGO)],
+        [("if-match", &format!("W/{}", fixture.tag))],
+    ] {
         let answer = fixture.get(&headers);
         answer.problem(412);
         assert_eq!(answer.header("etag"), fixture.tag, "{headers:?}");
@@ -84,7 +114,10 @@ fn if_match_comes_first_then_dates_then_if_none_match() {
     fixture.assert(200, &[("if-unmodified-since", modified)]);
     fixture.assert(412, &[("if-unmodified-since", LONG_AGO)]);
     fixture.assert(200, &[("if-match", tag), ("if-unmodified-since", LONG_AGO)]);
-    fixture.assert(412, &[("if-unmodified-since", LONG_AGO), ("if-none-match", tag)]);
+    fixture.assert(
+        412,
+        &[("if-unmodified-since", LONG_AGO), ("if-none-match", tag)],
+    );
     fixture.assert(200, &[("if-unmodified-since", "not a date")]);
     // Step 3: If-None-Match, compared weakly.
     fixture.assert(304, &[("if-none-match", &weak)]);
@@ -93,8 +126,17 @@ fn if_match_comes_first_then_dates_then_if_none_match() {
     // Step 4: If-Modified-Since only without If-None-Match.
     fixture.assert(304, &[("if-modified-since", modified)]);
     fixture.assert(200, &[("if-modified-since", LONG_AGO)]);
-    fixture.assert(200, &[("if-none-match", OTHER_TAG), ("if-modified-since", modified)]);
-    fixture.assert(304, &[("if-none-match", tag), ("if-modified-since", LONG_AGO)]);
+    fixture.assert(
+        200,
+        &[
+            ("if-none-match", OTHER_TAG),
+            ("if-modified-since", modified),
+        ],
+    );
+    fixture.assert(
+        304,
+        &[("if-none-match", tag), ("if-modified-since", LONG_AGO)],
+    );
     fixture.assert(200, &[("if-modified-since", "not a date")]);
 }
 
@@ -112,8 +154,14 @@ fn the_range_comes_after_all_of_them() {
 #[test]
 fn no_condition_changes_what_is_not_there() {
     let fixture = Fixture::new();
-    let Fixture { node, path, tag, .. } = &fixture;
-    for headers in [[("if-match", "*")], [("if-none-match", "*")], [("if-modified-since", LONG_AGO)]] {
+    let Fixture {
+        node, path, tag, ..
+    } = &fixture;
+    for headers in [
+        [("if-match", "*")],
+        [("if-none-match", "*")],
+        [("if-modified-since", LONG_AGO)],
+    ] {
         node.get_with(PATH, &headers).problem(404);
     }
     node.delete(path);

@@ -1,4 +1,5 @@
-//! Tests `Content-Disposition`, which tells a browser whether to display or save a download, and under which file name.
+//! Tests `Content-Disposition`, which tells a browser whether to display or save a download, and
+//! under which file name.
 
 use crate::api::expected::path_of;
 use gossip_cdn_cluster::Node;
@@ -9,7 +10,11 @@ fn disposition(node: &Node, path: &str) -> String {
 
 /// Uploads bytes under a name and a type, and returns the path.
 fn typed(node: &Node, media_type: &str) -> String {
-    path_of(&node.put_with("/a.bin", &[("content-type", media_type)], b"<script>alert(1)</script>"))
+    path_of(&node.put_with(
+        "/a.bin",
+        &[("content-type", media_type)],
+        b"<script>alert(1)</script>",
+    ))
 }
 
 #[test]
@@ -32,12 +37,24 @@ fn common_images_audio_video_pdf_and_texts_open_in_the_browser() {
         "IMAGE/PNG",
     ] {
         let answer = node.get(&typed(&node, media_type));
-        assert_eq!(answer.header("content-disposition"), "inline; filename=\"a.bin\"", "{media_type}");
-        assert!(answer.header("content-security-policy").starts_with("sandbox; default-src 'none'"), "{media_type}");
+        assert_eq!(
+            answer.header("content-disposition"),
+            "inline; filename=\"a.bin\"",
+            "{media_type}"
+        );
+        assert!(
+            answer
+                .header("content-security-policy")
+                .starts_with("sandbox; default-src 'none'"),
+            "{media_type}"
+        );
     }
     let pdf = node.get(&typed(&node, "application/pdf"));
     assert_eq!(
-        (pdf.header("content-disposition"), pdf.header("content-security-policy")),
+        (
+            pdf.header("content-disposition"),
+            pdf.header("content-security-policy")
+        ),
         ("inline; filename=\"a.bin\"", "default-src 'none'")
     );
 }
@@ -51,13 +68,23 @@ fn the_extension_of_a_picture_sound_or_video_is_enough_to_open_it() {
     for (kind, extensions) in [("image/", pictures), ("audio/", sounds), ("video/", videos)] {
         for extension in extensions.split(' ') {
             let answer = node.get(&node.upload(&format!("a.{extension}"), b"\0"));
-            let (media_type, disposition) = (answer.header("content-type"), answer.header("content-disposition"));
-            assert!(media_type.starts_with(kind) && disposition.starts_with("inline"), "{extension}: {media_type}, {disposition}");
+            let (media_type, disposition) = (
+                answer.header("content-type"),
+                answer.header("content-disposition"),
+            );
+            assert!(
+                media_type.starts_with(kind) && disposition.starts_with("inline"),
+                "{extension}: {media_type}, {disposition}"
+            );
         }
     }
     // Browsers refuse to run a script that is served as plain text.
     for name in ["a.js", "a.cjs", "a.mjs"] {
-        assert_eq!(node.get(&node.upload(name, b"1")).header("content-type"), "text/javascript; charset=utf-8", "{name}");
+        assert_eq!(
+            node.get(&node.upload(name, b"1")).header("content-type"),
+            "text/javascript; charset=utf-8",
+            "{name}"
+        );
     }
 }
 
@@ -78,14 +105,35 @@ fn everything_else_is_saved_and_runs_nowhere() {
     ] {
         let path = typed(&node, media_type);
         let answer = node.get(&path);
-        assert_eq!(answer.header("content-disposition"), "attachment; filename=\"a.bin\"", "{media_type}");
-        assert!(answer.header("content-type").starts_with(media_type), "as stored");
+        assert_eq!(
+            answer.header("content-disposition"),
+            "attachment; filename=\"a.bin\"",
+            "{media_type}"
+        );
+        assert!(
+            answer.header("content-type").starts_with(media_type),
+            "as stored"
+        );
         assert_eq!(answer.header("x-content-type-options"), "nosniff");
-        assert!(answer.header("content-security-policy").starts_with("sandbox;"), "{media_type}");
+        assert!(
+            answer
+                .header("content-security-policy")
+                .starts_with("sandbox;"),
+            "{media_type}"
+        );
         let part = node.get_with(&path, &[("range", "bytes=0-3")]);
         assert_eq!(part.status, 206);
-        for header in ["content-disposition", "content-type", "x-content-type-options", "content-security-policy"] {
-            assert_eq!(part.header(header), answer.header(header), "a part of it is no safer: {header}");
+        for header in [
+            "content-disposition",
+            "content-type",
+            "x-content-type-options",
+            "content-security-policy",
+        ] {
+            assert_eq!(
+                part.header(header),
+                answer.header(header),
+                "a part of it is no safer: {header}"
+            );
         }
     }
 }
@@ -96,10 +144,19 @@ fn a_browser_gets_a_table_as_plain_text_and_a_program_gets_it_as_a_table() {
     let path = path_of(&node.put("/table.csv", b"a,b"));
     let read = |path: &str, accept| node.get_with(path, &[("accept", accept)]);
     let table = read(&path, "*/*");
-    assert_eq!((table.header("content-type"), table.header("vary")), ("text/csv; charset=utf-8", "Accept"));
+    assert_eq!(
+        (table.header("content-type"), table.header("vary")),
+        ("text/csv; charset=utf-8", "Accept")
+    );
     let shown = read(&path, "text/html,application/xhtml+xml,*/*;q=0.8");
-    assert_eq!((shown.header("content-type"), shown.header("vary")), ("text/plain; charset=utf-8", "Accept"));
-    assert_eq!(read(&format!("{path}?download"), "text/html").header("content-type"), "text/csv; charset=utf-8");
+    assert_eq!(
+        (shown.header("content-type"), shown.header("vary")),
+        ("text/plain; charset=utf-8", "Accept")
+    );
+    assert_eq!(
+        read(&format!("{path}?download"), "text/html").header("content-type"),
+        "text/csv; charset=utf-8"
+    );
 }
 
 #[test]
@@ -108,8 +165,16 @@ fn download_saves_whatever_the_type() {
     let answer = node.put("/photo.png", b"x");
     let path = path_of(&answer);
     assert_eq!(disposition(&node, &path), "inline; filename=\"photo.png\"");
-    for query in ["?download".to_owned(), "?download=1".to_owned(), format!("?version={}&download", answer.header("version"))] {
-        assert_eq!(disposition(&node, &format!("{path}{query}")), "attachment; filename=\"photo.png\"", "{query}");
+    for query in [
+        "?download".to_owned(),
+        "?download=1".to_owned(),
+        format!("?version={}&download", answer.header("version")),
+    ] {
+        assert_eq!(
+            disposition(&node, &format!("{path}{query}")),
+            "attachment; filename=\"photo.png\"",
+            "{query}"
+        );
     }
 }
 
@@ -119,10 +184,22 @@ fn names_beyond_ascii_are_sent_as_rfc_8187_has_it_with_a_plain_one_beside() {
     for (encoded, expected) in [
         ("plain.png", "inline; filename=\"plain.png\""),
         ("two%20words.png", "inline; filename=\"two words.png\""),
-        ("%C3%A9t%C3%A9.png", "inline; filename=\"_t_.png\"; filename*=UTF-8''%C3%A9t%C3%A9.png"),
-        ("%E2%82%AC%20rates.png", "inline; filename=\"_ rates.png\"; filename*=UTF-8''%E2%82%AC%20rates.png"),
-        ("a%22b.png", "inline; filename=\"a_b.png\"; filename*=UTF-8''a%22b.png"),
-        ("a%0D%0AX-Evil%3A1.png", "inline; filename=\"aX-Evil:1.png\""),
+        (
+            "%C3%A9t%C3%A9.png",
+            "inline; filename=\"_t_.png\"; filename*=UTF-8''%C3%A9t%C3%A9.png",
+        ),
+        (
+            "%E2%82%AC%20rates.png",
+            "inline; filename=\"_ rates.png\"; filename*=UTF-8''%E2%82%AC%20rates.png",
+        ),
+        (
+            "a%22b.png",
+            "inline; filename=\"a_b.png\"; filename*=UTF-8''a%22b.png",
+        ),
+        (
+            "a%0D%0AX-Evil%3A1.png",
+            "inline; filename=\"aX-Evil:1.png\"",
+        ),
         ("x%E2%80%AEgnp.png", "inline; filename=\"xgnp.png\""),
         ("x%E2%81%A6%E2%81%A9y.png", "inline; filename=\"xy.png\""),
     ] {

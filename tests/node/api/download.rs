@@ -2,7 +2,9 @@
 
 use std::time::SystemTime;
 
-use crate::api::expected::{GUID, JSON, OTHER_TAG, PATH, assert_version_of, etag, path_of, repr_digest};
+use crate::api::expected::{
+    GUID, JSON, OTHER_TAG, PATH, assert_version_of, etag, path_of, repr_digest,
+};
 use crate::commands::middleman::{Hold, Middleman};
 use gossip_cdn_cluster::{Answer, Network, Node, eventually, noise, send};
 
@@ -13,8 +15,13 @@ const SIZES: [usize; 4] = [0, 10, 65_000, 3_000_000];
 const OF_THE_MOMENT: [&str; 3] = ["date", "server-timing", "x-request-id"];
 
 fn lasting(answer: &Answer) -> Vec<(String, String)> {
-    let all = answer.headers.iter().map(|(name, value)| (name.as_str().to_owned(), value.to_str().unwrap().to_owned()));
-    let mut kept: Vec<_> = all.filter(|(name, _)| !OF_THE_MOMENT.contains(&name.as_str())).collect();
+    let all = answer
+        .headers
+        .iter()
+        .map(|(name, value)| (name.as_str().to_owned(), value.to_str().unwrap().to_owned()));
+    let mut kept: Vec<_> = all
+        .filter(|(name, _)| !OF_THE_MOMENT.contains(&name.as_str()))
+        .collect();
     kept.sort();
     kept
 }
@@ -37,11 +44,24 @@ fn a_download_has_every_header_that_programs_rely_on() {
         assert_eq!(answer.header("x-content-type-options"), "nosniff");
         assert_version_of(answer.header("version"), &node);
         for metric in answer.header("server-timing").split(", ") {
-            let (name, duration) = metric.split_once(";dur=").unwrap_or_else(|| panic!("{metric}"));
-            assert!(!name.is_empty() && duration.parse::<f64>().is_ok_and(|duration| duration >= 0.0), "{metric}");
+            let (name, duration) = metric
+                .split_once(";dur=")
+                .unwrap_or_else(|| panic!("{metric}"));
+            assert!(
+                !name.is_empty()
+                    && duration
+                        .parse::<f64>()
+                        .is_ok_and(|duration| duration >= 0.0),
+                "{metric}"
+            );
         }
         let policy = answer.header("content-security-policy");
-        assert!(policy.starts_with("sandbox;") && policy.contains("default-src 'none'") && !policy.contains("allow-"), "{policy}");
+        assert!(
+            policy.starts_with("sandbox;")
+                && policy.contains("default-src 'none'")
+                && !policy.contains("allow-"),
+            "{policy}"
+        );
     }
 }
 
@@ -52,7 +72,11 @@ fn last_modified_is_the_time_of_the_version() {
     let answer = node.get(&format!("/blobs/{}", described["id"].as_str().unwrap()));
     let shown = httpdate::parse_http_date(answer.header("last-modified")).unwrap();
     let created = humantime::parse_rfc3339(described["created"].as_str().unwrap()).unwrap();
-    let seconds = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
+    let seconds = |time: SystemTime| {
+        time.duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap()
+            .as_secs()
+    };
     assert_eq!(seconds(shown), seconds(created));
 }
 
@@ -61,12 +85,19 @@ fn head_equals_get_without_the_body_and_reads_no_payload() {
     let node = Node::alone();
     let counted = |node: &Node| {
         let text = node.get("/metrics").text();
-        text.lines().find(|line| line.starts_with("gossip_cdn_downloads_total")).unwrap().to_owned()
+        text.lines()
+            .find(|line| line.starts_with("gossip_cdn_downloads_total"))
+            .unwrap()
+            .to_owned()
     };
     for size in SIZES {
         let path = node.upload("a.html", &noise(size, 6));
         let version = node.get(&path).header("version").to_owned();
-        for query in [String::new(), "?download".to_owned(), format!("?version={version}")] {
+        for query in [
+            String::new(),
+            "?download".to_owned(),
+            format!("?version={version}"),
+        ] {
             let path = format!("{path}{query}");
             let get = node.get(&path);
             let before = counted(&node);
@@ -76,18 +107,39 @@ fn head_equals_get_without_the_body_and_reads_no_payload() {
             assert!(!head.header("server-timing").is_empty());
             assert_eq!(counted(&node), before, "no payload was sent");
         }
-        assert_eq!(send("HEAD", &node.url(&path), &[("range", "bytes=0-1")], None).status, 200, "ranges are for GET");
+        assert_eq!(
+            send("HEAD", &node.url(&path), &[("range", "bytes=0-1")], None).status,
+            200,
+            "ranges are for GET"
+        );
     }
     let path = node.upload("gone.txt", b"x");
     node.delete(&path);
     for (path, status) in [(PATH, 404), (&path, 410), ("/blobs/x", 400)] {
         let (head, get) = (node.head(path), node.get(path));
-        assert_eq!((head.status, head.body.len(), get.status), (status, 0, status), "{path}");
+        assert_eq!(
+            (head.status, head.body.len(), get.status),
+            (status, 0, status),
+            "{path}"
+        );
     }
-    for path in ["/", "/blobs", "/-/status", "/-/members", "/healthz", "/readyz", "/metrics", "/openapi.json"] {
+    for path in [
+        "/",
+        "/blobs",
+        "/-/status",
+        "/-/members",
+        "/healthz",
+        "/readyz",
+        "/metrics",
+        "/openapi.json",
+    ] {
         let (head, get) = (node.head(path), node.get(path));
         assert_eq!((head.status, head.body.len()), (200, 0), "{path}");
-        assert_eq!(head.header("content-type"), get.header("content-type"), "{path}");
+        assert_eq!(
+            head.header("content-type"),
+            get.header("content-type"),
+            "{path}"
+        );
     }
 }
 
@@ -97,7 +149,10 @@ fn a_version_by_name_never_changes_and_says_so() {
     let version = node.put(PATH, b"one").header("version").to_owned();
     let pinned = node.get(&format!("{PATH}?version={version}"));
     assert_eq!((pinned.status, &pinned.body[..]), (200, &b"one"[..]));
-    assert_eq!(pinned.header("cache-control"), "public, max-age=31536000, immutable");
+    assert_eq!(
+        pinned.header("cache-control"),
+        "public, max-age=31536000, immutable"
+    );
     assert_eq!(pinned.header("version"), version);
     assert_eq!(node.get(PATH).header("cache-control"), "no-cache");
     node.put(PATH, b"two");
@@ -112,16 +167,31 @@ fn a_version_by_name_never_changes_and_says_so() {
 #[test]
 fn every_live_version_is_served_at_every_node() {
     let (a, b) = (Node::alone(), Node::alone());
-    let loser = a.put_with(PATH, &[("content-type", "text/plain")], b"from a").header("version").to_owned();
-    let winner = b.put_with(PATH, &[("content-type", "image/png")], b"from b").header("version").to_owned();
+    let loser = a
+        .put_with(PATH, &[("content-type", "text/plain")], b"from a")
+        .header("version")
+        .to_owned();
+    let winner = b
+        .put_with(PATH, &[("content-type", "image/png")], b"from b")
+        .header("version")
+        .to_owned();
     a.introduce(&b);
     for node in [&a, &b] {
-        for (version, body, media_type) in [(&loser, b"from a", "text/plain; charset=utf-8"), (&winner, b"from b", "image/png")] {
+        for (version, body, media_type) in [
+            (&loser, b"from a", "text/plain; charset=utf-8"),
+            (&winner, b"from b", "image/png"),
+        ] {
             let path = format!("{PATH}?version={version}");
             eventually("the version is here", || node.get(&path).status == 200);
             let answer = node.get(&path);
-            assert_eq!((&answer.body[..], answer.header("content-type")), (&body[..], media_type));
-            assert_eq!((answer.header("etag"), answer.header("version")), (etag(body).as_str(), version.as_str()));
+            assert_eq!(
+                (&answer.body[..], answer.header("content-type")),
+                (&body[..], media_type)
+            );
+            assert_eq!(
+                (answer.header("etag"), answer.header("version")),
+                (etag(body).as_str(), version.as_str())
+            );
         }
         assert_eq!(node.get(PATH).header("version"), winner);
     }
@@ -133,12 +203,25 @@ fn equal_bytes_have_the_same_tag_at_every_node_so_a_download_resumes_elsewhere()
     let bytes = noise(2_000_000, 12);
     let path = network.nodes[0].upload("a.bin", &bytes);
     let first = network.nodes[0].get_with(&path, &[("range", "bytes=0-999999")]);
-    eventually("the record is at the other node", || network.nodes[1].head(&path).status == 200);
-    let rest = network.nodes[1].get_with(&path, &[("range", "bytes=1000000-"), ("if-range", first.header("etag"))]);
+    eventually("the record is at the other node", || {
+        network.nodes[1].head(&path).status == 200
+    });
+    let rest = network.nodes[1].get_with(
+        &path,
+        &[
+            ("range", "bytes=1000000-"),
+            ("if-range", first.header("etag")),
+        ],
+    );
     assert_eq!((first.status, rest.status), (206, 206));
     assert!([first.body, rest.body].concat() == bytes);
     let elsewhere = Node::alone();
-    assert_eq!(elsewhere.get(&elsewhere.upload("b.txt", &bytes)).header("etag"), etag(&bytes));
+    assert_eq!(
+        elsewhere
+            .get(&elsewhere.upload("b.txt", &bytes))
+            .header("etag"),
+        etag(&bytes)
+    );
 }
 
 #[test]
@@ -157,38 +240,88 @@ fn scripts_of_other_origins_may_read_blobs_and_nothing_else() {
     ] {
         let answer = send(method, &node.url(&path), &headers, None);
         assert_eq!(answer.status, status);
-        assert_eq!(answer.header("access-control-allow-origin"), "*", "{method} {status}");
-        let exposed: Vec<String> =
-            answer.header("access-control-expose-headers").split(',').map(|name| name.trim().to_lowercase()).collect();
-        for header in
-            ["etag", "repr-digest", "version", "cache-status", "server-timing", "accept-ranges", "content-range", "content-disposition"]
-        {
-            assert!(exposed.iter().any(|exposed| exposed == header), "{header} in {exposed:?}");
+        assert_eq!(
+            answer.header("access-control-allow-origin"),
+            "*",
+            "{method} {status}"
+        );
+        let exposed: Vec<String> = answer
+            .header("access-control-expose-headers")
+            .split(',')
+            .map(|name| name.trim().to_lowercase())
+            .collect();
+        for header in [
+            "etag",
+            "repr-digest",
+            "version",
+            "cache-status",
+            "server-timing",
+            "accept-ranges",
+            "content-range",
+            "content-disposition",
+        ] {
+            assert!(
+                exposed.iter().any(|exposed| exposed == header),
+                "{header} in {exposed:?}"
+            );
         }
     }
-    assert_eq!(node.get_with(&format!("/blobs/{GUID}"), &[from]).header("access-control-allow-origin"), "*", "a 404 too");
-    let closed = ["/", "/blobs", "/-/status", "/-/members", "/metrics", "/openapi.json", "/healthz"].map(ToOwned::to_owned);
-    for path in closed.into_iter().chain(["versions", "holders", "qr"].map(|kind| format!("{path}/{kind}"))) {
+    assert_eq!(
+        node.get_with(&format!("/blobs/{GUID}"), &[from])
+            .header("access-control-allow-origin"),
+        "*",
+        "a 404 too"
+    );
+    let closed = [
+        "/",
+        "/blobs",
+        "/-/status",
+        "/-/members",
+        "/metrics",
+        "/openapi.json",
+        "/healthz",
+    ]
+    .map(ToOwned::to_owned);
+    for path in closed
+        .into_iter()
+        .chain(["versions", "holders", "qr"].map(|kind| format!("{path}/{kind}")))
+    {
         let answer = node.get_with(&path, &[from]);
         assert_eq!(answer.status, 200, "{path}");
-        assert!(!answer.headers.contains_key("access-control-allow-origin"), "{path}");
+        assert!(
+            !answer.headers.contains_key("access-control-allow-origin"),
+            "{path}"
+        );
     }
-    let uploads = [node.put("/a.txt", b"x"), node.post_with("/blobs", &[], b"x"), node.put(&path, b"x"), node.delete(&path)];
+    let uploads = [
+        node.put("/a.txt", b"x"),
+        node.post_with("/blobs", &[], b"x"),
+        node.put(&path, b"x"),
+        node.delete(&path),
+    ];
     for answer in uploads {
         assert!(answer.status < 300 && !answer.headers.contains_key("access-control-allow-origin"));
     }
-    let asked = [from, ("access-control-request-method", "GET"), ("access-control-request-headers", "range")];
+    let asked = [
+        from,
+        ("access-control-request-method", "GET"),
+        ("access-control-request-headers", "range"),
+    ];
     for link in [path.clone(), format!("{path}/a.txt")] {
         let preflight = send("OPTIONS", &node.url(&link), &asked, None);
         assert_eq!(preflight.status, 204);
-        assert_eq!(preflight.header("access-control-allow-methods"), "GET, HEAD");
+        assert_eq!(
+            preflight.header("access-control-allow-methods"),
+            "GET, HEAD"
+        );
     }
 }
 
 #[test]
 fn a_download_through_a_node_without_the_bytes_says_where_they_came_from() {
     let (mut source, through) = (Node::alone(), Node::alone());
-    // The relay holds every fetch from the source after 4 MiB, so the transfer is still running when a client reads.
+    // The relay holds every fetch from the source after 4 MiB, so the transfer is still running
+    // when a client reads.
     let relay = Middleman::start(&source, Hold::After(4 << 20));
     assert!(source.server.terminate().success());
     source.restart_with(&["--no-bootstrap", "--advertise", &relay.url]);
@@ -196,12 +329,21 @@ fn a_download_through_a_node_without_the_bytes_says_where_they_came_from() {
     let bytes = noise(16 << 20, 8);
     let path = path_of(&source.put("/large.bin?copies=1", &bytes));
     eventually("the bytes are on their way", || relay.is_holding());
-    // The node fetches the bytes when the record arrives, but shows the record only when it is on disk.
-    eventually("the record is on disk", || through.head(&path).status == 200);
+    // The node fetches the bytes when the record arrives, but shows the record only when it is on
+    // disk.
+    eventually("the record is on disk", || {
+        through.head(&path).status == 200
+    });
 
     let part = through.get_with(&path, &[("range", "bytes=0-9")]);
     assert_eq!((part.status, &part.body[..]), (206, &bytes[..10]));
-    assert_eq!(part.header("cache-status"), format!("gossip-cdn; fwd=uri-miss; stored; detail=\"{}\"", source.id()));
+    assert_eq!(
+        part.header("cache-status"),
+        format!(
+            "gossip-cdn; fwd=uri-miss; stored; detail=\"{}\"",
+            source.id()
+        )
+    );
     relay.release();
     assert!(through.get(&path).body == bytes);
 }

@@ -26,13 +26,24 @@ pub fn repr_digest(bytes: &[u8]) -> String {
 
 /// SHA-256 in hexadecimal.
 pub fn sha256(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+    Sha256::digest(bytes)
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 /// Asserts that a text is `<stamp in hex>.<origin>`.
 pub fn assert_version_of(version: &str, node: &Node) {
-    let (stamp, origin) = version.split_once('.').unwrap_or_else(|| panic!("a version: {version:?}"));
-    assert!(!stamp.is_empty() && stamp.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f')), "{version}");
+    let (stamp, origin) = version
+        .split_once('.')
+        .unwrap_or_else(|| panic!("a version: {version:?}"));
+    assert!(
+        !stamp.is_empty()
+            && stamp
+                .bytes()
+                .all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f')),
+        "{version}"
+    );
     assert_eq!(origin, node.id());
 }
 
@@ -41,18 +52,26 @@ pub fn assert_recent(time: &str) {
     assert!(time.ends_with('Z'), "UTC: {time}");
     let then = humantime::parse_rfc3339(time).unwrap_or_else(|fault| panic!("{time}: {fault}"));
     let now = std::time::SystemTime::now();
-    let off = now.duration_since(then).unwrap_or_else(|ahead| ahead.duration());
+    let off = now
+        .duration_since(then)
+        .unwrap_or_else(|ahead| ahead.duration());
     assert!(off.as_secs() < 600, "{time}");
 }
 
 /// The keys of a JSON object, sorted.
 pub fn keys(object: &serde_json::Value) -> Vec<&str> {
-    let mut keys: Vec<&str> = object.as_object().unwrap_or_else(|| panic!("an object: {object}")).keys().map(String::as_str).collect();
+    let mut keys: Vec<&str> = object
+        .as_object()
+        .unwrap_or_else(|| panic!("an object: {object}"))
+        .keys()
+        .map(String::as_str)
+        .collect();
     keys.sort_unstable();
     keys
 }
 
-/// The path of the one blob whose link an upload was answered with, without the file's name at its end.
+/// The path of the one blob whose link an upload was answered with, without the file's name at its
+/// end.
 pub fn path_of(answer: &Answer) -> String {
     let path = named_path_of(answer);
     path.splitn(4, '/').take(3).collect::<Vec<_>>().join("/")
@@ -60,15 +79,31 @@ pub fn path_of(answer: &Answer) -> String {
 
 /// The path as it stands in the link.
 pub fn named_path_of(answer: &Answer) -> String {
-    assert!(matches!(answer.status, 200 | 201), "{} {}", answer.status, answer.text());
+    assert!(
+        matches!(answer.status, 200 | 201),
+        "{} {}",
+        answer.status,
+        answer.text()
+    );
     let link = answer.text();
-    let (_, path) = link.trim().strip_prefix("http://").and_then(|link| link.split_once('/')).unwrap();
+    let (_, path) = link
+        .trim()
+        .strip_prefix("http://")
+        .and_then(|link| link.split_once('/'))
+        .unwrap();
     format!("/{path}")
 }
 
 /// One part of a form whose boundary is `B`.
 pub fn part(headers: &str, body: &[u8]) -> Vec<u8> {
-    [b"--B\r\nContent-Disposition: form-data; ", headers.as_bytes(), b"\r\n\r\n", body, b"\r\n"].concat()
+    [
+        b"--B\r\nContent-Disposition: form-data; ",
+        headers.as_bytes(),
+        b"\r\n\r\n",
+        body,
+        b"\r\n",
+    ]
+    .concat()
 }
 
 /// A form of these parts.

@@ -120,32 +120,55 @@ const ROUTES: &[(&str, &str)] = &[
 
 fn described(node: &Node) -> serde_json::Value {
     let answer = node.get("/openapi.json");
-    assert_eq!((answer.status, answer.header("content-type")), (200, "application/json"));
+    assert_eq!(
+        (answer.status, answer.header("content-type")),
+        (200, "application/json")
+    );
     answer.json()
 }
 
 /// Every method and path of the description.
 fn operations(document: &serde_json::Value) -> BTreeSet<(String, String)> {
     let paths = document["paths"].as_object().unwrap();
-    let methods = ["get", "head", "put", "post", "delete", "patch", "options", "trace"];
+    let methods = [
+        "get", "head", "put", "post", "delete", "patch", "options", "trace",
+    ];
     let of = |path: &String, item: &serde_json::Value| {
-        let present: Vec<_> = methods.iter().filter(|method| item.get(**method).is_some()).collect();
-        present.into_iter().map(|method| ((*method).to_owned(), path.clone())).collect::<Vec<_>>()
+        let present: Vec<_> = methods
+            .iter()
+            .filter(|method| item.get(**method).is_some())
+            .collect();
+        present
+            .into_iter()
+            .map(|method| ((*method).to_owned(), path.clone()))
+            .collect::<Vec<_>>()
     };
-    paths.iter().flat_map(|(path, item)| of(path, item)).collect()
+    paths
+        .iter()
+        .flat_map(|(path, item)| of(path, item))
+        .collect()
 }
 
 #[test]
 fn the_description_has_every_route_and_no_other() {
     let node = Node::alone();
     let document = described(&node);
-    assert!(document["openapi"].as_str().unwrap().starts_with("3.1"), "{}", document["openapi"]);
-    let known: BTreeSet<(String, String)> = ROUTES.iter().map(|(method, path)| ((*method).to_owned(), (*path).to_owned())).collect();
+    assert!(
+        document["openapi"].as_str().unwrap().starts_with("3.1"),
+        "{}",
+        document["openapi"]
+    );
+    let known: BTreeSet<(String, String)> = ROUTES
+        .iter()
+        .map(|(method, path)| ((*method).to_owned(), (*path).to_owned()))
+        .collect();
     assert_eq!(operations(&document), known);
 }
 
 fn is_not_found(answer: &Answer) -> bool {
-    answer.status == 405 || answer.body.starts_with(b"{") && answer.json()["type"] == "urn:gossip-cdn:problem:not-found"
+    answer.status == 405
+        || answer.body.starts_with(b"{")
+            && answer.json()["type"] == "urn:gossip-cdn:problem:not-found"
 }
 
 #[test]
@@ -155,11 +178,25 @@ fn everything_described_is_answered_by_its_route() {
     node.put(&format!("/blobs/{GUID}/page.css"), b"x");
     for (method, path) in operations(&described(&node)) {
         // A stream does not end unless it is refused.
-        let query = if path.ends_with("/stream") { "?after=x" } else { "" };
-        let filled = path.replace("{id}", GUID).replace("{file_name}", "a.txt").replace("{name}", "page.css") + query;
-        let filled = filled.replace("{bucket}", "assets").replace("{key}", "css/app.css").replace("{token}", "x");
+        let query = if path.ends_with("/stream") {
+            "?after=x"
+        } else {
+            ""
+        };
+        let filled = path
+            .replace("{id}", GUID)
+            .replace("{file_name}", "a.txt")
+            .replace("{name}", "page.css")
+            + query;
+        let filled = filled
+            .replace("{bucket}", "assets")
+            .replace("{key}", "css/app.css")
+            .replace("{token}", "x");
         node.put("/assets/css/app.css", b"x");
-        assert!(!filled.contains('{'), "a parameter that this test does not know: {path}");
+        assert!(
+            !filled.contains('{'),
+            "a parameter that this test does not know: {path}"
+        );
         if path == "/-/events" {
             // This stream cannot be refused. That it opens shows that its route answers.
             drop(gossip_cdn_cluster::Events::open(&node.server, &path, None));
@@ -178,7 +215,10 @@ fn everything_described_is_answered_by_its_route() {
         assert!(method != "head" || answer.status != 404);
         node.put(&format!("/blobs/{GUID}/page.css"), b"x");
     }
-    assert!(is_not_found(&node.get("/nothing/here")), "the test can tell");
+    assert!(
+        is_not_found(&node.get("/nothing/here")),
+        "the test can tell"
+    );
 }
 
 #[test]
@@ -187,10 +227,18 @@ fn every_operation_says_what_it_answers_and_every_reference_leads_somewhere() {
     let document = described(&node);
     for (method, path) in operations(&document) {
         let operation = &document["paths"][&path][&method];
-        assert!(operation["responses"].as_object().is_some_and(|responses| !responses.is_empty()), "{method} {path}");
+        assert!(
+            operation["responses"]
+                .as_object()
+                .is_some_and(|responses| !responses.is_empty()),
+            "{method} {path}"
+        );
         let named: BTreeSet<&str> = path.split(['{', '}']).skip(1).step_by(2).collect();
         let parameters = operation["parameters"].as_array().into_iter().flatten();
-        let in_path: BTreeSet<&str> = parameters.filter(|parameter| parameter["in"] == "path").filter_map(|p| p["name"].as_str()).collect();
+        let in_path: BTreeSet<&str> = parameters
+            .filter(|parameter| parameter["in"] == "path")
+            .filter_map(|p| p["name"].as_str())
+            .collect();
         assert_eq!(in_path, named, "{method} {path}");
     }
     let text = document.to_string();
@@ -203,10 +251,18 @@ fn every_operation_says_what_it_answers_and_every_reference_leads_somewhere() {
 #[test]
 fn a_wrong_method_is_405_with_the_right_ones_and_no_described_one_is() {
     let node = Node::alone();
-    for (path, allowed) in [("/-/status", "GET"), ("/-/members", "POST"), (&format!("/blobs/{GUID}"), "DELETE"), ("/blobs", "POST")] {
+    for (path, allowed) in [
+        ("/-/status", "GET"),
+        ("/-/members", "POST"),
+        (&format!("/blobs/{GUID}"), "DELETE"),
+        ("/blobs", "POST"),
+    ] {
         let answer = send("PATCH", &node.url(path), &[], Some(b"x"));
         answer.problem(405);
         let methods: Vec<&str> = answer.header("allow").split(',').map(str::trim).collect();
-        assert!(methods.contains(&allowed) && methods.contains(&"HEAD"), "{path}: {methods:?}");
+        assert!(
+            methods.contains(&allowed) && methods.contains(&"HEAD"),
+            "{path}: {methods:?}"
+        );
     }
 }

@@ -12,8 +12,15 @@ const LARGE: usize = 64 << 20;
 
 fn ask(node: &Node, path: &str) -> TcpStream {
     let mut stream = TcpStream::connect(node.server.authority()).unwrap();
-    write!(stream, "GET {path} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n\r\n", node.server.authority()).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    write!(
+        stream,
+        "GET {path} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n\r\n",
+        node.server.authority()
+    )
+    .unwrap();
+    stream
+        .set_read_timeout(Some(Duration::from_secs(20)))
+        .unwrap();
     stream
 }
 
@@ -21,7 +28,11 @@ fn ask(node: &Node, path: &str) -> TcpStream {
 fn readers_that_take_nothing_are_cut_at_the_deadline_and_leave_nothing_behind() {
     let node = Node::start(&["--no-bootstrap", "--client-idle", "4"]);
     let path = node.upload("large.bin", &noise(LARGE, 1));
-    let files = || std::fs::read_dir(format!("/proc/{}/fd", node.server.pid())).unwrap().count();
+    let files = || {
+        std::fs::read_dir(format!("/proc/{}/fd", node.server.pid()))
+            .unwrap()
+            .count()
+    };
     let before = files();
     let start = Instant::now();
     let mut streams: Vec<TcpStream> = (0..8).map(|_| ask(&node, &path)).collect();
@@ -31,15 +42,24 @@ fn readers_that_take_nothing_are_cut_at_the_deadline_and_leave_nothing_behind() 
         assert_eq!(&first, b"HTTP/1.1 200");
     }
     while streams.iter().any(is_open_at_the_server) {
-        assert!(start.elapsed() < Duration::from_secs(60), "a connection is still open");
+        assert!(
+            start.elapsed() < Duration::from_secs(60),
+            "a connection is still open"
+        );
         std::thread::sleep(Duration::from_millis(100));
     }
-    assert!(start.elapsed() >= Duration::from_secs(3), "they were given their time: {:?}", start.elapsed());
+    assert!(
+        start.elapsed() >= Duration::from_secs(3),
+        "they were given their time: {:?}",
+        start.elapsed()
+    );
     let mut rest = Vec::new();
     // The connection ends or is reset after the bytes that were already on their way.
     drop(streams.remove(0).read_to_end(&mut rest));
     assert!(rest.len() < LARGE, "the rest was not sent");
-    eventually("connections and payloads are closed", || files() <= before + 1);
+    eventually("connections and payloads are closed", || {
+        files() <= before + 1
+    });
     assert_eq!(node.head(&path).status, 200, "the node serves on");
 }
 
@@ -57,15 +77,28 @@ fn a_slow_reader_is_not_cut() {
         std::thread::sleep(Duration::from_millis(400));
     }
     stream.read_to_end(&mut answer).unwrap();
-    let start = answer.windows(4).position(|window| window == b"\r\n\r\n").unwrap() + 4;
+    let start = answer
+        .windows(4)
+        .position(|window| window == b"\r\n\r\n")
+        .unwrap()
+        + 4;
     assert!(answer[start..] == bytes);
 }
 
 /// The most memory a process has had, in bytes.
 fn peak(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-    line.trim().strip_suffix(" kB").unwrap().trim().parse::<u64>().unwrap() << 10
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmHWM:"))
+        .unwrap();
+    line.trim()
+        .strip_suffix(" kB")
+        .unwrap()
+        .trim()
+        .parse::<u64>()
+        .unwrap()
+        << 10
 }
 
 #[test]
@@ -77,13 +110,31 @@ fn memory_does_not_follow_the_size_of_an_upload_or_a_download() {
     std::fs::File::create(&file).unwrap().set_len(SIZE).unwrap();
     let before = peak(node.server.pid());
     let curl = |args: &[&str]| {
-        let output = Command::new("curl").args(["-sS", "--noproxy", "*", "--fail"]).args(args).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let output = Command::new("curl")
+            .args(["-sS", "--noproxy", "*", "--fail"])
+            .args(args)
+            .output()
+            .unwrap();
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     };
     let link = curl(&["-T", file.to_str().unwrap(), &node.url("/")]);
     curl(&["-o", "/dev/null", &link]);
-    assert_eq!(curl(&["-I", "-o", "/dev/null", "-w", "%header{content-length}", &link]), SIZE.to_string());
+    assert_eq!(
+        curl(&[
+            "-I",
+            "-o",
+            "/dev/null",
+            "-w",
+            "%header{content-length}",
+            &link
+        ]),
+        SIZE.to_string()
+    );
     let grown = peak(node.server.pid()) - before;
     assert!(grown < SIZE / 4, "{} MiB more", grown >> 20);
 }

@@ -1,4 +1,5 @@
-//! Tests creating, replacing, deleting and restoring blobs with `PUT` and `DELETE`, with and without preconditions.
+//! Tests creating, replacing, deleting and restoring blobs with `PUT` and `DELETE`, with and
+//! without preconditions.
 
 use crate::api::expected::{FORM, JSON, OTHER_TAG, PATH, assert_version_of, etag, form, part};
 use gossip_cdn_cluster::{Node, eventually, send};
@@ -14,7 +15,11 @@ fn a_put_creates_with_201_replaces_with_200_and_writes_over_a_deleted_blob_with_
     assert_ne!(replaced.header("version"), created.header("version"));
     assert_eq!(replaced.text(), format!("{}\n", node.url(PATH)));
     assert_eq!(replaced.header("location"), node.url(PATH));
-    assert_eq!(node.put_with(PATH, &[JSON], b"two").status, 200, "equal bytes are a new version too");
+    assert_eq!(
+        node.put_with(PATH, &[JSON], b"two").status,
+        200,
+        "equal bytes are a new version too"
+    );
     assert_eq!(node.delete(PATH).status, 204);
     let again = node.put(PATH, b"three");
     assert_eq!(again.status, 201);
@@ -28,10 +33,18 @@ fn if_none_match_star_creates_and_never_replaces() {
     assert_eq!(node.put_with(PATH, &only_new, b"one").status, 201);
     let refused = node.put_with(PATH, &only_new, b"two");
     refused.problem(412);
-    assert_eq!(refused.header("etag"), etag(b"one"), "it names what is here");
+    assert_eq!(
+        refused.header("etag"),
+        etag(b"one"),
+        "it names what is here"
+    );
     assert_eq!(node.get(PATH).body, b"one");
     assert_eq!(node.delete(PATH).status, 204);
-    assert_eq!(node.put_with(PATH, &only_new, b"three").status, 201, "a deleted blob is not here");
+    assert_eq!(
+        node.put_with(PATH, &only_new, b"three").status,
+        201,
+        "a deleted blob is not here"
+    );
 }
 
 #[test]
@@ -41,14 +54,26 @@ fn of_many_that_create_at_once_one_does() {
         let writers: Vec<_> = (0..8)
             .map(|n| {
                 let node = &node;
-                scope.spawn(move || node.put_with(PATH, &[("if-none-match", "*")], format!("{n}").as_bytes()).status)
+                scope.spawn(move || {
+                    node.put_with(PATH, &[("if-none-match", "*")], format!("{n}").as_bytes())
+                        .status
+                })
             })
             .collect();
-        writers.into_iter().map(|writer| writer.join().unwrap()).collect()
+        writers
+            .into_iter()
+            .map(|writer| writer.join().unwrap())
+            .collect()
     });
     statuses.sort_unstable();
     assert_eq!(statuses, [201, 412, 412, 412, 412, 412, 412, 412]);
-    assert_eq!(node.get(&format!("{PATH}/versions")).json()["versions"].as_array().unwrap().len(), 1);
+    assert_eq!(
+        node.get(&format!("{PATH}/versions")).json()["versions"]
+            .as_array()
+            .unwrap()
+            .len(),
+        1
+    );
 }
 
 #[test]
@@ -60,10 +85,16 @@ fn of_many_that_replace_the_same_winner_one_does() {
         let writers: Vec<_> = (0..8)
             .map(|n| {
                 let (node, tag) = (&node, &tag);
-                scope.spawn(move || node.put_with(PATH, &[("if-match", tag)], format!("{n}").as_bytes()).status)
+                scope.spawn(move || {
+                    node.put_with(PATH, &[("if-match", tag)], format!("{n}").as_bytes())
+                        .status
+                })
             })
             .collect();
-        writers.into_iter().map(|writer| writer.join().unwrap()).collect()
+        writers
+            .into_iter()
+            .map(|writer| writer.join().unwrap())
+            .collect()
     });
     statuses.sort_unstable();
     assert_eq!(statuses, [200, 412, 412, 412, 412, 412, 412, 412]);
@@ -73,11 +104,20 @@ fn of_many_that_replace_the_same_winner_one_does() {
 fn of_many_that_replace_whatever_is_there_all_do() {
     let node = Node::alone();
     node.put(PATH, b"first");
-    let replace = |n: u32| (0..10).all(|m| node.put_with(PATH, &[("if-match", "*")], format!("{n}/{m}").as_bytes()).status == 200);
+    let replace = |n: u32| {
+        (0..10).all(|m| {
+            node.put_with(PATH, &[("if-match", "*")], format!("{n}/{m}").as_bytes())
+                .status
+                == 200
+        })
+    };
     let replaced: Vec<bool> = std::thread::scope(|scope| {
         let replace = &replace;
         let writers: Vec<_> = (0..8).map(|n| scope.spawn(move || replace(n))).collect();
-        writers.into_iter().map(|writer| writer.join().unwrap()).collect()
+        writers
+            .into_iter()
+            .map(|writer| writer.join().unwrap())
+            .collect()
     });
     assert_eq!(replaced, [true; 8]);
 }
@@ -97,7 +137,11 @@ fn if_match_replaces_only_the_winner_it_names() {
     let stale = conditional(&one, b"three");
     stale.problem(412);
     assert_eq!(stale.header("etag"), two);
-    assert_eq!(conditional(&format!("{OTHER_TAG}, {two}"), b"three").status, 200, "one of a list");
+    assert_eq!(
+        conditional(&format!("{OTHER_TAG}, {two}"), b"three").status,
+        200,
+        "one of a list"
+    );
     assert_eq!(conditional("*", b"four").status, 200);
     conditional("no tag", b"five").problem(400);
     assert_eq!(node.get(PATH).body, b"four");
@@ -111,14 +155,19 @@ fn if_match_replaces_only_the_winner_it_names() {
 fn from_version_writes_the_bytes_type_and_name_of_a_live_version_again() {
     let node = Node::alone();
     let first = node.put_with(&format!("{PATH}?name=a.png"), &[], b"one");
-    let restore = |version: &str, headers: &[(&str, &str)], body| node.put_with(&format!("{PATH}?from_version={version}"), headers, body);
+    let restore = |version: &str, headers: &[(&str, &str)], body| {
+        node.put_with(&format!("{PATH}?from_version={version}"), headers, body)
+    };
     let restored = restore(first.header("version"), &[], b"");
     assert_eq!(restored.status, 200, "{}", restored.text());
     assert_eq!(restored.header("etag"), etag(b"one"));
     assert_version_of(restored.header("version"), &node);
     assert_ne!(restored.header("version"), first.header("version"));
     let read = node.get(PATH);
-    assert_eq!((&read.body[..], read.header("content-type")), (&b"one"[..], "image/png"));
+    assert_eq!(
+        (&read.body[..], read.header("content-type")),
+        (&b"one"[..], "image/png")
+    );
     assert!(read.header("content-disposition").contains("a.png"));
 
     restore(first.header("version"), &[], b"").problem(404);
@@ -126,10 +175,20 @@ fn from_version_writes_the_bytes_type_and_name_of_a_live_version_again() {
     restore("nonsense", &[], b"").problem(400);
     let version = restored.header("version");
     restore(version, &[("if-match", OTHER_TAG)], b"").problem(412);
-    assert_eq!(restore(version, &[("if-match", &etag(b"one"))], b"").status, 200);
-    node.put_with(&format!("/blobs/00000000-0000-4000-8000-000000000000?from_version={version}"), &[], b"").problem(404);
-    node.put_with(&format!("/a.txt?from_version={version}"), &[], b"").problem(400);
-    node.post_with(&format!("/blobs?from_version={version}"), &[], b"").problem(400);
+    assert_eq!(
+        restore(version, &[("if-match", &etag(b"one"))], b"").status,
+        200
+    );
+    node.put_with(
+        &format!("/blobs/00000000-0000-4000-8000-000000000000?from_version={version}"),
+        &[],
+        b"",
+    )
+    .problem(404);
+    node.put_with(&format!("/a.txt?from_version={version}"), &[], b"")
+        .problem(400);
+    node.post_with(&format!("/blobs?from_version={version}"), &[], b"")
+        .problem(400);
 }
 
 #[test]
@@ -146,7 +205,14 @@ fn a_delete_is_204_names_the_tombstone_and_honours_its_condition() {
     assert_eq!(node.get(PATH).status, 200);
     let deleted = delete(&[("if-match", &etag(b"one"))]);
     assert_eq!((deleted.status, deleted.body.len()), (204, 0));
-    assert!(deleted.header("version").parse::<gossip_cdn_protocol::VersionId>().unwrap().writer.is_log());
+    assert!(
+        deleted
+            .header("version")
+            .parse::<gossip_cdn_protocol::VersionId>()
+            .unwrap()
+            .writer
+            .is_log()
+    );
     let again = delete(&[]);
     again.problem(410);
     assert_eq!(again.header("version"), deleted.header("version"));
@@ -155,8 +221,10 @@ fn a_delete_is_204_names_the_tombstone_and_honours_its_condition() {
 #[test]
 fn what_is_no_whole_representation_is_refused() {
     let node = Node::alone();
-    node.put_with(PATH, &[("content-range", "bytes 0-2/10")], b"abc").problem(400);
-    node.put_with(PATH, &[("content-encoding", "gzip")], b"abc").problem(415);
+    node.put_with(PATH, &[("content-range", "bytes 0-2/10")], b"abc")
+        .problem(400);
+    node.put_with(PATH, &[("content-encoding", "gzip")], b"abc")
+        .problem(415);
     node.get(PATH).problem(404);
 }
 
@@ -164,13 +232,24 @@ fn what_is_no_whole_representation_is_refused() {
 fn with_the_disk_at_its_reserve_uploads_are_507_and_reads_and_deletes_go_on() {
     let folder = tempfile::TempDir::new().unwrap();
     let mut node = Node::start_in(&folder.path().join("data"), &["--no-bootstrap"]);
-    let (kept, dropped) = (node.upload("kept.txt", b"kept"), node.upload("dropped.txt", b"dropped"));
+    let (kept, dropped) = (
+        node.upload("kept.txt", b"kept"),
+        node.upload("dropped.txt", b"dropped"),
+    );
     assert!(node.server.terminate().success());
-    let node = Node::start_in(&folder.path().join("data"), &["--no-bootstrap", "--reserve", "900TiB"]);
+    let node = Node::start_in(
+        &folder.path().join("data"),
+        &["--no-bootstrap", "--reserve", "900TiB"],
+    );
     node.put("/a.txt", b"a").problem(507);
     node.put(PATH, b"a").problem(507);
     node.post_with("/blobs", &[], b"a").problem(507);
-    node.post_with("/blobs", &[FORM], &form(&[part("name=\"f\"; filename=\"a.txt\"", b"a")])).problem(507);
+    node.post_with(
+        "/blobs",
+        &[FORM],
+        &form(&[part("name=\"f\"; filename=\"a.txt\"", b"a")]),
+    )
+    .problem(507);
     assert_eq!(node.get(&kept).body, b"kept");
     assert_eq!(node.delete(&dropped).status, 204);
     assert_eq!(node.get("/readyz").status, 200);

@@ -1,5 +1,5 @@
-//! Tests that the work for a client ends when the client leaves. The tests wait for less time than a node waits for a
-//! silent origin.
+//! Tests that the work for a client ends when the client leaves. The tests wait for less time than
+//! a node waits for a silent origin.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
@@ -12,14 +12,24 @@ use super::origin::{FRESH, MIB, NAME, Origin, Step, Wire, get_with};
 fn request(node: &Node, path: &str, headers: &str) -> TcpStream {
     let mut client = TcpStream::connect(node.server.authority()).unwrap();
     client.set_read_timeout(Some(PATIENCE)).unwrap();
-    write!(client, "GET {path} HTTP/1.1\r\nhost: {NAME}\r\n{headers}\r\n").unwrap();
+    write!(
+        client,
+        "GET {path} HTTP/1.1\r\nhost: {NAME}\r\n{headers}\r\n"
+    )
+    .unwrap();
     client
 }
 
 /// Sends `ping` ten times a second until the node closes the connection.
 fn ping_until_closed(wire: &mut Wire, ping: &str) {
-    wire.0.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-    while wire.0.read(&mut [0]).is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock) {
+    wire.0
+        .set_read_timeout(Some(Duration::from_millis(100)))
+        .unwrap();
+    while wire
+        .0
+        .read(&mut [0])
+        .is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
+    {
         wire.send(ping);
     }
 }
@@ -29,16 +39,36 @@ fn a_stream_ends_at_the_origin_when_its_last_reader_leaves_even_if_it_is_silent(
     let (closed, counted) = Step::pair();
     let origin = Origin::start(move |seen, wire| {
         if !seen.path.contains("headless") {
-            wire.head(200, if seen.path.contains("stored") { FRESH } else { "" });
+            wire.head(
+                200,
+                if seen.path.contains("stored") {
+                    FRESH
+                } else {
+                    ""
+                },
+            );
             wire.send("!");
         }
-        ping_until_closed(wire, if seen.path.contains("pinging") { "ping" } else { "" });
+        ping_until_closed(
+            wire,
+            if seen.path.contains("pinging") {
+                "ping"
+            } else {
+                ""
+            },
+        );
         counted.raise();
     });
     let nodes = origin.network();
     let mut clients = Vec::new();
     for (number, node) in nodes.iter().enumerate() {
-        for kind in ["headless", "silent", "pinging", "stored-silent", "stored-pinging"] {
+        for kind in [
+            "headless",
+            "silent",
+            "pinging",
+            "stored-silent",
+            "stored-pinging",
+        ] {
             let mut client = request(node, &format!("/{number}/{kind}"), "");
             // With nothing left to read, closing the socket does not reset the connection.
             let end: &[u8] = if kind == "headless" {
@@ -57,7 +87,9 @@ fn a_stream_ends_at_the_origin_when_its_last_reader_leaves_even_if_it_is_silent(
             clients.push(client);
         }
     }
-    eventually("all requests have arrived", || origin.count() == clients.len());
+    eventually("all requests have arrived", || {
+        origin.count() == clients.len()
+    });
     assert_eq!(closed.get(), 0);
     drop(clients);
     eventually("all streams are closed", || closed.get() == 15);
@@ -75,7 +107,10 @@ fn the_fetch_of_a_missing_slice_ends_when_its_reader_leaves() {
         counted.raise();
     });
     let node = origin.node();
-    assert_eq!(get_with(&node, "/a", &[("range", &format!("bytes=0-{}", MIB - 1))]).status, 206);
+    assert_eq!(
+        get_with(&node, "/a", &[("range", &format!("bytes=0-{}", MIB - 1))]).status,
+        206
+    );
     let client = request(&node, "/a", "range: bytes=-10\r\n");
     eventually("the request has arrived", || origin.count() == 2);
     drop(client);
@@ -91,7 +126,10 @@ fn a_client_that_closes_only_its_own_direction_gets_a_stored_page() {
     client.shutdown(Shutdown::Write).unwrap();
     let mut response = String::new();
     client.read_to_string(&mut response).unwrap();
-    assert!(response.starts_with("HTTP/1.1 200") && response.ends_with("\r\n\r\n0"), "{response}");
+    assert!(
+        response.starts_with("HTTP/1.1 200") && response.ends_with("\r\n\r\n0"),
+        "{response}"
+    );
 }
 
 #[test]

@@ -10,35 +10,66 @@ use super::origin::{FRESH, NAME, Origin, Step, get, how, network_with, node_with
 use crate::sites::folder::admin;
 
 fn with_backup(first: &str, backup: &Origin) -> String {
-    backup.site().replace("urls = [", &format!("urls = ['{first}', "))
+    backup
+        .site()
+        .replace("urls = [", &format!("urls = ['{first}', "))
 }
 
 fn down(node: &Node) -> usize {
-    node.status()["cache"]["origins"]["www/app"]["down"].as_array().unwrap().len()
+    node.status()["cache"]["origins"]["www/app"]["down"]
+        .as_array()
+        .unwrap()
+        .len()
 }
 
 #[test]
 fn a_backup_gets_the_reads_and_the_writes_while_the_first_server_refuses_connections() {
     let backup = Origin::start(|seen, wire| wire.respond(200, "", &seen.body));
     let node = node_with(&with_backup("http://127.0.0.1:9", &backup));
-    assert_eq!(send("POST", &node.url("/"), &[("host", NAME)], Some(b"form")).text(), "form");
+    assert_eq!(
+        send("POST", &node.url("/"), &[("host", NAME)], Some(b"form")).text(),
+        "form"
+    );
     assert_eq!((get(&node, "/").status, down(&node)), (200, 1));
-    assert!(admin(&node, &["doctor"]).expect(0).text().contains("a backup gets the requests"));
+    assert!(
+        admin(&node, &["doctor"])
+            .expect(0)
+            .text()
+            .contains("a backup gets the requests")
+    );
     backup.fail();
     assert_eq!(get(&node, "/").status, 502);
     eventually("both are down", || down(&node) == 2);
-    assert!(admin(&node, &["doctor"]).expect(1).text().contains("only what is cached"));
+    assert!(
+        admin(&node, &["doctor"])
+            .expect(1)
+            .text()
+            .contains("only what is cached")
+    );
 }
 
 #[test]
 fn a_read_moves_on_from_a_server_that_hangs_and_a_write_is_not_repeated() {
     let hanging = TcpListener::bind("127.0.0.1:0").unwrap();
     let backup = Origin::start(|_, wire| wire.respond(200, "", "backup"));
-    let node =
-        node_with(&format!("origins.app.timeout = '12s'\n{}", with_backup(&format!("http://{}", hanging.local_addr().unwrap()), &backup)));
+    let node = node_with(&format!(
+        "origins.app.timeout = '12s'\n{}",
+        with_backup(
+            &format!("http://{}", hanging.local_addr().unwrap()),
+            &backup
+        )
+    ));
     thread::scope(|scope| {
-        scope.spawn(|| assert_eq!(send("POST", &node.url("/"), &[("host", NAME)], Some(b"form")).status, 504));
-        assert_eq!((get(&node, "/").text().as_str(), down(&node)), ("backup", 1));
+        scope.spawn(|| {
+            assert_eq!(
+                send("POST", &node.url("/"), &[("host", NAME)], Some(b"form")).status,
+                504
+            )
+        });
+        assert_eq!(
+            (get(&node, "/").text().as_str(), down(&node)),
+            ("backup", 1)
+        );
     });
     assert_eq!(backup.count(), 1);
 }
@@ -63,30 +94,58 @@ fn a_slow_url_and_an_error_do_not_mark_a_server_down() {
 
 #[test]
 fn every_node_says_that_a_response_is_stale_during_an_outage() {
-    let origin = Origin::start(|_, wire| wire.respond(200, "cache-control: max-age=1|etag: \"1\"", "page"));
+    let origin =
+        Origin::start(|_, wire| wire.respond(200, "cache-control: max-age=1|etag: \"1\"", "page"));
     let nodes = origin.network();
     let paths = Vec::from_iter((0..6).map(|number| format!("/{number}.css")));
-    for (path, node) in paths.iter().flat_map(|path| nodes.iter().map(move |node| (path, node))) {
+    for (path, node) in paths
+        .iter()
+        .flat_map(|path| nodes.iter().map(move |node| (path, node)))
+    {
         get(node, path);
     }
     origin.fail();
     thread::sleep(Duration::from_secs(1));
-    for (path, node) in paths.iter().flat_map(|path| nodes.iter().map(move |node| (path, node))) {
+    for (path, node) in paths
+        .iter()
+        .flat_map(|path| nodes.iter().map(move |node| (path, node)))
+    {
         let answer = get(node, path);
-        assert_eq!((answer.text().as_str(), how(&answer)), ("page", "fwd=stale; detail=stale-if-error"));
+        assert_eq!(
+            (answer.text().as_str(), how(&answer)),
+            ("page", "fwd=stale; detail=stale-if-error")
+        );
     }
 }
 
 fn origin_requests(node: &Node) -> u64 {
-    node.status()["cache"]["origins"]["www/app"]["origin_requests"].as_u64().unwrap()
+    node.status()["cache"]["origins"]["www/app"]["origin_requests"]
+        .as_u64()
+        .unwrap()
 }
 
 #[test]
 fn pages_that_cannot_be_shared_go_straight_to_the_origin_after_the_first() {
-    let origin = Origin::start(|seen, wire| wire.respond(200, if seen.path.ends_with("etag") { "etag: \"1\"" } else { "" }, "page"));
+    let origin = Origin::start(|seen, wire| {
+        wire.respond(
+            200,
+            if seen.path.ends_with("etag") {
+                "etag: \"1\""
+            } else {
+                ""
+            },
+            "page",
+        )
+    });
     let nodes = origin.network();
     for number in 0..40 {
-        get(&nodes[0], &format!("/{number}/{}", if number % 2 == 0 { "plain" } else { "etag" }));
+        get(
+            &nodes[0],
+            &format!(
+                "/{number}/{}",
+                if number % 2 == 0 { "plain" } else { "etag" }
+            ),
+        );
     }
     assert!(origin_requests(&nodes[1]) + origin_requests(&nodes[2]) <= 1);
 }
@@ -96,16 +155,28 @@ fn only_the_nodes_of_the_shield_zone_fetch_what_is_shared() {
     let origin = Origin::start(|_, wire| wire.respond(200, FRESH, "page"));
     let far = Node::locked_with(&["--zone", "far"]);
     let near = far.add_member(&["--zone", "near"]);
-    eventually("each knows the other's zone", || alive(&near) == 2 && far.read("/-/members").text().contains("near"));
-    far.apply_site("www", &format!("origins.app.shield = 'near'\n{}", origin.site()));
+    eventually("each knows the other's zone", || {
+        alive(&near) == 2 && far.read("/-/members").text().contains("near")
+    });
+    far.apply_site(
+        "www",
+        &format!("origins.app.shield = 'near'\n{}", origin.site()),
+    );
     for (number, node) in (0..12).zip([&far, &near].into_iter().cycle()) {
         assert_eq!(get(node, &format!("/{number}")).text(), "page");
     }
     assert_eq!([&far, &near].map(origin_requests), [0, 12]);
 
-    let warns = || admin(&far, &["doctor"]).text().contains("the shield of www/app has no effect");
+    let warns = || {
+        admin(&far, &["doctor"])
+            .text()
+            .contains("the shield of www/app has no effect")
+    };
     assert!(!warns());
-    far.apply_site("www", &format!("origins.app.shield = 'nowhere'\n{}", origin.site()));
+    far.apply_site(
+        "www",
+        &format!("origins.app.shield = 'nowhere'\n{}", origin.site()),
+    );
     assert!(warns());
 }
 

@@ -12,9 +12,16 @@ use super::origin::{FRESH, MIB, NAME, Origin, Step, get, get_with, try_ask};
 fn begin(node: &Node, path: &str) -> BufReader<TcpStream> {
     let mut stream = TcpStream::connect(node.server.authority()).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    write!(stream, "GET {path} HTTP/1.1\r\nhost: {NAME}\r\nconnection: close\r\n\r\n").unwrap();
+    write!(
+        stream,
+        "GET {path} HTTP/1.1\r\nhost: {NAME}\r\nconnection: close\r\n\r\n"
+    )
+    .unwrap();
     let mut reader = BufReader::new(stream);
-    assert!((&mut reader).lines().any(|line| line.unwrap().is_empty()) && !reader.fill_buf().unwrap().is_empty());
+    assert!(
+        (&mut reader).lines().any(|line| line.unwrap().is_empty())
+            && !reader.fill_buf().unwrap().is_empty()
+    );
     reader
 }
 
@@ -22,8 +29,18 @@ fn begin(node: &Node, path: &str) -> BufReader<TcpStream> {
 fn clients_of_all_nodes_follow_one_fetch_while_it_arrives_even_if_the_first_leaves() {
     let (step, awaited) = Step::pair();
     let origin = Origin::start(move |seen, wire| {
-        let (body, tag) = (noise(3 * MIB, 1), if seen.path == "/tagged" { "etag: \"1\"" } else { "" });
-        wire.head(200, &format!("{FRESH}|{tag}|content-length: {}", body.len()));
+        let (body, tag) = (
+            noise(3 * MIB, 1),
+            if seen.path == "/tagged" {
+                "etag: \"1\""
+            } else {
+                ""
+            },
+        );
+        wire.head(
+            200,
+            &format!("{FRESH}|{tag}|content-length: {}", body.len()),
+        );
         wire.send(&body[..MIB + 1000]);
         awaited.wait_for(1);
         wire.send(&body[MIB + 1000..]);
@@ -31,7 +48,12 @@ fn clients_of_all_nodes_follow_one_fetch_while_it_arrives_even_if_the_first_leav
     let nodes = origin.network();
     let paths = ["/tagged", "/plain"];
     let first = paths.map(|path| begin(&nodes[0], path));
-    let late: Vec<_> = nodes.iter().cycle().take(9).flat_map(|node| paths.map(|path| begin(node, path))).collect();
+    let late: Vec<_> = nodes
+        .iter()
+        .cycle()
+        .take(9)
+        .flat_map(|node| paths.map(|path| begin(node, path)))
+        .collect();
     drop(first);
     step.raise();
     for mut client in late {
@@ -46,7 +68,8 @@ fn clients_of_all_nodes_follow_one_fetch_while_it_arrives_even_if_the_first_leav
 fn those_who_wait_for_a_private_page_go_on_together_and_get_their_own() {
     let (arrived, counted) = Step::pair();
     let origin = Origin::start(move |seen, wire| {
-        // No second response leaves before all requests have arrived, so none can have waited for another.
+        // No second response leaves before all requests have arrived, so none can have waited for
+        // another.
         counted.raise();
         counted.wait_for(if counted.get() == 1 { 1 } else { 12 });
         wire.respond(200, "cache-control: private", seen.header("user"));
@@ -54,7 +77,12 @@ fn those_who_wait_for_a_private_page_go_on_together_and_get_their_own() {
     let nodes = origin.network();
     scope(|scope| {
         for (user, node) in nodes.iter().cycle().take(12).enumerate() {
-            scope.spawn(move || assert_eq!(get_with(node, "/me", &[("user", &user.to_string())]).text(), user.to_string()));
+            scope.spawn(move || {
+                assert_eq!(
+                    get_with(node, "/me", &[("user", &user.to_string())]).text(),
+                    user.to_string()
+                )
+            });
         }
     });
     assert_eq!(arrived.get(), 12);
@@ -62,9 +90,22 @@ fn those_who_wait_for_a_private_page_go_on_together_and_get_their_own() {
 
 #[test]
 fn each_variant_is_fetched_once() {
-    let origin = Origin::start(|seen, wire| wire.respond(200, &format!("{FRESH}|vary: accept-language"), seen.header("accept-language")));
-    for (node, language) in origin.network().iter().flat_map(|node| ["de", "fr", "de"].map(|language| (node, language))) {
-        assert_eq!(get_with(node, "/", &[("accept-language", language)]).text(), language);
+    let origin = Origin::start(|seen, wire| {
+        wire.respond(
+            200,
+            &format!("{FRESH}|vary: accept-language"),
+            seen.header("accept-language"),
+        )
+    });
+    for (node, language) in origin
+        .network()
+        .iter()
+        .flat_map(|node| ["de", "fr", "de"].map(|language| (node, language)))
+    {
+        assert_eq!(
+            get_with(node, "/", &[("accept-language", language)]).text(),
+            language
+        );
     }
     assert_eq!(origin.count(), 2);
 }
@@ -73,7 +114,9 @@ fn each_variant_is_fetched_once() {
 fn a_home_that_hangs_dies_or_lacks_the_origin_is_passed_over() {
     let (origin, _) = Origin::with_versions();
     let mut nodes = origin.network();
-    let all_answered = |node: &Node, folder: &str| (0..12).all(|number| get(node, &format!("/{folder}/{number}")).text() == "0");
+    let all_answered = |node: &Node, folder: &str| {
+        (0..12).all(|number| get(node, &format!("/{folder}/{number}")).text() == "0")
+    };
     nodes[1].server.signal("STOP");
     assert!(all_answered(&nodes[0], "hangs"));
     nodes[1].server.kill();
@@ -90,7 +133,11 @@ fn a_write_drops_its_url_here_and_at_the_home_and_voids_a_running_fetch() {
     let origin = Origin::start(move |seen, wire| {
         let version = shown.get();
         awaited.wait_for(usize::from(seen.method == "GET" && seen.path == "/slow"));
-        wire.respond(if seen.method == "PATCH" { 403 } else { 200 }, FRESH, version.to_string());
+        wire.respond(
+            if seen.method == "PATCH" { 403 } else { 200 },
+            FRESH,
+            version.to_string(),
+        );
     });
     let nodes = origin.network();
     let paths = Vec::from_iter((0..6).map(|number| format!("/{number}")));
@@ -99,7 +146,12 @@ fn a_write_drops_its_url_here_and_at_the_home_and_voids_a_running_fetch() {
         let slow = scope.spawn(|| get(&nodes[0], "/slow").text());
         eventually("the slow fetch has begun", || origin.count() == 7);
         version.raise();
-        send("POST", &nodes[0].url("/slow"), &[("host", NAME)], Some(b"new"));
+        send(
+            "POST",
+            &nodes[0].url("/slow"),
+            &[("host", NAME)],
+            Some(b"new"),
+        );
         step.raise();
         slow.join().unwrap();
     });

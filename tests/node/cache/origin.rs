@@ -59,19 +59,41 @@ impl Step {
 impl Seen {
     /// The values of a header, or the empty text.
     pub fn header(&self, name: &str) -> String {
-        self.headers.iter().filter(|(found, _)| found == name).map(|(_, value)| value.as_str()).collect::<Vec<_>>().join(", ")
+        self.headers
+            .iter()
+            .filter(|(found, _)| found == name)
+            .map(|(_, value)| value.as_str())
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     /// The next request on a connection.
     pub fn read(stream: impl io::Read) -> io::Result<Self> {
         let mut reader = BufReader::new(stream);
-        let lines: Vec<String> = (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
-        let [method, path, _] = lines.first().map_or("", String::as_str).split(' ').collect::<Vec<_>>()[..] else {
+        let lines: Vec<String> = (&mut reader)
+            .lines()
+            .map_while(Result::ok)
+            .take_while(|line| !line.is_empty())
+            .collect();
+        let [method, path, _] = lines
+            .first()
+            .map_or("", String::as_str)
+            .split(' ')
+            .collect::<Vec<_>>()[..]
+        else {
             return Err(io::ErrorKind::InvalidData.into());
         };
-        let headers =
-            lines.iter().skip(1).filter_map(|line| line.split_once(": ")).map(|(name, value)| (name.to_lowercase(), value.into()));
-        let mut seen = Self { method: method.into(), path: path.into(), headers: headers.collect(), body: Vec::new() };
+        let headers = lines
+            .iter()
+            .skip(1)
+            .filter_map(|line| line.split_once(": "))
+            .map(|(name, value)| (name.to_lowercase(), value.into()));
+        let mut seen = Self {
+            method: method.into(),
+            path: path.into(),
+            headers: headers.collect(),
+            body: Vec::new(),
+        };
         let length = seen.header("content-length").parse().unwrap_or(0);
         reader.by_ref().take(length).read_to_end(&mut seen.body)?;
         // Chunks are kept with their framing.
@@ -91,33 +113,59 @@ impl Wire {
 
     /// Sends a status and headers, which are separated by `|`.
     pub fn head(&mut self, status: u16, headers: &str) {
-        let lines: String = headers.split('|').filter(|line| !line.is_empty()).flat_map(|line| [line, "\r\n"]).collect();
-        self.send(format!("HTTP/1.1 {status} Any\r\nconnection: close\r\n{lines}\r\n"));
+        let lines: String = headers
+            .split('|')
+            .filter(|line| !line.is_empty())
+            .flat_map(|line| [line, "\r\n"])
+            .collect();
+        self.send(format!(
+            "HTTP/1.1 {status} Any\r\nconnection: close\r\n{lines}\r\n"
+        ));
     }
 
     pub fn respond(&mut self, status: u16, headers: &str, body: impl AsRef<[u8]>) {
-        self.head(status, &format!("{headers}|content-length: {}", body.as_ref().len()));
+        self.head(
+            status,
+            &format!("{headers}|content-length: {}", body.as_ref().len()),
+        );
         self.send(body);
     }
 
-    /// Answers like a file server: with the entity tag, and with 304 or one range if the request asks for that.
+    /// Answers like a file server: with the entity tag, and with 304 or one range if the request
+    /// asks for that.
     pub fn file(&mut self, seen: &Seen, headers: &str, tag: &str, bytes: &[u8]) {
         let (headers, range) = (format!("{headers}|etag: {tag}"), seen.header("range"));
-        let range = range.strip_prefix("bytes=").filter(|_| ["", tag].contains(&seen.header("if-range").as_str()));
-        match range.and_then(|range| range.split_once('-')).map(|(first, last)| (first.parse::<usize>().ok(), last.parse::<usize>().ok())) {
+        let range = range
+            .strip_prefix("bytes=")
+            .filter(|_| ["", tag].contains(&seen.header("if-range").as_str()));
+        match range
+            .and_then(|range| range.split_once('-'))
+            .map(|(first, last)| (first.parse::<usize>().ok(), last.parse::<usize>().ok()))
+        {
             _ if seen.header("if-none-match") == tag => self.head(304, &headers),
             None => self.respond(200, &headers, bytes),
             Some((first, last)) => {
-                let end = first.and(last).map_or(bytes.len(), |last| bytes.len().min(last + 1));
+                let end = first
+                    .and(last)
+                    .map_or(bytes.len(), |last| bytes.len().min(last + 1));
                 let start = first.unwrap_or_else(|| end.saturating_sub(last.unwrap()));
-                self.respond(206, &format!("{headers}|content-range: bytes {start}-{}/{}", end - 1, bytes.len()), &bytes[start..end]);
+                self.respond(
+                    206,
+                    &format!(
+                        "{headers}|content-range: bytes {start}-{}/{}",
+                        end - 1,
+                        bytes.len()
+                    ),
+                    &bytes[start..end],
+                );
             }
         }
     }
 }
 
 impl Origin {
-    /// Answers each request on a thread and a connection of its own. The probes of nodes get 200, and are not counted.
+    /// Answers each request on a thread and a connection of its own. The probes of nodes get 200,
+    /// and are not counted.
     pub fn start(answer: impl Fn(&Seen, &mut Wire) + Send + Sync + 'static) -> Self {
         let (listener, answer) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(answer));
         let origin = Self {
@@ -129,10 +177,16 @@ impl Origin {
         let probes = origin.probes.clone();
         let (all, is_down) = (Arc::clone(&origin.seen), Arc::downgrade(&origin.is_down));
         std::thread::spawn(move || {
-            for (stream, is_down) in listener.incoming().map_while(|stream| stream.ok().zip(is_down.upgrade())) {
+            for (stream, is_down) in listener
+                .incoming()
+                .map_while(|stream| stream.ok().zip(is_down.upgrade()))
+            {
                 let (all, answer, probes) = (Arc::clone(&all), Arc::clone(&answer), probes.clone());
                 std::thread::spawn(move || {
-                    if let Some(seen) = Seen::read(&stream).ok().filter(|_| !is_down.load(Ordering::SeqCst)) {
+                    if let Some(seen) = Seen::read(&stream)
+                        .ok()
+                        .filter(|_| !is_down.load(Ordering::SeqCst))
+                    {
                         if seen.header("user-agent") == "gossip-cdn-probe" {
                             probes.raise();
                             return Wire(stream).respond(200, "", "");
@@ -150,7 +204,11 @@ impl Origin {
     pub fn with_versions() -> (Self, Step) {
         let (version, shown) = Step::pair();
         let answer = move |seen: &Seen, wire: &mut Wire| {
-            wire.respond(200, &format!("{FRESH}|surrogate-key: all {}", seen.path.replace('/', "")), shown.get().to_string());
+            wire.respond(
+                200,
+                &format!("{FRESH}|surrogate-key: all {}", seen.path.replace('/', "")),
+                shown.get().to_string(),
+            );
         };
         (Self::start(answer), version)
     }
@@ -202,7 +260,11 @@ impl Origin {
 pub fn network_with(site: &str) -> Vec<Node> {
     let mut nodes = vec![Node::locked()];
     nodes.extend([nodes[0].add_member(&[]), nodes[0].add_member(&[])]);
-    eventually("all nodes are ready", || nodes.iter().all(|node| alive(node) == 3 && node.get("/readyz").status == 200));
+    eventually("all nodes are ready", || {
+        nodes
+            .iter()
+            .all(|node| alive(node) == 3 && node.get("/readyz").status == 200)
+    });
     nodes[0].apply_site("www", site);
     nodes
 }
@@ -215,8 +277,18 @@ pub fn node_with(site: &str) -> Node {
 }
 
 /// Sends a request under the origin's name. It fails if the response breaks off.
-pub fn try_ask(node: &Node, method: &str, path: &str, headers: &[(&str, &str)]) -> Result<Answer, ureq::Error> {
-    try_send(method, &node.url(path), &[&[("host", NAME)], headers].concat(), None)
+pub fn try_ask(
+    node: &Node,
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+) -> Result<Answer, ureq::Error> {
+    try_send(
+        method,
+        &node.url(path),
+        &[&[("host", NAME)], headers].concat(),
+        None,
+    )
 }
 
 pub fn get_with(node: &Node, path: &str, headers: &[(&str, &str)]) -> Answer {
@@ -229,10 +301,13 @@ pub fn get(node: &Node, path: &str) -> Answer {
 
 /// What the cache says about a response.
 pub fn how(answer: &Answer) -> &str {
-    answer.header("cache-status").trim_start_matches("gossip-cdn; ")
+    answer
+        .header("cache-status")
+        .trim_start_matches("gossip-cdn; ")
 }
 
-/// Purges with the query that follows the host name, and returns the nodes that have not confirmed it.
+/// Purges with the query that follows the host name, and returns the nodes that have not confirmed
+/// it.
 pub fn purge(node: &Node, query: &str) -> Vec<String> {
     let answer = node.as_admin("POST", &format!("/-/purges?url=http://{NAME}{query}"));
     assert_eq!(answer.status, 200, "{}", answer.text());

@@ -11,7 +11,11 @@ const PAGES: [&str; 4] = ["/a", "/a?b", "/news/1", "/news/2"];
 
 /// The version of each page, which all nodes agree on.
 fn versions(nodes: &[Node]) -> String {
-    let seen = Vec::from_iter(nodes.iter().map(|node| PAGES.map(|page| get(node, page).text()).concat()));
+    let seen = Vec::from_iter(
+        nodes
+            .iter()
+            .map(|node| PAGES.map(|page| get(node, page).text()).concat()),
+    );
     assert!(seen.iter().all(|versions| *versions == seen[0]), "{seen:?}");
     seen[0].clone()
 }
@@ -23,17 +27,33 @@ fn a_purge_names_a_url_a_prefix_or_a_group_and_makes_no_record() {
     let records = || nodes[0].status()["records"].clone();
     let before = records();
     assert_eq!(versions(&nodes), "0000");
-    for (node, (path, flags, expected)) in
-        nodes.iter().zip([("/a", vec![], "1000"), ("/news/", vec!["--prefix"], "1022"), ("", vec!["--group", "news2"], "1023")])
-    {
+    for (node, (path, flags, expected)) in nodes.iter().zip([
+        ("/a", vec![], "1000"),
+        ("/news/", vec!["--prefix"], "1022"),
+        ("", vec!["--group", "news2"], "1023"),
+    ]) {
         version.raise();
-        let ended = run(&node.url(""), &[&["purge", &format!("https://{NAME}:8443{path}")][..], &flags].concat()).expect(0);
+        let ended = run(
+            &node.url(""),
+            &[
+                &["purge", &format!("https://{NAME}:8443{path}")][..],
+                &flags,
+            ]
+            .concat(),
+        )
+        .expect(0);
         assert!(ended.text().contains("at 3 of 3 nodes"), "{}", ended.text());
         assert_eq!(versions(&nodes), expected);
     }
     assert_eq!(records(), before);
-    for (query, status) in [("/a&prefix=true", 400), ("/a&group=b", 400), (".other/", 404)] {
-        nodes[0].as_admin("POST", &format!("/-/purges?url=http://{NAME}{query}")).problem(status);
+    for (query, status) in [
+        ("/a&prefix=true", 400),
+        ("/a&group=b", 400),
+        (".other/", 404),
+    ] {
+        nodes[0]
+            .as_admin("POST", &format!("/-/purges?url=http://{NAME}{query}"))
+            .problem(status);
     }
 }
 
@@ -69,7 +89,12 @@ fn a_node_that_was_down_or_hung_learns_of_the_purges_however_many() {
         assert_eq!(purge(&nodes[0], "/a"), [nodes[2].url("")]);
         (0..later).for_each(|number| drop(purge(&nodes[0], &format!("/other/{number}"))));
         nodes[2].restart();
-        assert!(PAGES.map(|page| get(&nodes[2], page).text()).concat().starts_with(expected));
+        assert!(
+            PAGES
+                .map(|page| get(&nodes[2], page).text())
+                .concat()
+                .starts_with(expected)
+        );
         purge(&nodes[2], "/&prefix=true");
     }
     versions(&nodes);
@@ -89,20 +114,38 @@ fn a_purged_response_is_not_served_when_the_origin_fails_even_after_a_restart() 
     origin.fail();
     node.server.kill();
     node.restart();
-    assert_eq!(PAGES.map(|page| get(&node, page).status), [502, 200, 200, 200]);
+    assert_eq!(
+        PAGES.map(|page| get(&node, page).status),
+        [502, 200, 200, 200]
+    );
 }
 
 #[test]
 fn only_a_strong_tag_lets_purged_bytes_serve_again_and_an_origin_can_purge_a_group() {
     let origin = Origin::start(|seen, wire| match seen.path.as_str() {
         "/edit" => wire.respond(200, "cache-group-invalidation: \"pages\"", ""),
-        path => wire.file(seen, &format!("{FRESH}|cache-groups: \"pages\""), if path == "/strong" { "\"1\"" } else { "W/\"1\"" }, b"text"),
+        path => wire.file(
+            seen,
+            &format!("{FRESH}|cache-groups: \"pages\""),
+            if path == "/strong" {
+                "\"1\""
+            } else {
+                "W/\"1\""
+            },
+            b"text",
+        ),
     });
     let node = origin.node();
     let outcomes = || ["/strong", "/weak"].map(|path| how(&get(&node, path)).to_owned());
     outcomes();
     send("POST", &node.url("/edit"), &[("host", NAME)], Some(b"x"));
-    assert_eq!([outcomes(), outcomes()], [["fwd=stale; fwd-status=304", "fwd=miss; stored"], ["hit", "hit"]]);
+    assert_eq!(
+        [outcomes(), outcomes()],
+        [
+            ["fwd=stale; fwd-status=304", "fwd=miss; stored"],
+            ["hit", "hit"]
+        ]
+    );
 }
 
 #[test]

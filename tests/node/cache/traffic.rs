@@ -15,18 +15,31 @@ fn origin() -> Origin {
     })
 }
 
-/// The report at that path, once it has so many requests. A request is counted just after its last byte.
+/// The report at that path, once it has so many requests. A request is counted just after its last
+/// byte.
 fn report(node: &Node, path: &str, requests: usize) -> Value {
-    eventually(&format!("{path} has {requests} requests"), || node.read(path).json()["totals"]["requests"] == requests);
+    eventually(&format!("{path} has {requests} requests"), || {
+        node.read(path).json()["totals"]["requests"] == requests
+    });
     node.read(path).json()
 }
 
 fn counts(list: &Value) -> Value {
-    list.as_array().unwrap().iter().map(|entry| (entry["name"].as_str().unwrap(), entry["requests"].clone())).collect()
+    list.as_array()
+        .unwrap()
+        .iter()
+        .map(|entry| (entry["name"].as_str().unwrap(), entry["requests"].clone()))
+        .collect()
 }
 
 fn put_json(node: &Node, key: &str, path: &str, body: &Value) -> Answer {
-    node.ask_with(key, "PUT", path, &[("content-type", "application/json")], Some(body.to_string().as_bytes()))
+    node.ask_with(
+        key,
+        "PUT",
+        path,
+        &[("content-type", "application/json")],
+        Some(body.to_string().as_bytes()),
+    )
 }
 
 #[test]
@@ -34,35 +47,78 @@ fn each_node_answers_for_all_and_names_those_that_are_missing() {
     let origin = origin();
     let mut nodes = origin.network();
     let tail = |after: &Value| {
-        let after: String = after.as_str().unwrap_or("{}").bytes().map(|byte| format!("%{byte:02x}")).collect();
-        nodes[0].read(&format!("/-/tail/www?cache=hit&status=2xx&after={after}")).json()
+        let after: String = after
+            .as_str()
+            .unwrap_or("{}")
+            .bytes()
+            .map(|byte| format!("%{byte:02x}"))
+            .collect();
+        nodes[0]
+            .read(&format!("/-/tail/www?cache=hit&status=2xx&after={after}"))
+            .json()
     };
     let start = tail(&Value::Null)["next"].take();
     for node in nodes.iter().cycle().take(9) {
-        get_with(node, "/a?token=S3cret", &[("referer", "https://blog.example/S3cret")]);
+        get_with(
+            node,
+            "/a?token=S3cret",
+            &[("referer", "https://blog.example/S3cret")],
+        );
     }
     for node in &nodes {
         let report = report(node, "/-/traffic/www", 9);
-        assert_eq!([&report["totals"]["bytes"], &report["totals"]["origin_responses"]], [45, origin.count()]);
+        assert_eq!(
+            [
+                &report["totals"]["bytes"],
+                &report["totals"]["origin_responses"]
+            ],
+            [45, origin.count()]
+        );
         let lists = ["paths", "referrers", "networks"].map(|list| counts(&report["top"][list]));
-        assert_eq!(lists, [json!({ "/a?token": 9 }), json!({ "blog.example": 9 }), json!({ "127.0.0.0/24": 9 })]);
+        assert_eq!(
+            lists,
+            [
+                json!({ "/a?token": 9 }),
+                json!({ "blog.example": 9 }),
+                json!({ "127.0.0.0/24": 9 })
+            ]
+        );
     }
     let hits = report(&nodes[0], "/-/traffic", 9)["totals"]["hits"].take();
-    eventually("the tail has all hits", || hits == tail(&start)["requests"].as_array().unwrap().len());
+    eventually("the tail has all hits", || {
+        hits == tail(&start)["requests"].as_array().unwrap().len()
+    });
     assert!(hits != 0 && !tail(&start).to_string().contains("S3cret"));
     assert_eq!(tail(&tail(&start)["next"])["requests"], json!([]));
 
     assert!(nodes[2].server.terminate().success());
-    assert_eq!(report(&nodes[0], "/-/traffic/www", 6)["missing"], json!([nodes[2].server.url]));
+    assert_eq!(
+        report(&nodes[0], "/-/traffic/www", 6)["missing"],
+        json!([nodes[2].server.url])
+    );
     nodes[2].restart();
-    assert_eq!(report(&nodes[0], "/-/traffic/www?since=90d", 9)["missing"], json!([]));
+    assert_eq!(
+        report(&nodes[0], "/-/traffic/www?since=90d", 9)["missing"],
+        json!([])
+    );
 }
 
 #[test]
 fn each_miss_has_its_reason() {
     let origin = origin();
     let node = node_with(&origin.site());
-    for path in ["/a", "/a", "/a?fbclid=1", "/a?fbclid=2", "/a?visit=1", "/session", "/session", "/private", "/plain", "/broken"] {
+    for path in [
+        "/a",
+        "/a",
+        "/a?fbclid=1",
+        "/a?fbclid=2",
+        "/a?visit=1",
+        "/session",
+        "/session",
+        "/private",
+        "/plain",
+        "/broken",
+    ] {
         get(&node, path);
     }
     purge(&node, "/a");
@@ -75,7 +131,12 @@ fn each_miss_has_its_reason() {
     let expected = json!({ "absent": 1, "query:fbclid": 2, "query:visit": 1, "set-cookie": 2, "private": 1, "no-lifetime": 1,
         "origin-failed": 1, "purged": 1, "credentials": 1, "head": 1, "method": 1 });
     assert_eq!(counts(&report["reasons"]), expected);
-    assert!(report["reasons"][0]["advice"].as_str().unwrap().contains("ignore_query"));
+    assert!(
+        report["reasons"][0]["advice"]
+            .as_str()
+            .unwrap()
+            .contains("ignore_query")
+    );
 }
 
 #[test]
@@ -85,11 +146,29 @@ fn a_log_has_refused_requests_too_and_never_becomes_public() {
     assert_eq!(put_json(&node, ROOT, "/-/setup", &setup).status, 200);
     let exported = node.read("/-/setup").json();
     assert_eq!(exported["buckets"]["logs"]["lifecycle"][0]["days"], 7);
-    assert_eq!(put_json(&node, ROOT, "/-/setup?prune=true", &exported).json()["changes"], json!([]));
-    let publish = |node: &Node| put_json(node, ROOT, "/-/setup", &json!({ "buckets": { "logs": { "public": true } } })).status;
-    let log_to = |key: &str, to: &str| put_json(&node, key, "/-/access-logs/app", &json!({ "to": to })).status;
     assert_eq!(
-        [publish(&node), log_to(ROOT, "open"), log_to(&node.issue(&["admin:app"]), "logs"), log_to(ROOT, "logs")],
+        put_json(&node, ROOT, "/-/setup?prune=true", &exported).json()["changes"],
+        json!([])
+    );
+    let publish = |node: &Node| {
+        put_json(
+            node,
+            ROOT,
+            "/-/setup",
+            &json!({ "buckets": { "logs": { "public": true } } }),
+        )
+        .status
+    };
+    let log_to = |key: &str, to: &str| {
+        put_json(&node, key, "/-/access-logs/app", &json!({ "to": to })).status
+    };
+    assert_eq!(
+        [
+            publish(&node),
+            log_to(ROOT, "open"),
+            log_to(&node.issue(&["admin:app"]), "logs"),
+            log_to(ROOT, "logs")
+        ],
         [400, 409, 403, 204]
     );
 
@@ -101,33 +180,82 @@ fn a_log_has_refused_requests_too_and_never_becomes_public() {
     report(&node, "/-/traffic/app", 2);
     assert!(node.server.terminate().success());
     node.restart();
-    assert_eq!(counts(&report(&node, "/-/traffic", 2)["top"]["subjects"]), json!({ "bucket app": 2 }));
-    assert_eq!([node.as_admin("DELETE", "/-/access-logs/app").status, publish(&node)], [204, 200]);
+    assert_eq!(
+        counts(&report(&node, "/-/traffic", 2)["top"]["subjects"]),
+        json!({ "bucket app": 2 })
+    );
+    assert_eq!(
+        [
+            node.as_admin("DELETE", "/-/access-logs/app").status,
+            publish(&node)
+        ],
+        [204, 200]
+    );
     let mut lines = Vec::new();
-    for object in node.read("/-/buckets/logs?delimiter=").json()["objects"].as_array().unwrap() {
+    for object in node.read("/-/buckets/logs?delimiter=").json()["objects"]
+        .as_array()
+        .unwrap()
+    {
         let path = format!("/logs/{}", object["key"].as_str().unwrap());
-        assert!(path.starts_with("/logs/access-logs/app/bucket/20") && node.get(&path).status == 401, "{path}");
-        lines.extend(node.read(&path).text().lines().map(|line| serde_json::from_str::<Value>(line).unwrap()));
+        assert!(
+            path.starts_with("/logs/access-logs/app/bucket/20") && node.get(&path).status == 401,
+            "{path}"
+        );
+        lines.extend(
+            node.read(&path)
+                .text()
+                .lines()
+                .map(|line| serde_json::from_str::<Value>(line).unwrap()),
+        );
     }
-    let logged = Value::from_iter(lines.iter().map(|line| (line["path"].as_str().unwrap(), line["status"].clone())));
+    let logged = Value::from_iter(
+        lines
+            .iter()
+            .map(|line| (line["path"].as_str().unwrap(), line["status"].clone())),
+    );
     assert_eq!(logged, json!({ "/app/a": 201, "/app/a?token": 401 }));
 }
 
 #[test]
 fn lines_that_cannot_be_stored_wait_even_across_a_restart() {
     let mut node = Node::locked();
-    let limit =
-        |node: &Node, bytes: &str| put_json(node, ROOT, "/-/setup", &json!({ "buckets": { "logs": { "max_bytes": bytes } } })).status;
+    let limit = |node: &Node, bytes: &str| {
+        put_json(
+            node,
+            ROOT,
+            "/-/setup",
+            &json!({ "buckets": { "logs": { "max_bytes": bytes } } }),
+        )
+        .status
+    };
     node.write("/app/a", b"hello");
     let blob = node.read("/app/a").header("blob").to_owned();
-    assert_eq!([limit(&node, "1"), put_json(&node, ROOT, "/-/access-logs/app", &json!({ "to": "logs" })).status], [200, 204]);
+    assert_eq!(
+        [
+            limit(&node, "1"),
+            put_json(&node, ROOT, "/-/access-logs/app", &json!({ "to": "logs" })).status
+        ],
+        [200, 204]
+    );
     assert_eq!(node.read(&format!("/blobs/{blob}")).text(), "hello");
     report(&node, "/-/traffic/app", 3);
     assert!(node.server.terminate().success());
     node.restart();
-    eventually("the report names the cause", || node.read("/-/traffic/app").json()["log_errors"].to_string().contains("quota"));
+    eventually("the report names the cause", || {
+        node.read("/-/traffic/app").json()["log_errors"]
+            .to_string()
+            .contains("quota")
+    });
     assert_eq!(limit(&node, "1GiB"), 200);
-    let key = || node.read("/-/buckets/logs?delimiter=").json()["objects"][0]["key"].as_str().map(str::to_owned);
+    let key = || {
+        node.read("/-/buckets/logs?delimiter=").json()["objects"][0]["key"]
+            .as_str()
+            .map(str::to_owned)
+    };
     eventually("the file is stored", || key().is_some());
-    assert!(node.read(&format!("/logs/{}", key().unwrap())).text().contains(&blob));
+    assert!(
+        node.read(&format!("/logs/{}", key().unwrap()))
+            .text()
+            .contains(&blob)
+    );
 }

@@ -12,7 +12,11 @@ fn command(node: &Node, line: &str, code: i32) -> Ended {
 
 /// The last column of a command's output.
 fn names(node: &Node, line: &str) -> Vec<String> {
-    command(node, line, 0).lines().iter().filter_map(|line| Some(line.rsplit("  ").next()?.to_owned())).collect()
+    command(node, line, 0)
+        .lines()
+        .iter()
+        .filter_map(|line| Some(line.rsplit("  ").next()?.to_owned()))
+        .collect()
 }
 
 /// A locked node with the bucket `files`, in which each file holds its key.
@@ -37,7 +41,12 @@ fn ls_shows_buckets_blobs_folders_and_files() {
     command(&node, "ls -r --all", 2);
     let key = node.issue(&["read:files"]);
     for name in ["ls", "du"] {
-        assert!(run_with(at(&node), &[("GOSSIP_CDN_KEY", &key)], &[name]).expect(0).text().contains("files/"));
+        assert!(
+            run_with(at(&node), &[("GOSSIP_CDN_KEY", &key)], &[name])
+                .expect(0)
+                .text()
+                .contains("files/")
+        );
     }
 }
 
@@ -45,10 +54,21 @@ fn ls_shows_buckets_blobs_folders_and_files() {
 fn a_recursive_delete_says_how_much_it_removes_and_a_dry_run_removes_nothing() {
     let node = filled();
     for folder in ["files", "files/a", "files/a/"] {
-        assert!(command(&node, &format!("rm {folder}"), 2).said.contains("add -r"));
+        assert!(
+            command(&node, &format!("rm {folder}"), 2)
+                .said
+                .contains("add -r")
+        );
     }
-    assert_eq!(names(&node, "rm -r files/a files/c --dry-run"), ["files/a/1", "files/a/b/2", "files/c"]);
-    assert!(command(&node, "rm -r files/a", 0).said.contains("deleted 2 files (8 bytes)"));
+    assert_eq!(
+        names(&node, "rm -r files/a files/c --dry-run"),
+        ["files/a/1", "files/a/b/2", "files/c"]
+    );
+    assert!(
+        command(&node, "rm -r files/a", 0)
+            .said
+            .contains("deleted 2 files (8 bytes)")
+    );
     command(&node, "rm files/none files/c", 3);
     assert_eq!(names(&node, "ls -r files"), ["ab"]);
     command(&node, "rm -r files", 0);
@@ -59,9 +79,20 @@ fn a_recursive_delete_says_how_much_it_removes_and_a_dry_run_removes_nothing() {
 fn a_closed_pipe_does_not_stop_a_delete_and_the_link_of_one_version_deletes_nothing() {
     let node = filled();
     let version = node.read("/files/c").header("version").to_owned();
-    command(&node, &format!("rm {}?version={version}", node.url("/files/c")), 2);
+    command(
+        &node,
+        &format!("rm {}?version={version}", node.url("/files/c")),
+        2,
+    );
     let (_, closed) = std::io::pipe().unwrap();
-    assert!(cli::command(at(&node), &["rm", "-r", "--json", "files/a", "files/ab"]).stdout(closed).output().unwrap().status.success());
+    assert!(
+        cli::command(at(&node), &["rm", "-r", "--json", "files/a", "files/ab"])
+            .stdout(closed)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
     assert_eq!(names(&node, "ls -r files"), ["c"]);
 }
 
@@ -69,9 +100,22 @@ fn a_closed_pipe_does_not_stop_a_delete_and_the_link_of_one_version_deletes_noth
 fn a_link_to_another_network_does_not_stand_for_the_file_of_that_name() {
     let (node, stranger) = (filled(), filled());
     let link = command(&stranger, "share files/c", 0).lines()[0].to_string();
-    let by_id = stranger.url(&format!("/blobs/{}", stranger.read("/files/c").header("blob")));
-    for line in [format!("rm {link}"), format!("rm {by_id}"), format!("cp {link} files/d"), format!("mv {link} files/d")] {
-        assert!(command(&node, &line, 2).said.contains("not show the same file"), "{line}");
+    let by_id = stranger.url(&format!(
+        "/blobs/{}",
+        stranger.read("/files/c").header("blob")
+    ));
+    for line in [
+        format!("rm {link}"),
+        format!("rm {by_id}"),
+        format!("cp {link} files/d"),
+        format!("mv {link} files/d"),
+    ] {
+        assert!(
+            command(&node, &line, 2)
+                .said
+                .contains("not show the same file"),
+            "{line}"
+        );
     }
     let own = command(&node, "share files/ab", 0).lines()[0].replace("127.0.0.1", "localhost");
     command(&node, &format!("rm {own}"), 0);
@@ -87,7 +131,11 @@ fn a_folder_needs_its_slash_only_if_a_file_has_its_name() {
     }
     node.write("/files/a", b"a file");
     for line in ["rm -r files/a", "mv -r files/a files/z"] {
-        assert!(command(&node, line, 2).said.contains("both a file and a folder"));
+        assert!(
+            command(&node, line, 2)
+                .said
+                .contains("both a file and a folder")
+        );
     }
     command(&node, "rm -r files/a/", 0);
     assert_eq!(names(&node, "ls -r files"), ["a", "ab", "c"]);
@@ -101,7 +149,11 @@ fn a_move_replaces_nothing_without_force_and_can_be_repeated() {
     command(&node, "mv -r --merge files/a other/x --force --dry-run", 0);
     command(&node, "mv -r --merge files/a other/x --dry-run", 4);
     command(&node, "cp files/a/b/2 other/x/b/", 0);
-    assert!(command(&node, "mv -r --merge files/a other/x", 4).said.contains("moved 2 files"));
+    assert!(
+        command(&node, "mv -r --merge files/a other/x", 4)
+            .said
+            .contains("moved 2 files")
+    );
     assert_eq!(names(&node, "ls -r files"), ["a/1", "ab", "c"]);
     assert_eq!(names(&node, "ls -r other"), ["x/1", "x/b/2", "x/é +%?"]);
     assert_eq!(node.read("/other/x/1").text(), "precious");
@@ -136,20 +188,37 @@ fn a_blob_moves_into_a_bucket_with_its_name() {
     let link = node.write("/loose.txt", b"loose").text();
     command(&node, &format!("mv {} files/c", link.trim()), 4);
     command(&node, &format!("mv {} files/a/", link.trim()), 0);
-    assert_eq!((node.read("/files/a/loose.txt").text(), names(&node, "ls")), ("loose".into(), vec!["files/".into()]));
+    assert_eq!(
+        (node.read("/files/a/loose.txt").text(), names(&node, "ls")),
+        ("loose".into(), vec!["files/".into()])
+    );
 }
 
 #[test]
 fn a_private_file_stays_private_when_it_is_renamed_or_copied_over() {
     let node = filled();
     let key = format!("Bearer {}", node.issue(&["admin"]));
-    let headers = [("authorization", key.as_str()), ("x-amz-user-agent", "test"), ("x-amz-acl", "private")];
-    assert_eq!(node.put_with("/files/a/secret", &headers, b"secret").status, 200);
+    let headers = [
+        ("authorization", key.as_str()),
+        ("x-amz-user-agent", "test"),
+        ("x-amz-acl", "private"),
+    ];
+    assert_eq!(
+        node.put_with("/files/a/secret", &headers, b"secret").status,
+        200
+    );
     command(&node, "mv -r files/a files/z", 0);
     command(&node, "bucket public files", 0);
-    assert_eq!(node.put_with("/files/twin", &headers[..2], b"secret").status, 200);
+    assert_eq!(
+        node.put_with("/files/twin", &headers[..2], b"secret")
+            .status,
+        200
+    );
     command(&node, "cp files/twin files/z/secret", 0);
-    assert_eq!(["/files/z/1", "/files/z/secret"].map(|path| node.get(path).status == 200), [true, false]);
+    assert_eq!(
+        ["/files/z/1", "/files/z/secret"].map(|path| node.get(path).status == 200),
+        [true, false]
+    );
     assert_eq!(node.read("/files/z/secret").text(), "secret");
 }
 
@@ -159,11 +228,27 @@ fn du_keeps_current_files_and_earlier_versions_apart() {
     node.write("/loose.txt", b"loose");
     command(&node, "bucket set files --keep-versions 30d", 0);
     command(&node, "bucket rm -r files", 4);
-    assert!(command(&node, "rm -r files/a/b", 0).said.contains("frees no space"));
+    assert!(
+        command(&node, "rm -r files/a/b", 0)
+            .said
+            .contains("frees no space")
+    );
     let folder = &command(&node, "du files --json", 0).json()["entries"]["files/a/"];
-    assert_eq!([&folder["current"], &folder["earlier"]], [&json!({"files": 1, "bytes": 3}), &json!({"files": 1, "bytes": 5})]);
-    assert_eq!(command(&node, "du --json", 0).json()["total"]["current"], json!({"files": 4, "bytes": 11}));
-    assert_eq!(names(&node, "du"), ["NAME", "files/", "(outside buckets)", "(total)"]);
+    assert_eq!(
+        [&folder["current"], &folder["earlier"]],
+        [
+            &json!({"files": 1, "bytes": 3}),
+            &json!({"files": 1, "bytes": 5})
+        ]
+    );
+    assert_eq!(
+        command(&node, "du --json", 0).json()["total"]["current"],
+        json!({"files": 4, "bytes": 11})
+    );
+    assert_eq!(
+        names(&node, "du"),
+        ["NAME", "files/", "(outside buckets)", "(total)"]
+    );
 }
 
 #[test]
@@ -177,10 +262,16 @@ fn the_commands_that_scripts_need_print_json() {
         ("bucket quota files", "usage"),
         ("cp files/c files/d", "to"),
         (&format!("put {path} --to files"), "uploaded"),
-        (&format!("publish {path} www --domain www.example.org"), "release"),
+        (
+            &format!("publish {path} www --domain www.example.org"),
+            "release",
+        ),
         (&format!("backup {path}/backup"), "copied_bytes"),
     ] {
-        assert!(!command(&node, &format!("{line} --json"), 0).json()[field].is_null(), "{line}");
+        assert!(
+            !command(&node, &format!("{line} --json"), 0).json()[field].is_null(),
+            "{line}"
+        );
     }
 }
 
@@ -190,7 +281,11 @@ fn the_opposite_of_a_move_that_is_under_way_deletes_nothing() {
     // This is what `mv files/c files/d` has done before it deletes.
     command(&node, "cp files/c files/d", 0);
     for line in ["mv files/d files/c", "mv --force files/d files/c"] {
-        assert!(command(&node, line, 4).said.contains("older file with the same content"));
+        assert!(
+            command(&node, line, 4)
+                .said
+                .contains("older file with the same content")
+        );
     }
     command(&node, "mv files/c files/d", 0);
     assert_eq!(names(&node, "ls files"), ["a/", "ab", "d"]);
@@ -201,25 +296,54 @@ fn ls_lists_versions_for_get_and_a_dry_run_restores_none() {
     let node = filled();
     command(&node, "bucket set files --keep-versions 30d", 0);
     node.write("/files/a/1", b"newer");
-    assert_eq!(names(&node, "ls --versions files/a"), ["NAME", "a/1", "a/1", "a/b/2"]);
+    assert_eq!(
+        names(&node, "ls --versions files/a"),
+        ["NAME", "a/1", "a/1", "a/b/2"]
+    );
     let earlier = &command(&node, "ls --versions files/a/1 --json", 0).json()["versions"][1];
-    assert_eq!(command(&node, &format!("get {}", earlier["id"].as_str().unwrap()), 0).text(), "a/1");
-    let restore = format!("bucket restore files --dry-run --at {}", earlier["created"].as_str().unwrap());
-    assert!(command(&node, &restore, 0).text().contains("would restore 1 file"));
+    assert_eq!(
+        command(
+            &node,
+            &format!("get {}", earlier["id"].as_str().unwrap()),
+            0
+        )
+        .text(),
+        "a/1"
+    );
+    let restore = format!(
+        "bucket restore files --dry-run --at {}",
+        earlier["created"].as_str().unwrap()
+    );
+    assert!(
+        command(&node, &restore, 0)
+            .text()
+            .contains("would restore 1 file")
+    );
     assert_eq!(node.read("/files/a/1").text(), "newer");
 }
 
 #[test]
 fn a_folder_keeps_its_name_inside_another_folder() {
     let node = Node::locked();
-    for key in ["2025/report", "2026/report", "2027/report", "archive/report"] {
+    for key in [
+        "2025/report",
+        "2026/report",
+        "2027/report",
+        "archive/report",
+    ] {
         node.write(&format!("/box/{key}"), key.as_bytes());
     }
     command(&node, "mv -r box/2025 box/archive/", 0);
     command(&node, "mv -r -f box/2026/ box/archive", 0);
     command(&node, "cp -r box/2027 box/new/", 0);
     command(&node, "mv -r box/2027 box/renamed", 0);
-    let expected = ["archive/2025/report", "archive/2026/report", "archive/report", "new/2027/report", "renamed/report"];
+    let expected = [
+        "archive/2025/report",
+        "archive/2026/report",
+        "archive/report",
+        "new/2027/report",
+        "renamed/report",
+    ];
     assert_eq!(names(&node, "ls -r box"), expected);
     assert_eq!(node.read("/box/archive/report").text(), "archive/report");
     command(&node, "bucket create twin", 0);
@@ -230,7 +354,17 @@ fn a_folder_keeps_its_name_inside_another_folder() {
 #[test]
 fn put_deletes_nothing_that_it_has_skipped_and_its_dry_run_changes_nothing() {
     let node = Node::locked();
-    let folder = Folder::with(&["d/a", "d/b", "d/photos/1.jpg", "d/photos/2.jpg", "d/photos2", "d/sub/c"].map(|path| (path, "old")));
+    let folder = Folder::with(
+        &[
+            "d/a",
+            "d/b",
+            "d/photos/1.jpg",
+            "d/photos/2.jpg",
+            "d/photos2",
+            "d/sub/c",
+        ]
+        .map(|path| (path, "old")),
+    );
     let root = std::path::Path::new(folder.path());
     let put = format!("put {}/d --to box/d --delete", folder.path());
     assert_eq!(names(&node, &format!("{put} --dry-run")).len(), 6);
@@ -244,8 +378,25 @@ fn put_deletes_nothing_that_it_has_skipped_and_its_dry_run_changes_nothing() {
     folder.write("d/b", "new");
     folder.write("d/e", "new");
     let before = node.root();
-    assert_eq!(names(&node, &format!("{put} --dry-run --public")), ["replace box/d/b", "upload box/d/e", "delete box/d/photos2"]);
+    assert_eq!(
+        names(&node, &format!("{put} --dry-run --public")),
+        ["replace box/d/b", "upload box/d/e", "delete box/d/photos2"]
+    );
     assert_eq!(node.root(), before);
-    assert!(command(&node, &put, 0).said.contains("2 uploaded, 1 unchanged, 1 deleted"));
-    assert_eq!(names(&node, "ls -r box"), ["d/a", "d/b", "d/e", "d/photos/1.jpg", "d/photos/2.jpg", "d/sub/c"]);
+    assert!(
+        command(&node, &put, 0)
+            .said
+            .contains("2 uploaded, 1 unchanged, 1 deleted")
+    );
+    assert_eq!(
+        names(&node, "ls -r box"),
+        [
+            "d/a",
+            "d/b",
+            "d/e",
+            "d/photos/1.jpg",
+            "d/photos/2.jpg",
+            "d/sub/c"
+        ]
+    );
 }

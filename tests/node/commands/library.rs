@@ -11,11 +11,20 @@ use super::middleman::{Hold, Middleman};
 async fn a_download_resumes_at_another_node_when_the_first_is_down() {
     let (network, bytes) = (Network::of(1), noise(100_000, 1));
     let (folder, path) = file("a.bin", &bytes);
-    let blob = Client::new(at(&network.nodes[0]).parse().unwrap()).put(Content::file(&path)).await.unwrap();
+    let blob = Client::new(at(&network.nodes[0]).parse().unwrap())
+        .put(Content::file(&path))
+        .await
+        .unwrap();
     std::fs::write(folder.path().join("b.part"), &bytes[..1000]).unwrap();
     let other = Middleman::start(&network.nodes[0], Hold::Never);
     let down = Client::new("http://127.0.0.1:1".parse().unwrap());
-    down.get(blob.id, folder.path().join("b"), &[Client::new(other.url.parse().unwrap())]).await.unwrap();
+    down.get(
+        blob.id,
+        folder.path().join("b"),
+        &[Client::new(other.url.parse().unwrap())],
+    )
+    .await
+    .unwrap();
     assert!(std::fs::read(folder.path().join("b")).unwrap() == bytes);
     assert!(other.requested().contains("range: bytes=1000-"));
 }
@@ -27,16 +36,46 @@ async fn blobs_objects_and_messages_are_written_listed_and_followed() {
     let mut events = client.events().await.unwrap();
     let blob = client.put(Content::file(&path)).await.unwrap();
     assert_eq!(events.try_next().await.unwrap().unwrap().id, blob.id);
-    assert_eq!(client.list(None).await.unwrap().items[0].file_name.as_deref(), Some("a.txt"));
+    assert_eq!(
+        client.list(None).await.unwrap().items[0]
+            .file_name
+            .as_deref(),
+        Some("a.txt")
+    );
     network.nodes[0].put("/-/buckets/files", b"");
-    let object = client.put_object("files", "a/b c", Content::file(&path)).await.unwrap();
-    assert_eq!(client.list_objects("files", "a/", None).await.unwrap().items[0].key, "a/b c");
+    let object = client
+        .put_object("files", "a/b c", Content::file(&path))
+        .await
+        .unwrap();
+    assert_eq!(
+        client
+            .list_objects("files", "a/", None)
+            .await
+            .unwrap()
+            .items[0]
+            .key,
+        "a/b c"
+    );
     for id in [blob.id, object.id] {
         client.delete(id).await.unwrap();
-        assert!(matches!(client.get(id, &path, &[]).await, Err(Error::NotFound(_))));
+        assert!(matches!(
+            client.get(id, &path, &[]).await,
+            Err(Error::NotFound(_))
+        ));
     }
     let id = client.send_message("hello", Order::Total).await.unwrap();
-    assert_eq!(client.follow(None).await.unwrap().try_next().await.unwrap().unwrap().id, id);
+    assert_eq!(
+        client
+            .follow(None)
+            .await
+            .unwrap()
+            .try_next()
+            .await
+            .unwrap()
+            .unwrap()
+            .id,
+        id
+    );
     assert_eq!(client.history(None).await.unwrap().items[0].body, "hello");
 }
 
@@ -46,10 +85,19 @@ async fn an_object_in_memory_is_stored_found_and_read_at_a_locked_node_when_the_
     node.write("/files/first", b"");
     let stranger = Client::new(at(&node).parse().unwrap());
     let member = stranger.clone().with_access_key(ROOT).unwrap();
-    member.put_object("files", "a?b", Content::bytes(bytes.clone())).await.unwrap();
+    member
+        .put_object("files", "a?b", Content::bytes(bytes.clone()))
+        .await
+        .unwrap();
     let id = member.find_object("files", "a?b").await.unwrap();
-    assert!(matches!(member.find_object("files", "a").await, Err(Error::NotFound(_))));
-    assert!(matches!(stranger.get_bytes(id, &[]).await, Err(Error::Denied(_))));
+    assert!(matches!(
+        member.find_object("files", "a").await,
+        Err(Error::NotFound(_))
+    ));
+    assert!(matches!(
+        stranger.get_bytes(id, &[]).await,
+        Err(Error::Denied(_))
+    ));
     let down = Client::new("http://127.0.0.1:1".parse().unwrap());
     assert!(down.get_bytes(id, &[member]).await.unwrap() == bytes);
 }

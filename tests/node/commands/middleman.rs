@@ -1,4 +1,5 @@
-//! A test proxy between a client and a node. It stalls, truncates or corrupts the response at a chosen byte.
+//! A test proxy between a client and a node. It stalls, truncates or corrupts the response at a
+//! chosen byte.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -42,8 +43,13 @@ impl Middleman {
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 // If the node is gone, its clients get no answer.
-                let Ok(node) = TcpStream::connect(&upstream) else { continue };
-                let (requests, answers) = ((client.try_clone().unwrap(), node.try_clone().unwrap()), (node, client));
+                let Ok(node) = TcpStream::connect(&upstream) else {
+                    continue;
+                };
+                let (requests, answers) = (
+                    (client.try_clone().unwrap(), node.try_clone().unwrap()),
+                    (node, client),
+                );
                 let (asking, answering) = (Arc::clone(&state), Arc::clone(&state));
                 std::thread::spawn(move || record(requests, &asking));
                 std::thread::spawn(move || pass(answers, hold, &answering));
@@ -78,7 +84,12 @@ impl Middleman {
 fn record((mut client, mut node): (TcpStream, TcpStream), shared: &(Mutex<State>, Condvar)) {
     let mut piece = vec![0; 64 << 10];
     while let Ok(length @ 1..) = client.read(&mut piece) {
-        shared.0.lock().unwrap().requested.push_str(&String::from_utf8_lossy(&piece[..length]).to_lowercase());
+        shared
+            .0
+            .lock()
+            .unwrap()
+            .requested
+            .push_str(&String::from_utf8_lossy(&piece[..length]).to_lowercase());
         if node.write_all(&piece[..length]).is_err() {
             break;
         }
@@ -87,15 +98,22 @@ fn record((mut client, mut node): (TcpStream, TcpStream), shared: &(Mutex<State>
     drop(node.shutdown(Shutdown::Write));
 }
 
-fn pass((mut node, mut client): (TcpStream, TcpStream), hold: Hold, shared: &(Mutex<State>, Condvar)) {
+fn pass(
+    (mut node, mut client): (TcpStream, TcpStream),
+    hold: Hold,
+    shared: &(Mutex<State>, Condvar),
+) {
     let mut piece = vec![0; 64 << 10];
     let mut passed = 0;
     while let Ok(length @ 1..) = node.read(&mut piece) {
         match hold {
-            Hold::SpoilAt(place) if (passed..passed + length).contains(&place) => piece[place - passed] ^= 1,
+            Hold::SpoilAt(place) if (passed..passed + length).contains(&place) => {
+                piece[place - passed] ^= 1
+            }
             Hold::After(most) if passed + length > most => {
                 let mut state = shared.0.lock().unwrap();
-                // A cut closes only the connections that are held at that moment. Later answers pass.
+                // A cut closes only the connections that are held at that moment. Later answers
+                // pass.
                 let held = !state.released;
                 state.holding |= held;
                 while !state.released {

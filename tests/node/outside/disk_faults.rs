@@ -1,4 +1,5 @@
-//! Tests a node whose disk is nearly or completely full, using a small file system that the test creates.
+//! Tests a node whose disk is nearly or completely full, using a small file system that the test
+//! creates.
 
 use std::io::Write as _;
 use std::process::Command;
@@ -13,7 +14,14 @@ const MIB: usize = 1 << 20;
 /// A node on a disk of that size.
 fn on_small_disk(folder: &tempfile::TempDir, size: &str, flags: &[&str]) -> Node {
     let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
-    Node::start_as(&folder.path().join("data"), Start { flags, disk: Some(size.to_owned()), ..Start::default() })
+    Node::start_as(
+        &folder.path().join("data"),
+        Start {
+            flags,
+            disk: Some(size.to_owned()),
+            ..Start::default()
+        },
+    )
 }
 
 /// Uploads blobs of that size until one is refused. Returns the accepted ones with their paths.
@@ -26,7 +34,14 @@ fn fill(node: &Node, size: usize) -> Vec<(String, Vec<u8>)> {
             answer.problem(507);
             return stored;
         }
-        stored.push((answer.header("location").strip_prefix(&node.server.url).unwrap().to_owned(), bytes));
+        stored.push((
+            answer
+                .header("location")
+                .strip_prefix(&node.server.url)
+                .unwrap()
+                .to_owned(),
+            bytes,
+        ));
     }
     unreachable!("a disk ends")
 }
@@ -34,7 +49,11 @@ fn fill(node: &Node, size: usize) -> Vec<(String, Vec<u8>)> {
 fn check(node: &Node, stored: &[(String, Vec<u8>)]) {
     for (path, bytes) in stored {
         let answer = node.get(path);
-        assert!(answer.status == 200 && answer.body == *bytes, "{path} {}", answer.status);
+        assert!(
+            answer.status == 200 && answer.body == *bytes,
+            "{path} {}",
+            answer.status
+        );
     }
 }
 
@@ -45,19 +64,35 @@ fn is_known(node: &Node, path: &str) -> bool {
 #[test]
 fn a_disk_that_copies_have_filled_still_takes_every_record() {
     let folder = tempfile::tempdir().unwrap();
-    let (small, other) = (on_small_disk(&folder, "40m", &["--no-bootstrap"]), Node::alone());
+    let (small, other) = (
+        on_small_disk(&folder, "40m", &["--no-bootstrap"]),
+        Node::alone(),
+    );
     small.introduce(&other);
     // Each kind of payload takes what the larger kind has left.
     for (size, count) in [(2 * MIB, 12), (100_000, 30), (50_000, 30)] {
-        let paths: Vec<_> = (0..count).map(|seed| other.upload("filling.bin?copies=1", &noise(size, 2 * seed))).collect();
-        eventually("it knows all of them", || paths.iter().all(|path| is_known(&small, path)));
+        let paths: Vec<_> = (0..count)
+            .map(|seed| other.upload("filling.bin?copies=1", &noise(size, 2 * seed)))
+            .collect();
+        eventually("it knows all of them", || {
+            paths.iter().all(|path| is_known(&small, path))
+        });
     }
     fill(&small, 50_000);
     let later = other.upload("later.bin?copies=1", &noise(MIB, 99));
     eventually("it hears of a later write", || is_known(&small, &later));
     check(&small, &[(later, noise(MIB, 99))]);
-    assert_eq!(small.post_with("/-/messages", &[("content-type", "text/plain")], b"a").status / 100, 2);
-    assert!(small.status()["payload_bytes"].as_u64().unwrap() > 8 * MIB as u64, "it did take copies");
+    assert_eq!(
+        small
+            .post_with("/-/messages", &[("content-type", "text/plain")], b"a")
+            .status
+            / 100,
+        2
+    );
+    assert!(
+        small.status()["payload_bytes"].as_u64().unwrap() > 8 * MIB as u64,
+        "it did take copies"
+    );
 }
 
 #[test]
@@ -69,7 +104,9 @@ fn deleting_small_blobs_makes_room_for_a_large_one_while_the_node_runs() {
     for (path, _) in stored.split_off(20) {
         assert_eq!(node.delete(&path).status, 204);
     }
-    eventually("the room is back", || node.status()["disk"]["free"].as_u64().unwrap() > 23 * MIB as u64);
+    eventually("the room is back", || {
+        node.status()["disk"]["free"].as_u64().unwrap() > 23 * MIB as u64
+    });
     stored.push((node.upload("large.bin", &large), large));
     check(&node, &stored);
     assert_eq!(metric(&node, "gossip_cdn_store_faults_total"), 0);
@@ -84,7 +121,10 @@ fn the_default_space_leaves_out_what_other_programs_use() {
     assert_eq!(metric(&node, "gossip_cdn_space_bytes"), empty);
     std::fs::write(node.folder().join("ballast"), vec![1; 20 * MIB]).unwrap();
     let lost = empty - metric(&node, "gossip_cdn_space_bytes");
-    assert!((19..=21).contains(&(lost / MIB as u64)), "{lost} of {empty}");
+    assert!(
+        (19..=21).contains(&(lost / MIB as u64)),
+        "{lost} of {empty}"
+    );
 }
 
 #[test]
@@ -100,11 +140,15 @@ fn a_disk_at_its_reserve_takes_nothing_new_and_goes_on_giving_and_deleting() {
     stored.extend(fill(&node, 256 << 10));
     let ballast = node.folder().join("ballast");
     std::fs::write(&ballast, vec![1; 16 * MIB]).unwrap();
-    // The node serves and deletes what it has. Records of other nodes wait, and messages are refused.
-    node.post_with("/-/messages", &[("content-type", "text/plain")], b"a").problem(507);
+    // The node serves and deletes what it has. Records of other nodes wait, and messages are
+    // refused.
+    node.post_with("/-/messages", &[("content-type", "text/plain")], b"a")
+        .problem(507);
     let later = other.upload("later.txt?copies=1", b"later");
     for (path, bytes) in &stored {
-        eventually("a blob is at the other node", || other.get(path).body == *bytes);
+        eventually("a blob is at the other node", || {
+            other.get(path).body == *bytes
+        });
     }
     let freed = 2;
     for (path, _) in stored.drain(..freed) {
@@ -113,21 +157,39 @@ fn a_disk_at_its_reserve_takes_nothing_new_and_goes_on_giving_and_deleting() {
     }
     eventually("what waited is heard of", || is_known(&node, &later));
     std::fs::remove_file(ballast).unwrap();
-    eventually("an upload is taken again", || node.put("/again.bin", &noise(3 * MIB, 99)).status == 201);
+    eventually("an upload is taken again", || {
+        node.put("/again.bin", &noise(3 * MIB, 99)).status == 201
+    });
     check(&node, &stored);
     assert_eq!(
-        node.get("/metrics").text().lines().find(|line| line.starts_with("gossip_cdn_store_faults_total")),
+        node.get("/metrics")
+            .text()
+            .lines()
+            .find(|line| line.starts_with("gossip_cdn_store_faults_total")),
         Some("gossip_cdn_store_faults_total 0")
     );
 }
 
-/// Fills the disk of a node without a reserve. The node fails in the next commit that needs room, still serves reads,
-/// and recovers by itself when there is room.
+/// Fills the disk of a node without a reserve. The node fails in the next commit that needs room,
+/// still serves reads, and recovers by itself when there is room.
 fn heals(is_journal_there: bool) {
     let folder = tempfile::tempdir().unwrap();
-    let mut node = on_small_disk(&folder, "40m", &["--no-bootstrap", "--found", "--reserve", "0"]);
-    let mut stored = vec![(node.upload("a.bin", &noise(2 * MIB, 1)), noise(2 * MIB, 1)), (node.upload("b.txt", b"b"), b"b".to_vec())];
-    let say = |node: &Node| node.post_with("/-/messages", &[("content-type", "text/plain")], &vec![b'a'; 60_000]);
+    let mut node = on_small_disk(
+        &folder,
+        "40m",
+        &["--no-bootstrap", "--found", "--reserve", "0"],
+    );
+    let mut stored = vec![
+        (node.upload("a.bin", &noise(2 * MIB, 1)), noise(2 * MIB, 1)),
+        (node.upload("b.txt", b"b"), b"b".to_vec()),
+    ];
+    let say = |node: &Node| {
+        node.post_with(
+            "/-/messages",
+            &[("content-type", "text/plain")],
+            &vec![b'a'; 60_000],
+        )
+    };
     let mut said = Vec::new();
     if is_journal_there {
         said.push(say(&node).json()["id"].as_str().unwrap().to_owned());
@@ -148,23 +210,39 @@ fn heals(is_journal_there: bool) {
     // The node still runs, reports the fault, and serves what it has.
     node.get("/readyz").problem(503);
     let health = node.get("/healthz");
-    assert!(health.status == 200 && health.text().starts_with("degraded: ") && health.text().contains("space"), "{}", health.text());
-    eventually("what is here is read", || node.get(&stored[0].0).status == 200);
+    assert!(
+        health.status == 200
+            && health.text().starts_with("degraded: ")
+            && health.text().contains("space"),
+        "{}",
+        health.text()
+    );
+    eventually("what is here is read", || {
+        node.get(&stored[0].0).status == 200
+    });
     check(&node, &stored);
     node.put("/c.txt", b"c").problem(507);
     node.delete(&stored[1].0).problem(503);
     let metrics = node.get("/metrics").text();
-    assert!(metrics.contains("gossip_cdn_store_ailing 1") && metrics.contains("gossip_cdn_store_faults_total 1"), "{metrics}");
+    assert!(
+        metrics.contains("gossip_cdn_store_ailing 1")
+            && metrics.contains("gossip_cdn_store_faults_total 1"),
+        "{metrics}"
+    );
 
     drop(file);
     std::fs::remove_file(&ballast).unwrap();
-    eventually("it can be written again", || node.get("/readyz").status == 200);
+    eventually("it can be written again", || {
+        node.get("/readyz").status == 200
+    });
     assert_eq!(node.get("/healthz").text(), "ok\n");
     stored.push((node.upload("c.txt", b"c"), b"c".to_vec()));
     assert!(say(&node).status < 300);
     check(&node, &stored);
     for id in &said {
-        eventually("a message that was taken is there", || node.get(&format!("/-/messages/{id}")).status == 200);
+        eventually("a message that was taken is there", || {
+            node.get(&format!("/-/messages/{id}")).status == 200
+        });
     }
     assert!(node.server.terminate().success());
 }
@@ -182,18 +260,26 @@ fn a_disk_that_is_full_at_the_first_message_is_written_again_when_there_is_room(
 #[test]
 fn what_there_is_no_room_for_is_passed_on_to_readers_and_not_kept() {
     let folder = tempfile::tempdir().unwrap();
-    let (small, other) = (on_small_disk(&folder, "48m", &["--no-bootstrap", "--reserve", "8MiB"]), Node::alone());
+    let (small, other) = (
+        on_small_disk(&folder, "48m", &["--no-bootstrap", "--reserve", "8MiB"]),
+        Node::alone(),
+    );
     small.introduce(&other);
     let bytes = noise(60 * MIB, 2);
     let path = other.upload("large.bin?copies=1", &bytes);
     eventually("the small node knows the blob", || is_known(&small, &path));
     let answer = small.get(&path);
-    assert_eq!((answer.status, answer.header("cache-status")), (200, "gossip-cdn; fwd=uri-miss"));
+    assert_eq!(
+        (answer.status, answer.header("cache-status")),
+        (200, "gossip-cdn; fwd=uri-miss")
+    );
     assert!(answer.body == bytes);
     let part = small.get_with(&path, &[("range", "bytes=20000000-20000099")]);
     assert!(part.status == 206 && part.body == bytes[20_000_000..20_000_100]);
     let metrics = small.get("/metrics").text();
-    let received = metrics.lines().find(|line| line.starts_with("gossip_cdn_payload_bytes_received_total "));
+    let received = metrics
+        .lines()
+        .find(|line| line.starts_with("gossip_cdn_payload_bytes_received_total "));
     assert_eq!(received, Some("gossip_cdn_payload_bytes_received_total 0"));
 }
 
@@ -209,9 +295,29 @@ fn a_node_that_was_killed_starts_on_a_full_disk_and_gives_what_it_has() {
         cat /dev/zero > "$2/filling"
         start "$1" "$2" "$3/second"; curl -s "$(url "$3/second")/blobs/${link##*/}""#;
     let mut command = Command::new("unshare");
-    command.args(["--mount", "--pid", "--fork", "--mount-proc", "--kill-child", "sh", "-c", script, "sh"]);
-    let output = command.arg(node_binary()).arg(disk.path()).arg(logs.path()).output().unwrap();
-    assert_eq!(String::from_utf8_lossy(&output.stdout), "text\n", "{}", String::from_utf8_lossy(&output.stderr));
+    command.args([
+        "--mount",
+        "--pid",
+        "--fork",
+        "--mount-proc",
+        "--kill-child",
+        "sh",
+        "-c",
+        script,
+        "sh",
+    ]);
+    let output = command
+        .arg(node_binary())
+        .arg(disk.path())
+        .arg(logs.path())
+        .output()
+        .unwrap();
+    assert_eq!(
+        String::from_utf8_lossy(&output.stdout),
+        "text\n",
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }
 
 #[test]
@@ -226,7 +332,9 @@ fn a_transfer_resumes_though_its_first_half_has_taken_the_room_for_a_whole() {
     road.narrow(2 * NARROW);
     let node = on_small_disk(&folder, "118m", &["--no-bootstrap", "--reserve", "16MiB"]);
     node.introduce(&first);
-    eventually("more than half of it is here", || counted(&node, "bytes_kept") > SIZE / 2 + (4 << 20));
+    eventually("more than half of it is here", || {
+        counted(&node, "bytes_kept") > SIZE / 2 + (4 << 20)
+    });
     first.server.kill();
     assert!(!holds(&node), "in the middle of it");
     node.introduce(&second);

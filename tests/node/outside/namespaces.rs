@@ -10,43 +10,106 @@ use crate::access::locking::AWS;
 /// The binary with these arguments, in the network namespace of a server.
 fn beside(server: &Server, arguments: &[&str]) -> Command {
     let mut command = Command::new("nsenter");
-    isolate(&mut command).args(["--net", "--target", &server.pid().to_string()]).arg(node_binary()).args(arguments);
+    isolate(&mut command)
+        .args(["--net", "--target", &server.pid().to_string()])
+        .arg(node_binary())
+        .args(arguments);
     command
 }
 
 /// A node on a machine of its own, after that shell command has set up the network.
 fn on_new_machine(setup: &str, flags: &[&str]) -> Server {
     let mut command = Command::new("unshare");
-    isolate(&mut command).args(["--net", "sh", "-ec", &format!(r#"ip link set lo up; {setup}; exec "$@""#), "sh"]);
-    Server::start(command.arg(node_binary()).args(["node", "--log", "warn"]).args(flags))
+    isolate(&mut command).args([
+        "--net",
+        "sh",
+        "-ec",
+        &format!(r#"ip link set lo up; {setup}; exec "$@""#),
+        "sh",
+    ]);
+    Server::start(
+        command
+            .arg(node_binary())
+            .args(["node", "--log", "warn"])
+            .args(flags),
+    )
 }
 
 #[test]
 fn a_node_that_joins_another_machine_is_reachable_without_listen_and_refuses_loopback() {
     let folder = tempfile::tempdir().unwrap();
-    let [first, second, third] = ["first", "second", "third"].map(|name| folder.path().join(name).display().to_string());
-    let link = |name: &str, host: u8| format!("ip address add 10.8.0.{host}/24 dev {name}; ip link set {name} up");
-    let setup = format!("ip link add near type veth peer name far; {}", link("near", 1));
-    let founder = on_new_machine(&setup, &["--closed", "--listen", "10.8.0.1:7701", "--data", &first]);
-    let ask =
-        |command: &str| String::from_utf8(beside(&founder, &[command, "--node", "http://10.8.0.1:7701"]).output().unwrap().stdout).unwrap();
+    let [first, second, third] =
+        ["first", "second", "third"].map(|name| folder.path().join(name).display().to_string());
+    let link = |name: &str, host: u8| {
+        format!("ip address add 10.8.0.{host}/24 dev {name}; ip link set {name} up")
+    };
+    let setup = format!(
+        "ip link add near type veth peer name far; {}",
+        link("near", 1)
+    );
+    let founder = on_new_machine(
+        &setup,
+        &["--closed", "--listen", "10.8.0.1:7701", "--data", &first],
+    );
+    let ask = |command: &str| {
+        String::from_utf8(
+            beside(&founder, &[command, "--node", "http://10.8.0.1:7701"])
+                .output()
+                .unwrap()
+                .stdout,
+        )
+        .unwrap()
+    };
     let printed = ask("invite");
     let invitation = invitation_in(&printed);
 
     // This node only keeps the second machine's namespace alive.
-    let setup = format!("nsenter --net --target {} ip link set far netns $$; {}", founder.pid(), link("far", 2));
-    let machine = on_new_machine(&setup, &["--no-bootstrap", "--listen", "127.0.0.1:0", "--data", &third]);
-    let node = |flags: &[&str]| beside(&machine, &[&["node", "--log", "warn", "--data", &second], flags].concat());
+    let setup = format!(
+        "nsenter --net --target {} ip link set far netns $$; {}",
+        founder.pid(),
+        link("far", 2)
+    );
+    let machine = on_new_machine(
+        &setup,
+        &[
+            "--no-bootstrap",
+            "--listen",
+            "127.0.0.1:0",
+            "--data",
+            &third,
+        ],
+    );
+    let node = |flags: &[&str]| {
+        beside(
+            &machine,
+            &[&["node", "--log", "warn", "--data", &second], flags].concat(),
+        )
+    };
     for join in [&["--join", invitation][..], &[]] {
-        for loopback in [["--listen", "127.0.0.1:7701"], ["--advertise", "http://localhost:7701"]] {
+        for loopback in [
+            ["--listen", "127.0.0.1:7701"],
+            ["--advertise", "http://localhost:7701"],
+        ] {
             let error = refusal(node(&[join, &loopback].concat()).env("GOSSIP_CDN_LOG", "error"));
-            assert!(error.contains(loopback[0]) && error.contains("http://10.8.0.1:7701"), "{error}");
+            assert!(
+                error.contains(loopback[0]) && error.contains("http://10.8.0.1:7701"),
+                "{error}"
+            );
         }
         let mut joined = Server::start(&mut node(join));
-        let has_state = |state: &str| ask("members").lines().any(|line| line.contains("http://10.8.0.2:7701") && line.contains(state));
+        let has_state = |state: &str| {
+            ask("members")
+                .lines()
+                .any(|line| line.contains("http://10.8.0.2:7701") && line.contains(state))
+        };
         eventually("the founder knows its address", || has_state("alive"));
-        let doctor = beside(&founder, &["doctor", "--node", "http://10.8.0.2:7701"]).output().unwrap();
-        assert!(String::from_utf8_lossy(&doctor.stdout).contains("http://10.8.0.2:7701 is reachable"), "{doctor:?}");
+        let doctor = beside(&founder, &["doctor", "--node", "http://10.8.0.2:7701"])
+            .output()
+            .unwrap();
+        assert!(
+            String::from_utf8_lossy(&doctor.stdout).contains("http://10.8.0.2:7701 is reachable"),
+            "{doctor:?}"
+        );
         joined.terminate();
         eventually("it has left", || has_state("left"));
     }
@@ -56,54 +119,145 @@ fn a_node_that_joins_another_machine_is_reachable_without_listen_and_refuses_loo
 fn a_locked_node_starts_without_a_network_but_cannot_invite_until_it_has_an_address() {
     let folder = tempfile::tempdir().unwrap();
     let mut command = Command::new("unshare");
-    isolate(&mut command).args(["--net", "sh", "-ec", r#"ip link set lo up; exec "$@""#, "sh"]).arg(node_binary());
-    let server = Server::start(command.args(["node", "--log", "warn", "--listen", "0.0.0.0:7701", "--data"]).arg(folder.path()).envs(AWS));
+    isolate(&mut command)
+        .args([
+            "--net",
+            "sh",
+            "-ec",
+            r#"ip link set lo up; exec "$@""#,
+            "sh",
+        ])
+        .arg(node_binary());
+    let server = Server::start(
+        command
+            .args([
+                "node",
+                "--log",
+                "warn",
+                "--listen",
+                "0.0.0.0:7701",
+                "--data",
+            ])
+            .arg(folder.path())
+            .envs(AWS),
+    );
     let mut command = Command::new("nsenter");
-    isolate(&mut command).args(["--net", "--target", &server.pid().to_string()]).arg(node_binary());
+    isolate(&mut command)
+        .args(["--net", "--target", &server.pid().to_string()])
+        .arg(node_binary());
     let output = command.arg("invite").output().unwrap();
-    assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("--advertise"), "{output:?}");
+    assert!(
+        !output.status.success() && String::from_utf8_lossy(&output.stderr).contains("--advertise"),
+        "{output:?}"
+    );
 }
 
 #[test]
 fn a_node_whose_links_drop_large_packets_is_unready_until_they_work_again() {
     let folder = tempfile::tempdir().unwrap();
     let data = |name: &str| folder.path().join(name).display().to_string();
-    let link = |name: &str, host: u8| format!("ip address add 10.8.0.{host}/24 dev {name}; ip link set {name} up");
+    let link = |name: &str, host: u8| {
+        format!("ip address add 10.8.0.{host}/24 dev {name}; ip link set {name} up")
+    };
     let [one, two, far] = ["10.8.0.1:7701", "10.8.0.1:7702", "10.8.0.2:7701"];
-    let setup = format!("ip link add near type veth peer name far; {}", link("near", 1));
-    let founder = on_new_machine(&setup, &["--closed", "--listen", one, "--data", &data("one")]);
+    let setup = format!(
+        "ip link add near type veth peer name far; {}",
+        link("near", 1)
+    );
+    let founder = on_new_machine(
+        &setup,
+        &["--closed", "--listen", one, "--data", &data("one")],
+    );
     let ask = |machine: &Server, command: &str, node: &str| {
-        let output = beside(machine, &[command, "--node", &format!("http://{node}")]).output().unwrap();
-        (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+        let output = beside(machine, &[command, "--node", &format!("http://{node}")])
+            .output()
+            .unwrap();
+        (
+            output.status.success(),
+            String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+        )
     };
     let invite = || {
-        let printed = beside(&founder, &["invite", "--node", &format!("http://{one}")]).output().unwrap().stdout;
+        let printed = beside(&founder, &["invite", "--node", &format!("http://{one}")])
+            .output()
+            .unwrap()
+            .stdout;
         invitation_in(str::from_utf8(&printed).unwrap()).to_owned()
     };
-    let _second =
-        Server::start(&mut beside(&founder, &["node", "--log", "warn", "--listen", two, "--data", &data("two"), "--join", &invite()]));
-    let setup = format!("nsenter --net --target {} ip link set far netns $$; {}", founder.pid(), link("far", 2));
-    let third = on_new_machine(&setup, &["--listen", far, "--data", &data("far"), "--join", &invite()]);
-    eventually("all are ready and alive", || ask(&third, "ready", far).0 && ask(&third, "members", far).1.matches("alive").count() == 3);
+    let _second = Server::start(&mut beside(
+        &founder,
+        &[
+            "node",
+            "--log",
+            "warn",
+            "--listen",
+            two,
+            "--data",
+            &data("two"),
+            "--join",
+            &invite(),
+        ],
+    ));
+    let setup = format!(
+        "nsenter --net --target {} ip link set far netns $$; {}",
+        founder.pid(),
+        link("far", 2)
+    );
+    let third = on_new_machine(
+        &setup,
+        &["--listen", far, "--data", &data("far"), "--join", &invite()],
+    );
+    eventually("all are ready and alive", || {
+        ask(&third, "ready", far).0 && ask(&third, "members", far).1.matches("alive").count() == 3
+    });
 
     let nft = |rules: &str| {
         let mut command = Command::new("nsenter");
-        command.env("PATH", format!("{}:/usr/sbin", std::env::var("PATH").unwrap()));
-        assert!(command.args(["--net", "--target", &third.pid().to_string(), "nft", rules]).status().unwrap().success());
+        command.env(
+            "PATH",
+            format!("{}:/usr/sbin", std::env::var("PATH").unwrap()),
+        );
+        assert!(
+            command
+                .args(["--net", "--target", &third.pid().to_string(), "nft", rules])
+                .status()
+                .unwrap()
+                .success()
+        );
     };
     let drop_large = |hook: &str, side: &str| {
         format!(
-            "add chain inet hole {hook} {{ type filter hook {hook} priority 0; }}; add rule inet hole {hook} {side} far meta length > 1420 drop"
+            "add chain inet hole {hook} {{ type filter hook {hook} priority 0; }}; add rule inet \
+             hole {hook} {side} far meta length > 1420 drop"
         )
     };
-    nft(&format!("add table inet hole; {}; {}", drop_large("input", "iifname"), drop_large("output", "oifname")));
+    nft(&format!(
+        "add table inet hole; {}; {}",
+        drop_large("input", "iifname"),
+        drop_large("output", "oifname")
+    ));
     std::fs::write(folder.path().join("file"), noise(100_000, 1)).unwrap();
-    beside(&founder, &["put", &data("file"), "--node", &format!("http://{one}")]).output().unwrap();
-    eventually("it is unready", || ask(&third, "ready", far).1.contains("drop large packets"));
+    beside(
+        &founder,
+        &["put", &data("file"), "--node", &format!("http://{one}")],
+    )
+    .output()
+    .unwrap();
+    eventually("it is unready", || {
+        ask(&third, "ready", far).1.contains("drop large packets")
+    });
     let (is_healthy, report) = ask(&third, "doctor", far);
-    assert!(!is_healthy && report.contains(&format!("between this node and http://{one}, http://{two}, but")), "{report}");
+    assert!(
+        !is_healthy
+            && report.contains(&format!(
+                "between this node and http://{one}, http://{two}, but"
+            )),
+        "{report}"
+    );
     eventually("the founder names the link", || {
-        ask(&founder, "doctor", one).1.contains(&format!("between this node and http://{far}, but"))
+        ask(&founder, "doctor", one)
+            .1
+            .contains(&format!("between this node and http://{far}, but"))
     });
     assert!(ask(&founder, "ready", one).0 && ask(&founder, "ready", two).0);
 

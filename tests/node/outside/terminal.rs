@@ -10,12 +10,23 @@ use crate::sites::folder::Folder;
 
 /// Starts a command on a terminal, and returns what it prints up to its first question mark.
 fn start(node: &Node, arguments: &str) -> (Child, String) {
-    let line = format!("'{}' {arguments} --node {}", node_binary().display(), at(node));
+    let line = format!(
+        "'{}' {arguments} --node {}",
+        node_binary().display(),
+        at(node)
+    );
     let mut command = Command::new("script");
     isolate(&mut command).args(["-qec", &line, "/dev/null"]);
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut question = Vec::new();
-    BufReader::new(child.stdout.as_mut().unwrap()).read_until(b'?', &mut question).unwrap();
+    BufReader::new(child.stdout.as_mut().unwrap())
+        .read_until(b'?', &mut question)
+        .unwrap();
     (child, String::from_utf8(question).unwrap())
 }
 
@@ -32,9 +43,16 @@ fn a_recursive_delete_says_how_much_it_will_remove_and_asks() {
     node.put("/box/d/e/b", b"de");
     let folder = Folder::with(&[("new", "new")]);
     let before = node.root();
-    for arguments in ["rm -r box/d", "bucket rm -r box", &format!("put {} --to box/d --delete", folder.path())] {
+    for arguments in [
+        "rm -r box/d",
+        "bucket rm -r box",
+        &format!("put {} --to box/d --delete", folder.path()),
+    ] {
         let (child, question) = start(&node, arguments);
-        assert!(question.contains("Delete 2 files (5 bytes) in box/"), "{question}");
+        assert!(
+            question.contains("Delete 2 files (5 bytes) in box/"),
+            "{question}"
+        );
         answer(child, "").expect(2);
         assert_eq!(node.root(), before);
     }
@@ -47,8 +65,13 @@ fn a_recursive_delete_says_how_much_it_will_remove_and_asks() {
 fn files_that_are_added_or_replaced_after_the_question_are_not_deleted() {
     let node = Node::alone();
     for mode in ["strong", "eventual"] {
-        run(at(&node), &["bucket", "create", mode, "--consistency", mode]).expect(0);
-        let [added, gone, replaced, same] = ["added", "gone", "replaced", "same"].map(|key| format!("/{mode}/{key}"));
+        run(
+            at(&node),
+            &["bucket", "create", mode, "--consistency", mode],
+        )
+        .expect(0);
+        let [added, gone, replaced, same] =
+            ["added", "gone", "replaced", "same"].map(|key| format!("/{mode}/{key}"));
         for path in [&gone, &replaced, &same] {
             node.put(path, b"old");
         }
@@ -57,6 +80,10 @@ fn files_that_are_added_or_replaced_after_the_question_are_not_deleted() {
         node.put(&replaced, b"new");
         node.delete(&gone);
         assert!(answer(child, "y").expect(4).text().contains("kept 1 file"));
-        assert_eq!([added, replaced, same].map(|path| node.get(&path).status == 200), [true, true, false], "{mode}");
+        assert_eq!(
+            [added, replaced, same].map(|path| node.get(&path).status == 200),
+            [true, true, false],
+            "{mode}"
+        );
     }
 }

@@ -7,13 +7,27 @@ const UNKNOWN: &str = "67e55044-10b1-826f-9247-bb680e5fe0c8";
 /// The state in which a node sees another.
 fn state(node: &Node, id: &str) -> String {
     let members = node.get("/-/members").json();
-    let found = members["members"].as_array().unwrap().iter().find(|member| member["id"] == id);
-    found.map_or_else(String::new, |member| member["state"].as_str().unwrap().to_owned())
+    let found = members["members"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|member| member["id"] == id);
+    found.map_or_else(String::new, |member| {
+        member["state"].as_str().unwrap().to_owned()
+    })
 }
 
 fn forget(node: &Node, ids: &[&str]) -> (Option<i32>, String) {
-    let ended = node_command().arg("forget").args(ids).args(["--node", &node.server.url]).output().unwrap();
-    (ended.status.code(), String::from_utf8(ended.stderr).unwrap())
+    let ended = node_command()
+        .arg("forget")
+        .args(ids)
+        .args(["--node", &node.server.url])
+        .output()
+        .unwrap();
+    (
+        ended.status.code(),
+        String::from_utf8(ended.stderr).unwrap(),
+    )
 }
 
 #[test]
@@ -33,10 +47,22 @@ fn who_has_left_is_forgotten_everywhere_and_comes_back_by_itself() {
     }
     for node in &network.nodes[..2] {
         eventually("it is forgotten", || state(node, &gone) == "forgotten");
-        assert!(node.get("/").text().contains("<b class=\"forgotten\">forgotten</b>"));
+        assert!(
+            node.get("/")
+                .text()
+                .contains("<b class=\"forgotten\">forgotten</b>")
+        );
     }
-    let members = node_command().args(["members", "--node", &network.nodes[1].server.url]).output().unwrap();
-    assert!(String::from_utf8(members.stdout).unwrap().lines().any(|line| line.contains(&gone) && line.contains("forgotten")));
+    let members = node_command()
+        .args(["members", "--node", &network.nodes[1].server.url])
+        .output()
+        .unwrap();
+    assert!(
+        String::from_utf8(members.stdout)
+            .unwrap()
+            .lines()
+            .any(|line| line.contains(&gone) && line.contains("forgotten"))
+    );
     network.nodes[2].restart();
     for node in &network.nodes {
         eventually("it is a member again", || alive(node) == 3);
@@ -46,7 +72,10 @@ fn who_has_left_is_forgotten_everywhere_and_comes_back_by_itself() {
 #[test]
 fn the_dead_is_forgotten_from_the_command_line_and_nobody_else() {
     let mut network = Network::of(2);
-    let (dead, own) = (network.nodes[1].id().to_owned(), network.nodes[0].id().to_owned());
+    let (dead, own) = (
+        network.nodes[1].id().to_owned(),
+        network.nodes[0].id().to_owned(),
+    );
     network.nodes[1].server.kill();
     let node = &network.nodes[0];
     eventually("it is dead", || state(node, &dead) == "dead");
@@ -56,7 +85,11 @@ fn the_dead_is_forgotten_from_the_command_line_and_nobody_else() {
     assert!(code == Some(4) && said.contains("another node"), "{said}");
     let (code, said) = forget(node, &[UNKNOWN, &dead]);
     assert!(code == Some(3) && said.contains(UNKNOWN), "{said}");
-    assert_eq!(forget(node, &["nonsense"]).0, Some(3), "no member has that name");
+    assert_eq!(
+        forget(node, &["nonsense"]).0,
+        Some(3),
+        "no member has that name"
+    );
     node.delete(&format!("/-/members/{UNKNOWN}")).problem(404);
     node.delete("/-/members/nonsense").problem(400);
 }

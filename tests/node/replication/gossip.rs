@@ -9,7 +9,11 @@ use gossip_cdn_cluster::{Network, Node, Server, alive, eventually, noise, send};
 #[test]
 fn an_upload_at_one_node_is_read_at_every_node_with_the_same_bytes_tag_type_and_name() {
     let network = Network::of(3);
-    for (name, bytes) in [("photo.jpg", noise(20_000, 1)), ("film.mp4", noise(5 << 20, 2)), ("empty.txt", vec![])] {
+    for (name, bytes) in [
+        ("photo.jpg", noise(20_000, 1)),
+        ("film.mp4", noise(5 << 20, 2)),
+        ("empty.txt", vec![]),
+    ] {
         let path = network.nodes[0].upload(name, &bytes);
         let first = network.nodes[0].get(&path);
         assert_eq!(first.body, bytes);
@@ -17,7 +21,13 @@ fn an_upload_at_one_node_is_read_at_every_node_with_the_same_bytes_tag_type_and_
             eventually("the blob is readable", || node.get(&path).status == 200);
             let answer = node.get(&path);
             assert!(answer.body == bytes, "{name} at {}", node.server.url);
-            for header in ["etag", "content-type", "content-disposition", "repr-digest", "version"] {
+            for header in [
+                "etag",
+                "content-type",
+                "content-disposition",
+                "repr-digest",
+                "version",
+            ] {
                 assert!(!answer.header(header).is_empty(), "{header}");
                 assert_eq!(answer.header(header), first.header(header), "{header}");
             }
@@ -46,33 +56,68 @@ fn a_delete_is_410_at_every_node_and_stays_so_for_a_node_that_was_away() {
 fn nodes_that_wrote_the_same_blob_apart_agree_on_the_winner_and_keep_the_loser() {
     let (a, b) = (Node::alone(), Node::alone());
     let path = "/blobs/67e55044-10b1-426f-9247-bb680e5fe0c8";
-    assert_eq!(a.put_with(path, &[("content-type", "text/plain")], b"from a").status, 201);
-    assert_eq!(b.put_with(path, &[("content-type", "text/plain")], b"from b").status, 201);
+    assert_eq!(
+        a.put_with(path, &[("content-type", "text/plain")], b"from a")
+            .status,
+        201
+    );
+    assert_eq!(
+        b.put_with(path, &[("content-type", "text/plain")], b"from b")
+            .status,
+        201
+    );
     a.introduce(&b);
-    // Nodes on one machine have the same name, so they are called by their addresses once they have met.
+    // Nodes on one machine have the same name, so they are called by their addresses once they have
+    // met.
     let names = serde_json::json!({ a.id(): a.server.url, b.id(): b.server.url });
     eventually("both have both versions, and know their writers", || {
-        [&a, &b].iter().all(|node| node.get(&format!("{path}/versions")).json()["names"] == names)
+        [&a, &b]
+            .iter()
+            .all(|node| node.get(&format!("{path}/versions")).json()["names"] == names)
     });
     let [at_a, at_b] = [&a, &b].map(|node| {
         let mut told = node.get(&format!("{path}/versions")).json();
         assert_eq!(told["url"].take(), node.url(path));
         told
     });
-    assert_eq!(at_a, at_b, "the same winner, the same versions, the same reason");
-    assert!(at_a["winner"].as_str().unwrap().ends_with(b.id()), "the later write wins");
+    assert_eq!(
+        at_a, at_b,
+        "the same winner, the same versions, the same reason"
+    );
+    assert!(
+        at_a["winner"].as_str().unwrap().ends_with(b.id()),
+        "the later write wins"
+    );
     let reason = at_a["reason"].as_str().unwrap();
     for version in at_a["versions"].as_array().unwrap() {
-        assert!(version["clock"].as_object().is_some_and(|clock| clock.len() == 1));
+        assert!(
+            version["clock"]
+                .as_object()
+                .is_some_and(|clock| clock.len() == 1)
+        );
         let writer = names[version["writer"].as_str().unwrap()].as_str().unwrap();
-        let time = version["created"].as_str().unwrap().replace('T', " ").replace('Z', " UTC");
-        assert!(reason.contains(writer) && reason.contains(&time), "{writer} and {time} in {reason}");
+        let time = version["created"]
+            .as_str()
+            .unwrap()
+            .replace('T', " ")
+            .replace('Z', " UTC");
+        assert!(
+            reason.contains(writer) && reason.contains(&time),
+            "{writer} and {time} in {reason}"
+        );
     }
-    let loser = at_a["versions"].as_array().unwrap().iter().find(|version| version["writer"] == a.id()).unwrap();
+    let loser = at_a["versions"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|version| version["writer"] == a.id())
+        .unwrap();
     let loser_path = format!("{path}?version={}", loser["version"].as_str().unwrap());
     for node in [&a, &b] {
         eventually("the winner is served", || node.get(path).body == b"from b");
-        eventually("the loser is served by name", || node.get(&loser_path).body == b"from a");
+        eventually("the loser is served by name", || {
+            node.get(&loser_path).body == b"from a"
+        });
     }
 
     let later = a.put_with(path, &[("content-type", "text/plain")], b"later");
@@ -93,12 +138,27 @@ fn the_loser_of_a_conflict_can_be_made_the_winner() {
     let first = a.put(path, b"from a");
     b.put(path, b"from b");
     a.introduce(&b);
-    eventually("they met", || b.get(&format!("{path}/versions")).json()["versions"].as_array().unwrap().len() == 2);
-    let answer = b.put(&format!("{path}?from_version={}", first.header("version")), b"");
+    eventually("they met", || {
+        b.get(&format!("{path}/versions")).json()["versions"]
+            .as_array()
+            .unwrap()
+            .len()
+            == 2
+    });
+    let answer = b.put(
+        &format!("{path}?from_version={}", first.header("version")),
+        b"",
+    );
     assert_eq!(answer.status, 200, "{}", answer.text());
     for node in [&a, &b] {
         eventually("the loser's bytes won", || node.get(path).body == b"from a");
-        assert_eq!(node.get(&format!("{path}/versions")).json()["versions"].as_array().unwrap().len(), 1);
+        assert_eq!(
+            node.get(&format!("{path}/versions")).json()["versions"]
+                .as_array()
+                .unwrap()
+                .len(),
+            1
+        );
     }
 }
 
@@ -106,7 +166,8 @@ fn the_loser_of_a_conflict_can_be_made_the_winner() {
 fn copies_are_waited_for_and_told() {
     let network = Network::of(3);
     let json = [("accept", "application/json")];
-    let answer = network.nodes[0].put_with("/three.bin?copies=3&timeout=20", &json, &noise(100_000, 3));
+    let answer =
+        network.nodes[0].put_with("/three.bin?copies=3&timeout=20", &json, &noise(100_000, 3));
     assert_eq!(answer.status, 201, "{}", answer.text());
     let id = answer.json()["id"].as_str().unwrap().to_owned();
     let holders = network.nodes[2].get(&format!("/blobs/{id}/holders")).json();
@@ -128,7 +189,9 @@ fn without_the_bootstrap_node_writes_go_on_and_a_restarted_node_rejoins_from_its
     let later = network.nodes[1].upload("b.txt", b"b");
     network.nodes[2].restart();
     for path in [&path, &later] {
-        eventually("the restarted node has what it missed", || network.nodes[2].get(path).status == 200);
+        eventually("the restarted node has what it missed", || {
+            network.nodes[2].get(path).status == 200
+        });
     }
     assert_eq!(network.nodes[2].put("/c.txt", b"c").status, 201);
     network.converge();
@@ -137,19 +200,33 @@ fn without_the_bootstrap_node_writes_go_on_and_a_restarted_node_rejoins_from_its
 #[test]
 fn a_node_that_stops_says_so_and_one_that_dies_is_found_out() {
     let mut network = Network::of(3);
-    let (stopped, died) = (network.nodes[1].id().to_owned(), network.nodes[2].id().to_owned());
+    let (stopped, died) = (
+        network.nodes[1].id().to_owned(),
+        network.nodes[2].id().to_owned(),
+    );
     let state = |node: &Node, id: &str| {
         let members = node.get("/-/members").json();
-        let found = members["members"].as_array().unwrap().iter().find(|member| member["id"] == *id).cloned();
+        let found = members["members"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|member| member["id"] == *id)
+            .cloned();
         found.unwrap()["state"].as_str().unwrap().to_owned()
     };
     assert!(network.nodes[1].server.terminate().success());
-    eventually("the stopped node has left", || state(&network.nodes[0], &stopped) == "left");
+    eventually("the stopped node has left", || {
+        state(&network.nodes[0], &stopped) == "left"
+    });
     network.nodes[2].server.kill();
-    eventually("the killed node is dead", || state(&network.nodes[0], &died) == "dead");
+    eventually("the killed node is dead", || {
+        state(&network.nodes[0], &died) == "dead"
+    });
     network.nodes[1].restart();
     network.nodes[2].restart();
-    eventually("both are back", || network.nodes.iter().all(|node| alive(node) == 3));
+    eventually("both are back", || {
+        network.nodes.iter().all(|node| alive(node) == 3)
+    });
 }
 
 #[test]
@@ -157,23 +234,39 @@ fn a_blob_is_read_through_a_node_that_does_not_have_its_bytes_yet() {
     let network = Network::of(2);
     let bytes = noise(40 << 20, 4);
     let path = network.nodes[0].upload("large.bin", &bytes);
-    // The record arrives within milliseconds and the bytes take longer. So most of the time this node passes the bytes
-    // through while it fetches them.
-    eventually("the record is here", || network.nodes[1].head(&path).status == 200);
+    // The record arrives within milliseconds and the bytes take longer. So most of the time this
+    // node passes the bytes through while it fetches them.
+    eventually("the record is here", || {
+        network.nodes[1].head(&path).status == 200
+    });
     let answer = network.nodes[1].get(&path);
     assert_eq!(answer.status, 200);
     assert!(answer.body == bytes);
-    assert!(answer.header("cache-status").starts_with("gossip-cdn"), "{}", answer.header("cache-status"));
+    assert!(
+        answer.header("cache-status").starts_with("gossip-cdn"),
+        "{}",
+        answer.header("cache-status")
+    );
     let part = network.nodes[1].get_with(&path, &[("range", "bytes=30000000-30000009")]);
-    assert_eq!((part.status, &part.body[..]), (206, &bytes[30_000_000..30_000_010]));
+    assert_eq!(
+        (part.status, &part.body[..]),
+        (206, &bytes[30_000_000..30_000_010])
+    );
 }
 
 #[test]
 fn the_bootstrap_shows_who_exchanges_with_whom() {
     let network = Network::of(3);
     eventually("the exchanges are shown", || {
-        let shown = send("GET", &format!("{}/-/network", network.bootstrap.url), &[], None).json();
-        shown["nodes"].as_array().unwrap().len() == 3 && shown["exchanges"].as_array().unwrap().len() >= 3
+        let shown = send(
+            "GET",
+            &format!("{}/-/network", network.bootstrap.url),
+            &[],
+            None,
+        )
+        .json();
+        shown["nodes"].as_array().unwrap().len() == 3
+            && shown["exchanges"].as_array().unwrap().len() >= 3
     });
 }
 
@@ -182,22 +275,39 @@ fn an_upload_cut_short_publishes_nothing_and_leaves_nothing_behind() {
     let node = Node::alone();
     for length in [1000, 50 << 20] {
         let mut stream = TcpStream::connect(node.server.authority()).unwrap();
-        write!(stream, "PUT /cut.bin HTTP/1.1\r\nhost: {}\r\ncontent-length: {length}\r\n\r\n", node.server.authority()).unwrap();
+        write!(
+            stream,
+            "PUT /cut.bin HTTP/1.1\r\nhost: {}\r\ncontent-length: {length}\r\n\r\n",
+            node.server.authority()
+        )
+        .unwrap();
         stream.write_all(&noise(length / 2, 1)).unwrap();
-        stream.set_write_timeout(Some(Duration::from_secs(5))).unwrap();
+        stream
+            .set_write_timeout(Some(Duration::from_secs(5)))
+            .unwrap();
         drop(stream);
     }
-    eventually("no temporary file is left", || temporary_files(&node.data) == 0);
+    eventually("no temporary file is left", || {
+        temporary_files(&node.data) == 0
+    });
     eventually("no block is left", || node.status()["payloads"] == 0);
-    assert_eq!(node.get("/blobs").json()["blobs"].as_array().unwrap().len(), 0);
+    assert_eq!(
+        node.get("/blobs").json()["blobs"].as_array().unwrap().len(),
+        0
+    );
 }
 
 /// Number of files in the folders `tmp` and `partial`.
 fn temporary_files(data: &std::path::Path) -> usize {
     let mut count = 0;
     for folder in ["tmp", "partial"] {
-        let Ok(entries) = std::fs::read_dir(data.join(folder)) else { continue };
-        count += entries.flatten().filter(|entry| entry.file_type().unwrap().is_file()).count();
+        let Ok(entries) = std::fs::read_dir(data.join(folder)) else {
+            continue;
+        };
+        count += entries
+            .flatten()
+            .filter(|entry| entry.file_type().unwrap().is_file())
+            .count();
     }
     count
 }
@@ -211,9 +321,17 @@ fn a_bootstrap_node_that_comes_back_is_joined_again() {
     let data = folder.path().join("data");
     bootstrap.kill();
     std::fs::remove_dir_all(&data).unwrap();
-    let again = Server::start(gossip_cdn_cluster::bootstrap_command().args(["--listen", &listen, "--data"]).arg(&data));
+    let again = Server::start(
+        gossip_cdn_cluster::bootstrap_command()
+            .args(["--listen", &listen, "--data"])
+            .arg(&data),
+    );
     eventually("the node has registered again", || {
         let members = send("GET", &format!("{}/-/members", again.url), &[], None).json();
-        members["members"].as_array().unwrap().iter().any(|member| member["id"] == node.id() && member["state"] == "alive")
+        members["members"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|member| member["id"] == node.id() && member["state"] == "alive")
     });
 }

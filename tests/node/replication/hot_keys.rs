@@ -19,18 +19,34 @@ fn version(number: u8) -> Vec<u8> {
 }
 
 fn write(node: &Node, number: u8) {
-    let answer = node.put_with(KEY, &[("content-type", &format!("application/v{number}"))], &version(number));
+    let answer = node.put_with(
+        KEY,
+        &[("content-type", &format!("application/v{number}"))],
+        &version(number),
+    );
     assert!(answer.status < 300, "{}", answer.text());
 }
 
-/// Checks that the headers and the body are those of one version, without its first `skipped` bytes.
+/// Checks that the headers and the body are those of one version, without its first `skipped`
+/// bytes.
 fn assert_one_version(answer: &Answer, skipped: usize) {
-    assert_eq!(answer.status, if skipped == 0 { 200 } else { 206 }, "{}", answer.text());
+    assert_eq!(
+        answer.status,
+        if skipped == 0 { 200 } else { 206 },
+        "{}",
+        answer.text()
+    );
     let (number, whole) = (answer.body[0], version(answer.body[0]));
     assert!(answer.body == whole[skipped..]);
-    assert_eq!(answer.header("content-type"), format!("application/v{number}"));
+    assert_eq!(
+        answer.header("content-type"),
+        format!("application/v{number}")
+    );
     if skipped > 0 {
-        assert_eq!(answer.header("content-range"), format!("bytes {skipped}-{}/{}", whole.len() - 1, whole.len()));
+        assert_eq!(
+            answer.header("content-range"),
+            format!("bytes {skipped}-{}/{}", whole.len() - 1, whole.len())
+        );
     }
 }
 
@@ -38,10 +54,18 @@ fn assert_one_version(answer: &Answer, skipped: usize) {
 fn read(node: &Node, may_copy: bool) {
     for api in [&[][..], &[S3]] {
         assert_one_version(&node.get_with(KEY, api), 0);
-        assert_one_version(&node.get_with(KEY, &[api, &[("range", "bytes=70000-")]].concat()), 70_000);
+        assert_one_version(
+            &node.get_with(KEY, &[api, &[("range", "bytes=70000-")]].concat()),
+            70_000,
+        );
     }
     let zip = node.get("/hot/?zip");
-    assert!(zip.status == 200 && zip.body.len() > 200_000, "{}: {}", zip.status, String::from_utf8_lossy(&zip.body));
+    assert!(
+        zip.status == 200 && zip.body.len() > 200_000,
+        "{}: {}",
+        zip.status,
+        String::from_utf8_lossy(&zip.body)
+    );
     if may_copy {
         let target = format!("/copies/{}", node.id());
         let copied = node.put_with(&target, &[S3, ("x-amz-copy-source", KEY)], b"");
@@ -80,7 +104,10 @@ fn overwrite_while_others_read(network: &Network) {
 
 #[test]
 fn a_hot_key_is_read_without_errors_at_keepers_at_other_nodes_and_at_a_node_that_cannot_cache() {
-    overwrite_while_others_read(&Network::placed(2, &[256 * MIB, 256 * MIB, 256 * MIB, 100_000]));
+    overwrite_while_others_read(&Network::placed(
+        2,
+        &[256 * MIB, 256 * MIB, 256 * MIB, 100_000],
+    ));
 }
 
 #[test]
@@ -96,15 +123,29 @@ fn a_slow_download_outlives_an_overwrite_at_a_keeper_and_at_a_node_that_passes_i
     network.converge();
     let begin = |node: &Node| {
         let mut stream = TcpStream::connect(node.server.authority()).unwrap();
-        write!(stream, "GET {KEY} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").unwrap();
+        write!(
+            stream,
+            "GET {KEY} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n"
+        )
+        .unwrap();
         let mut stream = BufReader::new(stream);
-        let head: Vec<_> = stream.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
+        let head: Vec<_> = stream
+            .by_ref()
+            .lines()
+            .map(Result::unwrap)
+            .take_while(|line| !line.is_empty())
+            .collect();
         assert!(head[0].starts_with("HTTP/1.1 200"), "{head:?}");
         stream
     };
     let downloads: Vec<_> = network.nodes.iter().map(begin).collect();
     write(&network.nodes[0], 1);
-    eventually("both nodes serve the new version", || network.nodes.iter().all(|node| node.get(KEY).body == version(1)));
+    eventually("both nodes serve the new version", || {
+        network
+            .nodes
+            .iter()
+            .all(|node| node.get(KEY).body == version(1))
+    });
     for mut download in downloads {
         let mut body = Vec::new();
         download.read_to_end(&mut body).unwrap();
@@ -114,11 +155,14 @@ fn a_slow_download_outlives_an_overwrite_at_a_keeper_and_at_a_node_that_passes_i
 
 #[test]
 fn a_reader_whose_version_is_gone_gets_the_new_one_with_its_own_headers_and_conditions() {
-    // The first version fits only the holder. The third node completes the majority while the holder is frozen.
+    // The first version fits only the holder. The third node completes the majority while the
+    // holder is frozen.
     let mut network = Network::placed(1, &[1 << 50, MIB, MIB]);
     assert_eq!(network.nodes[0].put(KEY, &noise(2 << 20, 1)).status, 201);
     network.converge();
-    let [holder, reader, _] = &mut network.nodes[..] else { panic!("there are three nodes") };
+    let [holder, reader, _] = &mut network.nodes[..] else {
+        panic!("there are three nodes")
+    };
     let (reader, old_tag) = (&*reader, holder.head(KEY).header("etag").to_owned());
     // The readers wait for the frozen holder until their version is overwritten.
     holder.server.signal("STOP");
@@ -127,8 +171,18 @@ fn a_reader_whose_version_is_gone_gets_the_new_one_with_its_own_headers_and_cond
         scope.spawn(move || assert_one_version(&reader.get_with(KEY, &[range]), 70_000));
         scope.spawn(move || assert_one_version(&reader.get_with(KEY, &[S3, range]), 70_000));
         scope.spawn(|| assert_eq!(reader.get_with(KEY, &[("if-match", &old_tag)]).status, 412));
-        scope.spawn(|| assert_eq!(reader.get_with(KEY, &[S3, ("if-match", &old_tag)]).status, 412));
-        let is_reading = || reader.get("/metrics").text().contains("gossip_cdn_pool_used{pool=\"requests\"} 5");
+        scope.spawn(|| {
+            assert_eq!(
+                reader.get_with(KEY, &[S3, ("if-match", &old_tag)]).status,
+                412
+            )
+        });
+        let is_reading = || {
+            reader
+                .get("/metrics")
+                .text()
+                .contains("gossip_cdn_pool_used{pool=\"requests\"} 5")
+        };
         eventually("the four requests and this one are in progress", is_reading);
         write(reader, 1);
         holder.server.kill();
@@ -140,8 +194,13 @@ fn overwritten_bytes_make_way_for_uploads() {
     let network = Network::placed(1, &[MIB, 0]);
     for number in 0..12 {
         write(&network.nodes[0], number);
-        eventually("the other node relays the version", || network.nodes[1].get(KEY).body == version(number));
+        eventually("the other node relays the version", || {
+            network.nodes[1].get(KEY).body == version(number)
+        });
         assert!(network.nodes[0].status()["payload_bytes"].as_u64().unwrap() <= MIB);
     }
-    assert!(network.nodes[0].status()["payload_bytes"].as_u64().unwrap() > 400_000, "some have stayed");
+    assert!(
+        network.nodes[0].status()["payload_bytes"].as_u64().unwrap() > 400_000,
+        "some have stayed"
+    );
 }

@@ -1,4 +1,5 @@
-//! Tests that nodes end up with distinct identities after a data folder is copied or restored from a backup.
+//! Tests that nodes end up with distinct identities after a data folder is copied or restored from
+//! a backup.
 
 use std::path::Path;
 use std::process::Command;
@@ -16,7 +17,15 @@ fn keys_taken(node: &Node) -> u64 {
 }
 
 fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap().success());
+    assert!(
+        Command::new("cp")
+            .arg("-a")
+            .arg(from)
+            .arg(to)
+            .status()
+            .unwrap()
+            .success()
+    );
 }
 
 /// The first two nodes of a network, and the node that a test is about.
@@ -25,7 +34,10 @@ fn all<'a>(network: &'a Network, node: &'a Node) -> impl Iterator<Item = &'a Nod
 }
 
 fn versions(node: &Node, path: &str) -> usize {
-    node.get(&format!("{path}/versions")).json()["versions"].as_array().unwrap().len()
+    node.get(&format!("{path}/versions")).json()["versions"]
+        .as_array()
+        .unwrap()
+        .len()
 }
 
 #[test]
@@ -42,31 +54,47 @@ fn a_folder_that_was_copied_makes_two_nodes_and_neither_loses_anything() {
     network.nodes[2].restart();
     let copied = Node::start_in(&data, &flags);
     // These uploads may happen before the two nodes know of each other.
-    let (one, other) = (network.nodes[2].upload("one.txt", b"one"), copied.upload("other.txt", b"other"));
+    let (one, other) = (
+        network.nodes[2].upload("one.txt", b"one"),
+        copied.upload("other.txt", b"other"),
+    );
     let everybody = || network.nodes.iter().chain([&copied]);
     eventually("they are two", || id(&copied) != id(&network.nodes[2]));
     for node in everybody() {
         eventually("everybody knows everybody", || alive(node) == 4);
         eventually("nothing is lost", || {
-            node.get(&one).body == b"one" && node.get(&other).body == b"other" && node.get(&shared).body == noise(300_000, 1)
+            node.get(&one).body == b"one"
+                && node.get(&other).body == b"other"
+                && node.get(&shared).body == noise(300_000, 1)
         });
     }
     let ids: Vec<String> = everybody().map(id).collect();
     for (n, node) in everybody().enumerate() {
         let path = node.upload("later.txt", &noise(1000 + n, 2));
         for other in everybody() {
-            eventually("later writes are everywhere", || other.get(&path).body == noise(1000 + n, 2));
+            eventually("later writes are everywhere", || {
+                other.get(&path).body == noise(1000 + n, 2)
+            });
         }
     }
     assert!(everybody().map(id).eq(ids), "nobody changes its key again");
     let taken = [&network.nodes[2], &copied].map(keys_taken);
-    assert!(taken.iter().all(|taken| *taken <= 1) && taken.iter().sum::<u64>() >= 1, "{taken:?}");
+    assert!(
+        taken.iter().all(|taken| *taken <= 1) && taken.iter().sum::<u64>() >= 1,
+        "{taken:?}"
+    );
     assert_eq!(network.nodes[..2].iter().map(keys_taken).sum::<u64>(), 0);
 }
 
 /// Sends a message. A node that is taking a new key refuses it, and accepts it under the new key.
 fn say(node: &Node, text: &str, query: &str) {
-    let post = || node.post_with(&format!("/-/messages{query}"), &[("content-type", "text/plain")], text.as_bytes());
+    let post = || {
+        node.post_with(
+            &format!("/-/messages{query}"),
+            &[("content-type", "text/plain")],
+            text.as_bytes(),
+        )
+    };
     let mut answer = post();
     if answer.status == 503 {
         let problem = answer.problem(503);
@@ -80,7 +108,10 @@ fn say(node: &Node, text: &str, query: &str) {
 fn bodies(node: &Node) -> Vec<String> {
     let page = node.get("/-/messages?limit=1000").json();
     let messages = page["messages"].as_array().cloned().unwrap_or_default();
-    let mut bodies: Vec<String> = messages.iter().filter_map(|message| Some(message["body"].as_str()?.to_owned())).collect();
+    let mut bodies: Vec<String> = messages
+        .iter()
+        .filter_map(|message| Some(message["body"].as_str()?.to_owned()))
+        .collect();
     bodies.sort();
     bodies
 }
@@ -88,26 +119,38 @@ fn bodies(node: &Node) -> Vec<String> {
 /// Three nodes that vote, the first of which founded the history.
 fn voters() -> Network {
     let network = Network::founded(3);
-    eventually("all of them vote", || network.nodes.iter().all(|node| seats(node) == 3));
+    eventually("all of them vote", || {
+        network.nodes.iter().all(|node| seats(node) == 3)
+    });
     network
 }
 
 fn seats(node: &Node) -> usize {
-    node.status()["epoch"]["voters"].as_array().map_or(0, Vec::len)
+    node.status()["epoch"]["voters"]
+        .as_array()
+        .map_or(0, Vec::len)
 }
 
 #[test]
 fn a_folder_copied_with_a_history_on_it_loses_and_repeats_no_message() {
     let mut network = voters();
     let flags = ["--bootstrap", &network.bootstrap.url.clone()];
-    for (text, query) in [("causal", "?wait=delivered"), ("ordered", "?channel=ordered")] {
+    for (text, query) in [
+        ("causal", "?wait=delivered"),
+        ("ordered", "?channel=ordered"),
+    ] {
         say(&network.nodes[2], text, query);
     }
-    // The node accepts these messages, but there is no majority to deliver them before the copy is made.
+    // The node accepts these messages, but there is no majority to deliver them before the copy is
+    // made.
     network.nodes[0].server.kill();
     network.nodes[1].server.kill();
     say(&network.nodes[2], "pending", "");
-    say(&network.nodes[2], "pending in order", "?channel=ordered&timeout=0");
+    say(
+        &network.nodes[2],
+        "pending in order",
+        "?channel=ordered&timeout=0",
+    );
     network.nodes[2].server.kill();
     let folder = TempDir::new().unwrap();
     let data = folder.path().join("data");
@@ -118,11 +161,17 @@ fn a_folder_copied_with_a_history_on_it_loses_and_repeats_no_message() {
     let everybody = || network.nodes.iter().chain([&copied]);
     eventually("they are two", || id(&copied) != id(&network.nodes[2]));
     for node in everybody() {
-        eventually("everything said is delivered, once", || bodies(node) == ["causal", "ordered", "pending", "pending in order"]);
+        eventually("everything said is delivered, once", || {
+            bodies(node) == ["causal", "ordered", "pending", "pending in order"]
+        });
     }
     let mut all = bodies(&copied);
     for (n, node) in everybody().enumerate() {
-        say(node, &format!("since then {n}"), if n % 2 == 0 { "" } else { "?channel=ordered" });
+        say(
+            node,
+            &format!("since then {n}"),
+            if n % 2 == 0 { "" } else { "?channel=ordered" },
+        );
         all.push(format!("since then {n}"));
     }
     for node in everybody() {
@@ -143,13 +192,15 @@ fn two_copies_that_meet_nobody_but_a_bootstrap_node_find_out_too() {
     node.restart();
     let copied = Node::start_in(&data, &["--bootstrap", &server.url]);
     for one in [&node, &copied] {
-        eventually("both live on", || alive(one) == 2 && one.get(&shared).body == b"shared");
+        eventually("both live on", || {
+            alive(one) == 2 && one.get(&shared).body == b"shared"
+        });
     }
     assert_ne!(id(&node), id(&copied));
 }
 
-/// Puts the folder of one of three nodes back to an earlier state, and starts the node. With `is_declared`, runs
-/// `restore --in-place` before.
+/// Puts the folder of one of three nodes back to an earlier state, and starts the node. With
+/// `is_declared`, runs `restore --in-place` before.
 fn put_back(is_declared: bool) {
     let mut network = voters();
     let bytes = noise(200_000, 7);
@@ -174,7 +225,9 @@ fn put_back(is_declared: bool) {
     say(&network.nodes[2], "forgotten", "?wait=delivered");
     say(&network.nodes[2], "forgotten too", "?channel=ordered");
     network.converge();
-    eventually("the bytes are elsewhere", || network.nodes[0].get(&forgotten).body == bytes);
+    eventually("the bytes are elsewhere", || {
+        network.nodes[0].get(&forgotten).body == bytes
+    });
     let mut node = network.nodes.pop().unwrap();
     node.server.kill();
     std::fs::remove_dir_all(&node.data).unwrap();
@@ -188,21 +241,35 @@ fn put_back(is_declared: bool) {
 
     eventually("it has a new key", || id(&node) != was);
     for node in all(&network, &node) {
-        eventually("nothing that was deleted is back", || [&deleted, &elsewhere].iter().all(|path| node.get(path).status == 410));
-        eventually("nothing is lost", || node.get(&forgotten).body == bytes && node.get(&replaced).body == b"after");
+        eventually("nothing that was deleted is back", || {
+            [&deleted, &elsewhere]
+                .iter()
+                .all(|path| node.get(path).status == 410)
+        });
+        eventually("nothing is lost", || {
+            node.get(&forgotten).body == bytes && node.get(&replaced).body == b"after"
+        });
         eventually("all three live", || alive(node) == 3);
-        eventually("no message is lost or repeated", || bodies(node) == ["before", "forgotten", "forgotten too", "since then"]);
+        eventually("no message is lost or repeated", || {
+            bodies(node) == ["before", "forgotten", "forgotten too", "since then"]
+        });
     }
-    // A new write does not claim to have seen what the node forgot, and every node accepts it as new.
+    // A new write does not claim to have seen what the node forgot, and every node accepts it as
+    // new.
     for path in [&forgotten, &replaced] {
         assert_eq!(node.put(path, b"since then").status, 200);
         for node in all(&network, &node) {
-            eventually("the new write is everywhere", || node.get(path).body == b"since then" && versions(node, path) == 1);
+            eventually("the new write is everywhere", || {
+                node.get(path).body == b"since then" && versions(node, path) == 1
+            });
         }
     }
     assert_eq!(keys_taken(&node), u64::from(!is_declared));
     for node in all(&network, &node) {
-        assert_eq!([&deleted, &elsewhere].map(|path| node.get(path).status), [410, 410]);
+        assert_eq!(
+            [&deleted, &elsewhere].map(|path| node.get(path).status),
+            [410, 410]
+        );
     }
 }
 
@@ -222,9 +289,14 @@ fn a_node_that_moves_to_another_address_keeps_its_key() {
     let was = id(&network.nodes[2]);
     let path = network.nodes[2].upload("a.txt", b"a");
     network.nodes[2].server.kill();
-    let moved = Node::start_in(&network.nodes[2].data, &["--bootstrap", &network.bootstrap.url]);
+    let moved = Node::start_in(
+        &network.nodes[2].data,
+        &["--bootstrap", &network.bootstrap.url],
+    );
     for node in all(&network, &moved) {
-        eventually("it is back", || alive(node) == 3 && node.get(&path).body == b"a");
+        eventually("it is back", || {
+            alive(node) == 3 && node.get(&path).body == b"a"
+        });
     }
     assert_eq!((id(&moved), keys_taken(&moved)), (was, 0));
 }

@@ -1,4 +1,5 @@
-//! Tests heartbeats on the local network (`--lan`), using loopback. The nodes of each test share a separate UDP port.
+//! Tests heartbeats on the local network (`--lan`), using loopback. The nodes of each test share a
+//! separate UDP port.
 
 use std::net::UdpSocket;
 
@@ -7,7 +8,11 @@ use serde_json::json;
 
 /// The broadcast address of loopback with a free port.
 fn segment() -> String {
-    let port = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = UdpSocket::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port();
     format!("127.255.255.255:{port}")
 }
 
@@ -23,8 +28,14 @@ fn counter(node: &Node, name: &str) -> u64 {
 /// The state in which a node sees another.
 fn state(node: &Node, of: &Node) -> String {
     let members = node.get("/-/members").json();
-    let found = members["members"].as_array().unwrap().iter().find(|member| member["id"] == of.id());
-    found.map_or_else(String::new, |member| member["state"].as_str().unwrap().to_owned())
+    let found = members["members"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|member| member["id"] == of.id());
+    found.map_or_else(String::new, |member| {
+        member["state"].as_str().unwrap().to_owned()
+    })
 }
 
 fn broadcast(segment: &str, datagram: &[u8]) {
@@ -46,7 +57,11 @@ fn nodes_without_any_bootstrap_find_each_other_and_share_their_blobs() {
             eventually("the blob is everywhere", || node.get(&path).body == b"a");
             assert!(counter(node, "heartbeats_sent") > 0 && counter(node, "heartbeats_heard") > 0);
             let metrics = node.get("/metrics").text();
-            assert!(["sent", "heard", "ignored"].iter().all(|what| metrics.contains(&format!("gossip_cdn_heartbeats_{what}_total "))));
+            assert!(
+                ["sent", "heard", "ignored"]
+                    .iter()
+                    .all(|what| metrics.contains(&format!("gossip_cdn_heartbeats_{what}_total ")))
+            );
         }
     }
 }
@@ -60,12 +75,16 @@ fn a_node_that_stands_still_is_suspected_and_trusted_again_when_it_goes_on() {
     }
     nodes[0].server.signal("STOP");
     for node in &nodes[1..] {
-        eventually("the silent one is suspected", || state(node, &nodes[0]) == "suspect");
+        eventually("the silent one is suspected", || {
+            state(node, &nodes[0]) == "suspect"
+        });
         assert_eq!(state(node, node), "alive");
     }
     nodes[0].server.signal("CONT");
     for node in &nodes {
-        eventually("all are trusted again", || nodes.iter().all(|other| state(node, other) == "alive"));
+        eventually("all are trusted again", || {
+            nodes.iter().all(|other| state(node, other) == "alive")
+        });
     }
 }
 
@@ -73,7 +92,9 @@ fn a_node_that_stands_still_is_suspected_and_trusted_again_when_it_goes_on() {
 fn a_node_that_says_goodbye_is_left_and_not_suspected() {
     let segment = segment();
     let [mut gone, stays] = [(); 2].map(|()| node("lan", &segment));
-    eventually("both know each other", || alive(&gone) == 2 && alive(&stays) == 2);
+    eventually("both know each other", || {
+        alive(&gone) == 2 && alive(&stays) == 2
+    });
     assert!(gone.server.terminate().success());
     eventually("it is left", || {
         let state = state(&stays, &gone);
@@ -85,12 +106,24 @@ fn a_node_that_says_goodbye_is_left_and_not_suspected() {
 #[test]
 fn another_cluster_on_the_same_segment_is_not_met() {
     let segment = segment();
-    let nodes = [node("one", &segment), node("one", &segment), node("other", &segment)];
+    let nodes = [
+        node("one", &segment),
+        node("one", &segment),
+        node("other", &segment),
+    ];
     for (node, known) in nodes.iter().zip([2, 2, 1]) {
         eventually("it knows its own", || alive(node) == known);
         let before = counter(node, "heartbeats_ignored");
-        eventually("it hears the others and ignores them", || counter(node, "heartbeats_ignored") > before + 10);
-        assert_eq!(node.get("/-/members").json()["members"].as_array().unwrap().len(), known);
+        eventually("it hears the others and ignores them", || {
+            counter(node, "heartbeats_ignored") > before + 10
+        });
+        assert_eq!(
+            node.get("/-/members").json()["members"]
+                .as_array()
+                .unwrap()
+                .len(),
+            known
+        );
     }
 }
 
@@ -101,7 +134,9 @@ fn hostile_datagrams_change_nothing() {
     node.upload("a.txt", b"a");
     let root = node.root();
     let claim = |id: &str, address: &str, version: u32| {
-        json!({"v": version, "c": "lan", "n": id, "i": 1, "a": address, "k": "07".repeat(32)}).to_string().into_bytes()
+        json!({"v": version, "c": "lan", "n": id, "i": 1, "a": address, "k": "07".repeat(32)})
+            .to_string()
+            .into_bytes()
     };
     let id = gossip_cdn_protocol::NodeId::from_public_key(&[7; 32]).to_string();
     let hostile = [
@@ -113,9 +148,19 @@ fn hostile_datagrams_change_nothing() {
         claim(&id, "javascript:alert(1)", 2),
         claim(node.id(), "http://127.0.0.1:1", 2),
     ];
-    hostile.iter().for_each(|datagram| broadcast(&segment, datagram));
-    eventually("all are ignored", || counter(&node, "heartbeats_ignored") >= hostile.len() as u64);
-    assert_eq!(node.get("/-/members").json()["members"].as_array().unwrap().len(), 1);
+    hostile
+        .iter()
+        .for_each(|datagram| broadcast(&segment, datagram));
+    eventually("all are ignored", || {
+        counter(&node, "heartbeats_ignored") >= hostile.len() as u64
+    });
+    assert_eq!(
+        node.get("/-/members").json()["members"]
+            .as_array()
+            .unwrap()
+            .len(),
+        1
+    );
     assert_eq!((node.root(), counter(&node, "heartbeats_heard")), (root, 0));
 }
 
@@ -124,14 +169,24 @@ fn what_cannot_work_is_said_at_the_start() {
     for (flags, code, said) in [
         (&["--lan"][..], 2, "--cluster"),
         (&["--lan", "nowhere", "--cluster", "lan"], 2, "--lan"),
-        // This address is reserved for documentation, so no interface has it. One may come up later, so the exit code
-        // is 1.
-        (&["--lan", "192.0.2.255:7799", "--cluster", "lan"], 1, "--lan 192.0.2.255:7799"),
-        (&["--lan", "--cluster", "lan", "--listen", "[::1]:0"], 2, "IPv4"),
+        // This address is reserved for documentation, so no interface has it. One may come up
+        // later, so the exit code is 1.
+        (
+            &["--lan", "192.0.2.255:7799", "--cluster", "lan"],
+            1,
+            "--lan 192.0.2.255:7799",
+        ),
+        (
+            &["--lan", "--cluster", "lan", "--listen", "[::1]:0"],
+            2,
+            "IPv4",
+        ),
     ] {
         let folder = tempfile::TempDir::new().unwrap();
         let mut command = node_command();
-        command.args(["node", "--no-bootstrap", "--data"]).arg(folder.path().join("data"));
+        command
+            .args(["node", "--no-bootstrap", "--data"])
+            .arg(folder.path().join("data"));
         if !flags.contains(&"--listen") {
             command.args(["--listen", "127.0.0.1:0"]);
         }

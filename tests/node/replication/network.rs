@@ -1,4 +1,5 @@
-//! Tests that each node's view of the network includes the statistics that the other members report.
+//! Tests that each node's view of the network includes the statistics that the other members
+//! report.
 
 use gossip_cdn_cluster::{Network, Node, eventually};
 use serde_json::Value;
@@ -7,7 +8,13 @@ use crate::api::expected::assert_recent;
 
 fn shown(at: &Node, of: &str) -> Value {
     let map = at.get("/-/network").json();
-    map["nodes"].as_array().unwrap().iter().find(|node| node["id"] == of).cloned().unwrap_or_default()
+    map["nodes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|node| node["id"] == of)
+        .cloned()
+        .unwrap_or_default()
 }
 
 #[test]
@@ -18,26 +25,52 @@ fn every_node_shows_what_every_member_has_and_with_whom_it_exchanged() {
     network.nodes[1].delete(&path);
     network.converge();
     for node in &network.nodes {
-        eventually("the payload is there", || node.status()["payload_bytes"] == 1000);
+        eventually("the payload is there", || {
+            node.status()["payload_bytes"] == 1000
+        });
     }
     for at in &network.nodes {
         for of in &network.nodes {
             eventually("what it has is shown", || {
                 let (node, status) = (shown(at, of.id()), of.status());
                 let same = |name: &str| node[name] == status[name];
-                ["version", "blobs", "records", "payload_bytes", "wanted", "root", "incarnation", "address"].into_iter().all(same)
+                [
+                    "version",
+                    "blobs",
+                    "records",
+                    "payload_bytes",
+                    "wanted",
+                    "root",
+                    "incarnation",
+                    "address",
+                ]
+                .into_iter()
+                .all(same)
                     && node["messages"] == status["history"]["messages"]
                     && node["history"] == status["epoch"]["history"]
             });
             let node = shown(at, of.id());
-            assert_eq!((&node["blobs"], &node["records"], &node["payload_bytes"]), (&1.into(), &2.into(), &1000.into()));
+            assert_eq!(
+                (&node["blobs"], &node["records"], &node["payload_bytes"]),
+                (&1.into(), &2.into(), &1000.into())
+            );
             assert_eq!(node["self"] == true, of.id() == at.id(), "{node}");
             assert_recent(node["reported"].as_str().unwrap());
         }
-        eventually("an exchange is shown", || !at.get("/-/network").json()["exchanges"].as_array().unwrap().is_empty());
+        eventually("an exchange is shown", || {
+            !at.get("/-/network").json()["exchanges"]
+                .as_array()
+                .unwrap()
+                .is_empty()
+        });
         let map = at.get("/-/network").json();
         for exchange in map["exchanges"].as_array().unwrap() {
-            assert!([&exchange["from"], &exchange["to"]].into_iter().any(|id| id == at.id()), "{exchange}");
+            assert!(
+                [&exchange["from"], &exchange["to"]]
+                    .into_iter()
+                    .any(|id| id == at.id()),
+                "{exchange}"
+            );
             assert_recent(exchange["last_seen"].as_str().unwrap());
         }
     }
@@ -45,5 +78,9 @@ fn every_node_shows_what_every_member_has_and_with_whom_it_exchanged() {
     lost.server.kill();
     let at = &network.nodes[0];
     eventually("it is dead", || shown(at, lost.id())["state"] == "dead");
-    assert_eq!(shown(at, lost.id())["blobs"], 1, "what it said last is still shown");
+    assert_eq!(
+        shown(at, lost.id())["blobs"],
+        1,
+        "what it said last is still shown"
+    );
 }

@@ -1,4 +1,5 @@
-//! Tests that `/readyz` keeps requests away from a node that is behind, and that only `/readyz?strong` needs a majority.
+//! Tests that `/readyz` keeps requests away from a node that is behind, and that only
+//! `/readyz?strong` needs a majority.
 
 use gossip_cdn_cluster::{Network, Node, alive, eventually};
 
@@ -14,7 +15,9 @@ fn a_restarted_or_new_node_is_ready_only_when_it_has_the_writes_that_it_missed()
     let mut network = Network::voting(3);
     network.nodes[2].server.kill();
     for key in 0..100 {
-        eventually("the write is acknowledged", || network.nodes[0].put(&format!("/app/{key}"), b"x").status < 300);
+        eventually("the write is acknowledged", || {
+            network.nodes[0].put(&format!("/app/{key}"), b"x").status < 300
+        });
     }
     // The log does not have this write, so only a reconciliation brings it.
     network.nodes[0].upload("loose.txt", b"x");
@@ -24,8 +27,14 @@ fn a_restarted_or_new_node_is_ready_only_when_it_has_the_writes_that_it_missed()
         let listed = node.get("/-/buckets/app?stale&limit=1000").json();
         // A node that hears from nobody for ten seconds is ready anyway.
         let has_waited = node.status()["uptime"].as_u64() >= Some(10);
-        assert!(listed["objects"].as_array().map(Vec::len) == Some(100) || has_waited, "{listed}");
-        assert!(loose["blobs"].as_array().map(Vec::len) == Some(1) || has_waited, "{loose}");
+        assert!(
+            listed["objects"].as_array().map(Vec::len) == Some(100) || has_waited,
+            "{listed}"
+        );
+        assert!(
+            loose["blobs"].as_array().map(Vec::len) == Some(1) || has_waited,
+            "{loose}"
+        );
     };
     network.nodes[2].restart();
     assert_complete(&network.nodes[2]);
@@ -40,26 +49,50 @@ fn one_of_two_voters_is_ready_alone_but_not_for_strong_buckets() {
     network.nodes[0].restart();
     let node = &network.nodes[0];
     let first = node.get("/readyz");
-    assert!(first.status == 503 || node.status()["uptime"].as_u64() >= Some(10), "it waits for the other node at first");
+    assert!(
+        first.status == 503 || node.status()["uptime"].as_u64() >= Some(10),
+        "it waits for the other node at first"
+    );
     assert_eq!(node.get("/healthz").text(), "ok\n");
     eventually("it is ready without the other node", || is_ready(node));
     node.get("/readyz?strong").problem(503);
     network.nodes[1].restart();
-    eventually("both answer", || network.nodes[0].get("/readyz?strong").status == 200);
+    eventually("both answer", || {
+        network.nodes[0].get("/readyz?strong").status == 200
+    });
     network.nodes[1].server.kill();
     network.nodes[0].get("/readyz?strong").problem(503);
     cli::run(&network.nodes[0].server.url, &["ready"]).expect(0);
-    assert!(cli::run(&network.nodes[0].server.url, &["ready", "--strong"]).expect(1).said.contains("majority"));
+    assert!(
+        cli::run(&network.nodes[0].server.url, &["ready", "--strong"])
+            .expect(1)
+            .said
+            .contains("majority")
+    );
     assert!(is_ready(&network.nodes[0]));
     let metrics = network.nodes[0].get("/metrics").text();
-    assert!(metrics.contains("gossip_cdn_voters 2\n") && !metrics.contains("gossip_cdn_barriers_failed_total 0\n"), "{metrics}");
+    assert!(
+        metrics.contains("gossip_cdn_voters 2\n")
+            && !metrics.contains("gossip_cdn_barriers_failed_total 0\n"),
+        "{metrics}"
+    );
 }
 
 /// Waits until the node says that it is refused, and checks that it then accepts no kind of write.
 fn assert_refused(node: &Node) {
-    eventually("it says why it is not ready", || node.get("/readyz").text().contains("The network refuses this node"));
+    eventually("it says why it is not ready", || {
+        node.get("/readyz")
+            .text()
+            .contains("The network refuses this node")
+    });
     let blob = "/blobs/5f0c3f4e-6f2b-4c57-9d7e-0a1b2c3d4e5f";
-    for (method, path) in [("PUT", "/a.txt"), ("PUT", blob), ("DELETE", blob), ("PUT", "/-/buckets/new"), ("POST", "/-/messages")] {
+    for (method, path) in [
+        ("PUT", "/a.txt"),
+        ("PUT", blob),
+        ("DELETE", blob),
+        ("PUT", "/-/buckets/new"),
+        ("POST", "/-/messages"),
+    ] {
         let answer = node.ask_with(&node.admin_key(), method, path, &[], Some(b""));
         assert_eq!(answer.status, 503, "{method} {path}: {}", answer.text());
     }
@@ -70,10 +103,20 @@ fn assert_refused(node: &Node) {
 fn a_node_that_its_network_refuses_is_not_ready_and_takes_no_writes() {
     let founder = Node::locked();
     let invitation = founder.invitation();
-    let (mut restored, expelled) = (Node::start(&["--join", &invitation]), founder.add_member(&[]));
-    eventually("the invited nodes are ready", || is_ready(&restored) && is_ready(&expelled));
+    let (mut restored, expelled) = (
+        Node::start(&["--join", &invitation]),
+        founder.add_member(&[]),
+    );
+    eventually("the invited nodes are ready", || {
+        is_ready(&restored) && is_ready(&expelled)
+    });
     assert_refused(&Node::start(&["--join", &invitation]));
-    assert!(founder.as_admin("POST", &format!("/-/members/{}/expel", expelled.id())).status < 300);
+    assert!(
+        founder
+            .as_admin("POST", &format!("/-/members/{}/expel", expelled.id()))
+            .status
+            < 300
+    );
     assert_refused(&expelled);
     // This node knows the members, but they do not know its new key.
     restored.server.kill();
@@ -90,12 +133,17 @@ fn a_guest_that_refuses_the_founder_does_not_stop_its_writes() {
     let mut guest = join(&run(&founder, &["invite", "--owner", "ada"]));
     eventually("the guest is in", || alive(&guest) == 2);
     let file = guest.folder().join("store.json");
-    let mut format: serde_json::Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    let mut format: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
     format["cluster"] = "other".into();
     std::fs::write(file, format.to_string()).unwrap();
     guest.server.kill();
     guest.restart_with(&["--cluster", "other"]);
-    eventually("the guest has refused", || founder.status()["refusals"].as_object().is_some_and(|refusals| !refusals.is_empty()));
+    eventually("the guest has refused", || {
+        founder.status()["refusals"]
+            .as_object()
+            .is_some_and(|refusals| !refusals.is_empty())
+    });
     assert!(is_ready(&founder) && founder.status()["refused"].is_null());
     founder.upload("a.txt", b"a");
 }
@@ -117,14 +165,24 @@ fn readiness_is_told_under_every_host_name_and_ends_with_a_drain() {
     assert_eq!(node.put("/site/index.html", b"home").status, 201);
     let check = |status: u16| {
         for host in ["localhost", "www.example.org", "unknown.example"] {
-            assert_eq!(["/readyz", "/readyz?strong"].map(|path| node.get_with(path, &[("host", host)]).status), [status; 2], "{host}");
+            assert_eq!(
+                ["/readyz", "/readyz?strong"]
+                    .map(|path| node.get_with(path, &[("host", host)]).status),
+                [status; 2],
+                "{host}"
+            );
         }
     };
     eventually("it is ready", || is_ready(&node));
     check(200);
-    node.get_with("/-/status", &[("host", "unknown.example")]).problem(421);
+    node.get_with("/-/status", &[("host", "unknown.example")])
+        .problem(421);
     for change in ["copies=1", "drain=true"] {
-        assert_eq!(node.post_with(&format!("/-/placement?{change}"), &[], b"").status, 200);
+        assert_eq!(
+            node.post_with(&format!("/-/placement?{change}"), &[], b"")
+                .status,
+            200
+        );
     }
     check(503);
     assert!(node.get("/readyz").problem(503).contains("drained"));
@@ -136,6 +194,8 @@ fn readiness_is_told_under_every_host_name_and_ends_with_a_drain() {
 fn a_node_whose_disk_is_too_full_for_the_log_is_not_ready() {
     let mut network = Network::voting(1);
     network.add(&["--reserve", "1024TiB"]);
-    eventually("it says why", || network.nodes[1].get("/readyz").text().contains("too full"));
+    eventually("it says why", || {
+        network.nodes[1].get("/readyz").text().contains("too full")
+    });
     network.nodes[1].get("/readyz").problem(503);
 }

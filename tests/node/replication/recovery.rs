@@ -1,4 +1,5 @@
-//! Tests what works after a majority of the voters is lost, and that `recover` makes strong buckets work again.
+//! Tests what works after a majority of the voters is lost, and that `recover` makes strong buckets
+//! work again.
 
 use gossip_cdn_cluster::{Answer, Network, Node, alive, eventually, noise};
 
@@ -6,13 +7,18 @@ use crate::access::closed::{join, run as printed};
 use crate::commands::cli::{at, run};
 
 fn history(node: &Node) -> String {
-    node.status()["epoch"]["history"].as_str().unwrap_or_default().to_owned()
+    node.status()["epoch"]["history"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned()
 }
 
 fn await_voters(nodes: &[Node], count: usize) {
     // A node without space fails the check, but names that reason only if it has a majority.
-    let has_majority = |check: Answer| check.status == 200 || check.text().contains("problem:draining");
-    let is_settled = |node: &Node| node.voters().len() == count && has_majority(node.get("/readyz?strong"));
+    let has_majority =
+        |check: Answer| check.status == 200 || check.text().contains("problem:draining");
+    let is_settled =
+        |node: &Node| node.voters().len() == count && has_majority(node.get("/readyz?strong"));
     eventually("the voters are known", || nodes.iter().all(is_settled));
 }
 
@@ -20,7 +26,11 @@ fn await_voters(nodes: &[Node], count: usize) {
 fn write(node: &Node, path: &str, bytes: &[u8]) {
     eventually("the write is acknowledged", || {
         let answer = node.write(path, bytes);
-        assert!(matches!(answer.status, 200 | 201 | 503), "{path}: {}", answer.text());
+        assert!(
+            matches!(answer.status, 200 | 201 | 503),
+            "{path}: {}",
+            answer.text()
+        );
         answer.status != 503
     });
 }
@@ -28,7 +38,11 @@ fn write(node: &Node, path: &str, bytes: &[u8]) {
 /// Waits until a node has an object's bytes on its own disk.
 fn await_copy(node: &Node, path: &str) {
     let holders = format!("/blobs/{}/holders", node.guid_of(path));
-    eventually("the node has a copy", || node.read(&holders).json()["holders"].to_string().contains(node.id()));
+    eventually("the node has a copy", || {
+        node.read(&holders).json()["holders"]
+            .to_string()
+            .contains(node.id())
+    });
 }
 
 #[test]
@@ -37,7 +51,12 @@ fn after_two_of_three_nodes_are_destroyed_only_buckets_stop_and_one_recovery_bri
     let (second, third) = (founder.add_member(&[]), founder.add_member(&[]));
     let mut nodes = vec![second, founder, third];
     await_voters(&nodes, 3);
-    let objects = Vec::from_iter((0..6).map(|n| (format!("/app/{n}"), noise([10, 3000, 300_000][n / 2], 2 * n as u64 + 1))));
+    let objects = Vec::from_iter((0..6).map(|n| {
+        (
+            format!("/app/{n}"),
+            noise([10, 3000, 300_000][n / 2], 2 * n as u64 + 1),
+        )
+    }));
     for (n, (path, bytes)) in objects.iter().enumerate() {
         write(&nodes[n % 3], path, bytes);
         await_copy(&nodes[0], path);
@@ -52,29 +71,66 @@ fn after_two_of_three_nodes_are_destroyed_only_buckets_stop_and_one_recovery_bri
     let node = &nodes[0];
 
     assert_eq!(node.get("/site/").text(), "home");
-    assert_eq!(node.read(&node.upload("loose.txt", b"loose")).text(), "loose");
+    assert_eq!(
+        node.read(&node.upload("loose.txt", b"loose")).text(),
+        "loose"
+    );
     node.read("/app/0").problem(503);
     node.read("/-/buckets/app").problem(503);
-    eventually("doctor advises a recovery", || run(at(node), &["doctor"]).text().contains("run `gossip-cdn data recover`"));
+    eventually("doctor advises a recovery", || {
+        run(at(node), &["doctor"])
+            .text()
+            .contains("run `gossip-cdn data recover`")
+    });
     node.write("/app/refused", b"refused").problem(503);
     assert_eq!(node.read("/app/last?stale").text(), "last");
-    assert_eq!(run(at(node), &["ls", "app", "--stale"]).expect(0).lines().len(), 7);
-    assert_eq!(run(at(node), &["get", &node.url("/app/last"), "--stale"]).expect(0).text(), "last");
+    assert_eq!(
+        run(at(node), &["ls", "app", "--stale"])
+            .expect(0)
+            .lines()
+            .len(),
+        7
+    );
+    assert_eq!(
+        run(at(node), &["get", &node.url("/app/last"), "--stale"])
+            .expect(0)
+            .text(),
+        "last"
+    );
 
     let old = history(node);
     let plan = run(at(node), &["recover"]).expect(2).said;
-    assert!(gone.iter().all(|id| plan.contains(id)) && plan.contains("may be lost") && plan.contains("--yes"), "{plan}");
+    assert!(
+        gone.iter().all(|id| plan.contains(id))
+            && plan.contains("may be lost")
+            && plan.contains("--yes"),
+        "{plan}"
+    );
     assert_eq!(history(node), old);
-    assert_eq!(run(at(node), &["recover", "--yes"]).expect(0).text(), "", "nothing is lost");
+    assert_eq!(
+        run(at(node), &["recover", "--yes"]).expect(0).text(),
+        "",
+        "nothing is lost"
+    );
 
     assert_eq!(node.voters(), [node.id()]);
     for (path, bytes) in &objects {
         assert!(node.read(path).body == *bytes, "{path}");
     }
     assert_eq!(node.read("/app/last").text(), "last");
-    assert_eq!(node.read("/-/buckets/app").json()["objects"].as_array().unwrap().len(), 7, "neither the deleted nor the refused key");
+    assert_eq!(
+        node.read("/-/buckets/app").json()["objects"]
+            .as_array()
+            .unwrap()
+            .len(),
+        7,
+        "neither the deleted nor the refused key"
+    );
     assert_eq!(node.write("/app/0", b"new").status, 200);
-    assert_eq!([node.read("/app/0").text(), node.get("/site/").text()], ["new", "home"]);
+    assert_eq!(
+        [node.read("/app/0").text(), node.get("/site/").text()],
+        ["new", "home"]
+    );
     node.get("/app/0").problem(401);
 }
 
@@ -86,7 +142,9 @@ fn old_voters_that_return_follow_the_recovery_even_if_they_are_a_majority() {
     // Writes of the old history that the survivor does not hear of.
     write(&network.nodes[1], "/app/key", b"unseen");
     write(&network.nodes[1], "/app/other", b"unseen");
-    network.nodes[1..].iter_mut().for_each(|node| node.server.kill());
+    network.nodes[1..]
+        .iter_mut()
+        .for_each(|node| node.server.kill());
     network.nodes[0].restart();
     run(at(&network.nodes[0]), &["recover", "--yes"]).expect(0);
     let recovered = history(&network.nodes[0]);
@@ -94,11 +152,15 @@ fn old_voters_that_return_follow_the_recovery_even_if_they_are_a_majority() {
     write(&network.nodes[0], "/app/key", b"after");
 
     network.nodes[1..].iter_mut().for_each(Node::restart);
-    eventually("all follow", || network.nodes.iter().all(|node| history(node) == recovered));
+    eventually("all follow", || {
+        network.nodes.iter().all(|node| history(node) == recovered)
+    });
     await_voters(&network.nodes, 3);
     for node in &network.nodes {
         assert_eq!(node.get("/app/key").text(), "after");
-        eventually("the write that nothing has replaced appears", || node.get("/app/other").body == b"unseen");
+        eventually("the write that nothing has replaced appears", || {
+            node.get("/app/other").body == b"unseen"
+        });
     }
     write(&network.nodes[2], "/app/key", b"together");
     assert_eq!(network.nodes[1].get("/app/key").text(), "together");
@@ -111,13 +173,19 @@ fn a_recovery_takes_the_writes_of_all_survivors_and_makes_them_the_voters() {
     write(&network.nodes[1], "/app/key", b"missed by one");
     network.nodes.truncate(2);
     network.nodes[0].restart();
-    eventually("the survivors have met", || network.nodes.iter().all(|node| alive(node) == 2));
+    eventually("the survivors have met", || {
+        network.nodes.iter().all(|node| alive(node) == 2)
+    });
     run(at(&network.nodes[0]), &["recover", "--yes"]).expect(0);
     await_voters(&network.nodes, 2);
     for node in &network.nodes {
         assert_eq!(node.get("/app/key").text(), "missed by one");
     }
-    assert!(run(at(&network.nodes[1]), &["doctor"]).text().contains("add a third node"));
+    assert!(
+        run(at(&network.nodes[1]), &["doctor"])
+            .text()
+            .contains("add a third node")
+    );
 }
 
 #[test]
@@ -126,7 +194,12 @@ fn a_recovery_is_refused_while_a_majority_answers() {
     network.nodes.pop();
     await_voters(&network.nodes, 3);
     let (node, before) = (&network.nodes[1], history(&network.nodes[1]));
-    assert!(run(at(node), &["recover", "--yes"]).expect(4).said.contains("nothing to recover from"));
+    assert!(
+        run(at(node), &["recover", "--yes"])
+            .expect(4)
+            .said
+            .contains("nothing to recover from")
+    );
     assert_eq!(history(node), before);
 }
 
@@ -134,9 +207,16 @@ fn a_recovery_is_refused_while_a_majority_answers() {
 fn a_guest_cannot_recover() {
     let mut founder = Node::locked();
     let guest = join(&printed(&founder, &["invite", "--owner", "ada"]));
-    eventually("the guest has joined", || history(&guest) == history(&founder));
+    eventually("the guest has joined", || {
+        history(&guest) == history(&founder)
+    });
     founder.server.kill();
-    assert!(guest.as_admin("POST", "/-/recover?confirm=true").problem(403).contains("founder"));
+    assert!(
+        guest
+            .as_admin("POST", "/-/recover?confirm=true")
+            .problem(403)
+            .contains("founder")
+    );
 }
 
 #[test]
@@ -177,26 +257,64 @@ fn content_without_a_live_copy_is_named_by_doctor_ls_and_recover() {
     write(&network.nodes[0], "/app/dir/large", &noise(200_000, 1));
     let loose = network.nodes[0].upload("loose.bin", &noise(200_000, 3));
     network.converge();
-    assert_eq!(run(at(&network.nodes[1]), &["ls", "--lost"]).expect(0).text(), "", "another node has what this one lacks");
-    let healthy = "All 2 files have all their copies. But this network keeps only one copy of a file";
-    assert!(run(at(&network.nodes[1]), &["doctor"]).text().contains(healthy));
+    assert_eq!(
+        run(at(&network.nodes[1]), &["ls", "--lost"])
+            .expect(0)
+            .text(),
+        "",
+        "another node has what this one lacks"
+    );
+    let healthy =
+        "All 2 files have all their copies. But this network keeps only one copy of a file";
+    assert!(
+        run(at(&network.nodes[1]), &["doctor"])
+            .text()
+            .contains(healthy)
+    );
     let gone = network.nodes.remove(0).id().to_owned();
     let node = &network.nodes[0];
 
     let recovered = run(at(node), &["recover", "--yes"]).expect(0);
     let listed = run(at(node), &["ls", "--lost"]).expect(0);
     for ended in [&recovered, &listed] {
-        let mut names = Vec::from_iter(ended.lines().into_iter().filter_map(|line| line.rsplit(' ').next()));
+        let mut names = Vec::from_iter(
+            ended
+                .lines()
+                .into_iter()
+                .filter_map(|line| line.rsplit(' ').next()),
+        );
         names.sort_unstable();
         assert_eq!(names, ["app/dir/large", "loose.bin"]);
-        assert!(ended.said.contains(&gone), "the absent node may still have them: {}", ended.said);
+        assert!(
+            ended.said.contains(&gone),
+            "the absent node may still have them: {}",
+            ended.said
+        );
     }
-    assert!(run(at(node), &["doctor"]).expect(1).text().contains("gossip-cdn ls --lost"));
+    assert!(
+        run(at(node), &["doctor"])
+            .expect(1)
+            .text()
+            .contains("gossip-cdn ls --lost")
+    );
     node.get("/app/dir/large").problem(503);
-    eventually("the node is forgotten", || node.delete(&format!("/-/members/{gone}")).status == 204);
-    assert!(run(at(node), &["ls", "--lost"]).expect(0).said.contains("no other node is left"));
+    eventually("the node is forgotten", || {
+        node.delete(&format!("/-/members/{gone}")).status == 204
+    });
+    assert!(
+        run(at(node), &["ls", "--lost"])
+            .expect(0)
+            .said
+            .contains("no other node is left")
+    );
 
-    assert_eq!([node.delete("/app/dir/large").status, node.delete(&loose).status], [204; 2]);
+    assert_eq!(
+        [
+            node.delete("/app/dir/large").status,
+            node.delete(&loose).status
+        ],
+        [204; 2]
+    );
     assert_eq!(run(at(node), &["ls", "--lost"]).expect(0).text(), "");
 }
 
@@ -205,7 +323,11 @@ fn content_without_a_live_copy_is_named_by_doctor_ls_and_recover() {
 fn a_node_drops_an_object_whose_tombstone_it_has_missed_and_an_operator_can_salvage_it() {
     let flags = ["--keep-tombstones", "0"];
     let founder = Node::locked_with(&flags);
-    let mut nodes = vec![founder.add_member(&flags), founder.add_member(&flags), founder];
+    let mut nodes = vec![
+        founder.add_member(&flags),
+        founder.add_member(&flags),
+        founder,
+    ];
     await_voters(&nodes, 3);
     let bytes = noise(300_000, 1);
     for path in ["/app/live", "/app/deleted"] {
@@ -213,19 +335,33 @@ fn a_node_drops_an_object_whose_tombstone_it_has_missed_and_an_operator_can_salv
         await_copy(&nodes[0], path);
     }
     nodes[0].server.kill();
-    eventually("it is deleted", || nodes[2].as_admin("DELETE", "/app/deleted").status != 503);
-    eventually("its tombstone is collected", || nodes[1..].iter().all(|node| node.status()["counters"]["tombstones_collected"] == 1));
-    let operate = |node: &Node, words: &[&str], code| run(at(node), words).expect(code).text().to_owned();
+    eventually("it is deleted", || {
+        nodes[2].as_admin("DELETE", "/app/deleted").status != 503
+    });
+    eventually("its tombstone is collected", || {
+        nodes[1..]
+            .iter()
+            .all(|node| node.status()["counters"]["tombstones_collected"] == 1)
+    });
+    let operate =
+        |node: &Node, words: &[&str], code| run(at(node), words).expect(code).text().to_owned();
     nodes[1].server.kill();
     eventually("the nodes are missed", || alive(&nodes[2]) == 1);
     operate(&nodes[2], &["data", "recover", "--yes"], 0);
 
     nodes[..2].iter_mut().for_each(Node::restart);
-    eventually("it has caught up", || nodes[0].status()["dropped"] == 1 && nodes.iter().all(|node| node.root() == nodes[2].root()));
+    eventually("it has caught up", || {
+        nodes[0].status()["dropped"] == 1 && nodes.iter().all(|node| node.root() == nodes[2].root())
+    });
     await_voters(&nodes, 3);
-    assert!(nodes.iter().all(|node| (node.read("/app/live").status, node.read("/app/deleted").status) == (200, 404)));
+    assert!(nodes.iter().all(|node| (
+        node.read("/app/live").status,
+        node.read("/app/deleted").status
+    ) == (200, 404)));
     assert!(operate(&nodes[0], &["data", "salvage", "--dropped"], 2).contains("app/deleted"));
     assert_eq!(nodes[1].read("/app/deleted").status, 404);
     operate(&nodes[0], &["data", "salvage", "--dropped", "--yes"], 0);
-    assert!(nodes[1].read("/app/deleted").body.ends_with(&bytes) && nodes[0].status()["dropped"] == 0);
+    assert!(
+        nodes[1].read("/app/deleted").body.ends_with(&bytes) && nodes[0].status()["dropped"] == 0
+    );
 }

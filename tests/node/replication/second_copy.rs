@@ -1,5 +1,6 @@
-//! Tests that an S3 write is acknowledged only after a second node has stored it, provided that placement assigns it to
-//! another live node, and that a node whose peers do not answer goes on with one copy.
+//! Tests that an S3 write is acknowledged only after a second node has stored it, provided that
+//! placement assigns it to another live node, and that a node whose peers do not answer goes on
+//! with one copy.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -16,26 +17,49 @@ const FLAGS: [&str; 3] = ["--no-bootstrap", "--s3-bucket", "photos"];
 /// A request to the S3 API. A node without credentials accepts it unsigned.
 fn s3(node: &Node, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
     let headers = [&[("x-amz-content-sha256", "UNSIGNED-PAYLOAD")], headers].concat();
-    send(method, &node.url(&format!("/photos/{target}")), &headers, (method != "GET").then_some(body))
+    send(
+        method,
+        &node.url(&format!("/photos/{target}")),
+        &headers,
+        (method != "GET").then_some(body),
+    )
 }
 
 /// Uploads one part. Returns the target and the body of the request that completes the upload.
 fn upload_part(node: &Node, key: &str, bytes: &[u8]) -> (String, String) {
     let created = s3(node, "POST", &format!("{key}?uploads"), &[], b"").text();
-    let target = format!("{key}?uploadId={}", created.split("UploadId>").nth(1).unwrap().trim_end_matches("</"));
+    let target = format!(
+        "{key}?uploadId={}",
+        created
+            .split("UploadId>")
+            .nth(1)
+            .unwrap()
+            .trim_end_matches("</")
+    );
     let part = s3(node, "PUT", &format!("{target}&partNumber=1"), &[], bytes);
-    let part = format!("<Part><PartNumber>1</PartNumber><ETag>{}</ETag></Part>", part.header("etag"));
-    (target, format!("<CompleteMultipartUpload>{part}</CompleteMultipartUpload>"))
+    let part = format!(
+        "<Part><PartNumber>1</PartNumber><ETag>{}</ETag></Part>",
+        part.header("etag")
+    );
+    (
+        target,
+        format!("<CompleteMultipartUpload>{part}</CompleteMultipartUpload>"),
+    )
 }
 
 /// Starts a node that its peers reach through a relay, which delays both directions.
 fn distant_node() -> Node {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (url, authority) = (format!("http://{}", listener.local_addr().unwrap()), Arc::new(OnceLock::<String>::new()));
+    let (url, authority) = (
+        format!("http://{}", listener.local_addr().unwrap()),
+        Arc::new(OnceLock::<String>::new()),
+    );
     let upstream = Arc::clone(&authority);
     thread::spawn(move || {
         for caller in listener.incoming().flatten() {
-            let Some(Ok(node)) = upstream.get().map(TcpStream::connect) else { continue };
+            let Some(Ok(node)) = upstream.get().map(TcpStream::connect) else {
+                continue;
+            };
             delay(caller.try_clone().unwrap(), node.try_clone().unwrap());
             delay(node, caller);
         }
@@ -51,7 +75,9 @@ fn delay(mut from: TcpStream, mut to: TcpStream) {
     thread::spawn(move || {
         let mut piece = vec![0; 64 << 10];
         while let Ok(length @ 1..) = from.read(&mut piece)
-            && sender.send((Instant::now() + DELAY, piece[..length].to_vec())).is_ok()
+            && sender
+                .send((Instant::now() + DELAY, piece[..length].to_vec()))
+                .is_ok()
         {}
     });
     thread::spawn(move || {
@@ -68,7 +94,11 @@ fn delay(mut from: TcpStream, mut to: TcpStream) {
 fn distant_nodes<const COUNT: usize>() -> [Node; COUNT] {
     let nodes: [Node; COUNT] = std::array::from_fn(|_| distant_node());
     nodes[1..].iter().for_each(|node| nodes[0].introduce(node));
-    eventually("all nodes have met", || nodes.iter().all(|node| node.status()["live_members"] == COUNT));
+    eventually("all nodes have met", || {
+        nodes
+            .iter()
+            .all(|node| node.status()["live_members"] == COUNT)
+    });
     nodes
 }
 
@@ -86,11 +116,18 @@ fn concurrently(count: u64, request: impl Fn(u64) + Sync) {
 fn no_acknowledged_upload_is_lost_when_its_node_is_killed_far_from_the_others() {
     let mut nodes = distant_nodes::<3>();
     let photo = |n| noise(100 << 10, n + 1);
-    concurrently(300, |n| assert_eq!(s3(&nodes[0], "PUT", &n.to_string(), &[], &photo(n)).status, 200));
+    concurrently(300, |n| {
+        assert_eq!(
+            s3(&nodes[0], "PUT", &n.to_string(), &[], &photo(n)).status,
+            200
+        )
+    });
     nodes[0].server.kill();
     concurrently(300, |n| {
         for node in &nodes[1..] {
-            eventually("the survivors serve the upload", || s3(node, "GET", &n.to_string(), &[], b"").body == photo(n));
+            eventually("the survivors serve the upload", || {
+                s3(node, "GET", &n.to_string(), &[], b"").body == photo(n)
+            });
         }
     });
 }
@@ -98,32 +135,91 @@ fn no_acknowledged_upload_is_lost_when_its_node_is_killed_far_from_the_others() 
 #[test]
 fn concurrent_overwrites_of_one_key_all_succeed() {
     let nodes = distant_nodes::<2>();
-    concurrently(96, |n| assert_eq!(s3(&nodes[usize::from(n % 4 == 0)], "PUT", "hot", &[], &noise(100 << 10, n + 1)).status, 200));
+    concurrently(96, |n| {
+        assert_eq!(
+            s3(
+                &nodes[usize::from(n % 4 == 0)],
+                "PUT",
+                "hot",
+                &[],
+                &noise(100 << 10, n + 1)
+            )
+            .status,
+            200
+        )
+    });
 }
 
-/// Sends a plain upload, a conditional one, a copy, a completion and a repeated completion to a bucket of that mode, while
-/// the only other node cannot store their bytes.
+/// Sends a plain upload, a conditional one, a copy, a completion and a repeated completion to a
+/// bucket of that mode, while the only other node cannot store their bytes.
 fn write_beside_a_full_peer(mode: &str, expected: [u16; 5]) {
     // While the network keeps all copies, a node does not tell the others that it is full.
-    let (node, mut full) = (Node::start(&[&FLAGS[..], &["--copies", "all"]].concat()), Node::start(&["--no-bootstrap", "--space", "1000"]));
-    assert_eq!(node.put(&format!("/-/buckets/photos?consistency={mode}"), b"").json()["consistency"], mode);
+    let (node, mut full) = (
+        Node::start(&[&FLAGS[..], &["--copies", "all"]].concat()),
+        Node::start(&["--no-bootstrap", "--space", "1000"]),
+    );
+    assert_eq!(
+        node.put(&format!("/-/buckets/photos?consistency={mode}"), b"")
+            .json()["consistency"],
+        mode
+    );
     let bytes = noise(200_000, 1);
     let [earlier, new] = ["earlier", "new"].map(|key| upload_part(&node, key, &bytes));
-    let complete = |(target, parts): &(String, String)| s3(&node, "POST", target, &[], parts.as_bytes());
-    assert_eq!(complete(&earlier).status, 200, "a node that is alone does not wait");
+    let complete =
+        |(target, parts): &(String, String)| s3(&node, "POST", target, &[], parts.as_bytes());
+    assert_eq!(
+        complete(&earlier).status,
+        200,
+        "a node that is alone does not wait"
+    );
     node.introduce(&full);
-    eventually("both vote", || node.voters().len() == 2 && node.get("/readyz?strong").status == 200);
+    eventually("both vote", || {
+        node.voters().len() == 2 && node.get("/readyz?strong").status == 200
+    });
     let writes: [&(dyn Fn() -> Answer + Sync); 5] = [
         &|| s3(&node, "PUT", "plain", &[], &bytes),
-        &|| s3(&node, "PUT", "conditional", &[("if-none-match", "*")], &bytes),
-        &|| s3(&node, "PUT", "copy", &[("x-amz-copy-source", "photos/earlier")], b""),
+        &|| {
+            s3(
+                &node,
+                "PUT",
+                "conditional",
+                &[("if-none-match", "*")],
+                &bytes,
+            )
+        },
+        &|| {
+            s3(
+                &node,
+                "PUT",
+                "copy",
+                &[("x-amz-copy-source", "photos/earlier")],
+                b"",
+            )
+        },
         &|| complete(&new),
         &|| complete(&earlier),
     ];
-    let answers = thread::scope(|scope| writes.map(|write| scope.spawn(write)).map(|write| write.join().unwrap()));
-    assert_eq!(answers.each_ref().map(|answer| answer.status), expected, "{:?}", answers.each_ref().map(Answer::text));
-    for (key, _) in ["plain", "conditional", "copy", "new"].into_iter().zip(expected).filter(|(_, status)| *status == 507) {
-        assert_eq!(s3(&node, "GET", key, &[], b"").status, 404, "{key} was refused, and is not written");
+    let answers = thread::scope(|scope| {
+        writes
+            .map(|write| scope.spawn(write))
+            .map(|write| write.join().unwrap())
+    });
+    assert_eq!(
+        answers.each_ref().map(|answer| answer.status),
+        expected,
+        "{:?}",
+        answers.each_ref().map(Answer::text)
+    );
+    for (key, _) in ["plain", "conditional", "copy", "new"]
+        .into_iter()
+        .zip(expected)
+        .filter(|(_, status)| *status == 507)
+    {
+        assert_eq!(
+            s3(&node, "GET", key, &[], b"").status,
+            404,
+            "{key} was refused, and is not written"
+        );
     }
     full.server.terminate();
     assert_eq!(complete(&new).status, 200);
@@ -140,10 +236,12 @@ fn an_eventual_bucket_acknowledges_no_kind_of_write_while_the_only_live_peer_can
 }
 
 #[test]
-fn a_node_whose_peers_hang_acknowledges_one_copy_without_declaring_them_dead_and_two_when_they_are_back() {
+fn a_node_whose_peers_hang_acknowledges_one_copy_without_declaring_them_dead_and_two_when_they_are_back()
+ {
     let network = Network::of(3);
     let (node, peers) = network.nodes.split_first().unwrap();
-    // A stopped process answers nothing and refuses nothing, like one behind a firewall that drops packets.
+    // A stopped process answers nothing and refuses nothing, like one behind a firewall that drops
+    // packets.
     for peer in peers {
         peer.server.signal("STOP");
     }
@@ -152,12 +250,20 @@ fn a_node_whose_peers_hang_acknowledges_one_copy_without_declaring_them_dead_and
         let answer = node.put(path, path.as_bytes());
         assert_eq!((answer.status, answer.header("durable-copies")), (201, "1"));
     }
-    assert_eq!(node.status()["live_members"], 3, "no upload has waited for the failure detector");
+    assert_eq!(
+        node.status()["live_members"],
+        3,
+        "no upload has waited for the failure detector"
+    );
     for peer in peers {
         peer.server.signal("CONT");
     }
     for path in &paths {
-        eventually("the upload has spread", || peers.iter().all(|peer| peer.get(path).body == path.as_bytes()));
+        eventually("the upload has spread", || {
+            peers
+                .iter()
+                .all(|peer| peer.get(path).body == path.as_bytes())
+        });
     }
     eventually("an upload gets a second copy", || {
         let answer = node.put("/later.txt", b"later");
@@ -174,7 +280,11 @@ fn a_node_whose_peers_are_killed_acknowledges_one_copy_without_declaring_them_de
     }
     let answer = node.put("/alone.txt", b"alone");
     assert_eq!((answer.status, answer.header("durable-copies")), (201, "1"));
-    assert_eq!(node.status()["live_members"], 3, "the upload has not waited for the failure detector");
+    assert_eq!(
+        node.status()["live_members"],
+        3,
+        "the upload has not waited for the failure detector"
+    );
     peers[0].restart();
     eventually("the peer has the upload", || peers[0].root() == node.root());
 }

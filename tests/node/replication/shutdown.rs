@@ -1,4 +1,5 @@
-//! Tests that a node leaves without failed requests or lost files, whether it is stopped or drained.
+//! Tests that a node leaves without failed requests or lost files, whether it is stopped or
+//! drained.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
@@ -17,14 +18,28 @@ fn is_stopping(node: &Node) -> bool {
 
 /// A request to the S3 API for the key `app/key`. A node without credentials accepts it unsigned.
 fn s3(node: &str, method: &str, query: &str, body: &[u8]) -> Answer {
-    send(method, &format!("{node}/app/key?{query}"), &[], (method != "GET").then_some(body))
+    send(
+        method,
+        &format!("{node}/app/key?{query}"),
+        &[],
+        (method != "GET").then_some(body),
+    )
 }
 
 /// Begins a multipart upload that only this node can complete, and returns the query that names it.
 fn begin_upload(node: &Node) -> String {
-    eventually("the bucket exists", || node.put("/-/buckets/app?consistency=eventual", b"").status < 300);
+    eventually("the bucket exists", || {
+        node.put("/-/buckets/app?consistency=eventual", b"").status < 300
+    });
     let created = s3(&node.server.url, "POST", "uploads", b"").text();
-    format!("uploadId={}", created.split("UploadId>").nth(1).unwrap().trim_end_matches("</"))
+    format!(
+        "uploadId={}",
+        created
+            .split("UploadId>")
+            .nth(1)
+            .unwrap()
+            .trim_end_matches("</")
+    )
 }
 
 fn put_part(node: &str, upload: &str, number: u16, bytes: &[u8]) -> Answer {
@@ -32,13 +47,26 @@ fn put_part(node: &str, upload: &str, number: u16, bytes: &[u8]) -> Answer {
 }
 
 fn complete(node: &Node, upload: &str, part: &Answer) -> Answer {
-    let part = format!("<Part><PartNumber>1</PartNumber><ETag>{}</ETag></Part>", part.header("etag"));
-    s3(&node.server.url, "POST", upload, format!("<CompleteMultipartUpload>{part}</CompleteMultipartUpload>").as_bytes())
+    let part = format!(
+        "<Part><PartNumber>1</PartNumber><ETag>{}</ETag></Part>",
+        part.header("etag")
+    );
+    s3(
+        &node.server.url,
+        "POST",
+        upload,
+        format!("<CompleteMultipartUpload>{part}</CompleteMultipartUpload>").as_bytes(),
+    )
 }
 
-/// A node with an upload that its only peer has begun to fetch, but cannot finish until the relay is released.
+/// A node with an upload that its only peer has begun to fetch, but cannot finish until the relay
+/// is released.
 fn with_sole_copy(log: &Path, bytes: &[u8]) -> (Node, Node, Middleman, String) {
-    let start = Start { flags: vec!["--no-bootstrap".into()], log: Some(log.to_owned()), ..Start::default() };
+    let start = Start {
+        flags: vec!["--no-bootstrap".into()],
+        log: Some(log.to_owned()),
+        ..Start::default()
+    };
     let (mut source, peer) = (Node::start_with(start), Node::alone());
     let relay = Middleman::start(&source, Hold::After(1 << 20));
     source.server.kill();
@@ -66,12 +94,23 @@ fn a_node_that_a_balancer_checks_fails_the_check_and_serves_on() {
 fn a_stopping_node_finishes_its_requests_and_refuses_new_ones() {
     let mut node = Node::alone();
     let mut upload = TcpStream::connect(node.server.authority()).unwrap();
-    upload.write_all(b"PUT /app/key HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\na").unwrap();
-    eventually("the upload has begun", || node.get("/metrics").text().contains("gossip_cdn_pool_used{pool=\"uploads\"} 1"));
+    upload
+        .write_all(b"PUT /app/key HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\na")
+        .unwrap();
+    eventually("the upload has begun", || {
+        node.get("/metrics")
+            .text()
+            .contains("gossip_cdn_pool_used{pool=\"uploads\"} 1")
+    });
     node.server.signal("TERM");
-    eventually("new requests are refused", || node.get("/blobs").status == 503);
+    eventually("new requests are refused", || {
+        node.get("/blobs").status == 503
+    });
     upload.write_all(b"b").unwrap();
-    assert_eq!(BufReader::new(upload).lines().next().unwrap().unwrap(), "HTTP/1.1 201 Created");
+    assert_eq!(
+        BufReader::new(upload).lines().next().unwrap().unwrap(),
+        "HTTP/1.1 201 Created"
+    );
     assert!(node.server.ended().success());
 }
 
@@ -84,7 +123,11 @@ fn a_stopping_node_serves_its_peer_until_its_last_upload_is_copied() {
     relay.release();
     assert!(source.server.ended().success());
     assert!(peer.get(&path).body == bytes);
-    assert!(!std::fs::read_to_string(log.path()).unwrap().contains("no other live node"));
+    assert!(
+        !std::fs::read_to_string(log.path())
+            .unwrap()
+            .contains("no other live node")
+    );
 }
 
 #[test]
@@ -94,27 +137,48 @@ fn a_stopping_node_logs_the_files_that_only_it_has() {
     drop(peer);
     assert!(source.server.terminate().success());
     let said = std::fs::read_to_string(log.path()).unwrap();
-    assert!(said.contains("keep this node's data folder") && said.contains("files=1 bytes=4194304"), "{said}");
+    assert!(
+        said.contains("keep this node's data folder") && said.contains("files=1 bytes=4194304"),
+        "{said}"
+    );
 }
 
 #[test]
 fn a_part_waits_for_the_node_of_its_upload_until_that_node_is_forgotten() {
     let mut network = Network::voting(3);
-    let (upload, abandoned) = (begin_upload(&network.nodes[2]), begin_upload(&network.nodes[2]));
-    let [node, _, home] = &mut network.nodes[..] else { unreachable!() };
+    let (upload, abandoned) = (
+        begin_upload(&network.nodes[2]),
+        begin_upload(&network.nodes[2]),
+    );
+    let [node, _, home] = &mut network.nodes[..] else {
+        unreachable!()
+    };
     assert!(home.server.terminate().success());
     let part = thread::scope(|scope| {
         let sending = scope.spawn(|| put_part(&node.server.url, &upload, 1, b"part"));
-        eventually("the part waits", || node.get("/metrics").text().contains("gossip_cdn_pool_used{pool=\"uploads\"} 1"));
+        eventually("the part waits", || {
+            node.get("/metrics")
+                .text()
+                .contains("gossip_cdn_pool_used{pool=\"uploads\"} 1")
+        });
         home.restart();
         sending.join().unwrap()
     });
     assert_eq!(part.status, 200, "{}", part.text());
-    eventually("the upload completes", || complete(node, &upload, &part).status == 200);
+    eventually("the upload completes", || {
+        complete(node, &upload, &part).status == 200
+    });
     assert!(home.server.terminate().success());
-    eventually("it is forgotten", || alive(node) == 2 && node.delete(&format!("/-/members/{}", home.id())).status == 204);
+    eventually("it is forgotten", || {
+        alive(node) == 2 && node.delete(&format!("/-/members/{}", home.id())).status == 204
+    });
     for method in ["GET", "DELETE"] {
-        assert!(s3(&node.server.url, method, &abandoned, b"").text().contains("NoSuchUpload"), "{method}");
+        assert!(
+            s3(&node.server.url, method, &abandoned, b"")
+                .text()
+                .contains("NoSuchUpload"),
+            "{method}"
+        );
     }
 }
 
@@ -122,12 +186,27 @@ fn a_part_waits_for_the_node_of_its_upload_until_that_node_is_forgotten() {
 fn parts_count_for_the_space_and_end_with_their_bucket() {
     let node = Node::start(&["--no-bootstrap", "--space", "3MiB"]);
     let (url, bytes, upload) = (&node.server.url, noise(2 << 20, 1), begin_upload(&node));
-    assert_eq!([1, 2].map(|number| put_part(url, &upload, number, &bytes).status), [200, 507]);
+    assert_eq!(
+        [1, 2].map(|number| put_part(url, &upload, number, &bytes).status),
+        [200, 507]
+    );
     node.put("/loose.bin", &bytes).problem(507);
-    assert_eq!([node.delete("/-/buckets/app").status, node.put("/-/buckets/app?consistency=eventual", b"").status], [204, 201]);
+    assert_eq!(
+        [
+            node.delete("/-/buckets/app").status,
+            node.put("/-/buckets/app?consistency=eventual", b"").status
+        ],
+        [204, 201]
+    );
     assert!(!node.get("/app?uploads").text().contains("<Upload>"));
-    assert!(put_part(url, &upload, 2, b"x").text().contains("NoSuchUpload"));
-    eventually("the parts are freed", || node.status()["payload_bytes"] == 0);
+    assert!(
+        put_part(url, &upload, 2, b"x")
+            .text()
+            .contains("NoSuchUpload")
+    );
+    eventually("the parts are freed", || {
+        node.status()["payload_bytes"] == 0
+    });
     // This object and its part together would exceed the space.
     let upload = begin_upload(&node);
     let completed = complete(&node, &upload, &put_part(url, &upload, 1, &bytes));
@@ -139,13 +218,41 @@ fn a_drain_names_unfinished_uploads_and_damaged_files() {
     let network = Network::placed(1, &[1 << 50, 1 << 24]);
     let (node, url) = (&network.nodes[0], &network.nodes[0].server.url);
     let (upload, path) = (begin_upload(node), node.upload("a.bin", &noise(200_000, 1)));
-    assert!(run(url, &["drain"]).expect(1).said.contains("1 unfinished multipart upload"));
-    assert_eq!(put_part(url, &upload, 1, b"the node is not drained").status, 200);
-    let files = walkdir::WalkDir::new(node.data.join("payloads")).into_iter().flatten().filter(|entry| entry.file_type().is_file());
-    files.filter(|file| file.path().extension().is_none()).for_each(|file| std::fs::write(file.path(), noise(200_000, 2)).unwrap());
-    assert!(run(url, &["drain", "--force"]).expect(1).said.contains("1 file could not be moved"));
+    assert!(
+        run(url, &["drain"])
+            .expect(1)
+            .said
+            .contains("1 unfinished multipart upload")
+    );
+    assert_eq!(
+        put_part(url, &upload, 1, b"the node is not drained").status,
+        200
+    );
+    let files = walkdir::WalkDir::new(node.data.join("payloads"))
+        .into_iter()
+        .flatten()
+        .filter(|entry| entry.file_type().is_file());
+    files
+        .filter(|file| file.path().extension().is_none())
+        .for_each(|file| std::fs::write(file.path(), noise(200_000, 2)).unwrap());
+    assert!(
+        run(url, &["drain", "--force"])
+            .expect(1)
+            .said
+            .contains("1 file could not be moved")
+    );
     assert_eq!(node.delete(&path).status, 204);
-    assert!(run(url, &["drain", "--force"]).expect(0).text().contains("ends 1 unfinished multipart upload"));
+    assert!(
+        run(url, &["drain", "--force"])
+            .expect(0)
+            .text()
+            .contains("ends 1 unfinished multipart upload")
+    );
     assert_eq!(s3(url, "DELETE", &upload, b"").status, 204);
-    assert!(run(url, &["drain"]).expect(0).text().contains("can be shut down"));
+    assert!(
+        run(url, &["drain"])
+            .expect(0)
+            .text()
+            .contains("can be shut down")
+    );
 }

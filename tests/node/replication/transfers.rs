@@ -1,5 +1,5 @@
-//! Tests payload transfers between nodes, including when a sender or receiver is killed. Each byte should be
-//! transferred about once, in few requests.
+//! Tests payload transfers between nodes, including when a sender or receiver is killed. Each byte
+//! should be transferred about once, in few requests.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -29,14 +29,30 @@ impl Road {
     pub(crate) fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let road = Self { url, node: Arc::default(), rate: Arc::new(u64::MAX.into()), passed: Arc::default() };
-        let (node, rate, passed) = (Arc::clone(&road.node), Arc::clone(&road.rate), Arc::clone(&road.passed));
+        let road = Self {
+            url,
+            node: Arc::default(),
+            rate: Arc::new(u64::MAX.into()),
+            passed: Arc::default(),
+        };
+        let (node, rate, passed) = (
+            Arc::clone(&road.node),
+            Arc::clone(&road.rate),
+            Arc::clone(&road.passed),
+        );
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let Some(Ok(node)) = node.get().map(TcpStream::connect) else { continue };
-                let (asking, answering) = ((client.try_clone().unwrap(), node.try_clone().unwrap()), (node, client));
+                let Some(Ok(node)) = node.get().map(TcpStream::connect) else {
+                    continue;
+                };
+                let (asking, answering) = (
+                    (client.try_clone().unwrap(), node.try_clone().unwrap()),
+                    (node, client),
+                );
                 let (rate, passed) = (Arc::clone(&rate), Arc::clone(&passed));
-                std::thread::spawn(move || carry(asking, &AtomicU64::new(u64::MAX), &AtomicU64::new(0)));
+                std::thread::spawn(move || {
+                    carry(asking, &AtomicU64::new(u64::MAX), &AtomicU64::new(0))
+                });
                 std::thread::spawn(move || carry(answering, &rate, &passed));
             }
         });
@@ -63,7 +79,9 @@ fn carry((mut from, mut to): (TcpStream, TcpStream), rate: &AtomicU64, passed: &
     let mut piece = vec![0; 64 << 10];
     while let Ok(length @ 1..) = from.read(&mut piece) {
         let length_64 = length as u64;
-        std::thread::sleep(Duration::from_micros(length_64.saturating_mul(1_000_000) / rate.load(Ordering::Relaxed)));
+        std::thread::sleep(Duration::from_micros(
+            length_64.saturating_mul(1_000_000) / rate.load(Ordering::Relaxed),
+        ));
         if to.write_all(&piece[..length]).is_err() {
             break;
         }
@@ -79,7 +97,9 @@ pub(crate) fn bytes() -> Vec<u8> {
 }
 
 pub(crate) fn counted(node: &Node, name: &str) -> u64 {
-    node.status()["transfers"][format!("payload_{name}")].as_u64().unwrap()
+    node.status()["transfers"][format!("payload_{name}")]
+        .as_u64()
+        .unwrap()
 }
 
 /// Number of requests for payloads that a node has sent.
@@ -91,8 +111,8 @@ pub(crate) fn holds(node: &Node) -> bool {
     node.status()["payload_bytes"] == SIZE
 }
 
-/// The most bytes that may arrive when `missing` bytes are missing: 5 % more, and what was on the wire when a holder
-/// died.
+/// The most bytes that may arrive when `missing` bytes are missing: 5 % more, and what was on the
+/// wire when a holder died.
 fn most(missing: u64) -> u64 {
     missing + missing / 20 + (4 << 20)
 }
@@ -103,7 +123,9 @@ fn a_newcomer_takes_each_byte_once_from_several_holders_though_one_is_killed() {
     let mut holders = [roads[0].node(), roads[1].node(), roads[2].node()];
     // Two holders are asked for two blocks each, before a third one is sought.
     let size = 5 * BLOCK_SIZE;
-    let (bytes, holds) = (noise(usize::try_from(size).unwrap(), 7), |node: &Node| node.status()["payload_bytes"] == size);
+    let (bytes, holds) = (noise(usize::try_from(size).unwrap(), 7), |node: &Node| {
+        node.status()["payload_bytes"] == size
+    });
     let path = holders[0].upload("large.bin", &bytes);
     holders[0].introduce(&holders[1]);
     holders[0].introduce(&holders[2]);
@@ -117,7 +139,9 @@ fn a_newcomer_takes_each_byte_once_from_several_holders_though_one_is_killed() {
     let newcomer = Node::alone();
     newcomer.introduce(&holders[2]);
     let brought = |n: usize| roads[n].passed() - before[n];
-    eventually("each of them is sending", || (0..3).all(|n| brought(n) > 1 << 20));
+    eventually("each of them is sending", || {
+        (0..3).all(|n| brought(n) > 1 << 20)
+    });
     assert!(!holds(&newcomer), "in the middle of it");
     holders[0].server.kill();
     eventually("it is here", || holds(&newcomer));
@@ -125,8 +149,19 @@ fn a_newcomer_takes_each_byte_once_from_several_holders_though_one_is_killed() {
     let received = counted(&newcomer, "bytes_received");
     assert_eq!(counted(&newcomer, "bytes_kept"), size);
     assert!(received <= most(size), "{received} bytes for {size}");
-    assert_eq!((counted(&newcomer, "bytes_wrong"), counted(&newcomer, "bytes_resumed")), (0, 0));
-    assert!((1..3).all(|n| brought(n) > BLOCK_SIZE), "the others brought the rest: {} and {}", brought(1), brought(2));
+    assert_eq!(
+        (
+            counted(&newcomer, "bytes_wrong"),
+            counted(&newcomer, "bytes_resumed")
+        ),
+        (0, 0)
+    );
+    assert!(
+        (1..3).all(|n| brought(n) > BLOCK_SIZE),
+        "the others brought the rest: {} and {}",
+        brought(1),
+        brought(2)
+    );
 }
 
 #[test]
@@ -138,7 +173,9 @@ fn a_node_killed_in_the_middle_fetches_only_what_is_missing() {
     road.narrow(2 * NARROW);
     let mut node = Node::alone();
     node.introduce(&holder);
-    eventually("half of it is here", || counted(&node, "bytes_kept") > SIZE / 2);
+    eventually("half of it is here", || {
+        counted(&node, "bytes_kept") > SIZE / 2
+    });
     assert!(!holds(&node), "in the middle of it");
     let kept = counted(&node, "bytes_kept");
     node.server.kill();
@@ -146,13 +183,22 @@ fn a_node_killed_in_the_middle_fetches_only_what_is_missing() {
     eventually("it is here", || holds(&node));
     assert!(node.get(&path).body == bytes);
     let (missing, received) = (SIZE - kept, counted(&node, "bytes_received"));
-    assert!(counted(&node, "bytes_kept") <= missing, "some of the first {kept} bytes were not found again");
+    assert!(
+        counted(&node, "bytes_kept") <= missing,
+        "some of the first {kept} bytes were not found again"
+    );
     assert!(received <= most(missing), "{received} bytes for {missing}");
-    assert_eq!(std::fs::read_dir(node.data.join("partial")).unwrap().count(), 0);
+    assert_eq!(
+        std::fs::read_dir(node.data.join("partial"))
+            .unwrap()
+            .count(),
+        0
+    );
 }
 
 #[test]
-fn a_reader_at_a_node_that_has_little_of_it_gets_all_of_it_in_order_and_the_end_ahead_of_the_middle() {
+fn a_reader_at_a_node_that_has_little_of_it_gets_all_of_it_in_order_and_the_end_ahead_of_the_middle()
+ {
     let roads = [Road::new(), Road::new()];
     let holders = [roads[0].node(), roads[1].node()];
     let bytes = bytes();
@@ -163,7 +209,9 @@ fn a_reader_at_a_node_that_has_little_of_it_gets_all_of_it_in_order_and_the_end_
     let node = Node::alone();
     node.introduce(&holders[0]);
     // The bytes may arrive before the record is on disk, and until then the blob cannot be read.
-    eventually("it has begun", || counted(&node, "bytes_kept") > 0 && node.head(&path).status == 200);
+    eventually("it has begun", || {
+        counted(&node, "bytes_kept") > 0 && node.head(&path).status == 200
+    });
     // This is in the last whole block.
     let start = bytes.len() - 20_000;
     let end = node.get_with(&path, &[("range", &format!("bytes={start}-"))]);
@@ -191,7 +239,11 @@ fn many_readers_of_what_is_on_its_way_cost_one_transfer_of_each_block() {
         for reader in readers {
             let answer = reader.join().unwrap();
             assert!(answer.body == bytes);
-            assert!(answer.header("cache-status").contains("fwd=uri-miss"), "{}", answer.header("cache-status"));
+            assert!(
+                answer.header("cache-status").contains("fwd=uri-miss"),
+                "{}",
+                answer.header("cache-status")
+            );
         }
     });
     assert_eq!(fetches(&node), SIZE.div_ceil(BLOCK_SIZE));
@@ -208,7 +260,20 @@ fn a_flood_of_small_payloads_costs_requests_per_batch() {
     eventually("all are here", || node.status()["payloads"] == COUNT);
     let least = COUNT.div_ceil(MAX_BATCH) as u64;
     // The records come in several messages, and the node fetches at once what it knows of.
-    assert!(fetches(&node) <= 10 * least, "{} requests for {COUNT} payloads", fetches(&node));
-    let (kept, received) = (counted(&node, "bytes_kept"), counted(&node, "bytes_received"));
-    assert_eq!((kept, received), ((COUNT * size_of::<usize>()) as u64, (COUNT * (size_of::<usize>() + 4)) as u64));
+    assert!(
+        fetches(&node) <= 10 * least,
+        "{} requests for {COUNT} payloads",
+        fetches(&node)
+    );
+    let (kept, received) = (
+        counted(&node, "bytes_kept"),
+        counted(&node, "bytes_received"),
+    );
+    assert_eq!(
+        (kept, received),
+        (
+            (COUNT * size_of::<usize>()) as u64,
+            (COUNT * (size_of::<usize>() + 4)) as u64
+        )
+    );
 }

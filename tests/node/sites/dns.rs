@@ -1,14 +1,23 @@
-//! Tests the name server of a real node. `tests/consistency/steering.py` has a real resolver, and faults of the network.
+//! Tests the name server of a real node. `tests/consistency/steering.py` has a real resolver, and
+//! faults of the network.
 
 use std::net::UdpSocket;
 
-use gossip_cdn_cluster::{Answer, Node, PATIENCE, ROOT, Start, eventually, node_command, refusal, root_key_variables};
+use gossip_cdn_cluster::{
+    Answer, Node, PATIENCE, ROOT, Start, eventually, node_command, refusal, root_key_variables,
+};
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
 fn send_json(node: &Node, method: &str, path: &str, body: &Value) -> Answer {
-    node.ask_with(ROOT, method, path, &[("content-type", "application/json")], Some(body.to_string().as_bytes()))
+    node.ask_with(
+        ROOT,
+        method,
+        path,
+        &[("content-type", "application/json")],
+        Some(body.to_string().as_bytes()),
+    )
 }
 
 fn set_domain(node: &Node, name: &str, change: &Value) -> Answer {
@@ -19,11 +28,23 @@ fn set_domain(node: &Node, name: &str, change: &Value) -> Answer {
 fn addresses(server: &str) -> Vec<String> {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    let query = Message::query().add_query(Query::query("cdn.example.org.".parse().unwrap(), RecordType::A)).to_vec().unwrap();
+    let query = Message::query()
+        .add_query(Query::query(
+            "cdn.example.org.".parse().unwrap(),
+            RecordType::A,
+        ))
+        .to_vec()
+        .unwrap();
     socket.send_to(&query, server).unwrap();
     let mut packet = [0; 512];
     let length = socket.recv(&mut packet).unwrap();
-    let mut found = Vec::from_iter(Message::from_vec(&packet[..length]).unwrap().answers.iter().map(|record| record.data.to_string()));
+    let mut found = Vec::from_iter(
+        Message::from_vec(&packet[..length])
+            .unwrap()
+            .answers
+            .iter()
+            .map(|record| record.data.to_string()),
+    );
     found.sort();
     found
 }
@@ -32,22 +53,77 @@ fn addresses(server: &str) -> Vec<String> {
 fn the_answers_follow_the_zones_the_operator_and_the_health_of_the_nodes() {
     let folder = tempfile::tempdir().unwrap();
     let log = folder.path().join("log");
-    let flags = "--no-bootstrap --dns 127.0.0.1:0 --rate dns=0 --public-address 192.0.2.1 --log-format json --log info";
+    let flags = "--no-bootstrap --dns 127.0.0.1:0 --rate dns=0 --public-address 192.0.2.1 \
+                 --log-format json --log info";
     let flags = flags.split(' ').map(String::from).collect();
-    let first = Node::start_with(Start { flags, variables: root_key_variables(ROOT), log: Some(log.clone()), ..Start::default() });
-    let server = || Some(std::fs::read_to_string(&log).ok()?.split_once("\"dns\":\"")?.1.split_once('"')?.0.to_owned());
-    eventually("the log has the name server's address", || server().is_some());
+    let first = Node::start_with(Start {
+        flags,
+        variables: root_key_variables(ROOT),
+        log: Some(log.clone()),
+        ..Start::default()
+    });
+    let server = || {
+        Some(
+            std::fs::read_to_string(&log)
+                .ok()?
+                .split_once("\"dns\":\"")?
+                .1
+                .split_once('"')?
+                .0
+                .to_owned(),
+        )
+    };
+    eventually("the log has the name server's address", || {
+        server().is_some()
+    });
     let server = server().unwrap();
-    let gives = |expected: &[&str]| eventually(&format!("the answer is {expected:?}"), || addresses(&server) == expected);
+    let gives = |expected: &[&str]| {
+        eventually(&format!("the answer is {expected:?}"), || {
+            addresses(&server) == expected
+        })
+    };
 
-    assert_eq!(set_domain(&first, "cdn.example.org", &json!({ "name_servers": ["ns1.example.org"] })).status, 204);
+    assert_eq!(
+        set_domain(
+            &first,
+            "cdn.example.org",
+            &json!({ "name_servers": ["ns1.example.org"] })
+        )
+        .status,
+        204
+    );
     let _without_public_address = first.add_member(&["--no-vote"]);
-    let mut second = first.add_member(&["--no-vote", "--public-address", "192.0.2.2", "--zone", "near"]);
+    let mut second = first.add_member(&[
+        "--no-vote",
+        "--public-address",
+        "192.0.2.2",
+        "--zone",
+        "near",
+    ]);
     gives(&["192.0.2.1", "192.0.2.2"]);
-    assert_eq!(set_domain(&first, "cdn.example.org", &json!({ "networks": { "127.0.0.0/8": ["near"] } })).status, 204);
+    assert_eq!(
+        set_domain(
+            &first,
+            "cdn.example.org",
+            &json!({ "networks": { "127.0.0.0/8": ["near"] } })
+        )
+        .status,
+        204
+    );
     gives(&["192.0.2.2"]);
     for (method, expected) in [("PUT", "192.0.2.1"), ("DELETE", "192.0.2.2")] {
-        assert_eq!(first.ask_with(ROOT, method, &format!("/-/dns/withheld/{}", second.id()), &[], Some(b"")).status, 204);
+        assert_eq!(
+            first
+                .ask_with(
+                    ROOT,
+                    method,
+                    &format!("/-/dns/withheld/{}", second.id()),
+                    &[],
+                    Some(b"")
+                )
+                .status,
+            204
+        );
         gives(&[expected]);
     }
     second.server.kill();
@@ -61,13 +137,33 @@ fn a_wrong_domain_changes_nothing_and_a_right_one_is_exported() {
     assert_eq!(send_json(&node, "PUT", "/-/setup", &setup).status, 200);
     for (name, change, why) in [
         ("example.net", json!({}), "name servers"),
-        ("cdn.example.org", json!({ "name_servers": ["ns.example.org"] }), "is within"),
-        ("example.org", json!({ "remove": ["ns A 192.0.2.1"] }), "needs the record"),
-        ("example.org", json!({ "records": ["@ CNAME example.net"] }), "no CNAME"),
-        ("example.org", json!({ "networks": { "10.1.2.0/16": ["east"] } }), "as 10.1.0.0/16"),
+        (
+            "cdn.example.org",
+            json!({ "name_servers": ["ns.example.org"] }),
+            "is within",
+        ),
+        (
+            "example.org",
+            json!({ "remove": ["ns A 192.0.2.1"] }),
+            "needs the record",
+        ),
+        (
+            "example.org",
+            json!({ "records": ["@ CNAME example.net"] }),
+            "no CNAME",
+        ),
+        (
+            "example.org",
+            json!({ "networks": { "10.1.2.0/16": ["east"] } }),
+            "as 10.1.0.0/16",
+        ),
     ] {
         let answer = set_domain(&node, name, &change);
-        assert!(answer.status == 400 && answer.text().contains(why), "{}", answer.text());
+        assert!(
+            answer.status == 400 && answer.text().contains(why),
+            "{}",
+            answer.text()
+        );
     }
     assert_eq!(node.read("/-/setup").json(), setup);
     assert!(refusal(node_command().args(["node", "--rate", "dns=5"])).contains("add --dns"));

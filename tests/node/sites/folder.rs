@@ -14,7 +14,9 @@ impl Folder {
     /// A folder with these paths and texts.
     pub fn with(files: &[(&str, &str)]) -> Self {
         let folder = Self(TempDir::new().unwrap());
-        files.iter().for_each(|(path, text)| folder.write(path, text));
+        files
+            .iter()
+            .for_each(|(path, text)| folder.write(path, text));
         folder
     }
 
@@ -30,7 +32,10 @@ impl Folder {
 
     /// Publishes it as `site`, under [`NAME`].
     pub fn publish(&self, node: &Node, flags: &[&str]) -> Ended {
-        admin(node, &[&["publish", self.path(), "site", "--domain", NAME], flags].concat())
+        admin(
+            node,
+            &[&["publish", self.path(), "site", "--domain", NAME], flags].concat(),
+        )
     }
 }
 

@@ -7,7 +7,10 @@ use super::folder::{Folder, NAME, admin, visit, visit_with};
 const YEAR: &str = "public, max-age=31536000, immutable";
 
 fn application() -> Folder {
-    let headers = format!("/*\n  X-Frame-Options: DENY\n/assets/*\n  Cache-Control: {YEAR}\n/docs/index.html\n  Content-Type: text/csv");
+    let headers = format!(
+        "/*\n  X-Frame-Options: DENY\n/assets/*\n  Cache-Control: {YEAR}\n/docs/index.html\n  \
+         Content-Type: text/csv"
+    );
     Folder::with(&[
         ("index.html", "shell"),
         ("about.html", "about"),
@@ -15,7 +18,10 @@ fn application() -> Folder {
         ("docs/index.html", &"docs".repeat(1000)),
         ("assets/a.js", "script"),
         ("404.html", "lost"),
-        ("_redirects", "/old/* /docs/:splat\n/app/* /index.html 200\n/assets/* /index.html 200"),
+        (
+            "_redirects",
+            "/old/* /docs/:splat\n/app/* /index.html 200\n/assets/* /index.html 200",
+        ),
         ("_headers", &headers),
     ])
 }
@@ -30,15 +36,39 @@ fn check(node: &Node) {
         ("/missing", 404, "lost"),
     ] {
         let answer = visit(node, path);
-        assert_eq!((answer.status, answer.text().as_str(), answer.header("x-frame-options")), (status, text, "DENY"), "{path}");
+        assert_eq!(
+            (
+                answer.status,
+                answer.text().as_str(),
+                answer.header("x-frame-options")
+            ),
+            (status, text, "DENY"),
+            "{path}"
+        );
     }
-    for (path, status, location) in [("/old/a?b=c", 301, "/docs/a?b=c"), ("/docs", 302, "./docs/"), ("/about/", 302, "../about")] {
+    for (path, status, location) in [
+        ("/old/a?b=c", 301, "/docs/a?b=c"),
+        ("/docs", 302, "./docs/"),
+        ("/about/", 302, "../about"),
+    ] {
         let answer = visit(node, path);
-        assert_eq!((answer.status, answer.header("location")), (status, location), "{path}");
+        assert_eq!(
+            (answer.status, answer.header("location")),
+            (status, location),
+            "{path}"
+        );
     }
-    assert_eq!(["/assets/a.js", "/assets/missing.js"].map(|path| visit(node, path).header("cache-control") == YEAR), [true, false]);
+    assert_eq!(
+        ["/assets/a.js", "/assets/missing.js"]
+            .map(|path| visit(node, path).header("cache-control") == YEAR),
+        [true, false]
+    );
     assert_eq!(visit(node, "/docs/").header("content-type"), "text/csv");
-    assert!(visit_with(node, "/docs/", &[("range", "bytes=0-0,3000-3001")]).header("content-type").starts_with("multipart/"));
+    assert!(
+        visit_with(node, "/docs/", &[("range", "bytes=0-0,3000-3001")])
+            .header("content-type")
+            .starts_with("multipart/")
+    );
 }
 
 #[test]
@@ -47,15 +77,26 @@ fn a_release_follows_its_rules_and_does_not_show_them() {
     application().publish(&node, &[]).expect(0);
     check(&node);
     assert_eq!(visit(&node, "/_headers").status, 404);
-    assert_eq!(visit_with(&node, "/", &[("if-match", "\"other\"")]).header("x-frame-options"), "DENY");
+    assert_eq!(
+        visit_with(&node, "/", &[("if-match", "\"other\"")]).header("x-frame-options"),
+        "DENY"
+    );
 }
 
 #[test]
 fn a_plain_bucket_follows_the_same_rules_once_it_is_public() {
     let (node, folder) = (Node::locked().serving(NAME, "site"), application());
     admin(&node, &["put", folder.path(), "--to", "site"]).expect(0);
-    assert_eq!(["/", "/about", "/old/a", "/app/a"].map(|path| visit(&node, path).status), [401; 4]);
-    assert!(admin(&node, &["put", folder.path(), "--to", "site", "--public"]).expect(0).text().contains(NAME));
+    assert_eq!(
+        ["/", "/about", "/old/a", "/app/a"].map(|path| visit(&node, path).status),
+        [401; 4]
+    );
+    assert!(
+        admin(&node, &["put", folder.path(), "--to", "site", "--public"])
+            .expect(0)
+            .text()
+            .contains(NAME)
+    );
     check(&node);
 }
 
@@ -66,7 +107,10 @@ fn assert_closed(node: &Node) {
     for path in ["/", "/index.html", "/_headers"] {
         let answer = visit(node, path);
         let shown = format!("{:?} {}", answer.headers, answer.text());
-        assert!(answer.status == 500 && !shown.contains("hunter2") && !shown.contains("for the team"), "{path}: {shown}");
+        assert!(
+            answer.status == 500 && !shown.contains("hunter2") && !shown.contains("for the team"),
+            "{path}: {shown}"
+        );
     }
 }
 
@@ -76,7 +120,10 @@ fn a_password_that_was_not_hashed_by_publish_closes_the_site() {
     let folder = Folder::with(&[("index.html", "for the team")]);
     // Another publisher may write any index.
     folder.publish(&node, &[]).expect(0);
-    let upload = node.read("/site/-/head").json()["releases"][0]["upload"].as_str().unwrap().to_owned();
+    let upload = node.read("/site/-/head").json()["releases"][0]["upload"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let path = format!("/site/-/files/{upload}.json");
     let mut index = node.read(&path).json();
     index["rules"][1] = PASSWORD_RULE.into();
@@ -90,21 +137,48 @@ fn a_password_that_was_not_hashed_by_publish_closes_the_site() {
 fn a_password_rule_is_not_published_from_another_folder_or_behind_other_line_ends() {
     let node = Node::locked();
     let hidden = format!("# comment\r{}", PASSWORD_RULE.replace('\n', "\r"));
-    for file in [("dist/_headers", PASSWORD_RULE), ("_Headers", PASSWORD_RULE), ("_headers", &hidden.replace("basic-auth", "basic_auth"))] {
-        let said = Folder::with(&[("index.html", "for the team"), file]).publish(&node, &[]).expect(1).said;
-        assert!(said.contains("password") && !said.contains("hunter2"), "{said}");
+    for file in [
+        ("dist/_headers", PASSWORD_RULE),
+        ("_Headers", PASSWORD_RULE),
+        ("_headers", &hidden.replace("basic-auth", "basic_auth")),
+    ] {
+        let said = Folder::with(&[("index.html", "for the team"), file])
+            .publish(&node, &[])
+            .expect(1)
+            .said;
+        assert!(
+            said.contains("password") && !said.contains("hunter2"),
+            "{said}"
+        );
     }
-    Folder::with(&[("index.html", "for the team"), ("_headers", &hidden)]).publish(&node, &[]).expect(0);
+    Folder::with(&[("index.html", "for the team"), ("_headers", &hidden)])
+        .publish(&node, &[])
+        .expect(0);
     assert_eq!(visit(&node, "/").status, 401);
-    Folder::with(&[("index.html", "for all"), ("dist/netlify.toml", "")]).publish(&node, &[]).expect(0);
+    Folder::with(&[("index.html", "for all"), ("dist/netlify.toml", "")])
+        .publish(&node, &[])
+        .expect(0);
     assert_eq!(visit(&node, "/dist/netlify.toml").status, 404);
 }
 
 #[test]
 fn a_plain_bucket_is_not_served_without_a_rule_that_is_not_understood() {
     let node = Node::locked().serving(NAME, "site");
-    admin(&node, &["put", Folder::with(&[("index.html", "for the team")]).path(), "--to", "site", "--public"]).expect(0);
-    for (file, rule) in [("/site/_headers", PASSWORD_RULE), ("/site/_redirects", "/* /:splat 200! Role=admin")] {
+    admin(
+        &node,
+        &[
+            "put",
+            Folder::with(&[("index.html", "for the team")]).path(),
+            "--to",
+            "site",
+            "--public",
+        ],
+    )
+    .expect(0);
+    for (file, rule) in [
+        ("/site/_headers", PASSWORD_RULE),
+        ("/site/_redirects", "/* /:splat 200! Role=admin"),
+    ] {
         node.write(file, rule.as_bytes());
         assert_closed(&node);
         node.as_admin("DELETE", file);
@@ -115,24 +189,57 @@ fn a_plain_bucket_is_not_served_without_a_rule_that_is_not_understood() {
 /// The values are those of Netlify's and Cloudflare's pages on redirects.
 #[test]
 fn the_same_redirects_have_the_meaning_of_the_host_that_they_were_written_for() {
-    let redirects = "/old /new # moved\n/page /new 307\n/a.js /page.html 200\n/x/* /index.html\n/* /index.html 200";
-    let files = [("index.html", "shell"), ("page.html", "page"), ("a.js", "a"), ("b.js", "b"), ("_redirects", redirects)];
+    let redirects = "/old /new # moved\n/page /new 307\n/a.js /page.html 200\n/x/* \
+                     /index.html\n/* /index.html 200";
+    let files = [
+        ("index.html", "shell"),
+        ("page.html", "page"),
+        ("a.js", "a"),
+        ("b.js", "b"),
+        ("_redirects", redirects),
+    ];
     let (node, folder) = (Node::locked(), Folder::with(&files));
-    for (flags, statuses, script) in [(&[][..], [301, 200, 301], "a"), (&["--cloudflare-pages"], [302, 307, 200], "page")] {
+    for (flags, statuses, script) in [
+        (&[][..], [301, 200, 301], "a"),
+        (&["--cloudflare-pages"], [302, 307, 200], "page"),
+    ] {
         folder.publish(&node, flags).expect(0);
-        assert_eq!(["/old", "/page", "/x/y"].map(|path| visit(&node, path).status), statuses, "{flags:?}");
-        assert_eq!(["/a.js", "/b.js", "/deep/link"].map(|path| visit(&node, path).text()), [script, "b", "shell"], "{flags:?}");
-        assert_eq!(visit(&node, "/old/").status, if flags.is_empty() { 301 } else { 200 }, "{flags:?}");
+        assert_eq!(
+            ["/old", "/page", "/x/y"].map(|path| visit(&node, path).status),
+            statuses,
+            "{flags:?}"
+        );
+        assert_eq!(
+            ["/a.js", "/b.js", "/deep/link"].map(|path| visit(&node, path).text()),
+            [script, "b", "shell"],
+            "{flags:?}"
+        );
+        assert_eq!(
+            visit(&node, "/old/").status,
+            if flags.is_empty() { 301 } else { 200 },
+            "{flags:?}"
+        );
     }
 }
 
 #[test]
 fn a_later_block_replaces_a_header_at_netlify_and_adds_to_it_at_cloudflare_pages() {
     let headers = "/*\n  X-Robots-Tag: nosnippet\n/page\n  X-Robots-Tag: noindex";
-    let (node, folder) = (Node::locked(), Folder::with(&[("index.html", "shell"), ("page.html", "page"), ("_headers", headers)]));
+    let (node, folder) = (
+        Node::locked(),
+        Folder::with(&[
+            ("index.html", "shell"),
+            ("page.html", "page"),
+            ("_headers", headers),
+        ]),
+    );
     for (flags, first_value) in [(&[][..], "noindex"), (&["--cloudflare-pages"], "nosnippet")] {
         folder.publish(&node, flags).expect(0);
-        assert_eq!(visit(&node, "/page").header("x-robots-tag"), first_value, "{flags:?}");
+        assert_eq!(
+            visit(&node, "/page").header("x-robots-tag"),
+            first_value,
+            "{flags:?}"
+        );
     }
 }
 
@@ -161,18 +268,40 @@ fn the_rules_in_netlify_toml_come_after_those_in_the_folder_and_a_wrong_one_is_n
         [[headers]]
         for = "/team/*"
         values.Basic-Auth = "team:hunter2""#;
-    let project = Folder::with(&[("dist/index.html", "page"), ("dist/_redirects", "/old /first"), ("netlify.toml", settings)]);
+    let project = Folder::with(&[
+        ("dist/index.html", "page"),
+        ("dist/_redirects", "/old /first"),
+        ("netlify.toml", settings),
+    ]);
     let dist = format!("{}/dist", project.path());
     let publish = || admin(&node, &["publish", &dist, "site", "--domain", NAME]);
     publish().expect(0);
-    assert_eq!(["/old", "/store?id=7"].map(|path| visit(&node, path).header("location").to_owned()), ["/first", "/items/7"]);
-    assert_eq!(visit(&node, "/deep/link").header("link"), "</a.css>; rel=preload, </b.css>; rel=preload");
+    assert_eq!(
+        ["/old", "/store?id=7"].map(|path| visit(&node, path).header("location").to_owned()),
+        ["/first", "/items/7"]
+    );
+    assert_eq!(
+        visit(&node, "/deep/link").header("link"),
+        "</a.css>; rel=preload, </b.css>; rel=preload"
+    );
     assert_eq!(visit(&node, "/team/").status, 401);
     for (settings, why) in [
-        ("\n[[redirects]]\nfrom = '/*'\nconditions = { Role = ['admin'] }", "netlify.toml:2: roles need"),
-        ("\n[[edge_functions]]\npath = '/*'\nfunction = 'login'", "netlify.toml:2: this needs Netlify's functions"),
-        ("\n[[redirects]]\nfrom = '/a'\ntoo = '/b'", "netlify.toml:2: a redirect has"),
-        ("[[context.production.headers]]\nfor = '/*'\nvalues.Basic-Auth = 'team:hunter2'", "restricts access"),
+        (
+            "\n[[redirects]]\nfrom = '/*'\nconditions = { Role = ['admin'] }",
+            "netlify.toml:2: roles need",
+        ),
+        (
+            "\n[[edge_functions]]\npath = '/*'\nfunction = 'login'",
+            "netlify.toml:2: this needs Netlify's functions",
+        ),
+        (
+            "\n[[redirects]]\nfrom = '/a'\ntoo = '/b'",
+            "netlify.toml:2: a redirect has",
+        ),
+        (
+            "[[context.production.headers]]\nfor = '/*'\nvalues.Basic-Auth = 'team:hunter2'",
+            "restricts access",
+        ),
         ("Basic-Auth: hunter2", "netlify.toml:1: "),
     ] {
         project.write("netlify.toml", settings);
@@ -188,19 +317,66 @@ fn the_rules_in_netlify_toml_come_after_those_in_the_folder_and_a_wrong_one_is_n
 #[test]
 fn put_deletes_only_the_visible_files_of_its_folder_that_are_gone() {
     let node = Node::locked();
-    admin(&node, &["put", Folder::with(&[("a/gone", ""), ("a/.kept", ""), ("ab", "")]).path(), "--to", "site", "--hidden"]).expect(0);
-    admin(&node, &["put", Folder::with(&[]).path(), "--to", "site/a", "--delete"]).expect(2);
-    let said = admin(&node, &["put", Folder::with(&[("new", "")]).path(), "--to", "site/a", "--delete"]).expect(0).said;
-    assert!(said.contains("1 uploaded, 0 unchanged, 1 deleted"), "{said}");
-    assert_eq!(["a/gone", "a/.kept", "ab", "a/new"].map(|key| node.read(&format!("/site/{key}")).status == 200), [false, true, true, true]);
+    admin(
+        &node,
+        &[
+            "put",
+            Folder::with(&[("a/gone", ""), ("a/.kept", ""), ("ab", "")]).path(),
+            "--to",
+            "site",
+            "--hidden",
+        ],
+    )
+    .expect(0);
+    admin(
+        &node,
+        &[
+            "put",
+            Folder::with(&[]).path(),
+            "--to",
+            "site/a",
+            "--delete",
+        ],
+    )
+    .expect(2);
+    let said = admin(
+        &node,
+        &[
+            "put",
+            Folder::with(&[("new", "")]).path(),
+            "--to",
+            "site/a",
+            "--delete",
+        ],
+    )
+    .expect(0)
+    .said;
+    assert!(
+        said.contains("1 uploaded, 0 unchanged, 1 deleted"),
+        "{said}"
+    );
+    assert_eq!(
+        ["a/gone", "a/.kept", "ab", "a/new"]
+            .map(|key| node.read(&format!("/site/{key}")).status == 200),
+        [false, true, true, true]
+    );
 }
 
 #[test]
 fn a_file_that_is_compressed_already_gets_its_coding_and_a_fallback_page_does_not() {
     let node = Node::locked();
-    let rules = [("_headers", "/*.br\n  Content-Encoding: br"), ("_redirects", "/* /index.html 200")];
-    Folder::with(&[&[("index.html", "shell"), ("a.js.br", "bytes")][..], &rules].concat()).publish(&node, &[]).expect(0);
-    let coding = |path| send("HEAD", &node.url(path), &[("host", NAME)], None).header("content-encoding").to_owned();
+    let rules = [
+        ("_headers", "/*.br\n  Content-Encoding: br"),
+        ("_redirects", "/* /index.html 200"),
+    ];
+    Folder::with(&[&[("index.html", "shell"), ("a.js.br", "bytes")][..], &rules].concat())
+        .publish(&node, &[])
+        .expect(0);
+    let coding = |path| {
+        send("HEAD", &node.url(path), &[("host", NAME)], None)
+            .header("content-encoding")
+            .to_owned()
+    };
     assert_eq!(["/a.js.br", "/missing.br"].map(coding), ["br", ""]);
 }
 
@@ -208,35 +384,104 @@ fn a_file_that_is_compressed_already_gets_its_coding_and_a_fallback_page_does_no
 fn a_project_that_needs_another_hosts_functions_forms_or_access_rules_is_refused() {
     let node = Node::locked();
     let publish = |files: &[(&str, &str)]| {
-        let project = Folder::with(&[files, &[("dist/index.html", "page"), ("dist/staff/index.html", "secret")]].concat());
-        admin(&node, &["publish", &format!("{}/dist", project.path()), "site", "--domain", NAME])
+        let project = Folder::with(
+            &[
+                files,
+                &[
+                    ("dist/index.html", "page"),
+                    ("dist/staff/index.html", "secret"),
+                ],
+            ]
+            .concat(),
+        );
+        admin(
+            &node,
+            &[
+                "publish",
+                &format!("{}/dist", project.path()),
+                "site",
+                "--domain",
+                NAME,
+            ],
+        )
     };
-    let login = "export default () => new Response('', {status: 401});\nexport const config = {path: '/staff/*'};";
+    let login = "export default () => new Response('', {status: 401});\nexport const config = \
+                 {path: '/staff/*'};";
     for (file, text, why) in [
-        ("netlify/edge-functions/auth.js", login, "1: this function would not run"),
-        ("netlify/functions/auth/index.mts", login, "1: this function"),
-        (".netlify/v1/edge-functions/auth.ts", login, "1: this function"),
+        (
+            "netlify/edge-functions/auth.js",
+            login,
+            "1: this function would not run",
+        ),
+        (
+            "netlify/functions/auth/index.mts",
+            login,
+            "1: this function",
+        ),
+        (
+            ".netlify/v1/edge-functions/auth.ts",
+            login,
+            "1: this function",
+        ),
         ("functions/staff/_middleware.ts", "", "1: this function"),
-        ("functions/staff.js", "export async function onRequestGet() {}", "1: this function"),
+        (
+            "functions/staff.js",
+            "export async function onRequestGet() {}",
+            "1: this function",
+        ),
         ("dist/_worker.js", "", "1: this function"),
-        ("middleware.ts", "import { next } from '@vercel/edge';", "1: this function"),
-        ("dist/contact.html", "<form>\n<form name=\"a>b\" data-netlify=\"true\">", "2: this form"),
-        ("dist/contact.html", "<FORM\nmethod=post netlify>", "1: this form"),
-        ("dist/staff/.htaccess", "# Staff only\nRequire valid-user", "2: a node does not read"),
+        (
+            "middleware.ts",
+            "import { next } from '@vercel/edge';",
+            "1: this function",
+        ),
+        (
+            "dist/contact.html",
+            "<form>\n<form name=\"a>b\" data-netlify=\"true\">",
+            "2: this form",
+        ),
+        (
+            "dist/contact.html",
+            "<FORM\nmethod=post netlify>",
+            "1: this form",
+        ),
+        (
+            "dist/staff/.htaccess",
+            "# Staff only\nRequire valid-user",
+            "2: a node does not read",
+        ),
     ] {
         let said = publish(&[(file, text)]).expect(1).said;
         assert!(said.contains(&format!("{file}:{why}")), "{said}");
     }
-    for settings in ["build.edge_functions = 'edge'", "functions.directory = 'edge/'", "context.production.functions = './edge'"] {
-        assert!(publish(&[("netlify.toml", settings), ("edge/auth.js", login)]).expect(1).said.contains("auth.js:1: "), "{settings}");
+    for settings in [
+        "build.edge_functions = 'edge'",
+        "functions.directory = 'edge/'",
+        "context.production.functions = './edge'",
+    ] {
+        assert!(
+            publish(&[("netlify.toml", settings), ("edge/auth.js", login)])
+                .expect(1)
+                .said
+                .contains("auth.js:1: "),
+            "{settings}"
+        );
     }
     assert_eq!(node.as_admin("GET", "/-/sites/site").status, 404);
 
     let harmless = [
         ("netlify/functions/.gitkeep", ""),
         ("functions/sum.js", "export const sum = 1;"),
-        ("dist/post.html", "<form class='a netlify b' action=/netlify> netlify &lt;form netlify>"),
+        (
+            "dist/post.html",
+            "<form class='a netlify b' action=/netlify> netlify &lt;form netlify>",
+        ),
         ("vercel.json", "{}"),
     ];
-    assert!(publish(&harmless).expect(0).said.contains("vercel.json:1: a node does not read this file"));
+    assert!(
+        publish(&harmless)
+            .expect(0)
+            .said
+            .contains("vercel.json:1: a node does not read this file")
+    );
 }

@@ -12,17 +12,33 @@ use tempfile::TempDir;
 use crate::commands::cli::{Ended, at, run, run_with};
 
 pub(crate) fn back_up(node: &Node, dir: &Path, flags: &[&str]) -> Ended {
-    run(at(node), &[&["backup", dir.to_str().unwrap()], flags].concat())
+    run(
+        at(node),
+        &[&["backup", dir.to_str().unwrap()], flags].concat(),
+    )
 }
 
 pub(crate) fn restore(backup: &Path, data: &Path) -> Ended {
-    run("", &["restore", backup.to_str().unwrap(), "--data", data.to_str().unwrap()])
+    run(
+        "",
+        &[
+            "restore",
+            backup.to_str().unwrap(),
+            "--data",
+            data.to_str().unwrap(),
+        ],
+    )
 }
 
 /// The inode of each file in a folder, which changes when the file is written again.
 fn files(dir: &Path) -> BTreeMap<PathBuf, u64> {
-    let entries = walkdir::WalkDir::new(dir).into_iter().map(Result::unwrap).filter(|entry| entry.file_type().is_file());
-    entries.map(|entry| (entry.path().to_owned(), entry.metadata().unwrap().ino())).collect()
+    let entries = walkdir::WalkDir::new(dir)
+        .into_iter()
+        .map(Result::unwrap)
+        .filter(|entry| entry.file_type().is_file());
+    entries
+        .map(|entry| (entry.path().to_owned(), entry.metadata().unwrap().ino()))
+        .collect()
 }
 
 fn piece(dir: &Path, bytes: &[u8]) -> PathBuf {
@@ -31,19 +47,29 @@ fn piece(dir: &Path, bytes: &[u8]) -> PathBuf {
 }
 
 fn refused_start(data: &Path) -> String {
-    refusal(node_command().args(["node", "--listen", "127.0.0.1:0", "--data"]).arg(data))
+    refusal(
+        node_command()
+            .args(["node", "--listen", "127.0.0.1:0", "--data"])
+            .arg(data),
+    )
 }
 
-/// Passes on connections to a node, and cuts each one after that many bytes of the response. Returns its URL.
+/// Passes on connections to a node, and cuts each one after that many bytes of the response.
+/// Returns its URL.
 fn cutting_proxy(node: &Node, bytes: u64) -> String {
-    let (listener, target) = (TcpListener::bind("127.0.0.1:0").unwrap(), node.server.authority().to_owned());
+    let (listener, target) = (
+        TcpListener::bind("127.0.0.1:0").unwrap(),
+        node.server.authority().to_owned(),
+    );
     let url = format!("http://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
             let mut server = TcpStream::connect(&target).unwrap();
             let (from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
             std::thread::spawn(move || {
-                std::io::copy(&mut from.take(bytes), &mut to).and_then(|_| to.flush()).ok();
+                std::io::copy(&mut from.take(bytes), &mut to)
+                    .and_then(|_| to.flush())
+                    .ok();
                 to.shutdown(std::net::Shutdown::Both).ok();
             });
             std::thread::spawn(move || std::io::copy(&mut client, &mut server));
@@ -56,48 +82,114 @@ fn cutting_proxy(node: &Node, bytes: u64) -> String {
 fn a_later_run_copies_only_what_is_new_and_an_interrupted_one_spoils_nothing() {
     let (node, folder) = (Node::alone(), TempDir::new().unwrap());
     let [dir, data] = ["backup", "data"].map(|name| folder.path().join(name));
-    let [small, large, deleted, new_small, new_large] =
-        [(100, 3), (200_000, 5), (100_000, 7), (100, 9), (3_000_000, 11)].map(|(length, seed)| noise(length, seed));
+    let [small, large, deleted, new_small, new_large] = [
+        (100, 3),
+        (200_000, 5),
+        (100_000, 7),
+        (100, 9),
+        (3_000_000, 11),
+    ]
+    .map(|(length, seed)| noise(length, seed));
     let paths = [&small, &large, &deleted].map(|bytes| node.upload("old.bin", bytes));
-    assert!(back_up(&node, &dir, &[]).expect(0).said.contains("with 3 files"));
+    assert!(
+        back_up(&node, &dir, &[])
+            .expect(0)
+            .said
+            .contains("with 3 files")
+    );
     let first = files(&dir);
 
     assert_eq!(node.delete(&paths[2]).status, 204);
     let new = [&new_small, &new_large].map(|bytes| node.upload("new.bin", bytes));
-    assert!(run(&cutting_proxy(&node, 1_000_000), &["backup", dir.to_str().unwrap()]).expect(1).said.contains("as it was before"));
+    assert!(
+        run(
+            &cutting_proxy(&node, 1_000_000),
+            &["backup", dir.to_str().unwrap()]
+        )
+        .expect(1)
+        .said
+        .contains("as it was before")
+    );
     let interrupted = files(&dir);
-    assert!(first.iter().all(|(path, inode)| interrupted[path] == *inode));
+    assert!(
+        first
+            .iter()
+            .all(|(path, inode)| interrupted[path] == *inode)
+    );
     restore(&dir, &data).expect(0);
     let restored = Node::start_in(&data, &["--no-bootstrap"]);
     assert!(restored.get(&paths[2]).body == deleted && restored.get(&new[0]).status == 404);
 
-    eventually("the node has noticed the interruption", || node.post_with("/-/backup", &[], b"odd").status == 400);
+    eventually("the node has noticed the interruption", || {
+        node.post_with("/-/backup", &[], b"odd").status == 400
+    });
     back_up(&node, &dir, &[]).expect(0);
     let last = files(&dir);
-    assert!([&small, &large, &new_small].map(|bytes| piece(&dir, bytes)).iter().all(|path| last[path] == interrupted[path]));
-    assert!(last.contains_key(&piece(&dir, &new_large)) && !last.contains_key(&piece(&dir, &deleted)));
-    assert_eq!(last.len(), 4 + 3, "the payloads, the database, the manifest and the lock");
+    assert!(
+        [&small, &large, &new_small]
+            .map(|bytes| piece(&dir, bytes))
+            .iter()
+            .all(|path| last[path] == interrupted[path])
+    );
+    assert!(
+        last.contains_key(&piece(&dir, &new_large)) && !last.contains_key(&piece(&dir, &deleted))
+    );
+    assert_eq!(
+        last.len(),
+        4 + 3,
+        "the payloads, the database, the manifest and the lock"
+    );
 }
 
 #[test]
 fn damage_in_a_backup_is_reported_by_a_restore_and_repaired_by_verify() {
     let (node, folder) = (Node::alone(), TempDir::new().unwrap());
-    let [dir, damaged, repaired] = ["backup", "damaged", "repaired"].map(|name| folder.path().join(name));
+    let [dir, damaged, repaired] =
+        ["backup", "damaged", "repaired"].map(|name| folder.path().join(name));
     let contents = [noise(100, 3), noise(200_000, 5), noise(100, 7)];
     let paths = contents.each_ref().map(|bytes| node.upload("a.bin", bytes));
     back_up(&node, &dir, &[]).expect(0);
-    contents[..2].iter().for_each(|bytes| std::fs::write(piece(&dir, bytes), vec![0; bytes.len()]).unwrap());
-    assert!(restore(&dir, &damaged).expect(1).said.contains("2 files are damaged"));
+    contents[..2]
+        .iter()
+        .for_each(|bytes| std::fs::write(piece(&dir, bytes), vec![0; bytes.len()]).unwrap());
+    assert!(
+        restore(&dir, &damaged)
+            .expect(1)
+            .said
+            .contains("2 files are damaged")
+    );
     let restored = Node::start_in(&damaged, &["--no-bootstrap"]);
-    assert_eq!(paths.each_ref().map(|path| restored.get(path).status), [503, 503, 200]);
-    assert!(back_up(&restored, &folder.path().join("lacking"), &[]).expect(1).said.contains("lacks the contents of 2 files"));
+    assert_eq!(
+        paths.each_ref().map(|path| restored.get(path).status),
+        [503, 503, 200]
+    );
+    assert!(
+        back_up(&restored, &folder.path().join("lacking"), &[])
+            .expect(1)
+            .said
+            .contains("lacks the contents of 2 files")
+    );
 
-    assert!(back_up(&node, &dir, &["--verify"]).expect(0).said.contains("found 2 damaged pieces"));
+    assert!(
+        back_up(&node, &dir, &["--verify"])
+            .expect(0)
+            .said
+            .contains("found 2 damaged pieces")
+    );
     restore(&dir, &repaired).expect(0);
-    let manifest: serde_json::Value = serde_json::from_slice(&std::fs::read(dir.join("backup.json")).unwrap()).unwrap();
-    let dump = files(&dir).into_keys().find(|path| path.ends_with(manifest["database"].as_str().unwrap())).unwrap();
+    let manifest: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(dir.join("backup.json")).unwrap()).unwrap();
+    let dump = files(&dir)
+        .into_keys()
+        .find(|path| path.ends_with(manifest["database"].as_str().unwrap()))
+        .unwrap();
     std::fs::write(dump, b"").unwrap();
-    assert!(restore(&dir, &folder.path().join("none")).expect(1).said.contains("database is corrupt"));
+    assert!(
+        restore(&dir, &folder.path().join("none"))
+            .expect(1)
+            .said
+            .contains("database is corrupt")
+    );
 }
 
 #[test]
@@ -105,30 +197,97 @@ fn a_backup_is_private_and_no_command_writes_into_the_wrong_folder() {
     let (node, other, folder) = (Node::locked(), Node::alone(), TempDir::new().unwrap());
     let [dir, data] = ["backup", "data"].map(|name| folder.path().join(name));
     node.upload("a.txt", b"a");
-    let as_root = run_with(at(&node), &[("GOSSIP_CDN_KEY", ROOT)], &["backup", dir.to_str().unwrap()]);
+    let as_root = run_with(
+        at(&node),
+        &[("GOSSIP_CDN_KEY", ROOT)],
+        &["backup", dir.to_str().unwrap()],
+    );
     assert!(as_root.expect(1).said.contains("admin key"));
-    assert!(restore(&dir, &data).expect(2).said.contains("no complete backup"));
+    assert!(
+        restore(&dir, &data)
+            .expect(2)
+            .said
+            .contains("no complete backup")
+    );
     back_up(&node, &dir, &[]).expect(0);
-    assert!(walkdir::WalkDir::new(&dir).into_iter().all(|entry| entry.unwrap().metadata().unwrap().mode() & 0o077 == 0));
+    assert!(
+        walkdir::WalkDir::new(&dir).into_iter().all(|entry| entry
+            .unwrap()
+            .metadata()
+            .unwrap()
+            .mode()
+            & 0o077
+            == 0)
+    );
 
     let before = files(folder.path());
-    assert!(back_up(&node, folder.path(), &[]).expect(2).said.contains("not a backup"));
-    assert!(back_up(&other, &dir, &[]).expect(2).said.contains(node.id()));
-    assert!(restore(&dir, folder.path()).expect(2).said.contains("not empty"));
-    assert!(restore(&dir, &node.data).expect(2).said.contains("not empty"));
+    assert!(
+        back_up(&node, folder.path(), &[])
+            .expect(2)
+            .said
+            .contains("not a backup")
+    );
+    assert!(
+        back_up(&other, &dir, &[])
+            .expect(2)
+            .said
+            .contains(node.id())
+    );
+    assert!(
+        restore(&dir, folder.path())
+            .expect(2)
+            .said
+            .contains("not empty")
+    );
+    assert!(
+        restore(&dir, &node.data)
+            .expect(2)
+            .said
+            .contains("not empty")
+    );
     assert!(restore(&dir, &dir).expect(2).said.contains("is a backup"));
-    assert!(restore(&node.data, &data).expect(2).said.contains("--in-place"));
-    assert!(run("", &["restore", "--in-place", "--data", node.data.to_str().unwrap()]).expect(1).said.contains("in use"));
+    assert!(
+        restore(&node.data, &data)
+            .expect(2)
+            .said
+            .contains("--in-place")
+    );
+    assert!(
+        run(
+            "",
+            &[
+                "restore",
+                "--in-place",
+                "--data",
+                node.data.to_str().unwrap()
+            ]
+        )
+        .expect(1)
+        .said
+        .contains("in use")
+    );
     assert!(refused_start(&dir).contains("gossip-cdn restore"));
     assert_eq!(files(folder.path()), before);
 
     // The restore stops at a piece that it cannot read.
     let (path, aside) = (piece(&dir, b"a"), folder.path().join("aside"));
-    std::fs::rename(&path, &aside).and_then(|()| std::fs::create_dir(&path)).unwrap();
+    std::fs::rename(&path, &aside)
+        .and_then(|()| std::fs::create_dir(&path))
+        .unwrap();
     restore(&dir, &data).expect(1);
     assert!(refused_start(&data).contains("unfinished restore"));
-    assert!(run("", &["restore", "--in-place", "--data", data.to_str().unwrap()]).expect(2).said.contains("unfinished restore"));
-    std::fs::remove_dir(&path).and_then(|()| std::fs::rename(&aside, &path)).unwrap();
+    assert!(
+        run(
+            "",
+            &["restore", "--in-place", "--data", data.to_str().unwrap()]
+        )
+        .expect(2)
+        .said
+        .contains("unfinished restore")
+    );
+    std::fs::remove_dir(&path)
+        .and_then(|()| std::fs::rename(&aside, &path))
+        .unwrap();
     restore(&dir, &data).expect(0);
     back_up(&other, &dir, &["--replace"]).expect(0);
 }
@@ -140,55 +299,104 @@ fn a_backup_of_an_older_format_is_refused_and_nothing_is_written() {
     let [dir, data] = ["backup", "data"].map(|name| folder.path().join(name));
     back_up(&node, &dir, &[]).expect(0);
     let path = dir.join("backup.json");
-    let mut manifest: serde_json::Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    let mut manifest: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
     manifest["format"] = 9.into();
     std::fs::write(&path, manifest.to_string()).unwrap();
 
     let before = files(folder.path());
     let said = restore(&dir, &data).expect(2).said;
-    assert!(said.contains("has the backup format 9") && said.contains("Restore it with the build that wrote it"), "{said}");
+    assert!(
+        said.contains("has the backup format 9")
+            && said.contains("Restore it with the build that wrote it"),
+        "{said}"
+    );
     assert_eq!(files(folder.path()), before);
 }
 
 #[test]
 fn one_backup_brings_back_a_whole_network_unless_it_is_local() {
-    let (network, folder) = (Network::placed(1, &[0, 10_000_000]), TempDir::new().unwrap());
+    let (network, folder) = (
+        Network::placed(1, &[0, 10_000_000]),
+        TempDir::new().unwrap(),
+    );
     let [dir, data] = ["backup", "data"].map(|name| folder.path().join(name));
     let contents = [noise(100, 3), noise(1_500_000, 5)];
-    let paths = contents.each_ref().map(|bytes| network.nodes[1].upload("a.bin", bytes));
+    let paths = contents
+        .each_ref()
+        .map(|bytes| network.nodes[1].upload("a.bin", bytes));
     network.converge();
-    assert!(back_up(&network.nodes[0], &dir, &["--local"]).expect(0).said.contains("2 files are only on other nodes"));
-    assert!(!back_up(&network.nodes[0], &dir, &[]).expect(0).said.contains("only on other nodes"));
+    assert!(
+        back_up(&network.nodes[0], &dir, &["--local"])
+            .expect(0)
+            .said
+            .contains("2 files are only on other nodes")
+    );
+    assert!(
+        !back_up(&network.nodes[0], &dir, &[])
+            .expect(0)
+            .said
+            .contains("only on other nodes")
+    );
     drop(network);
     restore(&dir, &data).expect(0);
     let restored = Node::start_in(&data, &["--no-bootstrap"]);
     assert!(paths.map(|path| restored.get(&path).body) == contents);
     let is_unconfirmed = || restored.get("/readyz").text().contains("problem:restored");
     assert!(is_unconfirmed());
-    assert_eq!(restored.as_admin("POST", "/-/recover?confirm=true").status, 200);
+    assert_eq!(
+        restored.as_admin("POST", "/-/recover?confirm=true").status,
+        200
+    );
     eventually("the node goes on alone", || !is_unconfirmed());
 }
 
 #[test]
 fn a_run_that_lacks_contents_keeps_the_backup_before_it() {
     let (mut node, folder) = (Node::alone(), TempDir::new().unwrap());
-    let [dir, latest, earlier] = ["backup", "latest", "earlier"].map(|name| folder.path().join(name));
+    let [dir, latest, earlier] =
+        ["backup", "latest", "earlier"].map(|name| folder.path().join(name));
     let [old, new] = [1, 2].map(|seed| noise(200_000, seed));
     let path = node.upload("file.bin", &old);
-    assert!(back_up(&node, &dir.join("on an unmounted disk"), &[]).expect(2).said.contains("does not exist"));
+    assert!(
+        back_up(&node, &dir.join("on an unmounted disk"), &[])
+            .expect(2)
+            .said
+            .contains("does not exist")
+    );
     back_up(&node, &dir, &[]).expect(0);
     assert!(node.put(&path, &new).status < 300);
     node.server.terminate();
     std::fs::remove_dir_all(node.data.join("payloads")).unwrap();
     node.restart();
     for _ in 0..2 {
-        assert!(back_up(&node, &dir, &[]).expect(1).said.contains("--previous"));
+        assert!(
+            back_up(&node, &dir, &[])
+                .expect(1)
+                .said
+                .contains("--previous")
+        );
         node.upload("other.txt", b"the next dump differs");
     }
 
     assert!(restore(&dir, &latest).expect(1).said.contains("--previous"));
-    run("", &["restore", dir.to_str().unwrap(), "--previous", "--data", earlier.to_str().unwrap()]).expect(0);
-    assert!(Node::start_in(&earlier, &["--no-bootstrap"]).get(&path).body == old);
+    run(
+        "",
+        &[
+            "restore",
+            dir.to_str().unwrap(),
+            "--previous",
+            "--data",
+            earlier.to_str().unwrap(),
+        ],
+    )
+    .expect(0);
+    assert!(
+        Node::start_in(&earlier, &["--no-bootstrap"])
+            .get(&path)
+            .body
+            == old
+    );
     assert_eq!(node.delete(&path).status, 204);
     back_up(&node, &dir, &[]).expect(0);
     assert!(!piece(&dir, &old).exists() && !dir.join("previous.json").exists());

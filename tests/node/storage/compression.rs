@@ -6,7 +6,10 @@ use crate::access::closed::run;
 
 /// Bytes that shrink to about half.
 pub(crate) fn text(length: usize, seed: u64) -> Vec<u8> {
-    noise(length, seed).into_iter().map(|byte| b'a' + byte % 16).collect()
+    noise(length, seed)
+        .into_iter()
+        .map(|byte| b'a' + byte % 16)
+        .collect()
 }
 
 fn stored(node: &Node) -> u64 {
@@ -19,15 +22,26 @@ fn a_compressed_file_has_its_plain_bytes_and_digests_at_every_node() {
     let folder = tempfile::tempdir().unwrap();
     let download = folder.path().join("download");
     // The second block of the larger file does not shrink.
-    for body in [text(700_000, 1), [text(16 << 20, 3), noise(400_000, 5)].concat()] {
-        let written = network.nodes[0].put_with("/log", &[("Accept", "application/json")], &body).json();
-        assert_eq!((&written["size"], &written["blake3"]), (&body.len().into(), &blake3::hash(&body).to_string().into()));
+    for body in [
+        text(700_000, 1),
+        [text(16 << 20, 3), noise(400_000, 5)].concat(),
+    ] {
+        let written = network.nodes[0]
+            .put_with("/log", &[("Accept", "application/json")], &body)
+            .json();
+        assert_eq!(
+            (&written["size"], &written["blake3"]),
+            (&body.len().into(), &blake3::hash(&body).to_string().into())
+        );
         assert!(stored(&network.nodes[0]) < body.len() as u64 * 2 / 3);
         let id = written["id"].as_str().unwrap();
         network.converge();
         for node in &network.nodes {
             for range in [5..6, 262_000..263_000, body.len() - 500_000..body.len()] {
-                let answer = node.get_with(&format!("/blobs/{id}"), &[("Range", &format!("bytes={}-{}", range.start, range.end - 1))]);
+                let answer = node.get_with(
+                    &format!("/blobs/{id}"),
+                    &[("Range", &format!("bytes={}-{}", range.start, range.end - 1))],
+                );
                 assert!(answer.body == body[range]);
             }
             run(node, &["get", id, "--output", download.to_str().unwrap()]);
@@ -44,7 +58,9 @@ fn a_compressed_object_of_a_strong_bucket_reaches_all_nodes_even_if_it_becomes_t
     for body in [vec![0; 1 << 20], text(1 << 20, 1)] {
         assert!(network.nodes[0].put("/logs/today", &body).status < 300);
         for node in &network.nodes {
-            eventually("the node has the object", || node.get("/logs/today").body == body);
+            eventually("the node has the object", || {
+                node.get("/logs/today").body == body
+            });
         }
     }
 }
@@ -55,7 +71,10 @@ fn small_files_random_files_releases_and_buckets_without_compression_stay_plain(
     for bucket in ["logs", "plain"] {
         run(&node, &["bucket", "make", bucket]);
     }
-    assert!(run(&node, &["bucket", "set", "plain", "--compression", "false"]).contains("compression=false"));
+    assert!(
+        run(&node, &["bucket", "set", "plain", "--compression", "false"])
+            .contains("compression=false")
+    );
     let log = text(300_000, 1);
     for (path, body) in [
         ("/logs/small", &text(200_000, 3)),
@@ -68,6 +87,9 @@ fn small_files_random_files_releases_and_buckets_without_compression_stay_plain(
         assert_eq!(stored(&node) - before, body.len() as u64, "{path}");
     }
     let before = stored(&node);
-    assert_eq!(node.put("/logs/log", &log).header("etag"), node.get("/plain/log").header("etag"));
+    assert_eq!(
+        node.put("/logs/log", &log).header("etag"),
+        node.get("/plain/log").header("etag")
+    );
     assert!((1..200_000).contains(&(stored(&node) - before)));
 }

@@ -1,4 +1,5 @@
-//! Tests bit rot: a node must never serve corrupt bytes, and must count the corruption and repair its copy from a peer.
+//! Tests bit rot: a node must never serve corrupt bytes, and must count the corruption and repair
+//! its copy from a peer.
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,11 @@ const LARGE: usize = 3 << 20;
 
 /// Flips a bit of a file.
 pub(super) fn flip(path: &Path, offset: u64) {
-    let file = std::fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
+    let file = std::fs::OpenOptions::new()
+        .read(true)
+        .write(true)
+        .open(path)
+        .unwrap();
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).unwrap();
     file.write_all_at(&[byte[0] ^ 0x40], offset).unwrap();
@@ -19,7 +24,9 @@ pub(super) fn flip(path: &Path, offset: u64) {
 /// The file of the only large payload of a node.
 pub(super) fn payload_file(node: &Node) -> PathBuf {
     let shelves = std::fs::read_dir(node.data.join("payloads")).unwrap();
-    let mut files = shelves.flat_map(|shelf| std::fs::read_dir(shelf.unwrap().path()).unwrap()).map(|file| file.unwrap().path());
+    let mut files = shelves
+        .flat_map(|shelf| std::fs::read_dir(shelf.unwrap().path()).unwrap())
+        .map(|file| file.unwrap().path());
     files.find(|path| path.extension().is_none()).unwrap()
 }
 
@@ -27,8 +34,13 @@ pub(super) fn payload_file(node: &Node) -> PathBuf {
 fn flip_in_database(node: &Node, bytes: &[u8], bits: usize) {
     let path = node.data.join("store.redb");
     let all = std::fs::read(&path).unwrap();
-    let places: Vec<usize> = (0..all.len() - bytes.len()).filter(|at| all[*at..].starts_with(bytes)).collect();
-    assert!(!places.is_empty(), "the bytes stand in the database as they are");
+    let places: Vec<usize> = (0..all.len() - bytes.len())
+        .filter(|at| all[*at..].starts_with(bytes))
+        .collect();
+    assert!(
+        !places.is_empty(),
+        "the bytes stand in the database as they are"
+    );
     for at in places {
         for bit in 0..bits {
             flip(&path, (at + bytes.len() / 2 + bit) as u64);
@@ -42,44 +54,72 @@ pub(super) fn damage(node: &Node, name: &str) -> u64 {
 
 pub(crate) fn metric(node: &Node, name: &str) -> u64 {
     let text = node.get("/metrics").text();
-    let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_else(|| panic!("no metric {name}"));
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name))
+        .unwrap_or_else(|| panic!("no metric {name}"));
     line.trim().parse().unwrap()
 }
 
 pub(super) fn all_hold(nodes: &[Node], payloads: u64) -> bool {
-    nodes.iter().all(|node| node.status()["payloads"] == payloads)
+    nodes
+        .iter()
+        .all(|node| node.status()["payloads"] == payloads)
 }
 
 #[test]
 fn damage_to_a_large_and_a_small_payload_reaches_no_reader_and_is_repaired_from_another_node() {
     let mut network = Network::of(3);
     let (large, small) = (noise(LARGE, 1), noise(3000, 2));
-    let paths = [network.nodes[0].upload("large.bin", &large), network.nodes[1].upload("small.bin", &small)];
+    let paths = [
+        network.nodes[0].upload("large.bin", &large),
+        network.nodes[1].upload("small.bin", &small),
+    ];
     eventually("all hold both", || all_hold(&network.nodes, 2));
     let node = &mut network.nodes[2];
     assert!(node.server.terminate().success());
     // The byte is deep inside, so the answer has begun when the node finds the damage.
     flip(&payload_file(node), 2 << 20);
-    // The database cannot correct two bits. The node refuses requests while it examines the database.
+    // The database cannot correct two bits. The node refuses requests while it examines the
+    // database.
     flip_in_database(node, &small, 2);
     node.restart();
     eventually("it serves the small payload", || {
         let answer = node.get(&paths[1]);
-        assert!(answer.status >= 500 || answer.body == small, "status {}", answer.status);
+        assert!(
+            answer.status >= 500 || answer.body == small,
+            "status {}",
+            answer.status
+        );
         answer.status == 200
     });
     for (path, bytes) in paths.iter().zip([&large, &small]) {
         for node in &network.nodes {
             let answer = node.get(path);
-            assert!(answer.status == 200 && answer.body == *bytes, "{path}: {} bytes, status {}", answer.body.len(), answer.status);
+            assert!(
+                answer.status == 200 && answer.body == *bytes,
+                "{path}: {} bytes, status {}",
+                answer.body.len(),
+                answer.status
+            );
         }
     }
     let node = &network.nodes[2];
     eventually("both were replaced", || damage(node, "replaced") == 2);
     assert_eq!([damage(node, "found"), damage(node, "missing")], [2, 0]);
-    assert_eq!([metric(node, "gossip_cdn_payloads_found_damaged_total"), metric(node, "gossip_cdn_payloads_replaced_total")], [2, 2]);
+    assert_eq!(
+        [
+            metric(node, "gossip_cdn_payloads_found_damaged_total"),
+            metric(node, "gossip_cdn_payloads_replaced_total")
+        ],
+        [2, 2]
+    );
     assert_eq!(metric(node, "gossip_cdn_payloads_damaged"), 0);
-    assert_eq!(network.nodes[0].status()["misbehaviour"], serde_json::json!([]), "no wrong byte was sent to a peer");
+    assert_eq!(
+        network.nodes[0].status()["misbehaviour"],
+        serde_json::json!([]),
+        "no wrong byte was sent to a peer"
+    );
     // The replacement is on disk, too.
     let node = &mut network.nodes[2];
     node.server.kill();
@@ -98,11 +138,20 @@ fn a_damaged_payload_that_nobody_else_has_is_missing_until_somebody_brings_it() 
     flip(&payload_file(&node), 2 << 20);
     node.restart();
     let part = node.get_with(&path, &[("range", "bytes=0-999999")]);
-    assert!(part.status == 206 && part.body == bytes[..1_000_000], "a range that touches no damage is served");
-    assert_eq!(node.get_with(&path, &[("range", "bytes=2097152-2097152")]).status, 503);
+    assert!(
+        part.status == 206 && part.body == bytes[..1_000_000],
+        "a range that touches no damage is served"
+    );
+    assert_eq!(
+        node.get_with(&path, &[("range", "bytes=2097152-2097152")])
+            .status,
+        503
+    );
     assert_eq!(node.get(&path).status, 503);
     assert_eq!(node.head(&path).status, 200);
-    eventually("it is known to be missing", || damage(&node, "missing") == 1);
+    eventually("it is known to be missing", || {
+        damage(&node, "missing") == 1
+    });
     node.server.kill();
     node.restart();
     assert_eq!(damage(&node, "missing"), 1, "for as long as nobody has it");
@@ -120,24 +169,38 @@ fn payload_files_that_vanish_are_fetched_again_without_a_reader() {
     eventually("both hold it", || all_hold(&network.nodes, 1));
     let node = &mut network.nodes[1];
     std::fs::rename(node.data.join("payloads"), node.data.join("away")).unwrap();
-    eventually("the running node has replaced it", || damage(node, "replaced") == 1);
+    eventually("the running node has replaced it", || {
+        damage(node, "replaced") == 1
+    });
     assert!(node.server.terminate().success());
     std::fs::remove_dir_all(node.data.join("payloads")).unwrap();
     node.restart();
     assert_eq!(damage(node, "found"), 1, "it knows from its start");
-    eventually("the restarted node has replaced it", || damage(node, "replaced") == 1);
+    eventually("the restarted node has replaced it", || {
+        damage(node, "replaced") == 1
+    });
     assert!(std::fs::read(payload_file(node)).unwrap() == bytes);
 }
 
 #[test]
 fn a_single_node_starts_without_its_payload_folder_and_takes_it_back() {
     let mut node = Node::alone();
-    let (bytes, folder, away) = (noise(LARGE, 7), node.data.join("payloads"), node.data.join("away"));
-    let paths = [node.upload("large.bin", &bytes), node.upload("small.txt", b"small")];
+    let (bytes, folder, away) = (
+        noise(LARGE, 7),
+        node.data.join("payloads"),
+        node.data.join("away"),
+    );
+    let paths = [
+        node.upload("large.bin", &bytes),
+        node.upload("small.txt", b"small"),
+    ];
     assert!(node.server.terminate().success());
     std::fs::rename(&folder, &away).unwrap();
     node.restart();
-    assert_eq!((damage(&node, "missing"), node.status()["payloads"].as_u64()), (1, Some(1)));
+    assert_eq!(
+        (damage(&node, "missing"), node.status()["payloads"].as_u64()),
+        (1, Some(1))
+    );
     assert_eq!(node.get(&paths[1]).text(), "small");
     node.server.kill();
     std::fs::remove_dir_all(&folder).unwrap();
@@ -151,28 +214,55 @@ fn a_single_node_starts_without_its_payload_folder_and_takes_it_back() {
 fn a_flipped_bit_in_the_log_is_corrected_before_another_node_catches_up_from_it() {
     let mut network = Network::of(3);
     eventually("all vote", || {
-        network.nodes.iter().all(|node| node.status()["epoch"]["voters"].as_array().is_some_and(|all| all.len() == 3))
+        network.nodes.iter().all(|node| {
+            node.status()["epoch"]["voters"]
+                .as_array()
+                .is_some_and(|all| all.len() == 3)
+        })
     });
-    eventually("the bucket is made", || network.nodes[0].put("/-/buckets/app", b"").status / 100 == 2);
+    eventually("the bucket is made", || {
+        network.nodes[0].put("/-/buckets/app", b"").status / 100 == 2
+    });
     network.nodes[2].server.kill();
-    eventually("it is written", || network.nodes[1].put("/app/the-invoice.txt", b"sum-1000-euro").status / 100 == 2);
+    eventually("it is written", || {
+        network.nodes[1]
+            .put("/app/the-invoice.txt", b"sum-1000-euro")
+            .status
+            / 100
+            == 2
+    });
     let hash = *blake3::hash(b"sum-1000-euro").as_bytes();
     network.nodes[0].server.kill();
     let node = &mut network.nodes[1];
     assert!(node.server.terminate().success());
     // The record and the log's copy of the write have the BLAKE3 hash before the SHA-256.
-    flip_in_database(node, &[&hash[..], &<sha2::Sha256 as sha2::Digest>::digest(b"sum-1000-euro")[..4]].concat(), 1);
+    flip_in_database(
+        node,
+        &[
+            &hash[..],
+            &<sha2::Sha256 as sha2::Digest>::digest(b"sum-1000-euro")[..4],
+        ]
+        .concat(),
+        1,
+    );
     for number in [1, 2, 0] {
         network.nodes[number].restart();
         if number == 2 {
-            eventually("it has caught up", || network.nodes[2].get("/app/the-invoice.txt").status == 200);
+            eventually("it has caught up", || {
+                network.nodes[2].get("/app/the-invoice.txt").status == 200
+            });
         }
     }
     for node in &network.nodes {
-        eventually("it serves the object", || node.get("/app/the-invoice.txt").text() == "sum-1000-euro");
+        eventually("it serves the object", || {
+            node.get("/app/the-invoice.txt").text() == "sum-1000-euro"
+        });
     }
     assert!(damage(&network.nodes[1], "corrected_bits") > 0);
-    let doctor = node_command().args(["doctor", "--node", &network.nodes[1].server.url]).output().unwrap();
+    let doctor = node_command()
+        .args(["doctor", "--node", &network.nodes[1].server.url])
+        .output()
+        .unwrap();
     assert!(String::from_utf8_lossy(&doctor.stdout).contains("flipped bits were corrected"));
 }
 
@@ -185,15 +275,26 @@ fn a_damaged_index_of_keys_is_rebuilt_at_the_start() {
     flip_in_database(&node, b"app\0listed-key", 2);
     node.restart();
     assert_eq!([damage(&node, "indexes"), damage(&node, "records")], [1, 0]);
-    eventually("the key is listed", || node.get("/app/").text().contains("listed-key"));
-    let doctor = node_command().args(["doctor", "--node", &node.server.url]).output().unwrap();
+    eventually("the key is listed", || {
+        node.get("/app/").text().contains("listed-key")
+    });
+    let doctor = node_command()
+        .args(["doctor", "--node", &node.server.url])
+        .output()
+        .unwrap();
     assert!(String::from_utf8_lossy(&doctor.stdout).contains("rebuilt"));
 }
 
 /// Runs the command line's `scrub` at a node. Returns its exit code and its output.
 fn scrub(node: &Node) -> (Option<i32>, serde_json::Value) {
-    let output = node_command().args(["scrub", "--json", "--node", &node.server.url]).output().unwrap();
-    (output.status.code(), serde_json::from_slice(&output.stdout).unwrap())
+    let output = node_command()
+        .args(["scrub", "--json", "--node", &node.server.url])
+        .output()
+        .unwrap();
+    (
+        output.status.code(),
+        serde_json::from_slice(&output.stdout).unwrap(),
+    )
 }
 
 #[test]
@@ -205,12 +306,30 @@ fn a_scrub_reads_everything_once_finds_what_rotted_behind_the_nodes_back_and_has
     eventually("both hold both", || all_hold(&network.nodes, 2));
     let node = &network.nodes[1];
     let (code, said) = scrub(node);
-    assert_eq!((code, said["scrub"]["bad"].as_u64()), (Some(0), Some(0)), "{said}");
-    assert_eq!([&said["scrub"]["payloads"], &said["scrub"]["bytes"]], [2, LARGE + 3000]);
+    assert_eq!(
+        (code, said["scrub"]["bad"].as_u64()),
+        (Some(0), Some(0)),
+        "{said}"
+    );
+    assert_eq!(
+        [&said["scrub"]["payloads"], &said["scrub"]["bytes"]],
+        [2, LARGE + 3000]
+    );
     flip(&payload_file(node), 1 << 20);
     let (code, said) = scrub(node);
-    assert_eq!((code, said["scrub"]["bad"].as_u64()), (Some(0), Some(1)), "{said}");
-    assert_eq!([&said["damage"]["found"], &said["damage"]["replaced"], &said["damage"]["missing"]], [1, 1, 0]);
+    assert_eq!(
+        (code, said["scrub"]["bad"].as_u64()),
+        (Some(0), Some(1)),
+        "{said}"
+    );
+    assert_eq!(
+        [
+            &said["damage"]["found"],
+            &said["damage"]["replaced"],
+            &said["damage"]["missing"]
+        ],
+        [1, 1, 0]
+    );
     assert_eq!(metric(node, "gossip_cdn_scrub_bad"), 1);
     assert_eq!(node.get(&path).body, large);
     assert_eq!(scrub(node).1["scrub"]["bad"], 0);
@@ -224,12 +343,19 @@ fn a_scrub_that_was_interrupted_goes_on_where_it_was() {
         node.upload("large.bin", &noise(LARGE, 10 + 2 * seed));
     }
     assert_eq!(node.post_with("/-/scrub", &[], b"").status, 202);
-    eventually("it is under way", || node.status()["scrub"]["bytes"].as_u64().unwrap() > 0);
+    eventually("it is under way", || {
+        node.status()["scrub"]["bytes"].as_u64().unwrap() > 0
+    });
     assert_eq!(node.status()["scrub"]["running"], true);
     let begun = node.status()["scrub"]["begun"].clone();
     node.server.kill();
     node.restart_with(&["--no-bootstrap"]);
-    eventually("it has ended", || node.status()["scrub"]["running"] == false);
+    eventually("it has ended", || {
+        node.status()["scrub"]["running"] == false
+    });
     let state = node.status()["scrub"].clone();
-    assert_eq!([&state["begun"], &state["payloads"], &state["bad"]], [&begun, &serde_json::json!(3), &serde_json::json!(0)]);
+    assert_eq!(
+        [&state["begun"], &state["payloads"], &state["bad"]],
+        [&begun, &serde_json::json!(3), &serde_json::json!(0)]
+    );
 }

@@ -1,4 +1,5 @@
-//! Tests nodes with several disks. Real mounts, and disks that hang, are in `tests/consistency/disks.py`.
+//! Tests nodes with several disks. Real mounts, and disks that hang, are in
+//! `tests/consistency/disks.py`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,26 +15,42 @@ const LARGE: usize = 1_200_000;
 /// Empty folders, and their paths.
 fn folders<const N: usize>() -> (TempDir, [String; N]) {
     let parent = tempfile::tempdir().unwrap();
-    let paths = std::array::from_fn(|number| parent.path().join(format!("disk{number}")).display().to_string());
-    paths.iter().for_each(|path: &String| fs::create_dir(path).unwrap());
+    let paths = std::array::from_fn(|number| {
+        parent
+            .path()
+            .join(format!("disk{number}"))
+            .display()
+            .to_string()
+    });
+    paths
+        .iter()
+        .for_each(|path: &String| fs::create_dir(path).unwrap());
     (parent, paths)
 }
 
 fn payload_files(folder: impl AsRef<Path>) -> Vec<PathBuf> {
     let all = walkdir::WalkDir::new(folder).into_iter().flatten();
-    all.filter(|entry| entry.file_name().len() == 64).map(walkdir::DirEntry::into_path).collect()
+    all.filter(|entry| entry.file_name().len() == 64)
+        .map(walkdir::DirEntry::into_path)
+        .collect()
 }
 
 /// Three equal nodes with some files. The first has these disks.
 fn network(peers: &Peers, disks: &[String]) -> (Vec<Node>, Vec<(String, Vec<u8>)>) {
     let flags = Vec::from_iter(disks.iter().flat_map(|disk| ["--disk", disk]));
-    let nodes = vec![Node::start_with(peers.settings(0, &flags)), peers.start(1), peers.start(2)];
+    let nodes = vec![
+        Node::start_with(peers.settings(0, &flags)),
+        peers.start(1),
+        peers.start(2),
+    ];
     await_whole(&nodes);
     let files = Vec::from_iter((0..6).map(|seed| (format!("/app/{seed}"), noise(LARGE, 2 * seed))));
     for ((path, bytes), node) in files.iter().zip(nodes.iter().cycle()) {
         assert_eq!(node.write(path, bytes).status, 201);
     }
-    eventually("the first node has all", || nodes[0].status()["payloads"] == 6);
+    eventually("the first node has all", || {
+        nodes[0].status()["payloads"] == 6
+    });
     (nodes, files)
 }
 
@@ -41,22 +58,48 @@ fn network(peers: &Peers, disks: &[String]) -> (Vec<Node>, Vec<(String, Vec<u8>)
 fn a_lost_disk_is_named_by_doctor_rebuilt_from_other_nodes_and_replaced() {
     let (_parent, disks) = folders::<2>();
     let (nodes, files) = network(&Peers::of(3), &disks);
-    assert!(payload_files(&nodes[0].data).is_empty() && disks.iter().all(|disk| !payload_files(disk).is_empty()));
+    assert!(
+        payload_files(&nodes[0].data).is_empty()
+            && disks.iter().all(|disk| !payload_files(disk).is_empty())
+    );
     fs::rename(&disks[0], format!("{}.away", disks[0])).unwrap();
     fs::create_dir(&disks[0]).unwrap();
-    assert!(files.iter().all(|(path, bytes)| nodes[0].read(path).body == *bytes));
-    eventually("the other disk has all", || nodes[0].status()["disks"][&disks[1]]["files"] == 6);
-    eventually("doctor names it", || run(at(&nodes[0]), &["doctor"]).text().contains(&format!("{} is offline", disks[0])));
-    assert!(nodes[0].read("/metrics").text().contains("gossip_cdn_payload_disks_unusable 1"));
+    assert!(
+        files
+            .iter()
+            .all(|(path, bytes)| nodes[0].read(path).body == *bytes)
+    );
+    eventually("the other disk has all", || {
+        nodes[0].status()["disks"][&disks[1]]["files"] == 6
+    });
+    eventually("doctor names it", || {
+        run(at(&nodes[0]), &["doctor"])
+            .text()
+            .contains(&format!("{} is offline", disks[0]))
+    });
+    assert!(
+        nodes[0]
+            .read("/metrics")
+            .text()
+            .contains("gossip_cdn_payload_disks_unusable 1")
+    );
     assert!(run(at(&nodes[0]), &["status"]).text().contains("offline"));
     assert_eq!(fs::read_dir(&disks[0]).unwrap().count(), 0);
 
     run(at(&nodes[0]), &["disk", "add", &disks[0]]).expect(4);
     run(at(&nodes[0]), &["disk", "add", &disks[0], "--force"]).expect(0);
     run(at(&nodes[0]), &["disk", "rm", &disks[1]]).expect(0);
-    assert_eq!(run(at(&nodes[0]), &["disk", "ls", "--json"]).json()[&disks[0]]["files"], 6);
+    assert_eq!(
+        run(at(&nodes[0]), &["disk", "ls", "--json"]).json()[&disks[0]]["files"],
+        6
+    );
     assert_eq!(fs::read_dir(&disks[1]).unwrap().count(), 0);
-    assert!(run(at(&nodes[0]), &["disk", "rm", &disks[0]]).expect(4).said.contains("add a disk first"));
+    assert!(
+        run(at(&nodes[0]), &["disk", "rm", &disks[0]])
+            .expect(4)
+            .said
+            .contains("add a disk first")
+    );
 }
 
 #[test]
@@ -67,9 +110,20 @@ fn a_node_that_has_lost_only_its_data_folder_joins_again_and_fetches_none_of_its
     assert_eq!(nodes[1].as_admin("DELETE", &files[0].0).status, 204);
     nodes[0].restart();
     await_whole(&nodes);
-    let on_disks = || disks.iter().map(|disk| payload_files(disk).len()).sum::<usize>();
-    eventually("it has its files, and not the deleted one", || nodes[0].status()["payloads"] == 5 && on_disks() == 5);
-    assert!(files[1..].iter().all(|(path, bytes)| nodes[0].read(path).body == *bytes));
+    let on_disks = || {
+        disks
+            .iter()
+            .map(|disk| payload_files(disk).len())
+            .sum::<usize>()
+    };
+    eventually("it has its files, and not the deleted one", || {
+        nodes[0].status()["payloads"] == 5 && on_disks() == 5
+    });
+    assert!(
+        files[1..]
+            .iter()
+            .all(|(path, bytes)| nodes[0].read(path).body == *bytes)
+    );
     assert_eq!(nodes[0].status()["transfers"]["payload_bytes_received"], 0);
 }
 
@@ -79,13 +133,35 @@ fn full_disks_with_an_empty_data_folder_found_no_network() {
     let (mut nodes, _) = network(&Peers::of(3), &disks);
     nodes.iter_mut().for_each(Node::lose_disk);
     let mut alone = node_command();
-    alone.args(["node", "--log", "warn", "--listen", "127.0.0.1:0", "--disk", &disks[0], "--data"]).arg(&nodes[0].data);
-    assert!(refusal(alone.envs(root_key_variables(gossip_cdn_cluster::ROOT))).contains("creates no new one"));
+    alone
+        .args([
+            "node",
+            "--log",
+            "warn",
+            "--listen",
+            "127.0.0.1:0",
+            "--disk",
+            &disks[0],
+            "--data",
+        ])
+        .arg(&nodes[0].data);
+    assert!(
+        refusal(alone.envs(root_key_variables(gossip_cdn_cluster::ROOT)))
+            .contains("creates no new one")
+    );
 
     nodes.iter_mut().for_each(Node::restart);
-    eventually("it waits for its network", || nodes[0].get("/readyz").problem(503).contains("waits for a member of the network"));
+    eventually("it waits for its network", || {
+        nodes[0]
+            .get("/readyz")
+            .problem(503)
+            .contains("waits for a member of the network")
+    });
     eventually("its peers do not count it as empty", || {
-        nodes[1].get("/readyz").problem(503).contains(&format!("waits for {}", at_port(&nodes[0])))
+        nodes[1]
+            .get("/readyz")
+            .problem(503)
+            .contains(&format!("waits for {}", at_port(&nodes[0])))
     });
     assert_eq!(payload_files(&disks[0]).len(), 6);
 }
@@ -98,10 +174,27 @@ fn at_port(node: &Node) -> &str {
 fn a_wrong_disk_in_the_settings_is_refused_before_anything_is_created() {
     let (parent, [disk]) = folders();
     let (data, absent) = (parent.path().join("data"), format!("{disk}/absent"));
-    for (disks, why) in [(vec!["relative"], "absolute"), (vec![&disk, &disk], "twice"), (vec![&disk, &absent], "mount the disk")] {
+    for (disks, why) in [
+        (vec!["relative"], "absolute"),
+        (vec![&disk, &disk], "twice"),
+        (vec![&disk, &absent], "mount the disk"),
+    ] {
         let mut command = node_command();
-        command.args(["node", "--log", "warn", "--listen", "127.0.0.1:0", "--no-bootstrap", "--data"]).arg(&data);
-        assert!(refusal(command.args(disks.iter().flat_map(|disk| ["--disk", disk]))).contains(why), "{why}");
+        command
+            .args([
+                "node",
+                "--log",
+                "warn",
+                "--listen",
+                "127.0.0.1:0",
+                "--no-bootstrap",
+                "--data",
+            ])
+            .arg(&data);
+        assert!(
+            refusal(command.args(disks.iter().flat_map(|disk| ["--disk", disk]))).contains(why),
+            "{why}"
+        );
     }
     assert!(!data.exists() && fs::read_dir(&disk).unwrap().count() == 0);
 }
@@ -110,15 +203,31 @@ fn a_wrong_disk_in_the_settings_is_refused_before_anything_is_created() {
 fn a_backup_is_restored_onto_several_disks() {
     let (parent, disks) = folders::<3>();
     let node = Node::start(&["--no-bootstrap", "--disk", &disks[0]]);
-    let files = Vec::from_iter([100, 100_000, LARGE, LARGE + 1].map(|size| noise(size, 1)).map(|bytes| (node.upload("a", &bytes), bytes)));
-    let [backup, data] = ["backup", "data"].map(|name| parent.path().join(name).display().to_string());
+    let files = Vec::from_iter(
+        [100, 100_000, LARGE, LARGE + 1]
+            .map(|size| noise(size, 1))
+            .map(|bytes| (node.upload("a", &bytes), bytes)),
+    );
+    let [backup, data] =
+        ["backup", "data"].map(|name| parent.path().join(name).display().to_string());
     run(at(&node), &["backup", &backup]).expect(0);
-    let restored = node_command().args(["restore", &backup, "--data", &data, "--disk", &disks[1], "--disk", &disks[2]]).output().unwrap();
+    let restored = node_command()
+        .args([
+            "restore", &backup, "--data", &data, "--disk", &disks[1], "--disk", &disks[2],
+        ])
+        .output()
+        .unwrap();
     assert!(restored.status.success(), "{restored:?}");
-    assert!(payload_files(&data).is_empty() && disks.iter().all(|disk| !payload_files(disk).is_empty()));
+    assert!(
+        payload_files(&data).is_empty() && disks.iter().all(|disk| !payload_files(disk).is_empty())
+    );
 
     let node = Node::start_in(Path::new(&data), &["--no-bootstrap"]);
     eventually("it is ready", || node.get("/readyz").status == 200);
-    assert!(files.iter().all(|(path, bytes)| node.get(path).body == *bytes));
+    assert!(
+        files
+            .iter()
+            .all(|(path, bytes)| node.get(path).body == *bytes)
+    );
     assert_eq!(node.status()["damage"]["missing"], 0);
 }

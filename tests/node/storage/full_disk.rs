@@ -11,7 +11,11 @@ fn three_voters() -> [Node; 3] {
     let first = Node::locked();
     let second = first.add_member(&[]);
     let third = first.add_member(&[]);
-    eventually("all nodes vote", || [&first, &second, &third].iter().all(|node| node.voters().len() == 3));
+    eventually("all nodes vote", || {
+        [&first, &second, &third]
+            .iter()
+            .all(|node| node.voters().len() == 3)
+    });
     [first, second, third]
 }
 
@@ -29,7 +33,10 @@ fn a_full_node_refuses_what_has_become_private_and_serves_what_is_still_public()
     for bucket in ["web", "open"] {
         admin(&node, &["bucket", "public", bucket, "--list"]).expect(0);
     }
-    let blob = node.write("/loose?public=true", b"bytes").header("location").replace(&node.url(""), "");
+    let blob = node
+        .write("/loose?public=true", b"bytes")
+        .header("location")
+        .replace(&node.url(""), "");
     let by_id = format!("/blobs/{}", node.read("/web/a").header("blob"));
     let closing = ["/web/a", "/web/", "/web/?zip", &by_id, "/open/b", &blob];
     let serves_all = |node: &Node| closing.iter().all(|path| node.get(path).status == 200);
@@ -39,10 +46,21 @@ fn a_full_node_refuses_what_has_become_private_and_serves_what_is_still_public()
 
     admin(&node, &["bucket", "quota", "open", "--objects", "100"]).expect(0);
     admin(&node, &["bucket", "private", "web"]).expect(0);
-    assert_eq!(node.write(&format!("{blob}?public=false"), b"bytes").status, 200);
+    assert_eq!(
+        node.write(&format!("{blob}?public=false"), b"bytes").status,
+        200
+    );
     let private = [("x-amz-user-agent", "test"), ("x-amz-acl", "private")];
-    assert_eq!(node.ask_with(ROOT, "PUT", "/open/b?acl", &private, Some(b"")).status, 200);
-    let refuses_all = |node: &Node| closing.iter().all(|path| [401, 503].contains(&node.get(path).status));
+    assert_eq!(
+        node.ask_with(ROOT, "PUT", "/open/b?acl", &private, Some(b""))
+            .status,
+        200
+    );
+    let refuses_all = |node: &Node| {
+        closing
+            .iter()
+            .all(|path| [401, 503].contains(&node.get(path).status))
+    };
     eventually("the full node refuses strangers", || refuses_all(&full));
     assert_eq!(full.get("/open/a").status, 200);
 
@@ -53,7 +71,9 @@ fn a_full_node_refuses_what_has_become_private_and_serves_what_is_still_public()
         is_served
     });
     admin(&node, &["bucket", "public", "web", "--list"]).expect(0);
-    eventually("it serves what is public again", || full.get("/web/a").status == 200);
+    eventually("it serves what is public again", || {
+        full.get("/web/a").status == 200
+    });
 }
 
 #[test]
@@ -62,9 +82,13 @@ fn a_full_node_does_not_serve_a_site_without_its_new_password() {
     let folder = Folder::with(&[("index.html", "page")]);
     folder.publish(&node, &[]).expect(0);
     restart(&mut full, &NO_ROOM);
-    eventually("the full node serves the site", || visit(&full, "/").status == 200);
+    eventually("the full node serves the site", || {
+        visit(&full, "/").status == 200
+    });
     folder.write("_headers", "/*\n  Basic-Auth: team:secret");
     // The command waits for the full node in vain, so the test does not wait for the command.
     let _publishing = Going::start(command(at(&node), &["publish", folder.path(), "site"]));
-    eventually("the full node refuses visitors", || visit(&full, "/").status == 503);
+    eventually("the full node refuses visitors", || {
+        visit(&full, "/").status == 503
+    });
 }

@@ -1,4 +1,5 @@
-//! Backs up closed networks while a client writes, and restores a single node, one node of three, and all three.
+//! Backs up closed networks while a client writes, and restores a single node, one node of three,
+//! and all three.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,30 +23,58 @@ struct Promises {
 
 impl Promises {
     fn of(nodes: &[&Node]) -> Self {
-        let (key, blob) = (nodes[0].issue(&["read,write"]), nodes[0].upload("shared.txt", b"shared"));
+        let (key, blob) = (
+            nodes[0].issue(&["read,write"]),
+            nodes[0].upload("shared.txt", b"shared"),
+        );
         let lock = put_if(nodes[0], &key, "/app/lock", ("if-none-match", "*"));
         assert_eq!(lock.status, 201);
-        eventually("every node has the blob", || nodes.iter().all(|node| node.read(&blob).status == 200));
-        let links = nodes.iter().flat_map(|node| [&key, &node.admin_key()].map(|key| share_blob(node, key, &blob))).collect();
-        Self { key, links, etag: lock.header("etag").to_owned(), files: Vec::new() }
+        eventually("every node has the blob", || {
+            nodes.iter().all(|node| node.read(&blob).status == 200)
+        });
+        let links = nodes
+            .iter()
+            .flat_map(|node| [&key, &node.admin_key()].map(|key| share_blob(node, key, &blob)))
+            .collect();
+        Self {
+            key,
+            links,
+            etag: lock.header("etag").to_owned(),
+            files: Vec::new(),
+        }
     }
 
     /// Backs up a node, while a client adds small and large objects and overwrites a large one.
     fn back_up_under_load(&mut self, node: &Node, dir: &Path) {
         let file = |number: u64| {
-            (format!("/app/{}/{number}", node.id()), noise([300, 100_000, 1_100_000][usize::try_from(number % 3).unwrap()], 2 * number))
+            (
+                format!("/app/{}/{number}", node.id()),
+                noise(
+                    [300, 100_000, 1_100_000][usize::try_from(number % 3).unwrap()],
+                    2 * number,
+                ),
+            )
         };
         let (written, has_ended) = (AtomicU64::new(0), AtomicBool::new(false));
         let (before, ended) = std::thread::scope(|scope| {
             scope.spawn(|| {
                 for number in (0..1000).take_while(|_| !has_ended.load(Ordering::SeqCst)) {
-                    for (path, bytes) in [file(number), ("/app/hot".to_owned(), noise(70_000, 2 * number))] {
-                        assert!(node.ask_with(&self.key, "PUT", &path, &[], Some(&bytes)).status < 300);
+                    for (path, bytes) in [
+                        file(number),
+                        ("/app/hot".to_owned(), noise(70_000, 2 * number)),
+                    ] {
+                        assert!(
+                            node.ask_with(&self.key, "PUT", &path, &[], Some(&bytes))
+                                .status
+                                < 300
+                        );
                     }
                     written.store(number + 1, Ordering::SeqCst);
                 }
             });
-            eventually("the client is writing", || written.load(Ordering::SeqCst) >= 3);
+            eventually("the client is writing", || {
+                written.load(Ordering::SeqCst) >= 3
+            });
             let result = (written.load(Ordering::SeqCst), back_up(node, dir, &[]));
             has_ended.store(true, Ordering::SeqCst);
             result
@@ -55,25 +84,53 @@ impl Promises {
     }
 
     fn assert_kept(&mut self, node: &Node) {
-        eventually("the node is ready", || node.get("/readyz?strong").status == 200);
+        eventually("the node is ready", || {
+            node.get("/readyz?strong").status == 200
+        });
         for (path, bytes) in &self.files {
             assert!(node.ask(&self.key, "GET", path).body == *bytes, "{path}");
         }
         assert_eq!(node.ask(&self.key, "GET", "/app/hot").body.len(), 70_000);
-        self.links.iter().for_each(|link| assert_eq!(node.get(link).text(), "shared"));
+        self.links
+            .iter()
+            .for_each(|link| assert_eq!(node.get(link).text(), "shared"));
         let put = |path: &str, condition| put_if(node, &self.key, path, condition);
         assert_eq!(put("/app/lock", ("if-none-match", "*")).status, 412);
-        assert_eq!(put(&format!("/app/new-at-{}", node.id()), ("if-none-match", "*")).status, 201);
+        assert_eq!(
+            put(
+                &format!("/app/new-at-{}", node.id()),
+                ("if-none-match", "*")
+            )
+            .status,
+            201
+        );
         let renewed = put("/app/lock", ("if-match", &self.etag));
-        assert_eq!((renewed.status, put("/app/lock", ("if-match", &self.etag)).status), (200, 412));
+        assert_eq!(
+            (
+                renewed.status,
+                put("/app/lock", ("if-match", &self.etag)).status
+            ),
+            (200, 412)
+        );
         self.etag = renewed.header("etag").to_owned();
     }
 }
 
 /// A conditional write of bytes that no other write has.
-fn put_if(node: &Node, key: &str, path: &str, condition: (&str, &str)) -> gossip_cdn_cluster::Answer {
+fn put_if(
+    node: &Node,
+    key: &str,
+    path: &str,
+    condition: (&str, &str),
+) -> gossip_cdn_cluster::Answer {
     static WRITES: AtomicU64 = AtomicU64::new(0);
-    node.ask_with(key, "PUT", path, &[condition], Some(&WRITES.fetch_add(1, Ordering::Relaxed).to_be_bytes()))
+    node.ask_with(
+        key,
+        "PUT",
+        path,
+        &[condition],
+        Some(&WRITES.fetch_add(1, Ordering::Relaxed).to_be_bytes()),
+    )
 }
 
 /// Kills a node, and replaces its data folder by a restored one.
@@ -84,12 +141,20 @@ fn lose_and_restore(node: &mut Node, backup: &Path) -> String {
 }
 
 fn await_voters(nodes: &[&Node], count: usize) {
-    eventually("all nodes vote", || nodes.iter().all(|node| node.voters().len() == count && node.get("/readyz?strong").status == 200));
+    eventually("all nodes vote", || {
+        nodes
+            .iter()
+            .all(|node| node.voters().len() == count && node.get("/readyz?strong").status == 200)
+    });
 }
 
 fn is_forgotten(node: &Node, id: &str) -> bool {
     let members = node.read("/-/members").json();
-    members["members"].as_array().unwrap().iter().any(|member| member["id"] == id && member["state"] == "forgotten")
+    members["members"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .any(|member| member["id"] == id && member["state"] == "forgotten")
 }
 
 #[test]
@@ -107,35 +172,61 @@ fn a_single_node_is_restored_with_its_files_keys_links_and_conditional_writes() 
         node.restart_with(&[]);
         assert_ne!(node.id(), old_id);
         promises.assert_kept(&node);
-        let mut files = std::fs::read_dir(&node.data).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        let mut files = std::fs::read_dir(&node.data)
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap());
         assert!(round == "second" || files.any(|name| name.starts_with("messages-")));
     }
     run(at(&node), &["doctor"]).expect(0);
     let newcomer = node.add_member(&[]);
-    eventually("a later member honours the old links", || promises.links.iter().all(|link| newcomer.get(link).status == 200));
+    eventually("a later member honours the old links", || {
+        promises
+            .links
+            .iter()
+            .all(|link| newcomer.get(link).status == 200)
+    });
 
     node.server.kill();
     std::fs::remove_file(node.data.join("admin-key")).unwrap();
     node.restart();
-    assert_eq!([&promises.links[0], &promises.links[1], &by_root].map(|link| node.get(link).status), [200, 403, 200]);
+    assert_eq!(
+        [&promises.links[0], &promises.links[1], &by_root].map(|link| node.get(link).status),
+        [200, 403, 200]
+    );
 }
 
 #[test]
 fn one_node_of_three_is_restored_and_serves_nothing_that_was_revoked_or_deleted_since() {
-    let (founder, backup) = (Node::start(&["--closed", "--public-blobs"]), TempDir::new().unwrap());
+    let (founder, backup) = (
+        Node::start(&["--closed", "--public-blobs"]),
+        TempDir::new().unwrap(),
+    );
     let (second, mut third) = (founder.add_member(&[]), founder.add_member(&[]));
     await_voters(&[&founder, &second, &third], 3);
     let mut promises = Promises::of(&[&founder, &third]);
-    let (revoked, deleted, old_id) = (founder.issue(&["admin"]), founder.upload("public.txt", b"public"), third.id().to_owned());
-    eventually("the node knows both", || third.ask(&revoked, "GET", "/-/status").status == 200 && third.get(&deleted).status == 200);
+    let (revoked, deleted, old_id) = (
+        founder.issue(&["admin"]),
+        founder.upload("public.txt", b"public"),
+        third.id().to_owned(),
+    );
+    eventually("the node knows both", || {
+        third.ask(&revoked, "GET", "/-/status").status == 200 && third.get(&deleted).status == 200
+    });
     promises.back_up_under_load(&third, backup.path());
     founder.revoke(&revoked);
     assert_eq!(founder.as_admin("DELETE", &deleted).status, 204);
     assert_eq!(third.write("/app/later", b"later").status, 201);
-    promises.files.push(("/app/later".to_owned(), b"later".to_vec()));
+    promises
+        .files
+        .push(("/app/later".to_owned(), b"later".to_vec()));
 
     assert!(lose_and_restore(&mut third, backup.path()).contains("--join"));
-    let statuses = |node: &Node| [node.ask(&revoked, "GET", "/-/status").status, node.get(&deleted).status];
+    let statuses = |node: &Node| {
+        [
+            node.ask(&revoked, "GET", "/-/status").status,
+            node.get(&deleted).status,
+        ]
+    };
     third.restart_with(&[]);
     assert_eq!(statuses(&third), [503, 503]);
     third.server.kill();
@@ -145,11 +236,14 @@ fn one_node_of_three_is_restored_and_serves_nothing_that_was_revoked_or_deleted_
         assert!(!statuses.contains(&200), "{statuses:?}");
         statuses == [401, 401]
     });
-    [&third, &founder].into_iter().for_each(|node| promises.assert_kept(node));
+    [&third, &founder]
+        .into_iter()
+        .for_each(|node| promises.assert_kept(node));
     assert_eq!(second.read(&deleted).status, 410);
-    eventually("the new id has a vote, and the old one is forgotten", || {
-        founder.voters().contains(&third.id().to_owned()) && is_forgotten(&founder, &old_id)
-    });
+    eventually(
+        "the new id has a vote, and the old one is forgotten",
+        || founder.voters().contains(&third.id().to_owned()) && is_forgotten(&founder, &old_id),
+    );
 }
 
 #[test]
@@ -158,21 +252,42 @@ fn all_three_nodes_are_restored_and_one_recovery_brings_the_network_back() {
     let [second, third] = [(); 2].map(|()| founder.add_peer());
     let mut nodes = [founder, second, third];
     await_voters(&nodes.each_ref(), 3);
-    let (mut promises, old_ids) = (Promises::of(&nodes.each_ref()), nodes.each_ref().map(|node| node.id().to_owned()));
-    nodes.iter().for_each(|node| promises.back_up_under_load(node, &folder.path().join(node.id())));
+    let (mut promises, old_ids) = (
+        Promises::of(&nodes.each_ref()),
+        nodes.each_ref().map(|node| node.id().to_owned()),
+    );
+    nodes
+        .iter()
+        .for_each(|node| promises.back_up_under_load(node, &folder.path().join(node.id())));
     for node in &mut nodes {
         lose_and_restore(node, &folder.path().join(node.id()));
     }
     nodes.iter_mut().for_each(Node::restart);
-    assert!(nodes[1].ask(&promises.key, "GET", "/app/lock").problem(503).contains("restored"));
+    assert!(
+        nodes[1]
+            .ask(&promises.key, "GET", "/app/lock")
+            .problem(503)
+            .contains("restored")
+    );
     eventually("the nodes have met", || {
-        nodes.iter().all(|node| nodes.iter().all(|other| node.read("/-/members").text().contains(other.id())))
+        nodes.iter().all(|node| {
+            nodes
+                .iter()
+                .all(|other| node.read("/-/members").text().contains(other.id()))
+        })
     });
-    assert!(run(at(&nodes[1]), &["doctor"]).expect(1).text().contains("recover --yes"));
+    assert!(
+        run(at(&nodes[1]), &["doctor"])
+            .expect(1)
+            .text()
+            .contains("recover --yes")
+    );
     run(at(&nodes[1]), &["recover", "--yes"]).expect(0);
     nodes.iter().for_each(|node| promises.assert_kept(node));
     await_voters(&nodes.each_ref(), 3);
-    eventually("the old ids are forgotten", || old_ids.iter().all(|id| is_forgotten(&nodes[0], id)));
+    eventually("the old ids are forgotten", || {
+        old_ids.iter().all(|id| is_forgotten(&nodes[0], id))
+    });
 }
 
 #[test]
@@ -186,14 +301,28 @@ fn a_node_that_was_alone_at_its_backup_joins_its_grown_network_even_after_a_writ
     assert_eq!(member.write("/app/grown", b"grown").status, 201);
 
     restore(&backup, &data).expect(0);
-    let restored = Node::start_as(&data, Start { variables: root_key_variables(ROOT), ..Start::default() });
+    let restored = Node::start_as(
+        &data,
+        Start {
+            variables: root_key_variables(ROOT),
+            ..Start::default()
+        },
+    );
     assert_eq!(restored.write("/app/apart", b"apart").status, 201);
     restored.introduce(&member);
     await_voters(&[&founder, &member, &restored], 3);
     for node in [&founder, &restored] {
-        eventually("it has all writes", || ["before", "grown", "apart"].iter().all(|key| node.read(&format!("/app/{key}")).text() == *key));
+        eventually("it has all writes", || {
+            ["before", "grown", "apart"]
+                .iter()
+                .all(|key| node.read(&format!("/app/{key}")).text() == *key)
+        });
     }
-    assert_eq!(founder.status()["id"], founder.id(), "the old node is not disturbed");
+    assert_eq!(
+        founder.status()["id"],
+        founder.id(),
+        "the old node is not disturbed"
+    );
 }
 
 #[test]
@@ -206,12 +335,22 @@ fn a_founder_that_was_alone_at_its_backup_rejoins_at_a_peer_and_accepts_no_revok
     let members = [(); 2].map(|()| founder.add_peer());
     await_voters(&[&founder, &members[0], &members[1]], 3);
     founder.revoke(&key);
-    eventually("all know the revocation", || members.iter().all(|member| member.ask(&key, "GET", "/app/before").status == 401));
+    eventually("all know the revocation", || {
+        members
+            .iter()
+            .all(|member| member.ask(&key, "GET", "/app/before").status == 401)
+    });
     let variables = founder.variables_with_peer(&members[0]);
     founder.server.kill();
 
     assert!(restore(&backup, &data).expect(0).said.contains("--peers"));
-    let restored = Node::start_as(&data, Start { variables, ..Start::default() });
+    let restored = Node::start_as(
+        &data,
+        Start {
+            variables,
+            ..Start::default()
+        },
+    );
     eventually("it has caught up", || {
         let status = restored.ask(&key, "GET", "/app/before").status;
         assert_ne!(status, 200, "a revoked key works");

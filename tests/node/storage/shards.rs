@@ -1,4 +1,5 @@
-//! Tests erasure codes: what they save, and that files outlast lost nodes, rotten shards and changes of the code.
+//! Tests erasure codes: what they save, and that files outlast lost nodes, rotten shards and
+//! changes of the code.
 
 use std::collections::BTreeSet;
 
@@ -15,22 +16,41 @@ const SPACE: u64 = 256 << 20;
 
 /// Waits until the nodes keep so many shards and whole copies, and nothing else.
 pub(crate) fn await_pieces(nodes: &[Node], shards: u64, copies: u64) {
-    let total = |name| nodes.iter().map(|node| node.placement(name).as_u64().unwrap()).sum::<u64>();
-    eventually(&format!("there are {shards} shards and {copies} copies"), || total("shards") == shards && total("kept") == shards + copies);
+    let total = |name| {
+        nodes
+            .iter()
+            .map(|node| node.placement(name).as_u64().unwrap())
+            .sum::<u64>()
+    };
+    eventually(
+        &format!("there are {shards} shards and {copies} copies"),
+        || total("shards") == shards && total("kept") == shards + copies,
+    );
 }
 
 fn await_live(node: &Node, count: usize) {
-    let live = || node.placement("nodes").as_array().unwrap().iter().filter(|node| node["live"] == true).count();
+    let live = || {
+        node.placement("nodes")
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|node| node["live"] == true)
+            .count()
+    };
     eventually(&format!("{count} nodes are live"), || live() == count);
 }
 
 fn payload_names(node: &Node) -> impl Iterator<Item = gossip_cdn_protocol::ContentHash> {
-    let entries = walkdir::WalkDir::new(node.data.join("payloads")).into_iter().flatten();
+    let entries = walkdir::WalkDir::new(node.data.join("payloads"))
+        .into_iter()
+        .flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 fn computed(node: &Node) -> u64 {
-    node.status()["transfers"]["shards_computed"].as_u64().unwrap()
+    node.status()["transfers"]["shards_computed"]
+        .as_u64()
+        .unwrap()
 }
 
 /// Three nodes with the code 2+1, and the bytes of their object `/app/file`.
@@ -51,13 +71,30 @@ pub(super) fn coded_network_with(size: usize) -> (Network, Vec<u8>) {
 /// Removes the cached copies of `/app/file`, so that only its shards are left.
 pub(super) fn empty_caches(network: &mut Network, bytes: &[u8]) {
     let name = blake3::hash(bytes).to_string();
-    for node in network.nodes.iter_mut().filter(|node| node.placement("cached_bytes") != 0) {
+    for node in network
+        .nodes
+        .iter_mut()
+        .filter(|node| node.placement("cached_bytes") != 0)
+    {
         node.server.terminate();
-        std::fs::remove_file(node.data.join("payloads").join(name.get(..2).unwrap()).join(&name)).unwrap();
+        std::fs::remove_file(
+            node.data
+                .join("payloads")
+                .join(name.get(..2).unwrap())
+                .join(&name),
+        )
+        .unwrap();
         node.restart();
-        eventually("the cache is empty", || node.placement("cached_bytes") == 0 && node.get("/readyz?strong").status == 200);
+        eventually("the cache is empty", || {
+            node.placement("cached_bytes") == 0 && node.get("/readyz?strong").status == 200
+        });
     }
-    eventually("all see each other", || network.nodes.iter().all(|node| alive(node) == network.nodes.len()));
+    eventually("all see each other", || {
+        network
+            .nodes
+            .iter()
+            .all(|node| alive(node) == network.nodes.len())
+    });
 }
 
 #[test]
@@ -68,17 +105,27 @@ fn files_are_converted_from_copies_to_one_code_to_another_and_back() {
     let paths = bodies.each_ref().map(|body| first.upload("file", body));
     await_pieces(&network.nodes, 0, 6);
     let with_copies = network.total("kept_bytes");
-    for (code, shards, copies, percent) in [("2+1", 6, 2, 78), ("3+1", 8, 2, 70), ("off", 0, 6, 100)] {
-        assert!(run(first, &["settings", &format!("code={code}")]).contains(&format!("code={code}\n")));
+    for (code, shards, copies, percent) in
+        [("2+1", 6, 2, 78), ("3+1", 8, 2, 70), ("off", 0, 6, 100)]
+    {
+        assert!(
+            run(first, &["settings", &format!("code={code}")]).contains(&format!("code={code}\n"))
+        );
         await_pieces(&network.nodes, shards, copies);
-        assert!(network.total("kept_bytes") * 100 <= with_copies * percent, "{code}");
+        assert!(
+            network.total("kept_bytes") * 100 <= with_copies * percent,
+            "{code}"
+        );
         eventually("the conversion has ended", || {
             let storage = first.get("/-/health?fresh").json()["storage"].take();
             storage["converting_bytes"] == 0 && storage["may_lose_nodes"] == 1
         });
         for node in &network.nodes {
             for (path, body) in paths.iter().zip(&bodies) {
-                assert!(node.get_with(path, &[("Range", "bytes=60000-69999")]).body == body[60_000..70_000]);
+                assert!(
+                    node.get_with(path, &[("Range", "bytes=60000-69999")]).body
+                        == body[60_000..70_000]
+                );
             }
         }
     }
@@ -89,13 +136,26 @@ fn files_are_converted_from_copies_to_one_code_to_another_and_back() {
 fn a_code_that_the_nodes_cannot_hold_is_refused() {
     let (network, _) = coded_network();
     let node = &network.nodes[0];
-    for (setting, why) in [("code=3+1", "needs 4 nodes"), ("copies=1", "needs copies=2"), ("copies=all", "exclude each other")] {
-        assert!(failure(node, &["settings", setting]).contains(why), "{setting}");
+    for (setting, why) in [
+        ("code=3+1", "needs 4 nodes"),
+        ("copies=1", "needs copies=2"),
+        ("copies=all", "exclude each other"),
+    ] {
+        assert!(
+            failure(node, &["settings", setting]).contains(why),
+            "{setting}"
+        );
     }
     assert!(failure(node, &["drain"]).contains("needs 3 nodes"));
     assert!(run(node, &["settings"]).starts_with("copies=2\ncode=2+1\n"));
     assert!(run(node, &["doctor"]).contains("code=2+1") && run(node, &["status"]).contains("2+1"));
-    assert_eq!([metric(node, "gossip_cdn_shards "), metric(node, "gossip_cdn_usable_space_bytes ")], [1, 2 * SPACE]);
+    assert_eq!(
+        [
+            metric(node, "gossip_cdn_shards "),
+            metric(node, "gossip_cdn_usable_space_bytes ")
+        ],
+        [1, 2 * SPACE]
+    );
     assert_eq!(node.delete("/app/file").status, 204);
     await_pieces(&network.nodes, 0, 0);
 }
@@ -116,16 +176,30 @@ fn a_file_is_read_without_one_node_and_listed_as_lost_without_two() {
     empty_caches(&mut network, &bytes);
     network.nodes.pop();
     let reader = &network.nodes[1];
-    assert!(reader.get_with("/app/file?stale", &[("Range", "bytes=131000-132999")]).body == bytes[131_000..133_000]);
+    assert!(
+        reader
+            .get_with("/app/file?stale", &[("Range", "bytes=131000-132999")])
+            .body
+            == bytes[131_000..133_000]
+    );
     assert!(reader.get("/app/file?stale").body == bytes);
-    // A node that loses all its peers at once doubts its own health, and may suspect them for over a minute.
+    // A node that loses all its peers at once doubts its own health, and may suspect them for over
+    // a minute.
     await_live(&network.nodes[0], 2);
     network.nodes.pop();
     let last = &network.nodes[0];
     await_live(last, 1);
     last.get("/app/file?stale").problem(503);
-    assert!(cli::run(cli::at(last), &["doctor"]).expect(1).text().contains("too few for code=2+1"));
-    assert_eq!(listed(last, "--lost"), BTreeSet::from(["/app/file".to_owned()]));
+    assert!(
+        cli::run(cli::at(last), &["doctor"])
+            .expect(1)
+            .text()
+            .contains("too few for code=2+1")
+    );
+    assert_eq!(
+        listed(last, "--lost"),
+        BTreeSet::from(["/app/file".to_owned()])
+    );
 }
 
 #[test]
@@ -140,9 +214,15 @@ fn a_rotten_shard_changes_no_answer_and_is_rebuilt() {
         flip(file, 1000);
         node.restart();
         eventually("it sees the others", || alive(node) == 3);
-        assert!(node.get_with("/app/file?stale", &[("Range", "bytes=0-9999")]).body == bytes[..10_000]);
+        assert!(
+            node.get_with("/app/file?stale", &[("Range", "bytes=0-9999")])
+                .body
+                == bytes[..10_000]
+        );
         run(node, &["scrub"]);
-        eventually("the shard is rebuilt", || computed(node) == 1 && std::fs::read(file).is_ok_and(|now| now == intact));
+        eventually("the shard is rebuilt", || {
+            computed(node) == 1 && std::fs::read(file).is_ok_and(|now| now == intact)
+        });
         await_pieces(&network.nodes, 3, 0);
     }
 }
@@ -154,7 +234,14 @@ fn a_drained_node_passes_its_shard_on_and_that_of_a_lost_node_is_rebuilt() {
     let all_computed = |network: &Network| network.nodes.iter().map(computed).sum::<u64>();
     let before = all_computed(&network);
     network.add(&["--space", &SPACE.to_string()]);
-    eventually("it has joined", || network.nodes[2].placement("nodes").as_array().unwrap().len() == 4);
+    eventually("it has joined", || {
+        network.nodes[2]
+            .placement("nodes")
+            .as_array()
+            .unwrap()
+            .len()
+            == 4
+    });
     assert!(run(&network.nodes[2], &["drain"]).contains("can be shut down"));
     await_pieces(&network.nodes[2..3], 0, 0);
     await_pieces(&network.nodes, 3, 0);
@@ -163,7 +250,8 @@ fn a_drained_node_passes_its_shard_on_and_that_of_a_lost_node_is_rebuilt() {
     network.nodes.pop();
     run(&network.nodes[2], &["drain", "--undo"]);
     run(&network.nodes[2], &["settings", "away=1s"]);
-    // Until the lost node is given up, the returning one may take the place of a live keeper, and copy its shard.
+    // Until the lost node is given up, the returning one may take the place of a live keeper, and
+    // copy its shard.
     eventually("the lost shard is rebuilt", || {
         let files = Vec::from_iter(network.nodes.iter().flat_map(payload_names));
         files.len() == 3 && BTreeSet::from_iter(files).len() == 3
@@ -182,5 +270,10 @@ fn the_backup_of_one_node_has_whole_files() {
     back_up(&network.nodes[1], &backup, &[]).expect(0);
     drop(network);
     restore(&backup, &data).expect(0);
-    assert!(Node::start_in(&data, &["--no-bootstrap"]).get("/app/file?stale").body == bytes);
+    assert!(
+        Node::start_in(&data, &["--no-bootstrap"])
+            .get("/app/file?stale")
+            .body
+            == bytes
+    );
 }

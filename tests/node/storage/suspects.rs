@@ -1,4 +1,5 @@
-//! Tests files of which no copy, or too few shards, are intact: their good parts are kept, served and combined.
+//! Tests files of which no copy, or too few shards, are intact: their good parts are kept, served
+//! and combined.
 
 use gossip_cdn_cluster::{Network, Node, eventually, noise};
 
@@ -11,15 +12,22 @@ const SIZE: usize = 6 << 20;
 /// Lets a node find all its damage, without waiting for a repair.
 fn scrub(node: &Node) {
     assert_eq!(node.post_with("/-/scrub", &[], b"").status, 202);
-    eventually("the scrub has ended", || node.status()["scrub"]["running"] == false);
+    eventually("the scrub has ended", || {
+        node.status()["scrub"]["running"] == false
+    });
 }
 
 /// Whether a node has no suspect, and each of its payload files has the hash in its name.
 fn is_intact(node: &Node) -> bool {
-    let entries = walkdir::WalkDir::new(node.data.join("payloads")).into_iter().flatten();
+    let entries = walkdir::WalkDir::new(node.data.join("payloads"))
+        .into_iter()
+        .flatten();
     let mut files = entries.filter(|entry| entry.file_name().len() == 64);
     damage(node, "suspect") == 0
-        && files.all(|file| std::fs::read(file.path()).is_ok_and(|bytes| file.file_name() == blake3::hash(&bytes).to_hex().as_str()))
+        && files.all(|file| {
+            std::fs::read(file.path())
+                .is_ok_and(|bytes| file.file_name() == blake3::hash(&bytes).to_hex().as_str())
+        })
 }
 
 fn await_repair(nodes: &[Node]) {
@@ -31,7 +39,10 @@ fn await_repair(nodes: &[Node]) {
 
 #[test]
 fn a_file_whose_shards_are_damaged_in_different_stripes_is_read_and_repaired() {
-    for (size, offsets) in [(SIZE, &[100_000, 2_900_000][..]), (500_000, &[10, 100_000, 200_000])] {
+    for (size, offsets) in [
+        (SIZE, &[100_000, 2_900_000][..]),
+        (500_000, &[10, 100_000, 200_000]),
+    ] {
         let (mut network, bytes) = coded_network_with(size);
         empty_caches(&mut network, &bytes);
         for (node, offset) in network.nodes.iter().zip(offsets) {
@@ -57,7 +68,13 @@ fn a_file_whose_copies_are_damaged_in_different_groups_is_repaired_whether_it_is
         flip(&payload_file(&network.nodes[0]), 300_000);
         flip(&payload_file(&network.nodes[1]), 320_000);
         if is_read {
-            assert!(network.nodes.iter().all(|node| node.get(&path).body == bytes), "{size}");
+            assert!(
+                network
+                    .nodes
+                    .iter()
+                    .all(|node| node.get(&path).body == bytes),
+                "{size}"
+            );
         }
         await_repair(&network.nodes);
         assert!(all_hold(&network.nodes, 1));
@@ -86,14 +103,33 @@ fn the_only_copy_of_a_file_serves_every_good_group_and_is_not_called_lost() {
     flip(&payload_file(&node), bad_group.start as u64);
     scrub(&node);
     for good in [0..100, 3_000_000..bad_group.start, bad_group.end..SIZE] {
-        let answer = node.get_with(&path, &[("range", &format!("bytes={}-{}", good.start, good.end - 1))]);
-        assert!(answer.body == bytes[good.clone()], "{good:?}: status {}", answer.status);
+        let answer = node.get_with(
+            &path,
+            &[("range", &format!("bytes={}-{}", good.start, good.end - 1))],
+        );
+        assert!(
+            answer.body == bytes[good.clone()],
+            "{good:?}: status {}",
+            answer.status
+        );
     }
     let refusal = node.get(&path);
-    assert!(refusal.status == 503 && refusal.text().contains("damaged") && !refusal.text().contains("delete"));
-    eventually("it counts as damaged", || node.get("/-/health?fresh").json()["files"]["damaged"] == 1);
-    let advice = cli::run(cli::at(&node), &["doctor"]).expect(1).text().to_owned();
-    assert!(advice.contains("The only file is damaged") && !advice.contains("delete them"), "{advice}");
+    assert!(
+        refusal.status == 503
+            && refusal.text().contains("damaged")
+            && !refusal.text().contains("delete")
+    );
+    eventually("it counts as damaged", || {
+        node.get("/-/health?fresh").json()["files"]["damaged"] == 1
+    });
+    let advice = cli::run(cli::at(&node), &["doctor"])
+        .expect(1)
+        .text()
+        .to_owned();
+    assert!(
+        advice.contains("The only file is damaged") && !advice.contains("delete them"),
+        "{advice}"
+    );
 
     node.server.kill();
     flip(&payload_file(&node), bad_group.start as u64);
@@ -112,8 +148,15 @@ fn the_command_line_names_the_damage_and_repairs_it_with_an_unchanged_file() {
     cli::run(cli::at(&node), &put).expect(0);
     flip(&payload_file(&node), 9);
     scrub(&node);
-    eventually("it counts as damaged", || node.get("/-/health?fresh").json()["files"]["damaged"] == 1);
-    assert!(cli::run(cli::at(&node), &["get", "app/file", "-o", "-"]).expect(1).said.contains("damaged in all its copies"));
+    eventually("it counts as damaged", || {
+        node.get("/-/health?fresh").json()["files"]["damaged"] == 1
+    });
+    assert!(
+        cli::run(cli::at(&node), &["get", "app/file", "-o", "-"])
+            .expect(1)
+            .said
+            .contains("damaged in all its copies")
+    );
     cli::run(cli::at(&node), &put).expect(0);
     assert!(node.get("/app/file").body == bytes && is_intact(&node));
 }

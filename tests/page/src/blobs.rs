@@ -29,17 +29,30 @@ fn pictures_are_seen_and_the_link_can_be_photographed() {
     let picture = b"GIF89a\x01\x00\x01\x00\x80\x00\x00\x00\x00\x00\xff\xff\xff!\xf9\x04\x01\x00\x00\x00\x00,\x00\x00\x00\x00\x01\x00\x01\x00\x00\x02\x02D\x01\x00;";
     let path = node.upload("dot.gif", picture);
     let browser = Browser::at(&node.url(&format!("/#{}", path.replace("/blobs/", "/blob/"))));
-    browser.eventually("the picture is drawn", "document.querySelector('img.preview')?.naturalWidth === 1");
+    browser.eventually(
+        "the picture is drawn",
+        "document.querySelector('img.preview')?.naturalWidth === 1",
+    );
     browser.go(&node.url(&format!("/#{}", code.replace("/blobs/", "/blob/"))));
     browser.press("Share");
-    browser.eventually("the code is drawn", "document.querySelector('img.qr')?.naturalWidth > 0");
+    browser.eventually(
+        "the code is drawn",
+        "document.querySelector('img.qr')?.naturalWidth > 0",
+    );
 }
 
 #[test]
 fn the_link_of_a_text_shows_it_whatever_it_is() {
     let node = Node::alone();
     let browser = Browser::start();
-    for name in ["table.csv", "notes.md", "main.go", "index.ts", "run.sh", "Makefile"] {
+    for name in [
+        "table.csv",
+        "notes.md",
+        "main.go",
+        "index.ts",
+        "run.sh",
+        "Makefile",
+    ] {
         browser.go(&node.url(&node.upload(name, "grüße,".as_bytes())));
         browser.reads("body", "grüße,");
     }
@@ -55,11 +68,17 @@ fn a_blob_is_deleted_after_a_question_and_everywhere() {
     browser.says("dialog", "Delete secret.txt?");
     browser.press("Keep it");
     browser.eventually("the dialog is gone", "!document.querySelector('dialog')");
-    assert_eq!(network.nodes[0].get(&path).status, 200, "who keeps it keeps it");
+    assert_eq!(
+        network.nodes[0].get(&path).status,
+        200,
+        "who keeps it keeps it"
+    );
     browser.press("Delete");
     browser.confirm();
     browser.says("#toasts", "Deleted");
-    eventually("it is gone elsewhere", || network.nodes[1].get(&path).status == 410);
+    eventually("it is gone elsewhere", || {
+        network.nodes[1].get(&path).status == 410
+    });
     browser.says("main", "No files yet");
     browser.go(&page);
     browser.says("main", "This file was deleted");
@@ -83,9 +102,18 @@ fn several_blobs_are_selected_and_deleted_after_one_question() {
     browser.press("Delete");
     browser.says("dialog", "Delete 2 files?");
     browser.confirm();
-    browser.eventually("two are left", "document.querySelectorAll('table.blobs tbody tr').length === 2");
-    assert_eq!(paths.each_ref().map(|path| node.get(path).status), [410, 200, 410]);
-    assert_eq!(browser.js("return document.querySelector('.chosen').hidden", vec![]), true);
+    browser.eventually(
+        "two are left",
+        "document.querySelectorAll('table.blobs tbody tr').length === 2",
+    );
+    assert_eq!(
+        paths.each_ref().map(|path| node.get(path).status),
+        [410, 200, 410]
+    );
+    assert_eq!(
+        browser.js("return document.querySelector('.chosen').hidden", vec![]),
+        true
+    );
 }
 
 #[test]
@@ -107,21 +135,51 @@ fn a_replacement_keeps_the_link() {
 #[test]
 fn the_list_is_searched_sorted_and_paged() {
     let node = Node::alone();
-    let ids: Vec<String> = (0..60).map(|number| node.upload(&format!("file-{number:02}.txt"), b"x")).collect();
+    let ids: Vec<String> = (0..60)
+        .map(|number| node.upload(&format!("file-{number:02}.txt"), b"x"))
+        .collect();
     let browser = Browser::at(&node.url("/#/files"));
-    browser.eventually("the first page", "document.querySelectorAll('table.blobs tbody tr').length === 50");
-    assert!(browser.text("table.blobs tbody tr").contains("file-59.txt"), "newest first");
+    browser.eventually(
+        "the first page",
+        "document.querySelectorAll('table.blobs tbody tr').length === 50",
+    );
+    assert!(
+        browser.text("table.blobs tbody tr").contains("file-59.txt"),
+        "newest first"
+    );
     browser.press("Show more");
-    browser.eventually("all of them", "document.querySelectorAll('table.blobs tbody tr').length === 60");
-    browser.js("const order = document.querySelector('select'); order.value = 'name'; order.dispatchEvent(new Event('change'))", vec![]);
+    browser.eventually(
+        "all of them",
+        "document.querySelectorAll('table.blobs tbody tr').length === 60",
+    );
+    browser.js(
+        "const order = document.querySelector('select'); order.value = 'name'; \
+         order.dispatchEvent(new Event('change'))",
+        vec![],
+    );
     browser.says("table.blobs tbody tr:first-child", "file-00.txt");
     browser.type_into("input[type=search]", "file-4");
-    browser.eventually("those that begin so", "document.querySelectorAll('table.blobs tbody tr').length === 10");
-    browser.js("document.querySelector('input[type=search]').value = ''", vec![]);
-    browser.type_into("input[type=search]", ids[7].strip_prefix("/blobs/").unwrap());
-    browser.eventually("the one of that id", "document.querySelectorAll('table.blobs tbody tr').length === 1");
+    browser.eventually(
+        "those that begin so",
+        "document.querySelectorAll('table.blobs tbody tr').length === 10",
+    );
+    browser.js(
+        "document.querySelector('input[type=search]').value = ''",
+        vec![],
+    );
+    browser.type_into(
+        "input[type=search]",
+        ids[7].strip_prefix("/blobs/").unwrap(),
+    );
+    browser.eventually(
+        "the one of that id",
+        "document.querySelectorAll('table.blobs tbody tr').length === 1",
+    );
     browser.says("table.blobs", "file-07.txt");
-    browser.js("document.querySelector('input[type=search]').value = ''", vec![]);
+    browser.js(
+        "document.querySelector('input[type=search]').value = ''",
+        vec![],
+    );
     browser.type_into("input[type=search]", "nothing like it");
     browser.says("main", "No file name contains a word starting with");
 }

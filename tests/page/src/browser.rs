@@ -51,33 +51,62 @@ impl Browser {
     pub fn through(glass: Glass) -> Self {
         let scratch = TempDir::new().unwrap();
         let (driver, port) = driver(&scratch);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
         // 0 is dark, 1 is light.
-        let scheme = format!("--blink-settings=preferredColorScheme={}", u8::from(!glass.dark));
-        // Even without a window, Chromium would render the pop-ups of its address bar, which doubles the cost of a start.
+        let scheme = format!(
+            "--blink-settings=preferredColorScheme={}",
+            u8::from(!glass.dark)
+        );
+        // Even without a window, Chromium would render the pop-ups of its address bar, which
+        // doubles the cost of a start.
         let no_popups = "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup";
         // Tests run as root in containers, where Chromium has no sandbox and little shared memory.
-        let arguments = ["--headless=new", "--no-sandbox", "--disable-dev-shm-usage", "--window-size=1280,900", no_popups, scheme.as_str()];
+        let arguments = [
+            "--headless=new",
+            "--no-sandbox",
+            "--disable-dev-shm-usage",
+            "--window-size=1280,900",
+            no_popups,
+            scheme.as_str(),
+        ];
         let downloads = TempDir::new().unwrap();
         let mut options = json!({ "args": arguments, "prefs": { "download.default_directory": downloads.path() } });
         if glass.phone {
-            options["mobileEmulation"] = json!({ "deviceMetrics": { "width": 390, "height": 844, "pixelRatio": 1.0 } });
+            options["mobileEmulation"] =
+                json!({ "deviceMetrics": { "width": 390, "height": 844, "pixelRatio": 1.0 } });
         }
         if glass.plain {
             options["prefs"]["profile.managed_default_content_settings.javascript"] = json!(2);
         }
-        let Value::Object(wanted) = json!({ "goog:chromeOptions": options, "unhandledPromptBehavior": "ignore" }) else { unreachable!() };
-        let mut builder = ClientBuilder::new(hyper_util::client::legacy::connect::HttpConnector::new());
+        let Value::Object(wanted) =
+            json!({ "goog:chromeOptions": options, "unhandledPromptBehavior": "ignore" })
+        else {
+            unreachable!()
+        };
+        let mut builder =
+            ClientBuilder::new(hyper_util::client::legacy::connect::HttpConnector::new());
         let address = format!("http://127.0.0.1:{port}");
-        let client = runtime.block_on(builder.capabilities(wanted).connect(&address)).expect("a browser starts");
-        Self { runtime, client, driver, downloads, _scratch: scratch }
+        let client = runtime
+            .block_on(builder.capabilities(wanted).connect(&address))
+            .expect("a browser starts");
+        Self {
+            runtime,
+            client,
+            driver,
+            downloads,
+            _scratch: scratch,
+        }
     }
 
     fn wait<T, E: std::fmt::Debug>(&self, work: impl Future<Output = Result<T, E>>) -> T {
         self.runtime.block_on(work).unwrap()
     }
 
-    /// Goes to a page. A change of the fragment alone would not reload it, so the browser goes to an empty page first.
+    /// Goes to a page. A change of the fragment alone would not reload it, so the browser goes to
+    /// an empty page first.
     pub fn go(&self, url: &str) {
         self.wait(self.client.goto("about:blank"));
         self.wait(self.client.goto(url));
@@ -103,22 +132,33 @@ impl Browser {
     pub fn eventually(&self, what: &str, expression: &str) {
         let start = Instant::now();
         while self.js(&format!("return Boolean({expression})"), vec![]) != true {
-            assert!(start.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}; the page says: {}", self.text("body"));
+            assert!(
+                start.elapsed() < PATIENCE,
+                "not within {PATIENCE:?}: {what}; the page says: {}",
+                self.text("body")
+            );
             // A timer must be created inside its runtime.
-            self.runtime.block_on(async { tokio::time::sleep(Duration::from_millis(50)).await });
+            self.runtime
+                .block_on(async { tokio::time::sleep(Duration::from_millis(50)).await });
         }
     }
 
     /// Waits until an element that the selector finds contains that text.
     pub fn says(&self, selector: &str, text: &str) {
-        let find =
-            format!("[...document.querySelectorAll({})].some((found) => found.innerText.includes({}))", json!(selector), json!(text));
+        let find = format!(
+            "[...document.querySelectorAll({})].some((found) => found.innerText.includes({}))",
+            json!(selector),
+            json!(text)
+        );
         self.eventually(&format!("{selector} says {text:?}"), &find);
     }
 
     /// The text of the first element that the selector finds; empty if there is none.
     pub fn text(&self, selector: &str) -> String {
-        let found = self.js("return document.querySelector(arguments[0])?.innerText ?? ''", vec![json!(selector)]);
+        let found = self.js(
+            "return document.querySelector(arguments[0])?.innerText ?? ''",
+            vec![json!(selector)],
+        );
         found.as_str().unwrap().to_owned()
     }
 
@@ -131,30 +171,49 @@ impl Browser {
                 .is_ok_and(|said| said.contains(text))
         };
         while !read() {
-            assert!(start.elapsed() < PATIENCE, "not within {PATIENCE:?}: {selector} says {text:?}");
-            self.runtime.block_on(async { tokio::time::sleep(Duration::from_millis(50)).await });
+            assert!(
+                start.elapsed() < PATIENCE,
+                "not within {PATIENCE:?}: {selector} says {text:?}"
+            );
+            self.runtime
+                .block_on(async { tokio::time::sleep(Duration::from_millis(50)).await });
         }
     }
 
     /// Number of elements that the selector finds.
     pub fn count(&self, selector: &str) -> u64 {
-        self.js("return document.querySelectorAll(arguments[0]).length", vec![json!(selector)]).as_u64().unwrap()
+        self.js(
+            "return document.querySelectorAll(arguments[0]).length",
+            vec![json!(selector)],
+        )
+        .as_u64()
+        .unwrap()
     }
 
     /// Waits for the first button, link, label or summary with that text, and clicks it.
     pub fn press(&self, text: &str) {
         // While a dialog is open, nothing else can be pressed.
         let place = "[ancestor::dialog or not(//dialog[@open])]";
-        let path = format!("//*[self::button or self::a or self::label or self::summary]{place}[normalize-space(.)={}]", quoted(text));
+        let path = format!(
+            "//*[self::button or self::a or self::label or \
+             self::summary]{place}[normalize-space(.)={}]",
+            quoted(text)
+        );
         self.act_on(Locator::XPath(&path), async |found| found.click().await);
     }
 
-    /// Waits for the button with that label for screen readers, and clicks it. It is first scrolled to the middle of the
-    /// window, because the driver would also click at an edge that a bar covers.
+    /// Waits for the button with that label for screen readers, and clicks it. It is first scrolled
+    /// to the middle of the window, because the driver would also click at an edge that a bar
+    /// covers.
     pub fn press_labelled(&self, label: &str) {
         let path = format!("//button[@aria-label={}]", quoted(label));
         self.act_on(Locator::XPath(&path), async |found| {
-            self.client.execute("arguments[0].scrollIntoView({ block: 'center' })", vec![json!(found)]).await?;
+            self.client
+                .execute(
+                    "arguments[0].scrollIntoView({ block: 'center' })",
+                    vec![json!(found)],
+                )
+                .await?;
             found.click().await
         });
     }
@@ -167,32 +226,50 @@ impl Browser {
 
     /// Waits for a question, and agrees.
     pub fn confirm(&self) {
-        self.act_on(Locator::Css("dialog button[value=yes]"), async |found| found.click().await);
+        self.act_on(Locator::Css("dialog button[value=yes]"), async |found| {
+            found.click().await
+        });
     }
 
     /// Ticks the checkbox of a file or a folder.
     pub fn select(&self, name: &str) {
-        self.act_on(Locator::Css(&format!("[aria-label=\"Select {name}\"]")), async |found| found.click().await);
+        self.act_on(
+            Locator::Css(&format!("[aria-label=\"Select {name}\"]")),
+            async |found| found.click().await,
+        );
     }
 
     /// Replaces the text in a dialog's first field, and presses Enter.
     pub fn answer(&self, text: &str) {
-        self.act_on(Locator::Css("dialog input"), async |found| found.clear().await);
+        self.act_on(Locator::Css("dialog input"), async |found| {
+            found.clear().await
+        });
         self.type_into("dialog input", &format!("{text}\u{e007}"));
     }
 
     /// Types into the element that the selector finds. A file picker takes paths.
     pub fn type_into(&self, selector: &str, text: &str) {
-        self.act_on(Locator::Css(selector), async |found| found.send_keys(text).await);
+        self.act_on(Locator::Css(selector), async |found| {
+            found.send_keys(text).await
+        });
     }
 
-    /// Waits for an element and acts on it. If the page has replaced the element in between, it is looked up again.
+    /// Waits for an element and acts on it. If the page has replaced the element in between, it is
+    /// looked up again.
     fn act_on(&self, locator: Locator<'_>, act: impl AsyncFn(Element) -> Result<(), CmdError>) {
         let start = Instant::now();
         self.wait(async {
             loop {
-                match act(self.client.wait().at_most(PATIENCE).for_element(locator).await?).await {
-                    Err(error) if error.is_stale_element_reference() && start.elapsed() < PATIENCE => {}
+                match act(self
+                    .client
+                    .wait()
+                    .at_most(PATIENCE)
+                    .for_element(locator)
+                    .await?)
+                .await
+                {
+                    Err(error)
+                        if error.is_stale_element_reference() && start.elapsed() < PATIENCE => {}
                     result => return result,
                 }
             }
@@ -224,28 +301,49 @@ impl Drop for Browser {
     }
 }
 
-/// Starts a driver, and returns it with the port it listens on. The driver picks a port that is free for one family of
-/// addresses. If it is taken for the other one, the driver ends, and the next one picks another.
+/// Starts a driver, and returns it with the port it listens on. The driver picks a port that is
+/// free for one family of addresses. If it is taken for the other one, the driver ends, and the
+/// next one picks another.
 fn driver(scratch: &TempDir) -> (Child, u16) {
     let start = || {
         let mut command = Command::new("chromedriver");
         command.env("TMPDIR", scratch.path());
-        let started = command.arg("--port=0").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-        let mut driver = started.expect("chromedriver starts: it is in the package chromium-driver, and tests/run outside installs it");
+        let started = command
+            .arg("--port=0")
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn();
+        let mut driver = started.expect(
+            "chromedriver starts: it is in the package chromium-driver, and tests/run outside \
+             installs it",
+        );
         let port = port(&mut driver);
         if port.is_none() {
             drop(driver.wait());
         }
         port.map(|port| (driver, port))
     };
-    std::iter::repeat_with(start).take(5).flatten().next().expect("a driver says where it listens")
+    std::iter::repeat_with(start)
+        .take(5)
+        .flatten()
+        .next()
+        .expect("a driver says where it listens")
 }
 
-/// The port that a driver prints, or `None` if the driver has ended. The rest of its output is read and dropped,
-/// because the driver would block otherwise.
+/// The port that a driver prints, or `None` if the driver has ended. The rest of its output is read
+/// and dropped, because the driver would block otherwise.
 fn port(driver: &mut Child) -> Option<u16> {
-    let mut lines = BufReader::new(driver.stdout.take().unwrap()).lines().map_while(Result::ok);
-    let port = lines.by_ref().find_map(|line| line.split_once("successfully on port ")?.1.trim_end_matches('.').parse().ok());
+    let mut lines = BufReader::new(driver.stdout.take().unwrap())
+        .lines()
+        .map_while(Result::ok);
+    let port = lines.by_ref().find_map(|line| {
+        line.split_once("successfully on port ")?
+            .1
+            .trim_end_matches('.')
+            .parse()
+            .ok()
+    });
     std::thread::spawn(move || lines.for_each(drop));
     port
 }

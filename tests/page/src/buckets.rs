@@ -11,7 +11,10 @@ const FILES: [(&str, &str); 3] = [
         r#"<!doctype html><link rel=stylesheet href=a.css><img src="blobs/%3Cb%3E.svg"><p>still</p><script>document.querySelector('p').innerText = 'ran'</script>"#,
     ),
     ("a.css", "p { width: 77px }"),
-    ("blobs/%3Cb%3E.svg", r#"<svg xmlns="http://www.w3.org/2000/svg" width="900" height="600"><circle r="400"/></svg>"#),
+    (
+        "blobs/%3Cb%3E.svg",
+        r#"<svg xmlns="http://www.w3.org/2000/svg" width="900" height="600"><circle r="400"/></svg>"#,
+    ),
 ];
 
 #[test]
@@ -23,11 +26,15 @@ fn a_bucket_shows_its_pictures_everywhere_and_runs_its_script_only_under_its_own
     for (key, text) in FILES {
         node.put(&format!("/site/{key}"), text.as_bytes());
     }
-    for (url, text) in [(node.url("/site"), "still"), (node.url("/").replace("127.0.0.1", "site.localhost"), "ran")] {
+    for (url, text) in [
+        (node.url("/site"), "still"),
+        (node.url("/").replace("127.0.0.1", "site.localhost"), "ran"),
+    ] {
         browser.go(&url);
         browser.eventually(
             "style and picture load",
-            "document.querySelector('p').offsetWidth === 77 && document.images[0].naturalWidth === 900",
+            "document.querySelector('p').offsetWidth === 77 && document.images[0].naturalWidth \
+             === 900",
         );
         assert_eq!(browser.text("p"), text);
     }
@@ -37,16 +44,21 @@ fn a_bucket_shows_its_pictures_everywhere_and_runs_its_script_only_under_its_own
     browser.press("blobs/");
     browser.eventually(
         "the picture is small",
-        "[...document.querySelectorAll('.tiles img')].some((it) => it.naturalWidth === 900 && it.width < 200)",
+        "[...document.querySelectorAll('.tiles img')].some((it) => it.naturalWidth === 900 && \
+         it.width < 200)",
     );
     node.put("/site/blobs/new.txt", b"old");
     browser.says(".tiles", "new.txt");
     assert_eq!(violations(&browser, &rules()), [""; 0]);
     browser.press_in_menu("Download as a zip");
-    eventually("the archive is saved", || browser.downloaded("blobs.zip").is_some());
+    eventually("the archive is saved", || {
+        browser.downloaded("blobs.zip").is_some()
+    });
     browser.press_in_menu("Make the bucket public");
     browser.press("Make it public");
-    eventually("it is public", || node.get("/-/buckets/site").json()["bucket"]["public"] == true);
+    eventually("it is public", || {
+        node.get("/-/buckets/site").json()["bucket"]["public"] == true
+    });
     browser.js("document.querySelector('.tiles a').click()", vec![]);
     browser.says("h1", "<b>.svg");
     browser.says(".back", "Files / site / blobs");
@@ -57,7 +69,9 @@ fn a_bucket_shows_its_pictures_everywhere_and_runs_its_script_only_under_its_own
     browser.type_into("#other", file.path().to_str().unwrap());
     browser.says("dialog", "Replace");
     browser.confirm();
-    eventually("the key has the new bytes", || node.get("/site/blobs/new.txt").body == b"new");
+    eventually("the key has the new bytes", || {
+        node.get("/site/blobs/new.txt").body == b"new"
+    });
 }
 
 #[test]
@@ -74,7 +88,16 @@ fn a_node_without_a_majority_lists_what_it_knows_and_says_so() {
 fn a_deleted_file_is_listed_among_the_versions_and_comes_back() {
     let node = Node::alone();
     assert_eq!(node.put("/-/buckets/work", b"").status, 201);
-    assert_eq!(send("PATCH", &node.url("/-/buckets/work?keep_versions=30d"), &[], None).status, 200);
+    assert_eq!(
+        send(
+            "PATCH",
+            &node.url("/-/buckets/work?keep_versions=30d"),
+            &[],
+            None
+        )
+        .status,
+        200
+    );
     assert_eq!(node.put("/work/plans/a.txt", b"first").status, 201);
     assert!(node.delete("/work/plans/a.txt").status < 300);
     let browser = Browser::at(&node.url("/#/buckets/work/plans/"));
@@ -82,7 +105,11 @@ fn a_deleted_file_is_listed_among_the_versions_and_comes_back() {
     browser.says("table.versions", "deleted");
     assert_eq!(violations(&browser, &rules()), [""; 0]);
     browser.press("Download");
-    eventually("the earlier version is saved", || browser.downloaded("a.txt").is_some_and(|bytes| bytes == b"first"));
+    eventually("the earlier version is saved", || {
+        browser
+            .downloaded("a.txt")
+            .is_some_and(|bytes| bytes == b"first")
+    });
     browser.press("Restore");
     browser.says("table.versions", "current");
     assert_eq!(node.get("/work/plans/a.txt").body, b"first");

@@ -7,13 +7,17 @@ use crate::access::{rules, violations};
 use crate::browser::Browser;
 
 pub const PICTURE: &str = r#"<svg xmlns="http://www.w3.org/2000/svg" width="200" height="100"><circle cx="100" cy="50" r="40"/></svg>"#;
-/// A public URL that the browser cannot reach, so that the page must not use it for its own requests.
+/// A public URL that the browser cannot reach, so that the page must not use it for its own
+/// requests.
 const PUBLIC_URL: &str = "https://files.invalid";
 
 /// Fills in the sign-in form and submits it.
 pub fn sign_in(browser: &Browser, id: &str, secret: &str) {
     browser.says("h1", "Sign in");
-    browser.js("for (const field of document.querySelectorAll('#key-id, #key-secret')) field.value = ''", vec![]);
+    browser.js(
+        "for (const field of document.querySelectorAll('#key-id, #key-secret')) field.value = ''",
+        vec![],
+    );
     browser.type_into("#key-id", id);
     browser.type_into("#key-secret", secret);
     browser.press("Sign in");
@@ -21,13 +25,18 @@ pub fn sign_in(browser: &Browser, id: &str, secret: &str) {
 
 /// The visible texts of the elements that the selector finds.
 fn texts(browser: &Browser, selector: &str) -> Value {
-    let script = "return [...document.querySelectorAll(arguments[0])].filter((it) => it.checkVisibility()).map((it) => it.innerText)";
+    let script = "return [...document.querySelectorAll(arguments[0])].filter((it) => \
+                  it.checkVisibility()).map((it) => it.innerText)";
     browser.js(script, vec![json!(selector)])
 }
 
-/// The URLs of the page's finished requests that meet a condition on `it`, a `PerformanceResourceTiming`.
+/// The URLs of the page's finished requests that meet a condition on `it`, a
+/// `PerformanceResourceTiming`.
 fn requests(browser: &Browser, condition: &str) -> Vec<String> {
-    let script = format!("return performance.getEntriesByType('resource').filter((it) => {condition}).map((it) => it.name)");
+    let script = format!(
+        "return performance.getEntriesByType('resource').filter((it) => {condition}).map((it) => \
+         it.name)"
+    );
     serde_json::from_value(browser.js(&script, vec![])).unwrap()
 }
 
@@ -38,7 +47,10 @@ fn link_in(browser: &Browser, node: &Node, selector: &str) -> String {
 }
 
 fn shows_picture(browser: &Browser, selector: &str) {
-    let loaded = format!("((all) => all.length && all.every((it) => it.naturalWidth))([...document.querySelectorAll('{selector}')])");
+    let loaded = format!(
+        "((all) => all.length && all.every((it) => \
+         it.naturalWidth))([...document.querySelectorAll('{selector}')])"
+    );
     browser.eventually(&format!("{selector} has loaded"), &loaded);
 }
 
@@ -48,21 +60,43 @@ fn a_key_signs_in_until_it_signs_out_or_is_revoked() {
     let browser = Browser::at(&node.url("/#/network"));
     sign_in(&browser, "root", "wrong");
     browser.says(".warning", "The key id or the secret is wrong");
-    assert_eq!(browser.count("form [autocomplete=username], form [type=password][autocomplete=current-password]"), 2);
+    assert_eq!(
+        browser.count(
+            "form [autocomplete=username], form [type=password][autocomplete=current-password]"
+        ),
+        2
+    );
     assert_eq!(violations(&browser, &rules()), [""; 0]);
-    let challenge = browser.js_later("fetch('/-/status').then((answer) => arguments[0](answer.headers.get('www-authenticate')))");
-    assert_eq!(challenge, "Bearer realm=\"gossip-cdn\"", "a Basic challenge would open the browser's own dialog");
+    let challenge = browser.js_later(
+        "fetch('/-/status').then((answer) => arguments[0](answer.headers.get('www-authenticate')))",
+    );
+    assert_eq!(
+        challenge, "Bearer realm=\"gossip-cdn\"",
+        "a Basic challenge would open the browser's own dialog"
+    );
 
-    for (id, secret) in [("root", "grüße:aus-der-ferne"), ("root:grüße:aus-der-ferne", ""), ("", "root:grüße:aus-der-ferne")] {
+    for (id, secret) in [
+        ("root", "grüße:aus-der-ferne"),
+        ("root:grüße:aus-der-ferne", ""),
+        ("", "root:grüße:aus-der-ferne"),
+    ] {
         sign_in(&browser, id, secret);
         browser.says(".members", "this node");
-        assert_eq!(browser.js("return [document.cookie, localStorage.length]", vec![]), json!(["", 0]));
+        assert_eq!(
+            browser.js("return [document.cookie, localStorage.length]", vec![]),
+            json!(["", 0])
+        );
         let stored = browser.js("return Object.values(sessionStorage).join()", vec![]);
         let stored = stored.as_str().unwrap();
-        assert!(!stored.contains("ferne") && node.ask(stored, "GET", "/-/status").status == 200, "{stored}");
+        assert!(
+            !stored.contains("ferne") && node.ask(stored, "GET", "/-/status").status == 200,
+            "{stored}"
+        );
         browser.press("Sign out");
         browser.says("h1", "Sign in");
-        eventually("the session has ended", || node.ask(stored, "GET", "/-/status").status == 401);
+        eventually("the session has ended", || {
+            node.ask(stored, "GET", "/-/status").status == 401
+        });
         assert_eq!(browser.js("return sessionStorage.length", vec![]), 0);
     }
     assert_eq!(requests(&browser, "it.name.includes('ferne')"), [""; 0]);
@@ -71,7 +105,12 @@ fn a_key_signs_in_until_it_signs_out_or_is_revoked() {
     browser.press("Stay signed in on this browser for a week");
     sign_in(&browser, &key, "");
     browser.says(".account", key_id(&key));
-    assert!(!browser.js("return JSON.stringify(localStorage)", vec![]).to_string().contains(key.split_once(':').unwrap().1));
+    assert!(
+        !browser
+            .js("return JSON.stringify(localStorage)", vec![])
+            .to_string()
+            .contains(key.split_once(':').unwrap().1)
+    );
     browser.new_tab();
     browser.go(&node.url("/#/files"));
     browser.says("main", "No files yet");
@@ -106,13 +145,23 @@ fn uploads_and_shares_a_blob(browser: &Browser, node: &Node) {
 
     browser.press("Details");
     shows_picture(browser, "img.preview");
-    assert_eq!(texts(browser, ".title + .row :is(a, button, label)"), json!(["Share", "Open", "Download", "Replace", "Delete"]));
+    assert_eq!(
+        texts(browser, ".title + .row :is(a, button, label)"),
+        json!(["Share", "Open", "Download", "Replace", "Delete"])
+    );
     browser.press("Download");
-    eventually("the file is saved", || browser.downloaded("dot.svg").is_some_and(|bytes| bytes == PICTURE.as_bytes()));
+    eventually("the file is saved", || {
+        browser
+            .downloaded("dot.svg")
+            .is_some_and(|bytes| bytes == PICTURE.as_bytes())
+    });
     browser.press("Share");
     browser.press("Create link");
     shows_picture(browser, "dialog .qr");
-    assert_eq!(send("GET", &link_in(browser, node, "dialog .link"), &[], None).text(), PICTURE);
+    assert_eq!(
+        send("GET", &link_in(browser, node, "dialog .link"), &[], None).text(),
+        PICTURE
+    );
     assert_eq!(minutes_of_newest_link(browser, node), 7 * 24 * 60);
     browser.press("Close");
 
@@ -131,12 +180,21 @@ fn shares_and_publishes_a_folder(browser: &Browser, node: &Node) {
     let folder = node.url("/#/buckets/photos/trip/");
     browser.go(&folder);
     shows_picture(browser, ".tiles img");
-    assert_eq!(requests(browser, "it.name.includes('/-/shares?')").len(), 1, "one link serves all pictures");
+    assert_eq!(
+        requests(browser, "it.name.includes('/-/shares?')").len(),
+        1,
+        "one link serves all pictures"
+    );
     browser.says(".about", "private");
     browser.press_in_menu("Download as a zip");
-    eventually("the archive is saved", || browser.downloaded("trip.zip").is_some());
+    eventually("the archive is saved", || {
+        browser.downloaded("trip.zip").is_some()
+    });
     browser.press("Share");
-    browser.js("[...document.querySelectorAll('dialog select')].at(-1).value = 3600", vec![]);
+    browser.js(
+        "[...document.querySelectorAll('dialog select')].at(-1).value = 3600",
+        vec![],
+    );
     browser.press("Create link");
     shows_picture(browser, "dialog .qr");
     assert_eq!(minutes_of_newest_link(browser, node), 60);
@@ -155,7 +213,10 @@ fn shares_and_publishes_a_folder(browser: &Browser, node: &Node) {
     browser.go(&node.url("/photos/trip/"));
     browser.says("h1", "This is private");
     let page = browser.text("main");
-    assert!(page.contains("ask them for a shared link") && !page.contains("curl"), "{page}");
+    assert!(
+        page.contains("ask them for a shared link") && !page.contains("curl"),
+        "{page}"
+    );
 
     browser.go(&folder);
     browser.press_in_menu("Make the bucket public");
@@ -175,7 +236,13 @@ fn shares_and_publishes_a_folder(browser: &Browser, node: &Node) {
 #[test]
 fn a_limited_key_is_offered_only_what_it_may_do() {
     let node = Node::locked();
-    for path in ["/app/ada/a.svg", "/app/ada/log-1.svg", "/app/bob/b.svg", "/app/bob/logs/2.svg", "/other/c.svg"] {
+    for path in [
+        "/app/ada/a.svg",
+        "/app/ada/log-1.svg",
+        "/app/bob/b.svg",
+        "/app/bob/logs/2.svg",
+        "/other/c.svg",
+    ] {
         node.write(path, PICTURE.as_bytes());
     }
     let browser = Browser::at(&node.url("/"));
@@ -188,10 +255,16 @@ fn a_limited_key_is_offered_only_what_it_may_do() {
     sign_in(&browser, &node.issue(&["read,delete:app/ada/"]), "");
     browser.says("h1", "Files / app / ada");
     shows_picture(&browser, ".tiles img");
-    assert_eq!(texts(&browser, "nav a, .actions :is(button, label, summary)"), json!(["Files", "Links", "Share", "More"]));
+    assert_eq!(
+        texts(&browser, "nav a, .actions :is(button, label, summary)"),
+        json!(["Files", "Links", "Share", "More"])
+    );
     browser.js("document.querySelector('.tiles a').click()", vec![]);
     shows_picture(&browser, "img.preview");
-    assert_eq!(texts(&browser, ".title + .row :is(a, button, label)"), json!(["Share", "Open", "Download", "Delete"]));
+    assert_eq!(
+        texts(&browser, ".title + .row :is(a, button, label)"),
+        json!(["Share", "Open", "Download", "Delete"])
+    );
     browser.press("Delete");
     browser.confirm();
     browser.says(".tiles", "log-1.svg");
@@ -210,14 +283,20 @@ fn a_limited_key_is_offered_only_what_it_may_do() {
     let file = tempfile::NamedTempFile::new().unwrap();
     browser.type_into("#files", file.path().to_str().unwrap());
     browser.says(".result", "link expires");
-    assert_eq!(texts(&browser, "nav a, h2"), json!(["Files", "Links", "Uploads", "Buckets"]));
+    assert_eq!(
+        texts(&browser, "nav a, h2"),
+        json!(["Files", "Links", "Uploads", "Buckets"])
+    );
 
     switch_to(&["read"]);
     browser.says("main", "Only a key with the admin right sees the traffic");
     browser.press("Files");
     browser.says("table.blobs", "Download");
     assert_eq!(browser.count("#files, .result"), 0);
-    for (view, place, text) in [("Network", ".members", "this node"), ("Messages", "main", "No messages yet")] {
+    for (view, place, text) in [
+        ("Network", ".members", "this node"),
+        ("Messages", "main", "No messages yet"),
+    ] {
         browser.press(view);
         browser.says(place, text);
         assert_eq!(browser.count("main form, .act button"), 0, "{view}");
@@ -228,18 +307,36 @@ fn a_limited_key_is_offered_only_what_it_may_do() {
 #[test]
 fn a_key_for_one_folder_is_issued_and_revoked() {
     let node = Node::locked();
-    ["/app/in/a.txt", "/app/a.txt", "/other/b.txt"].iter().for_each(|path| drop(node.write(path, b"x")));
+    ["/app/in/a.txt", "/app/a.txt", "/other/b.txt"]
+        .iter()
+        .for_each(|path| drop(node.write(path, b"x")));
     let browser = Browser::at(&node.url("/#/keys"));
     sign_in(&browser, ROOT, "");
     browser.press("New key");
     browser.type_into("dialog label:nth-of-type(3) input", "in");
     browser.answer("shop");
     browser.says("dialog", "shown only once");
-    // Debian 12's AWS CLI 2.9.19 takes the endpoint only from this option, and calls Amazon without it.
-    browser.says("dialog", &format!("aws --endpoint-url {} s3 ls", node.server.url));
-    let [id, secret] = [1, 2].map(|line| browser.text(&format!("dialog li:nth-child({line}) code")));
-    let status = |path: &str| send("GET", &node.url(path), &[("authorization", &format!("Bearer {id}:{secret}"))], None).status;
-    assert_eq!(["/app/in/a.txt", "/app/a.txt", "/other/b.txt"].map(status), [200, 403, 403]);
+    // Debian 12's AWS CLI 2.9.19 takes the endpoint only from this option, and calls Amazon without
+    // it.
+    browser.says(
+        "dialog",
+        &format!("aws --endpoint-url {} s3 ls", node.server.url),
+    );
+    let [id, secret] =
+        [1, 2].map(|line| browser.text(&format!("dialog li:nth-child({line}) code")));
+    let status = |path: &str| {
+        send(
+            "GET",
+            &node.url(path),
+            &[("authorization", &format!("Bearer {id}:{secret}"))],
+            None,
+        )
+        .status
+    };
+    assert_eq!(
+        ["/app/in/a.txt", "/app/a.txt", "/other/b.txt"].map(status),
+        [200, 403, 403]
+    );
     browser.press("Close");
     browser.press("Revoke");
     browser.confirm();
@@ -256,16 +353,24 @@ fn an_open_node_that_other_machines_can_reach_shows_a_warning() {
     assert_eq!(texts(&browser, "#exposed, .account"), json!([]));
     // This node listens on loopback, so the status of an exposed node is simulated.
     browser.js(
-        "const real = fetch; window.fetch = async (path, options) => path === '/-/status' ? Response.json({ exposed: true }) : real(path, options); \
-         document.dispatchEvent(new Event('visibilitychange'))",
+        "const real = fetch; window.fetch = async (path, options) => path === '/-/status' ? \
+         Response.json({ exposed: true }) : real(path, options); document.dispatchEvent(new \
+         Event('visibilitychange'))",
         vec![],
     );
-    browser.eventually("the warning is shown", "document.querySelector('#exposed').checkVisibility()");
+    browser.eventually(
+        "the warning is shown",
+        "document.querySelector('#exposed').checkVisibility()",
+    );
     assert_eq!(violations(&browser, &rules()), [""; 0]);
 }
 
 /// For how long the newest stored link is valid.
 fn minutes_of_newest_link(browser: &Browser, node: &Node) -> Value {
     let link = node.read("/-/links").json()["links"][0].clone();
-    browser.js("return Math.round((Date.parse(arguments[0].until) - Date.parse(arguments[0].created)) / 60000)", vec![link])
+    browser.js(
+        "return Math.round((Date.parse(arguments[0].until) - Date.parse(arguments[0].created)) / \
+         60000)",
+        vec![link],
+    )
 }

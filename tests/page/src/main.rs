@@ -1,12 +1,16 @@
 //! Tests the node's web page in a real browser (Chromium, through WebDriver) against real nodes.
 //!
-//! The tests need a browser, which `tests/run outside` installs. A test's name states the behaviour that it checks. Tests poll
-//! for a condition instead of sleeping for a fixed time.
+//! The tests need a browser, which `tests/run outside` installs. A test's name states the behaviour
+//! that it checks. Tests poll for a condition instead of sleeping for a fixed time.
 //!
-//! The two tests in [`scale`] also measure performance. To see their results, run `cargo build --workspace` and then
-//! `cargo test -p gossip-cdn-page scale -- --nocapture --test-threads 1 2>/dev/null`.
+//! The two tests in [`scale`] also measure performance. To see their results, run
+//! `cargo build --workspace` and then `cargo test -p gossip-cdn-page scale -- --nocapture
+//! --test-threads 1 2>/dev/null`.
 
-#![expect(unreachable_pub, reason = "the browser is a room of its own; what it offers is public there")]
+#![expect(
+    unreachable_pub,
+    reason = "the browser is a room of its own; what it offers is public there"
+)]
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 #![expect(clippy::disallowed_methods, reason = "waiting needs a clock")]
 

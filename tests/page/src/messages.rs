@@ -5,7 +5,10 @@ use gossip_cdn_cluster::{Node, bootstrap, eventually};
 use crate::browser::Browser;
 
 fn say(browser: &Browser, text: &str, channel: &str) {
-    browser.js("document.querySelector('.say select').value = arguments[0]", vec![channel.into()]);
+    browser.js(
+        "document.querySelector('.say select').value = arguments[0]",
+        vec![channel.into()],
+    );
     browser.type_into(".say textarea", text);
     browser.press("Post");
 }
@@ -15,8 +18,17 @@ fn a_message_posted_here_is_seen_there_with_its_number() {
     let (bootstrap, _folder) = bootstrap();
     let founder = Node::start(&["--bootstrap", &bootstrap.url, "--found"]);
     let other = Node::joined(&bootstrap);
-    eventually("both vote", || founder.status()["epoch"]["voters"].as_array().unwrap().len() == 2);
-    let (here, there) = (Browser::at(&other.url("/#/messages")), Browser::at(&founder.url("/#/messages")));
+    eventually("both vote", || {
+        founder.status()["epoch"]["voters"]
+            .as_array()
+            .unwrap()
+            .len()
+            == 2
+    });
+    let (here, there) = (
+        Browser::at(&other.url("/#/messages")),
+        Browser::at(&founder.url("/#/messages")),
+    );
     for browser in [&here, &there] {
         browser.says("main", "2 voters");
         browser.says("main", "No messages yet");
@@ -44,5 +56,9 @@ fn without_a_history_a_message_is_shown_as_pending_and_delivered_when_there_is_o
     browser.says(".message.waits", "pending");
     let founder = Node::start(&["--no-bootstrap", "--found"]);
     node.introduce(&founder);
-    browser.eventually("it is delivered", "document.querySelector('.message:not(.waits)') && !document.querySelector('.message.waits')");
+    browser.eventually(
+        "it is delivered",
+        "document.querySelector('.message:not(.waits)') && \
+         !document.querySelector('.message.waits')",
+    );
 }

@@ -1,7 +1,8 @@
-//! Measures the web page's performance with 100,000 blobs in the list and with 200 members on the map.
+//! Measures the web page's performance with 100,000 blobs in the list and with 200 members on the
+//! map.
 //!
-//! Each test prints its results. The list test fails only if it takes more than ten times its goal. The frame rate is
-//! not checked, because it depends on the machine's load.
+//! Each test prints its results. The list test fails only if it takes more than ten times its goal.
+//! The frame rate is not checked, because it depends on the machine's load.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -12,7 +13,8 @@ use gossip_cdn_protocol::model::summary::Root;
 use gossip_cdn_protocol::model::version::{Blob, PayloadKind};
 use gossip_cdn_protocol::wire::{Envelope, Join, MAX_RECORDS, Program, RecordEntry, VERSION};
 use gossip_cdn_protocol::{
-    BlobId, Content, ContentHash, Member, MemberState, NodeId, Payload, PublicKey, Record, Stamp, Version, WallTime,
+    BlobId, Content, ContentHash, Member, MemberState, NodeId, Payload, PublicKey, Record, Stamp,
+    Version, WallTime,
 };
 use serde_json::{Value, json};
 
@@ -26,11 +28,23 @@ const MEMBERS: u8 = 200;
 
 /// A message of a node that does not exist.
 fn envelope(sender: NodeId, body: Value) -> Value {
-    json!(Envelope { version: VERSION, cluster: "gossip-cdn".to_owned(), sender, incarnation: 1, body })
+    json!(Envelope {
+        version: VERSION,
+        cluster: "gossip-cdn".to_owned(),
+        sender,
+        incarnation: 1,
+        body
+    })
 }
 
 fn post(url: &str, body: &Value) -> u16 {
-    send("POST", url, &[("content-type", "application/json")], Some(body.to_string().as_bytes())).status
+    send(
+        "POST",
+        url,
+        &[("content-type", "application/json")],
+        Some(body.to_string().as_bytes()),
+    )
+    .status
 }
 
 fn blob_id(number: u32) -> BlobId {
@@ -41,18 +55,36 @@ fn blob_id(number: u32) -> BlobId {
 
 /// The record of an empty blob that another node wrote, a millisecond after the one before.
 fn record(number: u32) -> RecordEntry {
-    let (origin, stamp) = (NodeId::from_public_key(&[77; 32]), Stamp::at(WallTime(1_767_225_600_000 + u64::from(number))));
+    let (origin, stamp) = (
+        NodeId::from_public_key(&[77; 32]),
+        Stamp::at(WallTime(1_767_225_600_000 + u64::from(number))),
+    );
     let content = Content::Payload(Payload {
         hash: ContentHash::of(b""),
-        sha256: Some("e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855".parse().unwrap()),
+        sha256: Some(
+            "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
+                .parse()
+                .unwrap(),
+        ),
         list: Default::default(),
         size: 0,
         media_type: "text/plain".to_owned(),
-        kind: PayloadKind::Blob(Blob { file_name: Some(format!("photo {number:06}.txt")), ..Blob::default() }),
+        kind: PayloadKind::Blob(Blob {
+            file_name: Some(format!("photo {number:06}.txt")),
+            ..Blob::default()
+        }),
     });
     let mut versions = Record::default();
-    versions.insert(Version::new(stamp, origin, content, [(origin, stamp)].into_iter().collect()));
-    RecordEntry { id: blob_id(number), versions }
+    versions.insert(Version::new(
+        stamp,
+        origin,
+        content,
+        [(origin, stamp)].into_iter().collect(),
+    ));
+    RecordEntry {
+        id: blob_id(number),
+        versions,
+    }
 }
 
 /// A node with [`BLOBS`] blobs, whose records it got as from another node.
@@ -63,7 +95,10 @@ fn full() -> Node {
     let giver = Voice::new([77; 32]);
     let rumors = giver.to(&node) + "/gossip/rumors";
     for some in numbers.chunks(MAX_RECORDS) {
-        let rumor = envelope(giver.id, json!({ "records": some.iter().copied().map(record).collect::<Vec<_>>() }));
+        let rumor = envelope(
+            giver.id,
+            json!({ "records": some.iter().copied().map(record).collect::<Vec<_>>() }),
+        );
         // The node drops records while too many others wait for the disk, so they are sent again.
         let last = format!("/blobs/{}", blob_id(*some.last().unwrap()));
         eventually("they are taken", || {
@@ -78,17 +113,24 @@ fn full() -> Node {
 /// Runs `act` in the page. Returns the milliseconds until `holds` is true and painted.
 fn until(browser: &Browser, act: &str, holds: &str) -> f64 {
     let script = format!(
-        "const done = arguments[arguments.length - 1]; const start = performance.now(); \
-         const look = () => (({holds}) ? setTimeout(() => done(performance.now() - start)) : requestAnimationFrame(look)); {act}; requestAnimationFrame(look);"
+        "const done = arguments[arguments.length - 1]; const start = performance.now(); const \
+         look = () => (({holds}) ? setTimeout(() => done(performance.now() - start)) : \
+         requestAnimationFrame(look)); {act}; requestAnimationFrame(look);"
     );
     browser.js_later(&script).as_f64().unwrap()
 }
 
-#[expect(clippy::print_stdout, reason = "it is what the test is run for by hand")]
+#[expect(
+    clippy::print_stdout,
+    reason = "it is what the test is run for by hand"
+)]
 fn said(what: &str, mut took: Vec<f64>) {
     took.sort_by(f64::total_cmp);
     let (middle, longest) = (took[took.len() / 2], took[took.len() - 1]);
-    println!("{BLOBS} blobs, {what}: {middle:.0} ms ({} times, {longest:.0} ms at most)", took.len());
+    println!(
+        "{BLOBS} blobs, {what}: {middle:.0} ms ({} times, {longest:.0} ms at most)",
+        took.len()
+    );
     assert!(longest < LONGEST, "{what}: {took:?}");
 }
 
@@ -96,31 +138,51 @@ fn said(what: &str, mut took: Vec<f64>) {
 fn the_list_of_a_hundred_thousand_blobs_opens_and_is_searched() {
     let node = full();
     let browser = Browser::start();
-    let first = |name: &str| format!("document.querySelector('table.blobs tbody tr')?.innerText.includes({})", json!(name));
+    let first = |name: &str| {
+        format!(
+            "document.querySelector('table.blobs tbody tr')?.innerText.includes({})",
+            json!(name)
+        )
+    };
     let newest = format!("photo {:06}", BLOBS - 1);
     let opened = (0..5).map(|_| {
         browser.go(&node.url("/#/files"));
         browser.eventually(
             "the newest are there",
-            &format!("document.querySelectorAll('table.blobs tbody tr').length === 50 && {}", first("the-newest")),
+            &format!(
+                "document.querySelectorAll('table.blobs tbody tr').length === 50 && {}",
+                first("the-newest")
+            ),
         );
         // The time since the navigation began. It includes the pause between two looks.
-        browser.js("return performance.now()", vec![]).as_f64().unwrap()
+        browser
+            .js("return performance.now()", vec![])
+            .as_f64()
+            .unwrap()
     });
     said("the page opened with the newest", opened.collect());
     let search = |text: &str| {
         format!(
-            "const field = document.querySelector('input[type=search]'); field.value = {}; field.dispatchEvent(new Event('input'))",
+            "const field = document.querySelector('input[type=search]'); field.value = {}; \
+             field.dispatchEvent(new Event('input'))",
             json!(text)
         )
     };
     let order = |name: &str| {
-        format!("const order = document.querySelector('select'); order.value = '{name}'; order.dispatchEvent(new Event('change'))")
+        format!(
+            "const order = document.querySelector('select'); order.value = '{name}'; \
+             order.dispatchEvent(new Event('change'))"
+        )
     };
     let (mut by_name, mut by_id, mut sorted, mut more) = (vec![], vec![], vec![], vec![]);
     for number in [99_999_u32, 50_000, 7, 33_333, 81_234] {
         let (name, id) = (format!("photo {number:06}"), blob_id(number).to_string());
-        let only = |name: &str| format!("document.querySelectorAll('table.blobs tbody tr').length === 1 && {}", first(name));
+        let only = |name: &str| {
+            format!(
+                "document.querySelectorAll('table.blobs tbody tr').length === 1 && {}",
+                first(name)
+            )
+        };
         by_name.push(until(&browser, &search(&name), &only(&name)));
         browser.js(&search(""), vec![]);
         browser.eventually("all again", &first("the-newest"));
@@ -131,11 +193,15 @@ fn the_list_of_a_hundred_thousand_blobs_opens_and_is_searched() {
         sorted.push(until(&browser, &order("newest"), &first("the-newest")));
         more.push(until(
             &browser,
-            "[...document.querySelectorAll('button')].find((button) => button.textContent === 'Show more').click()",
+            "[...document.querySelectorAll('button')].find((button) => button.textContent === \
+             'Show more').click()",
             "document.querySelectorAll('table.blobs tbody tr').length === 100",
         ));
         browser.js(&order("newest"), vec![]);
-        browser.eventually("the first page again", "document.querySelectorAll('table.blobs tbody tr').length === 50");
+        browser.eventually(
+            "the first page again",
+            "document.querySelectorAll('table.blobs tbody tr').length === 50",
+        );
     }
     said("found by the beginning of a name", by_name);
     said("found by id", by_id);
@@ -155,10 +221,24 @@ fn join(number: u8, round: u8) -> Value {
         key: PublicKey([number; 32]),
         proof: None,
     };
-    let root = Root { sum: if number.is_multiple_of(60) { 1 } else { 2 }, count: 1000 };
+    let root = Root {
+        sum: if number.is_multiple_of(60) { 1 } else { 2 },
+        count: 1000,
+    };
     // A node makes about one exchange a second and reports them every five.
-    let exchanged = (1..=5).map(|step| id(number.wrapping_mul(7).wrapping_add(step * 31).wrapping_add(round) % MEMBERS)).collect();
-    let program = Some(Program { version: "0.1.0".to_owned(), blobs: 990 });
+    let exchanged = (1..=5)
+        .map(|step| {
+            id(number
+                .wrapping_mul(7)
+                .wrapping_add(step * 31)
+                .wrapping_add(round)
+                % MEMBERS)
+        })
+        .collect();
+    let program = Some(Program {
+        version: "0.1.0".to_owned(),
+        blobs: 990,
+    });
     let join = Join {
         member,
         records: 1000,
@@ -192,7 +272,10 @@ fn renew(bootstrap: &Server, stop: &AtomicBool) {
                 return;
             }
             let start = Instant::now();
-            assert_eq!(post(&format!("{}/join", bootstrap.url), &join(number, round)), 200);
+            assert_eq!(
+                post(&format!("{}/join", bootstrap.url), &join(number, round)),
+                200
+            );
             std::thread::sleep(pause.saturating_sub(start.elapsed()));
         }
     }
@@ -202,21 +285,36 @@ fn renew(bootstrap: &Server, stop: &AtomicBool) {
 fn two_hundred_members_are_drawn() {
     let (bootstrap, _folder) = bootstrap();
     let stop = AtomicBool::new(false);
-    (0..MEMBERS).for_each(|number| assert_eq!(post(&format!("{}/join", bootstrap.url), &join(number, 0)), 200));
+    (0..MEMBERS).for_each(|number| {
+        assert_eq!(
+            post(&format!("{}/join", bootstrap.url), &join(number, 0)),
+            200
+        )
+    });
     std::thread::scope(|scope| {
         scope.spawn(|| renew(&bootstrap, &stop));
         let _end = End(&stop);
         let browser = Browser::at(&bootstrap.url);
-        browser.eventually("all are drawn", &format!("document.querySelectorAll('.map .node.alive').length === {MEMBERS}"));
-        browser.eventually("pulses are under way", "document.querySelectorAll('.map .pulse').length > 40");
-        let count = "const done = arguments[arguments.length - 1]; const times = []; const step = (now) => { times.push(now); \
-                     if (now - times[0] < 5000) requestAnimationFrame(step); else done([times.length, now - times[0], Math.max(...times.slice(1).map((time, at) => time - times[at])), document.querySelectorAll('.map .pulse').length]); }; \
+        browser.eventually(
+            "all are drawn",
+            &format!("document.querySelectorAll('.map .node.alive').length === {MEMBERS}"),
+        );
+        browser.eventually(
+            "pulses are under way",
+            "document.querySelectorAll('.map .pulse').length > 40",
+        );
+        let count = "const done = arguments[arguments.length - 1]; const times = []; const step = \
+                     (now) => { times.push(now); if (now - times[0] < 5000) \
+                     requestAnimationFrame(step); else done([times.length, now - times[0], \
+                     Math.max(...times.slice(1).map((time, at) => time - times[at])), \
+                     document.querySelectorAll('.map .pulse').length]); }; \
                      requestAnimationFrame(step);";
         let told = browser.js_later(count);
         let number = |at: usize| told[at].as_f64().unwrap();
         let rate = (number(0) - 1.0) / number(1) * 1000.0;
         println!(
-            "{MEMBERS} members, {} exchanges a second: {rate:.0} pictures a second, {:.0} ms at most between two, {} pulses at the end",
+            "{MEMBERS} members, {} exchanges a second: {rate:.0} pictures a second, {:.0} ms at \
+             most between two, {} pulses at the end",
             u32::from(MEMBERS),
             number(2),
             Value::from(number(3))

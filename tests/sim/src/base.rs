@@ -1,8 +1,8 @@
-//! Provides a large initial set of records, such as a million, for simulated disks. Each record is computed on demand
-//! from its number.
+//! Provides a large initial set of records, such as a million, for simulated disks. Each record is
+//! computed on demand from its number.
 //!
-//! A record needs only 24 bytes of memory, shared by all disks that use the set. All of the records are tombstones, so
-//! they have no payloads.
+//! A record needs only 24 bytes of memory, shared by all disks that use the set. All of the records
+//! are tombstones, so they have no payloads.
 
 use gossip_cdn_protocol::model::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash};
 use gossip_cdn_protocol::{BlobId, Content, NodeId, Record, Stamp, VectorClock, Version};
@@ -24,7 +24,11 @@ impl Base {
     /// Makes `count` records for the cluster of that name.
     pub fn new(cluster: &str, count: u32) -> Self {
         let hasher = ItemHasher::new(cluster);
-        let row = |number| Row { hash: hasher.key(blob(number)).hash.0, number, state: hasher.state(&record(number)).0 };
+        let row = |number| Row {
+            hash: hasher.key(blob(number)).hash.0,
+            number,
+            state: hasher.state(&record(number)).0,
+        };
         let mut rows: Vec<Row> = (0..count).map(row).collect();
         rows.sort_unstable();
         Self { rows }
@@ -38,18 +42,34 @@ impl Base {
 
     /// The record of that key, if it is one of these.
     pub fn record(&self, key: RecordKey) -> Option<Record> {
-        let mut same = self.from(key.hash).iter().take_while(|row| row.hash == key.hash.0);
-        same.find(|row| blob(row.number) == key.blob).map(|row| record(row.number))
+        let mut same = self
+            .from(key.hash)
+            .iter()
+            .take_while(|row| row.hash == key.hash.0);
+        same.find(|row| blob(row.number) == key.blob)
+            .map(|row| record(row.number))
     }
 
-    /// The items from `key` on, in the order of their keys. (If two records had the same hash, they would come in the
-    /// order of their numbers. No seed has met that.)
+    /// The items from `key` on, in the order of their keys. (If two records had the same hash, they
+    /// would come in the order of their numbers. No seed has met that.)
     pub fn items(&self, key: RecordKey) -> impl Iterator<Item = (RecordKey, Item)> {
         let item = |row: &Row| {
             let hash = KeyHash(row.hash);
-            (RecordKey { hash, blob: blob(row.number) }, Item { key: hash, state: StateHash(row.state) })
+            (
+                RecordKey {
+                    hash,
+                    blob: blob(row.number),
+                },
+                Item {
+                    key: hash,
+                    state: StateHash(row.state),
+                },
+            )
         };
-        self.from(key.hash).iter().map(item).filter(move |(found, _)| *found >= key)
+        self.from(key.hash)
+            .iter()
+            .map(item)
+            .filter(move |(found, _)| *found >= key)
     }
 }
 

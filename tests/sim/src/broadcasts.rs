@@ -2,13 +2,14 @@
 //!
 //! A round is one call between two nodes, including its response. Rounds are counted as follows:
 //!
-//! 1. The node that accepts a message from a client has it in round 0. If a caller got the message in round r, the
-//!    receiver gets it in round r + 1. A node that learns the message's id first, and must request the message, gets it
-//!    at least one round after the id.
-//! 2. Catching up on a page of the log costs three rounds: one to detect the gap, one to ask how far the peer's log
-//!    reaches, and one to fetch the page.
-//! 3. A node delivers a message in the round in which the last requirement arrives: the message itself, the
-//!    acknowledgement that completes a majority, or a notice that another node has delivered the message.
+//! 1. The node that accepts a message from a client has it in round 0. If a caller got the message
+//!    in round r, the receiver gets it in round r + 1. A node that learns the message's id first,
+//!    and must request the message, gets it at least one round after the id.
+//! 2. Catching up on a page of the log costs three rounds: one to detect the gap, one to ask how
+//!    far the peer's log reaches, and one to fetch the page.
+//! 3. A node delivers a message in the round in which the last requirement arrives: the message
+//!    itself, the acknowledgement that completes a majority, or a notice that another node has
+//!    delivered the message.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,14 +56,18 @@ impl Followed {
     }
 
     fn on_message(&mut self, from: NodeId, to: NodeId) {
-        let Some(theirs) = self.known(from).message else { return };
+        let Some(theirs) = self.known(from).message else {
+            return;
+        };
         let heard = self.at(to);
         let asked = heard.name.map_or(0, |name| name + 1);
         heard.message.get_or_insert(asked.max(theirs + 1));
     }
 
     fn on_word(&mut self, from: NodeId, to: NodeId) {
-        let Some(theirs) = self.known(from).message else { return };
+        let Some(theirs) = self.known(from).message else {
+            return;
+        };
         let heard = self.at(to);
         if heard.delivered.is_none() {
             heard.word = heard.word.max(theirs + 1);
@@ -72,13 +77,17 @@ impl Followed {
 
     fn on_mark(&mut self, from: NodeId, to: NodeId) {
         let theirs = self.known(from);
-        let Some(mark) = theirs.mark.or(theirs.delivered) else { return };
+        let Some(mark) = theirs.mark.or(theirs.delivered) else {
+            return;
+        };
         self.at(to).mark.get_or_insert(mark + 1);
         self.named(to, mark + 1);
     }
 
     fn on_page(&mut self, from: NodeId, to: NodeId) {
-        let Some(theirs) = self.known(from).delivered else { return };
+        let Some(theirs) = self.known(from).delivered else {
+            return;
+        };
         let heard = self.at(to);
         heard.message.get_or_insert(theirs + PAGE_ROUNDS);
         heard.mark.get_or_insert(theirs + PAGE_ROUNDS);
@@ -88,7 +97,9 @@ impl Followed {
         self.last = self.last.max(now);
         let heard = self.at(node);
         let enough = heard.mark.unwrap_or(heard.word);
-        heard.delivered.get_or_insert(heard.message.unwrap_or_default().max(enough));
+        heard
+            .delivered
+            .get_or_insert(heard.message.unwrap_or_default().max(enough));
     }
 }
 
@@ -107,7 +118,13 @@ impl Broadcasts {
 
     /// The client learned that its message is kept.
     pub fn on_accepted(&mut self, call: ClientCall, id: MessageId) {
-        let Some(said) = self.asked.remove(&call).filter(|_| id.channel == Channel::Causal) else { return };
+        let Some(said) = self
+            .asked
+            .remove(&call)
+            .filter(|_| id.channel == Channel::Causal)
+        else {
+            return;
+        };
         let followed = self.followed.entry(id).or_default();
         followed.said = said;
         followed.at(id.sender).message = Some(0);
@@ -145,10 +162,18 @@ impl Broadcasts {
     }
 
     fn on_report(&mut self, from: NodeId, to: NodeId, report: &CausalReport) {
-        let CausalReport { messages, holds, delivered, .. } = report;
+        let CausalReport {
+            messages,
+            holds,
+            delivered,
+            ..
+        } = report;
         let bodies: Vec<MessageId> = messages.iter().map(|message| message.id).collect();
         for (names, learn) in [
-            (&bodies, Followed::on_message as fn(&mut Followed, NodeId, NodeId)),
+            (
+                &bodies,
+                Followed::on_message as fn(&mut Followed, NodeId, NodeId),
+            ),
             // A node that sends a message has it.
             (&bodies, Followed::on_word),
             (holds, Followed::on_word),
@@ -176,18 +201,36 @@ impl Broadcasts {
 
     /// Number of deliveries that are missing at these nodes, over all messages.
     pub fn missing(&self, nodes: &BTreeSet<NodeId>) -> usize {
-        let lacks = |followed: &Followed| nodes.iter().filter(|node| followed.known(**node).delivered.is_none()).count();
+        let lacks = |followed: &Followed| {
+            nodes
+                .iter()
+                .filter(|node| followed.known(**node).delivered.is_none())
+                .count()
+        };
         self.followed.values().map(lacks).sum()
     }
 
-    /// The rounds in which nodes other than the sender got a message, and the rounds in which they delivered it.
+    /// The rounds in which nodes other than the sender got a message, and the rounds in which they
+    /// delivered it.
     pub fn rounds(&self) -> (Vec<u64>, Vec<u64>) {
-        let others = || self.followed.iter().flat_map(|(id, followed)| followed.nodes.iter().filter(|(node, _)| **node != id.sender));
-        (others().filter_map(|(_, heard)| heard.message).collect(), others().filter_map(|(_, heard)| heard.delivered).collect())
+        let others = || {
+            self.followed.iter().flat_map(|(id, followed)| {
+                followed
+                    .nodes
+                    .iter()
+                    .filter(|(node, _)| **node != id.sender)
+            })
+        };
+        (
+            others().filter_map(|(_, heard)| heard.message).collect(),
+            others().filter_map(|(_, heard)| heard.delivered).collect(),
+        )
     }
 
     /// The microseconds from the client's request to the last delivery, for each message.
     pub fn times(&self) -> impl Iterator<Item = u64> {
-        self.followed.values().map(|followed| followed.last.saturating_sub(followed.said))
+        self.followed
+            .values()
+            .map(|followed| followed.last.saturating_sub(followed.said))
     }
 }

@@ -1,29 +1,34 @@
 //! Checks the broadcast properties of the message history, by observing all nodes from outside.
 //!
-//! 1. **No creation.** Every delivered message was sent, with the same content, by a client of its sender.
-//! 2. **No duplication.** A node delivers each message once and under one id, even across restarts. It assigns delivery
-//!    indexes in order, each once.
-//! 3. **Causal order.** Every node delivers a message after everything that its sender had delivered before sending it,
-//!    and after the sender's earlier messages on the same channel. An ordered message counts as delivered once its
-//!    client has been told so.
-//! 4. **Total order.** A slot and number identify the same message on every node, and in the response to the client.
-//! 5. **Validity and uniform agreement.** After all faults have healed, every node delivers every message that any node
-//!    accepted or delivered.
+//! 1. **No creation.** Every delivered message was sent, with the same content, by a client of its
+//!    sender.
+//! 2. **No duplication.** A node delivers each message once and under one id, even across restarts.
+//!    It assigns delivery indexes in order, each once.
+//! 3. **Causal order.** Every node delivers a message after everything that its sender had
+//!    delivered before sending it, and after the sender's earlier messages on the same channel. An
+//!    ordered message counts as delivered once its client has been told so.
+//! 4. **Total order.** A slot and number identify the same message on every node, and in the
+//!    response to the client.
+//! 5. **Validity and uniform agreement.** After all faults have healed, every node delivers every
+//!    message that any node accepted or delivered.
 //!
-//! If two logs were created, each must have these properties, and all nodes must end up in the same one. Every
-//! accepted message must be delivered there, unless the other log delivered it before its node switched.
+//! If two logs were created, each must have these properties, and all nodes must end up in the same
+//! one. Every accepted message must be delivered there, unless the other log delivered it before
+//! its node switched.
 //!
-//! Restoring a disk from a backup counts as one node failing and another starting from the backup. For such a host:
+//! Restoring a disk from a backup counts as one node failing and another starting from the backup.
+//! For such a host:
 //!
-//! 6. The disk determines what the host has delivered. The host continues from the disk's index, and delivers the later
-//!    messages again.
-//! 7. An accepted message that the restore erased must be delivered only if some node has already delivered it.
+//! 6. The disk determines what the host has delivered. The host continues from the disk's index,
+//!    and delivers the later messages again.
+//! 7. An accepted message that the restore erased must be delivered only if some node has already
+//!    delivered it.
 //! 8. A message that the node had not yet sent to any peer may be sent under the node's next key.
-//! 9. Messages that are still unsent when a disk is copied or backed up may be delivered once per copy, because each
-//!    copy assumes that no other node has them. The same applies to undelivered messages that are sent again because
-//!    the node switches logs.
-//! 10. A voter that replaces its key no longer counts as a voter. If the majority is lost this way, no further
-//!     guarantees apply.
+//! 9. Messages that are still unsent when a disk is copied or backed up may be delivered once per
+//!    copy, because each copy assumes that no other node has them. The same applies to undelivered
+//!    messages that are sent again because the node switches logs.
+//! 10. A voter that replaces its key no longer counts as a voter. If the majority is lost this way,
+//!     no further guarantees apply.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +54,8 @@ impl Deliveries {
     fn take(&mut self, place: Place, message: &Message) {
         self.index = place.index;
         self.number = place.order.map_or(self.number, |order| order.number);
-        self.last.insert((place.id.channel, place.id.sender), place.id.sequence);
+        self.last
+            .insert((place.id.channel, place.id.sender), place.id.sequence);
         self.bodies.insert(message.body.bytes().to_vec());
         if place.order.is_some() {
             self.latest.insert(place.id.sender, number(&message.body));
@@ -57,13 +63,17 @@ impl Deliveries {
     }
 
     fn has(&self, id: MessageId) -> bool {
-        self.last.get(&(id.channel, id.sender)).is_some_and(|last| id.sequence <= *last)
+        self.last
+            .get(&(id.channel, id.sender))
+            .is_some_and(|last| id.sequence <= *last)
     }
 }
 
 /// The number of a body. Bodies are numbered in the order in which clients send them.
 fn number(body: &Body) -> u64 {
-    let text = std::str::from_utf8(body.bytes()).ok().and_then(|text| text.strip_prefix("message "));
+    let text = std::str::from_utf8(body.bytes())
+        .ok()
+        .and_then(|text| text.strip_prefix("message "));
     text.and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
@@ -85,19 +95,25 @@ pub(crate) struct Chronicle {
     /// The name of each body in each log, and the body of each name.
     delivered: BTreeMap<(Founding, Vec<u8>), MessageId>,
     names: BTreeMap<(Founding, MessageId), Vec<u8>>,
-    /// Bodies that may be delivered more than once, because a disk with them was copied or backed up.
+    /// Bodies that may be delivered more than once, because a disk with them was copied or backed
+    /// up.
     doubled: BTreeSet<Vec<u8>>,
     /// The key that a node gave up, for each key that it took instead.
     before: BTreeMap<NodeId, NodeId>,
     next: u64,
 }
 
-/// Whether a majority of the voters of each log is among these nodes. A node that went over to another log
-/// votes no more in the first.
+/// Whether a majority of the voters of each log is among these nodes. A node that went over to
+/// another log votes no more in the first.
 pub(crate) fn has_majority(disks: &[(usize, NodeId, &MemoryLog)]) -> bool {
     let mut last: BTreeMap<Founding, (Epoch, BTreeSet<NodeId>)> = BTreeMap::new();
-    for (id, founding, epoch) in disks.iter().filter_map(|(_, id, disk)| Some((*id, disk.founding()?, disk.epoch()?))) {
-        let (known, here) = last.entry(founding).or_insert_with(|| (epoch.clone(), BTreeSet::new()));
+    for (id, founding, epoch) in disks
+        .iter()
+        .filter_map(|(_, id, disk)| Some((*id, disk.founding()?, disk.epoch()?)))
+    {
+        let (known, here) = last
+            .entry(founding)
+            .or_insert_with(|| (epoch.clone(), BTreeSet::new()));
         here.insert(id);
         if known.number < epoch.number {
             *known = epoch;
@@ -111,7 +127,8 @@ impl Chronicle {
     pub(crate) fn body(&mut self, host: usize, node: NodeId) -> Body {
         self.next += 1;
         let bytes = format!("message {}", self.next).into_bytes();
-        self.behind.extend(self.waited.get(&host).map(|last| (bytes.clone(), *last)));
+        self.behind
+            .extend(self.waited.get(&host).map(|last| (bytes.clone(), *last)));
         self.said.entry(node).or_default().insert(bytes.clone());
         Body::of(bytes)
     }
@@ -127,19 +144,33 @@ impl Chronicle {
     }
 
     /// A client was told that its message is durable.
-    pub(crate) fn on_said(&mut self, host: usize, said: Said, disk: &MemoryLog) -> Result<(), String> {
+    pub(crate) fn on_said(
+        &mut self,
+        host: usize,
+        said: Said,
+        disk: &MemoryLog,
+    ) -> Result<(), String> {
         use gossip_cdn_protocol::log::disk::LogStore as _;
         // A delivered message may belong to a log that the node left at the same moment.
         let delivered = match said.standing {
             Standing::Delivered(place) => disk.at(place).map(|(_, message)| message.clone()),
             Standing::Ordered(order) => {
-                let founding = disk.founding().ok_or_else(|| format!("{} was decided in no log", said.id))?;
+                let founding = disk
+                    .founding()
+                    .ok_or_else(|| format!("{} was decided in no log", said.id))?;
                 self.answered.insert((founding, said.id), order);
                 let last = self.waited.entry(host).or_insert((founding, 0));
                 let before = if last.0 == founding { last.1 } else { 0 };
                 *last = (founding, order.number.max(before));
-                if self.order.get(&(founding, order.number)).is_some_and(|known| *known != (said.id, order)) {
-                    return Err(format!("{} is said to be {}, which another one is", said.id, order.number));
+                if self
+                    .order
+                    .get(&(founding, order.number))
+                    .is_some_and(|known| *known != (said.id, order))
+                {
+                    return Err(format!(
+                        "{} is said to be {}, which another one is",
+                        said.id, order.number
+                    ));
                 }
                 None
             }
@@ -154,7 +185,8 @@ impl Chronicle {
         }
     }
 
-    /// A disk was copied or backed up. `left` tells whether nodes of this world may leave their log.
+    /// A disk was copied or backed up. `left` tells whether nodes of this world may leave their
+    /// log.
     pub(crate) fn on_copy(&mut self, disk: &MemoryLog, left: bool) {
         let body = |message: &Message| message.body.bytes().to_vec();
         self.doubled.extend(disk.withheld().map(body));
@@ -173,33 +205,60 @@ impl Chronicle {
         self.deliveries.retain(|(of, _), _| *of != host);
         self.waited.remove(&host);
         let there: BTreeSet<&[u8]> = disk.said().map(|message| message.body.bytes()).collect();
-        self.accepted.retain(|body, by| *by != host || there.contains(&body[..]));
+        self.accepted
+            .retain(|body, by| *by != host || there.contains(&body[..]));
     }
 
     /// Whether a client of that node sent this body, under its present key or an earlier one.
     fn was_said(&self, sender: NodeId, body: &[u8]) -> bool {
         let keys = std::iter::successors(Some(sender), |key| self.before.get(key).copied());
-        keys.into_iter().any(|key| self.said.get(&key).is_some_and(|said| said.contains(body)))
+        keys.into_iter()
+            .any(|key| self.said.get(&key).is_some_and(|said| said.contains(body)))
     }
 
     /// A host reports a durable delivery.
-    pub(crate) fn on_delivered(&mut self, host: usize, place: Place, disk: &MemoryLog) -> Result<(), String> {
+    pub(crate) fn on_delivered(
+        &mut self,
+        host: usize,
+        place: Place,
+        disk: &MemoryLog,
+    ) -> Result<(), String> {
         match disk.at(place) {
             Some((founding, message)) => self.check_delivery(host, founding, place, message),
-            None => Err(format!("n{host} delivered {}, which is not on its disk", place.id)),
+            None => Err(format!(
+                "n{host} delivered {}, which is not on its disk",
+                place.id
+            )),
         }
     }
 
-    /// A host starts with what is on its disk. That includes deliveries that it could not report before it ended.
+    /// A host starts with what is on its disk. That includes deliveries that it could not report
+    /// before it ended.
     pub(crate) fn on_start(&mut self, host: usize, disk: &MemoryLog) -> Result<(), String> {
-        let Some(founding) = disk.founding() else { return Ok(()) };
-        let known = self.deliveries.get(&(host, founding)).map_or(0, |deliveries| deliveries.index);
-        let fresh: Vec<(Place, Message)> =
-            disk.delivered().filter(|(place, _)| place.index > known).map(|(place, message)| (*place, message.clone())).collect();
-        fresh.iter().try_for_each(|(place, message)| self.check_delivery(host, founding, *place, message))
+        let Some(founding) = disk.founding() else {
+            return Ok(());
+        };
+        let known = self
+            .deliveries
+            .get(&(host, founding))
+            .map_or(0, |deliveries| deliveries.index);
+        let fresh: Vec<(Place, Message)> = disk
+            .delivered()
+            .filter(|(place, _)| place.index > known)
+            .map(|(place, message)| (*place, message.clone()))
+            .collect();
+        fresh
+            .iter()
+            .try_for_each(|(place, message)| self.check_delivery(host, founding, *place, message))
     }
 
-    fn check_delivery(&mut self, host: usize, founding: Founding, place: Place, message: &Message) -> Result<(), String> {
+    fn check_delivery(
+        &mut self,
+        host: usize,
+        founding: Founding,
+        place: Place,
+        message: &Message,
+    ) -> Result<(), String> {
         let id = place.id;
         let fail = |what: &str| Err(format!("n{host} delivers {id} {what}"));
         if !self.was_said(id.sender, message.body.bytes()) {
@@ -207,51 +266,101 @@ impl Chronicle {
         }
         let deliveries = self.deliveries.entry((host, founding)).or_default();
         if place.index != deliveries.index + 1 {
-            return fail(&format!("as number {} after {}", place.index, deliveries.index));
+            return fail(&format!(
+                "as number {} after {}",
+                place.index, deliveries.index
+            ));
         }
-        let last = deliveries.last.get(&(id.channel, id.sender)).map_or(0, |last| *last);
+        let last = deliveries
+            .last
+            .get(&(id.channel, id.sender))
+            .map_or(0, |last| *last);
         if !message.follows(last) {
             return fail(&format!("after that sender's number {last}"));
         }
-        if let Some(before) = message.frontier.newest.iter().find(|before| !deliveries.has(**before)) {
+        if let Some(before) = message
+            .frontier
+            .newest
+            .iter()
+            .find(|before| !deliveries.has(**before))
+        {
             return fail(&format!("before {before}"));
         }
         let is_single = !self.doubled.contains(message.body.bytes());
-        if let Some(latest) = deliveries.latest.get(&id.sender).filter(|latest| is_single && number(&message.body) < **latest) {
+        if let Some(latest) = deliveries
+            .latest
+            .get(&id.sender)
+            .filter(|latest| is_single && number(&message.body) < **latest)
+        {
             return fail(&format!("after message {latest}, which was said later"));
         }
-        let behind = self.behind.get(message.body.bytes()).filter(|(log, number)| *log == founding && *number > deliveries.number);
+        let behind = self
+            .behind
+            .get(message.body.bytes())
+            .filter(|(log, number)| *log == founding && *number > deliveries.number);
         if let Some((_, number)) = behind.filter(|_| place.order.is_none()) {
-            return fail(&format!("before the ordered message {number}, which its client knew to be delivered"));
+            return fail(&format!(
+                "before the ordered message {number}, which its client knew to be delivered"
+            ));
         }
-        if deliveries.bodies.contains(message.body.bytes()) && !self.doubled.contains(message.body.bytes()) {
-            return fail(&format!("a second time, under another name: {}", String::from_utf8_lossy(message.body.bytes())));
+        if deliveries.bodies.contains(message.body.bytes())
+            && !self.doubled.contains(message.body.bytes())
+        {
+            return fail(&format!(
+                "a second time, under another name: {}",
+                String::from_utf8_lossy(message.body.bytes())
+            ));
         }
-        if let Some(order) = place.order.filter(|order| order.number != deliveries.number + 1) {
-            return fail(&format!("as {} in the common order after {}", order.number, deliveries.number));
+        if let Some(order) = place
+            .order
+            .filter(|order| order.number != deliveries.number + 1)
+        {
+            return fail(&format!(
+                "as {} in the common order after {}",
+                order.number, deliveries.number
+            ));
         }
         deliveries.take(place, message);
         if let Some(order) = place.order {
-            if self.answered.get(&(founding, id)).is_some_and(|answered| *answered != order) {
+            if self
+                .answered
+                .get(&(founding, id))
+                .is_some_and(|answered| *answered != order)
+            {
                 return fail("elsewhere than its client was told");
             }
-            let (known, at) = self.order.entry((founding, order.number)).or_insert((id, order));
+            let (known, at) = self
+                .order
+                .entry((founding, order.number))
+                .or_insert((id, order));
             if (*known, *at) != (id, order) {
                 return fail(&format!("where {known} stands elsewhere"));
             }
         }
         // Everything that is ordered up to the slot of its frontier comes before it.
-        let next = self.order.get(&(founding, deliveries.number + 1)).map(|(_, order)| order.slot);
+        let next = self
+            .order
+            .get(&(founding, deliveries.number + 1))
+            .map(|(_, order)| order.slot);
         if next.is_some_and(|slot| slot <= message.frontier.slot) {
             return fail(&format!("before all of slot {}", message.frontier.slot));
         }
         let body = message.body.bytes().to_vec();
-        if *self.names.entry((founding, id)).or_insert_with(|| body.clone()) != body {
+        if *self
+            .names
+            .entry((founding, id))
+            .or_insert_with(|| body.clone())
+            != body
+        {
             return fail("which is another message elsewhere");
         }
         let twice = self.doubled.contains(&body);
         let known = *self.delivered.entry((founding, body)).or_insert(id);
-        if known == id || twice { Ok(()) } else { fail(&format!("which was delivered as {known} before")) }
+        if known == id || twice {
+            Ok(())
+        } else {
+            fail(&format!("which was delivered as {known} before"))
+        }
     }
 
     /// Why the histories of these nodes are not equal and complete; `None` if they are.
@@ -259,19 +368,35 @@ impl Chronicle {
         let decides = has_majority(disks);
         let mut common: Option<(usize, Founding)> = None;
         for (host, _, disk) in disks {
-            let Some(founding) = disk.founding() else { return Some(format!("n{host} belongs to no log")) };
+            let Some(founding) = disk.founding() else {
+                return Some(format!("n{host} belongs to no log"));
+            };
             let (first, theirs) = *common.get_or_insert((*host, founding));
             if theirs != founding {
                 return Some(format!("n{first} and n{host} belong to different logs"));
             }
             let deliveries = self.deliveries.get(&(*host, founding));
-            let mut here = self.delivered.iter().filter(|((log, _), _)| *log == founding).map(|(_, id)| id);
-            if let Some(id) = here.find(|id| decides && !deliveries.is_some_and(|deliveries| deliveries.has(**id))) {
+            let mut here = self
+                .delivered
+                .iter()
+                .filter(|((log, _), _)| *log == founding)
+                .map(|(_, id)| id);
+            if let Some(id) = here
+                .find(|id| decides && !deliveries.is_some_and(|deliveries| deliveries.has(**id)))
+            {
                 return Some(format!("n{host} lacks {id}, which was delivered elsewhere"));
             }
         }
         let delivered: BTreeSet<&Vec<u8>> = self.delivered.keys().map(|(_, body)| body).collect();
-        let lost = self.accepted.keys().find(|body| decides && !delivered.contains(body));
-        lost.map(|body| format!("nobody delivered {:?}, which was accepted", String::from_utf8_lossy(body)))
+        let lost = self
+            .accepted
+            .keys()
+            .find(|body| decides && !delivered.contains(body));
+        lost.map(|body| {
+            format!(
+                "nobody delivered {:?}, which was accepted",
+                String::from_utf8_lossy(body)
+            )
+        })
     }
 }

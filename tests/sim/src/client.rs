@@ -1,4 +1,5 @@
-//! Simulates clients that create, overwrite, delete and restore blobs on random nodes, and records the responses.
+//! Simulates clients that create, overwrite, delete and restore blobs on random nodes, and records
+//! the responses.
 
 mod parts;
 
@@ -30,7 +31,11 @@ pub(crate) const EXISTS: ContentHash = ContentHash([0xb0; 32]);
 
 /// The value that content gives its register: the hash of a payload, [`EXISTS`], or none.
 pub(crate) fn value_of(content: &Content) -> Option<ContentHash> {
-    content.payload().map(|payload| payload.hash).or(content.bucket().map(|_| EXISTS)).or(content.upload().map(|_| EXISTS))
+    content
+        .payload()
+        .map(|payload| payload.hash)
+        .or(content.bucket().map(|_| EXISTS))
+        .or(content.upload().map(|_| EXISTS))
 }
 
 /// The GUID of a key in the eventual bucket. The empty key holds its settings.
@@ -52,12 +57,18 @@ pub struct Bucket {
 impl Bucket {
     fn new(name: &'static str) -> Self {
         let guid = |key| BlobId::of_key(OwnerId::FOUNDER, name, key);
-        Self { name, settings: guid(""), keys: KEYS.map(guid) }
+        Self {
+            name,
+            settings: guid(""),
+            keys: KEYS.map(guid),
+        }
     }
 
     /// The strong bucket that a key or settings belong to.
     pub(crate) fn of(blob: BlobId) -> Option<&'static Self> {
-        STRONG.iter().find(|bucket| bucket.settings == blob || bucket.keys.contains(&blob))
+        STRONG
+            .iter()
+            .find(|bucket| bucket.settings == blob || bucket.keys.contains(&blob))
     }
 
     /// To make it, unless it exists.
@@ -87,9 +98,14 @@ impl Bucket {
         ClientRequest::put(Some(self.keys[key]), seed, size).placed(self.name, KEYS[key])
     }
 
-    /// To give the key with that number the bytes of the winner in the record of `blob`; `None` if that has none.
+    /// To give the key with that number the bytes of the winner in the record of `blob`; `None` if
+    /// that has none.
     pub fn copy(&self, key: usize, blob: BlobId, record: &Record) -> Option<ClientRequest> {
-        let mut wish = ClientRequest::of(Some(self.keys[key]), Change::Put(record.winner()?.content.payload()?.clone()), None);
+        let mut wish = ClientRequest::of(
+            Some(self.keys[key]),
+            Change::Put(record.winner()?.content.payload()?.clone()),
+            None,
+        );
         wish.write.sources = vec![blob];
         Some(wish.placed(self.name, KEYS[key]))
     }
@@ -123,7 +139,10 @@ impl ClientRequest {
             list: Default::default(),
             size,
             media_type: "application/octet-stream".into(),
-            kind: PayloadKind::Blob(Blob { file_name: seed.is_multiple_of(3).then(|| format!("{seed}.bin")), ..Blob::default() }),
+            kind: PayloadKind::Blob(Blob {
+                file_name: seed.is_multiple_of(3).then(|| format!("{seed}.bin")),
+                ..Blob::default()
+            }),
         };
         Self::of(blob, Change::Put(payload), Some(bytes))
     }
@@ -135,12 +154,23 @@ impl ClientRequest {
 
     /// To make the eventual bucket, unless it exists.
     pub fn make_bucket() -> Self {
-        Self::make(BUCKET, BucketConfig { is_eventual: true, ..BucketConfig::default() })
+        Self::make(
+            BUCKET,
+            BucketConfig {
+                is_eventual: true,
+                ..BucketConfig::default()
+            },
+        )
     }
 
     fn make(name: &str, config: BucketConfig) -> Self {
         let settings = BucketSettings::new(name, Incarnation(1), config);
-        Self::of(Some(BlobId::of_key(OwnerId::FOUNDER, name, "")), Change::Configure(settings.into()), None).over(None)
+        Self::of(
+            Some(BlobId::of_key(OwnerId::FOUNDER, name, "")),
+            Change::Configure(settings.into()),
+            None,
+        )
+        .over(None)
     }
 
     /// Changes the object that it stores.
@@ -168,7 +198,9 @@ impl ClientRequest {
 
     /// Only if the winner has that payload, or none.
     pub fn over(mut self, expected: Option<ContentHash>) -> Self {
-        let precondition = expected.map_or(Precondition::Absent, |hash| Precondition::HasTag(vec![Tag::Content(hash.tag())]));
+        let precondition = expected.map_or(Precondition::Absent, |hash| {
+            Precondition::HasTag(vec![Tag::Content(hash.tag())])
+        });
         self.write.condition = Condition(vec![precondition]);
         self
     }
@@ -195,7 +227,10 @@ impl ClientRequest {
     }
 
     fn of(blob: Option<BlobId>, change: Change, bytes: Option<Bytes>) -> Self {
-        Self { write: Write::new(blob, change), bytes }
+        Self {
+            write: Write::new(blob, change),
+            bytes,
+        }
     }
 
     /// To be answered only when it is durable on `copies` nodes, or after `timeout`.
@@ -230,20 +265,43 @@ impl Client {
         if rng.random_ratio(1, 5) {
             return Some(key(KEYS[rng.random_range(0..KEYS.len())]));
         }
-        let new = self.blobs.is_empty() || rng.random_ratio(1, u32::try_from(WRITES_PER_BLOB).unwrap_or(1));
-        if new { None } else { self.blobs.iter().nth(rng.random_range(0..self.blobs.len())).copied() }
+        let new = self.blobs.is_empty()
+            || rng.random_ratio(1, u32::try_from(WRITES_PER_BLOB).unwrap_or(1));
+        if new {
+            None
+        } else {
+            self.blobs
+                .iter()
+                .nth(rng.random_range(0..self.blobs.len()))
+                .copied()
+        }
     }
 
     /// A write to a blob. `record` is what the node that is asked has of it.
-    pub(crate) fn request(&mut self, blob: Option<BlobId>, record: &Record, rng: &mut ChaCha8Rng) -> ClientRequest {
+    pub(crate) fn request(
+        &mut self,
+        blob: Option<BlobId>,
+        record: &Record,
+        rng: &mut ChaCha8Rng,
+    ) -> ClientRequest {
         self.next += 1;
         // Now and then the same bytes come again, under any blob, because payloads are shared.
-        let seed = if rng.random_ratio(1, 6) { rng.random_range(0..self.next) } else { self.next };
+        let seed = if rng.random_ratio(1, 6) {
+            rng.random_range(0..self.next)
+        } else {
+            self.next
+        };
         let size = size_of(seed);
-        let live: Vec<_> = record.versions().iter().filter(|version| version.content.payload().is_some()).collect();
+        let live: Vec<_> = record
+            .versions()
+            .iter()
+            .filter(|version| version.content.payload().is_some())
+            .collect();
         let mut wish = match (blob, rng.random_range(0..10)) {
             (Some(blob), 0..3) => ClientRequest::delete(blob),
-            (Some(blob), 3..5) if !live.is_empty() => ClientRequest::restore(blob, live[rng.random_range(0..live.len())].id()),
+            (Some(blob), 3..5) if !live.is_empty() => {
+                ClientRequest::restore(blob, live[rng.random_range(0..live.len())].id())
+            }
             (blob, _) => ClientRequest::put(blob, seed, size),
         };
         if let Some(name) = KEYS.into_iter().find(|name| blob == Some(key(name))) {
@@ -261,7 +319,10 @@ impl Client {
             _ => wish,
         };
         if rng.random_ratio(1, 4) {
-            wish = wish.copies(rng.random_range(2..5), Duration::from_millis(rng.random_range(100..8000)));
+            wish = wish.copies(
+                rng.random_range(2..5),
+                Duration::from_millis(rng.random_range(100..8000)),
+            );
         }
         wish
     }
@@ -269,5 +330,9 @@ impl Client {
 
 /// The size of the clients' payload with that number.
 pub(crate) fn size_of(seed: u64) -> u64 {
-    if seed.is_multiple_of(5) { 1 << 20 } else { 100 + seed }
+    if seed.is_multiple_of(5) {
+        1 << 20
+    } else {
+        100 + seed
+    }
 }

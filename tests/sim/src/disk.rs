@@ -1,15 +1,15 @@
 //! Simulates a node's disk as committed state plus a queue of writes that wait for the next fsync.
 //!
-//! 1. Storing a payload takes two steps: writing its file, then committing a database row for it. Deleting a payload
-//!    removes the row first and then the file. Storing a record is one commit. Steps become durable in queue order, and
-//!    a crash keeps an arbitrary prefix of the queue.
+//! 1. Storing a payload takes two steps: writing its file, then committing a database row for it.
+//!    Deleting a payload removes the row first and then the file. Storing a record is one commit.
+//!    Steps become durable in queue order, and a crash keeps an arbitrary prefix of the queue.
 //! 2. Reads see only committed state. A payload is present once its row is committed.
-//! 3. [`retention`] decides which payloads are kept, as in the real store. A row that is garbage is removed in the same
-//!    commit. Files without a row are removed at startup.
+//! 3. [`retention`] decides which payloads are kept, as in the real store. A row that is garbage is
+//!    removed in the same commit. Files without a row are removed at startup.
 //! 4. Each block of a file is a payload of its own.
 //!
-//! Payload content is not stored. A small [`Bytes`] value represents it and determines its hash, so corruption can
-//! still be detected.
+//! Payload content is not stored. A small [`Bytes`] value represents it and determines its hash, so
+//! corruption can still be detected.
 
 mod damage;
 mod floors;
@@ -35,7 +35,9 @@ use gossip_cdn_protocol::model::object::archive;
 use gossip_cdn_protocol::model::record::floors::Floors;
 use gossip_cdn_protocol::model::time::TimeMemory;
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::{BlobId, Block, Content, ContentHash, Member, NodeId, Persist, Record, Version, VersionId};
+use gossip_cdn_protocol::{
+    BlobId, Block, Content, ContentHash, Member, NodeId, Persist, Record, Version, VersionId,
+};
 
 use self::shards::ShardFile;
 pub(crate) use self::view::View;
@@ -64,9 +66,19 @@ pub(crate) enum Queued {
     /// The file of a payload, under the hash by which it was requested.
     File { name: ContentHash, bytes: Bytes },
     /// The row that says that a payload is here. A transfer or an upload may wait for it.
-    Row { name: ContentHash, size: u64, transfer: Option<TransferId>, is_cache: bool },
+    Row {
+        name: ContentHash,
+        size: u64,
+        transfer: Option<TransferId>,
+        is_cache: bool,
+    },
     /// A shard that a transfer has brought.
-    Shard { block: ContentHash, shard: Shard, file: ShardFile, transfer: TransferId },
+    Shard {
+        block: ContentHash,
+        shard: Shard,
+        file: ShardFile,
+        transfer: TransferId,
+    },
     /// The removal of a file.
     Unlink(ContentHash),
     /// A change that the core wants.
@@ -157,8 +169,14 @@ impl Platter {
         let (mut dropped, mut fresh, mut handed_off) = (Vec::new(), Vec::new(), Vec::new());
         match &queued {
             Queued::File { name, bytes } => drop(self.files.insert(*name, *bytes)),
-            Queued::Row { name, size, is_cache, .. } => {
-                if *is_cache && retention::arrives_as_cache(self.copy(*name), self.is_pinned(*name)) {
+            Queued::Row {
+                name,
+                size,
+                is_cache,
+                ..
+            } => {
+                if *is_cache && retention::arrives_as_cache(self.copy(*name), self.is_pinned(*name))
+                {
                     self.cache.insert(*name);
                 } else {
                     self.cache.remove(name);
@@ -168,7 +186,9 @@ impl Platter {
                 self.damaged.remove(name);
                 self.on_payload(*name);
             }
-            Queued::Shard { block, shard, file, .. } => self.add_shard(*block, *shard, file.clone()),
+            Queued::Shard {
+                block, shard, file, ..
+            } => self.add_shard(*block, *shard, file.clone()),
             Queued::Unlink(name) => {
                 // Its row may have come back, or an upload may have pinned the same bytes.
                 if !self.rows.contains_key(name) && !self.pins.contains_key(name) {
@@ -177,37 +197,63 @@ impl Platter {
             }
             Queued::Persist(persist) => {
                 self.defer(persist);
-                let pinned_before: Vec<ContentHash> = persist.pins.iter().filter_map(|change| self.change_pin(*change)).collect();
-                // A commit is atomic, so one of its records may take over the bytes that an earlier one releases.
-                self.committing = persist.records.iter().flat_map(|change| change.record.blocks()).map(|block| block.hash).collect();
+                let pinned_before: Vec<ContentHash> = persist
+                    .pins
+                    .iter()
+                    .filter_map(|change| self.change_pin(*change))
+                    .collect();
+                // A commit is atomic, so one of its records may take over the bytes that an earlier
+                // one releases.
+                self.committing = persist
+                    .records
+                    .iter()
+                    .flat_map(|change| change.record.blocks())
+                    .map(|block| block.hash)
+                    .collect();
                 for change in &persist.records {
                     let before = self.record(change.key);
                     for hash in retention::newly_kept(&before, &change.record) {
                         self.cache.remove(&hash);
                     }
-                    let unknown = change.record.versions().iter().filter(|version| !before.versions().contains(version));
+                    let unknown = change
+                        .record
+                        .versions()
+                        .iter()
+                        .filter(|version| !before.versions().contains(version));
                     fresh.extend(unknown.map(|version| (change.key.blob, version.id())));
-                    let had: Vec<ContentHash> = hashes(before.versions()).filter(|hash| self.has_row(*hash)).collect();
+                    let had: Vec<ContentHash> = hashes(before.versions())
+                        .filter(|hash| self.has_row(*hash))
+                        .collect();
                     self.put_record(change);
                     if persist.dropped_at.is_some() {
                         self.forget_dropped(change.key);
                     }
                     let record = self.record(change.key);
-                    let is_gone = |block: Block| had.contains(&block.hash) && !self.has_row(block.hash);
-                    let gone = before.versions().iter().filter(|version| version.content.blocks().any(is_gone));
+                    let is_gone =
+                        |block: Block| had.contains(&block.hash) && !self.has_row(block.hash);
+                    let gone = before
+                        .versions()
+                        .iter()
+                        .filter(|version| version.content.blocks().any(is_gone));
                     dropped.extend(gone.map(|version| Dropped {
                         key: change.key,
                         version: version.id(),
                         held: self.arrived(&record, version),
                     }));
                 }
-                std::mem::take(&mut self.committing).into_iter().for_each(|hash| self.settle(hash));
+                std::mem::take(&mut self.committing)
+                    .into_iter()
+                    .for_each(|hash| self.settle(hash));
                 self.follow_floors(persist);
                 handed_off = self.change_keeping(persist);
                 for member in &persist.members {
                     self.members.insert(member.id, member.clone());
                 }
-                persist.log.iter().cloned().for_each(|change| self.log.apply(change));
+                persist
+                    .log
+                    .iter()
+                    .cloned()
+                    .for_each(|change| self.log.apply(change));
                 pinned_before.into_iter().for_each(|hash| self.settle(hash));
                 self.incarnation = persist.incarnation.unwrap_or(0).max(self.incarnation);
                 if let Some(time) = &persist.time {
@@ -221,7 +267,12 @@ impl Platter {
                 }
             }
         }
-        Committed { queued, dropped, handed_off, fresh }
+        Committed {
+            queued,
+            dropped,
+            handed_off,
+            fresh,
+        }
     }
 
     /// Adds or removes a pin. Returns the payload of a pin that is removed.
@@ -248,44 +299,78 @@ impl Platter {
     /// The versions that are here with their bytes.
     pub(crate) fn held(&self) -> BTreeSet<(BlobId, VersionId)> {
         let held = |(key, record): (&RecordKey, &Record)| {
-            let versions = record.versions().iter().filter(|version| self.has_bytes_of(version));
-            versions.map(|version| (key.blob, version.id())).collect::<Vec<_>>()
+            let versions = record
+                .versions()
+                .iter()
+                .filter(|version| self.has_bytes_of(version));
+            versions
+                .map(|version| (key.blob, version.id()))
+                .collect::<Vec<_>>()
         };
         self.records().flat_map(held).collect()
     }
 
     /// Whether a start from this state differs from a start from `other`.
     pub(crate) fn differs(&self, other: &Self) -> bool {
-        (self.incarnation, &self.records, &self.log) != (other.incarnation, &other.records, &other.log)
+        (self.incarnation, &self.records, &self.log)
+            != (other.incarnation, &other.records, &other.log)
     }
 
     /// A node need not keep all blocks of a file, so the last one stands for them.
     fn has_bytes_of(&self, version: &Version) -> bool {
-        version.content.blocks().last().is_none_or(|block| self.has_row(block.hash))
+        version
+            .content
+            .blocks()
+            .last()
+            .is_none_or(|block| self.has_row(block.hash))
     }
 
     /// The versions of `record` for whose bytes `covered` need not wait.
     fn arrived(&self, record: &Record, covered: &Version) -> Vec<VersionId> {
-        let is_here = |version: &&Version| retention::awaited_block(version, covered).is_none_or(|block| self.has_row(block.hash));
-        record.versions().iter().filter(is_here).map(Version::id).collect()
+        let is_here = |version: &&Version| {
+            retention::awaited_block(version, covered).is_none_or(|block| self.has_row(block.hash))
+        };
+        record
+            .versions()
+            .iter()
+            .filter(is_here)
+            .map(Version::id)
+            .collect()
     }
 
     fn put_record(&mut self, change: &RecordChange) {
         let mut record = change.record.clone();
-        if self.plant == Some(Plant::DropTombstones) && record.winner().is_some_and(|winner| winner.content == Content::Tombstone) {
+        if self.plant == Some(Plant::DropTombstones)
+            && record
+                .winner()
+                .is_some_and(|winner| winner.content == Content::Tombstone)
+        {
             return;
         }
         if self.plant == Some(Plant::OneSibling) {
             record = Record::from(record.winner().cloned().into_iter().collect::<Vec<_>>());
         }
         let key = change.key;
-        let old = self.records.insert(key, (change.state, record.clone())).map(|(_, record)| record).unwrap_or_default();
+        let old = self
+            .records
+            .insert(key, (change.state, record.clone()))
+            .map(|(_, record)| record)
+            .unwrap_or_default();
         if record.winner().is_none() {
             self.records.remove(&key);
         }
-        let named = |record: &Record| -> BTreeSet<(ContentHash, u64)> { record.blocks().map(|block| (block.hash, block.size)).collect() };
+        let named = |record: &Record| -> BTreeSet<(ContentHash, u64)> {
+            record
+                .blocks()
+                .map(|block| (block.hash, block.size))
+                .collect()
+        };
         for (hash, size) in named(&record) {
-            self.owners.entry(hash).or_insert((size, BTreeSet::new())).1.insert(key);
+            self.owners
+                .entry(hash)
+                .or_insert((size, BTreeSet::new()))
+                .1
+                .insert(key);
         }
         for (hash, _) in named(&old).difference(&named(&record)) {
             if let Some((_, keys)) = self.owners.get_mut(hash) {
@@ -297,7 +382,8 @@ impl Platter {
             self.retained.entry(key).or_default().extend(removed);
         }
         self.release(key);
-        let archived = archive::key_of(&record).and_then(|(of, _)| self.retained.keys().copied().find(|key| key.blob == of));
+        let archived = archive::key_of(&record)
+            .and_then(|(of, _)| self.retained.keys().copied().find(|key| key.blob == of));
         archived.into_iter().for_each(|key| self.release(key));
         for (hash, _) in named(&old).union(&named(&record)) {
             self.settle(*hash);
@@ -305,7 +391,11 @@ impl Platter {
     }
 
     fn on_payload(&mut self, hash: ContentHash) {
-        let owners = self.owners.get(&hash).map(|(_, keys)| keys.clone()).unwrap_or_default();
+        let owners = self
+            .owners
+            .get(&hash)
+            .map(|(_, keys)| keys.clone())
+            .unwrap_or_default();
         owners.into_iter().for_each(|key| self.release(key));
         self.settle(hash);
     }
@@ -316,7 +406,9 @@ impl Platter {
         if !self.records.contains_key(&key) {
             return;
         }
-        let Some(mut retained) = self.retained.remove(&key) else { return };
+        let Some(mut retained) = self.retained.remove(&key) else {
+            return;
+        };
         let before: Vec<ContentHash> = hashes(&retained).collect();
         let record = self.record(key);
         retained.retain(|covered| self.must_retain(key.blob, covered, &record));
@@ -328,18 +420,36 @@ impl Platter {
 
     /// Whether the bytes of a version that `record` has lost must stay.
     fn must_retain(&self, blob: BlobId, lost: &Version, record: &Record) -> bool {
-        let record_of = |blob| Ok(self.records().find(|(key, _)| key.blob == blob).map(|(_, record)| record.clone()));
-        let Ok(wait) = retention::wait::<Infallible>(blob, lost, record, record_of, |hash| Ok(self.has_row(hash)));
-        // Unlike the real store, this disk also keeps the bytes of a sibling that was dropped without being covered.
-        wait.is_some() || !record.versions().iter().any(|version| version.dominates(lost))
+        let record_of = |blob| {
+            Ok(self
+                .records()
+                .find(|(key, _)| key.blob == blob)
+                .map(|(_, record)| record.clone()))
+        };
+        let Ok(wait) = retention::wait::<Infallible>(blob, lost, record, record_of, |hash| {
+            Ok(self.has_row(hash))
+        });
+        // Unlike the real store, this disk also keeps the bytes of a sibling that was dropped
+        // without being covered.
+        wait.is_some()
+            || !record
+                .versions()
+                .iter()
+                .any(|version| version.dominates(lost))
     }
 
     fn references(&self, hash: ContentHash) -> References {
-        let is_named = self.owners.get(&hash).is_some_and(|(_, keys)| !keys.is_empty());
+        let is_named = self
+            .owners
+            .get(&hash)
+            .is_some_and(|(_, keys)| !keys.is_empty());
         References {
             is_claimed: is_named
                 || self.committing.contains(&hash)
-                || self.retained.values().any(|retained| hashes(retained).any(|claimed| claimed == hash)),
+                || self
+                    .retained
+                    .values()
+                    .any(|retained| hashes(retained).any(|claimed| claimed == hash)),
             is_pinned: self.is_pinned(hash),
             is_deferred: self.deferred.contains(&hash),
             is_in_use: self.pins.contains_key(&hash),
@@ -348,13 +458,18 @@ impl Platter {
 
     /// Decides whether a payload is missing, here, or without an owner.
     fn settle(&mut self, hash: ContentHash) {
-        let owner = self.owners.get(&hash).and_then(|(size, keys)| Some((*size, *keys.first()?)));
+        let owner = self
+            .owners
+            .get(&hash)
+            .and_then(|(size, keys)| Some((*size, *keys.first()?)));
         let here = self.rows.contains_key(&hash);
         if owner.is_none() {
             self.damaged.remove(&hash);
         }
         match owner {
-            Some((size, key)) if !here => drop(self.missing.insert(hash, Missing { hash, size, key })),
+            Some((size, key)) if !here => {
+                drop(self.missing.insert(hash, Missing { hash, size, key }))
+            }
             Some(_) => drop(self.missing.remove(&hash)),
             None => {
                 self.missing.remove(&hash);
@@ -363,7 +478,12 @@ impl Platter {
                     self.shards.remove(&hash);
                     self.released.push(hash);
                 }
-                if let Some(size) = self.rows.get(&hash).copied().filter(|_| self.references(hash).is_garbage()) {
+                if let Some(size) = self
+                    .rows
+                    .get(&hash)
+                    .copied()
+                    .filter(|_| self.references(hash).is_garbage())
+                {
                     self.rows.remove(&hash);
                     self.payload_bytes -= size;
                     self.cache.remove(&hash);
@@ -381,7 +501,11 @@ impl Platter {
         self.unclaimed.clear();
         self.files.retain(|hash, _| self.rows.contains_key(hash));
         if self.plant == Some(Plant::CollectTombstones) {
-            self.records.retain(|_, (_, record)| record.winner().is_some_and(|winner| winner.content != Content::Tombstone));
+            self.records.retain(|_, (_, record)| {
+                record
+                    .winner()
+                    .is_some_and(|winner| winner.content != Content::Tombstone)
+            });
         }
     }
 
@@ -421,12 +545,19 @@ impl Platter {
 
     /// Whether a payload is here with the right bytes.
     pub(crate) fn is_sound(&self, hash: ContentHash) -> bool {
-        self.has_row(hash) && self.files.get(&hash).is_some_and(|bytes| bytes.hash() == hash)
+        self.has_row(hash)
+            && self
+                .files
+                .get(&hash)
+                .is_some_and(|bytes| bytes.hash() == hash)
     }
 
     /// A payload that has a row and no file.
     pub(crate) fn unfounded(&self) -> Option<ContentHash> {
-        self.rows.keys().find(|hash| !self.files.contains_key(hash)).copied()
+        self.rows
+            .keys()
+            .find(|hash| !self.files.contains_key(hash))
+            .copied()
     }
 
     fn lookup(&self, key: RecordKey) -> Option<Record> {
@@ -434,11 +565,24 @@ impl Platter {
         own.or_else(|| self.base.as_ref().and_then(|base| base.record(key)))
     }
 
-    /// The items from `from` on, in the order of their keys: those of the base if the disk has nothing newer.
+    /// The items from `from` on, in the order of their keys: those of the base if the disk has
+    /// nothing newer.
     fn items(&self, from: RecordKey) -> impl Iterator<Item = (RecordKey, Item)> {
-        let item = |(key, (state, _)): (&RecordKey, &(StateHash, Record))| (*key, Item { key: key.hash, state: *state });
+        let item = |(key, (state, _)): (&RecordKey, &(StateHash, Record))| {
+            (
+                *key,
+                Item {
+                    key: key.hash,
+                    state: *state,
+                },
+            )
+        };
         let mut own = self.records.range(from..).map(item).peekable();
-        let mut below = self.base.iter().flat_map(move |base| base.items(from)).peekable();
+        let mut below = self
+            .base
+            .iter()
+            .flat_map(move |base| base.items(from))
+            .peekable();
         std::iter::from_fn(move || match (own.peek(), below.peek()) {
             (Some((mine, _)), Some((theirs, _))) if mine == theirs => {
                 below.next();
@@ -457,7 +601,10 @@ impl Platter {
 
 /// The blocks of these versions.
 fn hashes(versions: &[Version]) -> impl Iterator<Item = ContentHash> {
-    versions.iter().flat_map(|version| version.content.blocks()).map(|block| block.hash)
+    versions
+        .iter()
+        .flat_map(|version| version.content.blocks())
+        .map(|block| block.hash)
 }
 
 /// A disk.
@@ -472,8 +619,17 @@ pub(crate) struct Disk {
 
 impl Disk {
     pub(crate) fn new(plant: Option<Plant>) -> Self {
-        let platter = Platter { incarnation: 0, plant, ..Platter::default() };
-        Self { platter: Rc::new(RefCell::new(platter)), queue: VecDeque::new(), syncing: None, plant }
+        let platter = Platter {
+            incarnation: 0,
+            plant,
+            ..Platter::default()
+        };
+        Self {
+            platter: Rc::new(RefCell::new(platter)),
+            queue: VecDeque::new(),
+            syncing: None,
+            plant,
+        }
     }
 
     /// The log on it.
@@ -492,7 +648,11 @@ impl Disk {
         if self.plant != Some(Plant::SameIncarnation) || platter.incarnation == 0 {
             platter.incarnation += 1;
         }
-        (platter.incarnation, platter.members.values().cloned().collect(), platter.contacts.clone())
+        (
+            platter.incarnation,
+            platter.members.values().cloned().collect(),
+            platter.contacts.clone(),
+        )
     }
 
     /// Sets whether only the reserve is free.
@@ -518,7 +678,10 @@ impl Disk {
 
     /// Sets the members that are known from an earlier generation.
     pub(crate) fn remember(&mut self, members: Vec<Member>) {
-        self.platter.borrow_mut().members = members.into_iter().map(|member| (member.id, member)).collect();
+        self.platter.borrow_mut().members = members
+            .into_iter()
+            .map(|member| (member.id, member))
+            .collect();
     }
 
     pub(crate) fn incarnation(&self) -> u64 {
@@ -527,7 +690,12 @@ impl Disk {
 
     /// A copy of the durable state.
     pub(crate) fn image(&self) -> Platter {
-        Platter { pins: BTreeMap::new(), is_short: false, is_full: false, ..self.platter.borrow().clone() }
+        Platter {
+            pins: BTreeMap::new(),
+            is_short: false,
+            is_full: false,
+            ..self.platter.borrow().clone()
+        }
     }
 
     /// Replaces the durable state. Returns the one before.
@@ -546,8 +714,13 @@ impl Disk {
         if let (Some(Plant::LostUpdate), Queued::Persist(persist)) = (self.plant, &mut queued) {
             let waits = |key: RecordKey| {
                 self.queue.iter().any(|queued| match queued {
-                    Queued::File { .. } | Queued::Row { .. } | Queued::Shard { .. } | Queued::Unlink(_) => false,
-                    Queued::Persist(earlier) => earlier.records.iter().any(|change| change.key == key),
+                    Queued::File { .. }
+                    | Queued::Row { .. }
+                    | Queued::Shard { .. }
+                    | Queued::Unlink(_) => false,
+                    Queued::Persist(earlier) => {
+                        earlier.records.iter().any(|change| change.key == key)
+                    }
                 })
             };
             persist.records.retain(|change| !waits(change.key));
@@ -556,18 +729,42 @@ impl Disk {
     }
 
     /// Queues a payload that arrived: its file, and then its row.
-    pub(crate) fn queue_payload(&mut self, name: ContentHash, bytes: Bytes, transfer: Option<TransferId>) {
+    pub(crate) fn queue_payload(
+        &mut self,
+        name: ContentHash,
+        bytes: Bytes,
+        transfer: Option<TransferId>,
+    ) {
         self.queue_copy(name, bytes, transfer, false);
     }
 
     /// The same for a payload that may become cache.
-    pub(crate) fn queue_copy(&mut self, name: ContentHash, bytes: Bytes, transfer: Option<TransferId>, is_cache: bool) {
-        let (file, row) = (Queued::File { name, bytes }, Queued::Row { name, size: bytes.size, transfer, is_cache });
-        let (first, second) = if self.plant == Some(Plant::RowBeforeFile) { (row, file) } else { (file, row) };
+    pub(crate) fn queue_copy(
+        &mut self,
+        name: ContentHash,
+        bytes: Bytes,
+        transfer: Option<TransferId>,
+        is_cache: bool,
+    ) {
+        let (file, row) = (
+            Queued::File { name, bytes },
+            Queued::Row {
+                name,
+                size: bytes.size,
+                transfer,
+                is_cache,
+            },
+        );
+        let (first, second) = if self.plant == Some(Plant::RowBeforeFile) {
+            (row, file)
+        } else {
+            (file, row)
+        };
         self.queue.extend([first, second]);
     }
 
-    /// Begins an fsync of everything queued. Returns false if nothing is queued or an fsync is running.
+    /// Begins an fsync of everything queued. Returns false if nothing is queued or an fsync is
+    /// running.
     pub(crate) fn begin(&mut self) -> bool {
         let begins = self.syncing.is_none() && !self.queue.is_empty();
         if begins {
@@ -582,7 +779,8 @@ impl Disk {
         self.commit(count)
     }
 
-    /// The process dies, and the first `count` queued steps reach the disk. Returns them, and the number of lost ones.
+    /// The process dies, and the first `count` queued steps reach the disk. Returns them, and the
+    /// number of lost ones.
     pub(crate) fn crash(&mut self, count: usize) -> (Vec<Committed>, usize) {
         self.syncing = None;
         let kept = self.commit(count.min(self.queue.len()));
@@ -594,8 +792,13 @@ impl Disk {
 
     fn commit(&mut self, count: usize) -> Vec<Committed> {
         let mut platter = self.platter.borrow_mut();
-        let committed = self.queue.drain(..count).map(|queued| platter.apply(queued)).collect();
-        self.queue.extend(platter.unclaimed.drain(..).map(Queued::Unlink));
+        let committed = self
+            .queue
+            .drain(..count)
+            .map(|queued| platter.apply(queued))
+            .collect();
+        self.queue
+            .extend(platter.unclaimed.drain(..).map(Queued::Unlink));
         committed
     }
 
@@ -606,7 +809,9 @@ impl Disk {
     /// The first persist in the queue, if there is one.
     pub(crate) fn next_persist(&self) -> Option<gossip_cdn_protocol::calls::PersistId> {
         self.queue.iter().find_map(|queued| match queued {
-            Queued::File { .. } | Queued::Row { .. } | Queued::Shard { .. } | Queued::Unlink(_) => None,
+            Queued::File { .. } | Queued::Row { .. } | Queued::Shard { .. } | Queued::Unlink(_) => {
+                None
+            }
             Queued::Persist(persist) => Some(persist.id),
         })
     }
@@ -626,13 +831,18 @@ impl Disk {
                 platter.settle(hash);
             }
         }
-        self.queue.extend(platter.unclaimed.drain(..).map(Queued::Unlink));
+        self.queue
+            .extend(platter.unclaimed.drain(..).map(Queued::Unlink));
     }
 
     /// The bytes of a payload that is here.
     pub(crate) fn bytes(&self, hash: ContentHash) -> Option<Bytes> {
         let platter = self.platter.borrow();
-        platter.files.get(&hash).copied().filter(|_| platter.rows.contains_key(&hash))
+        platter
+            .files
+            .get(&hash)
+            .copied()
+            .filter(|_| platter.rows.contains_key(&hash))
     }
 
     /// The durable record of a key; empty if there is none.
@@ -648,7 +858,12 @@ impl Disk {
 
     /// The first missing payload at `after` or behind it.
     pub(crate) fn lacks(&self, after: ContentHash) -> Option<Missing> {
-        self.platter.borrow().missing.range(after..).next().map(|(_, missing)| missing.clone())
+        self.platter
+            .borrow()
+            .missing
+            .range(after..)
+            .next()
+            .map(|(_, missing)| missing.clone())
     }
 
     /// The durable state, to be inspected.

@@ -1,7 +1,7 @@
 //! Chooses the kinds of fault to inject for a seed, and counts how often each one occurred.
 //!
-//! Each seed enables only some kinds, because one fault can mask a bug that another would reveal. This is swarm testing
-//! (Groce et al., ISSTA 2012).
+//! Each seed enables only some kinds, because one fault can mask a bug that another would reveal.
+//! This is swarm testing (Groce et al., ISSTA 2012).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -58,7 +58,8 @@ pub enum FaultKind {
     ClockDrift,
     /// A process was stopped for seconds, and then handled at once what had arrived meanwhile.
     Pause,
-    /// A node came back under another address, and a call went to the old one, which no node or another node has now.
+    /// A node came back under another address, and a call went to the old one, which no node or
+    /// another node has now.
     NewAddress,
     /// Hundreds of writes came to one node at once.
     Flood,
@@ -215,7 +216,11 @@ impl Tally {
 
 impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let each: Vec<String> = self.counts.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
+        let each: Vec<String> = self
+            .counts
+            .iter()
+            .map(|(kind, count)| format!("{kind} {count}"))
+            .collect();
         f.write_str(&each.join(", "))
     }
 }
@@ -248,7 +253,13 @@ const FEWEST_KINDS: usize = 6;
 impl Plan {
     /// No faults.
     pub(crate) fn calm() -> Self {
-        Self { on: BTreeSet::new(), weather: Weather::FAIR, fsync: 2000, cpu: None, haste: 1 }
+        Self {
+            on: BTreeSet::new(),
+            weather: Weather::FAIR,
+            fsync: 2000,
+            cpu: None,
+            haste: 1,
+        }
     }
 
     /// Draws the kinds of faults, and how bad they are.
@@ -263,11 +274,20 @@ impl Plan {
 
     /// The same, if each kind is on with that probability.
     fn draw_with(rng: &mut ChaCha8Rng, probability: f64) -> Self {
-        let mut on: BTreeSet<FaultKind> = FaultKind::COMMON.into_iter().filter(|_| rng.random_bool(probability)).collect();
+        let mut on: BTreeSet<FaultKind> = FaultKind::COMMON
+            .into_iter()
+            .filter(|_| rng.random_bool(probability))
+            .collect();
         while on.len() < FEWEST_KINDS {
             on.insert(FaultKind::COMMON[rng.random_range(0..FaultKind::COMMON.len())]);
         }
-        let mut chance = |kind: FaultKind, worst: u32| if on.contains(&kind) { rng.random_range(5..worst) } else { 0 };
+        let mut chance = |kind: FaultKind, worst: u32| {
+            if on.contains(&kind) {
+                rng.random_range(5..worst)
+            } else {
+                0
+            }
+        };
         let lost_requests = chance(FaultKind::LostRequest, 200);
         let lost_answers = chance(FaultKind::LostAnswer, 200);
         let duplicates = chance(FaultKind::Duplicate, 300);
@@ -278,40 +298,72 @@ impl Plan {
             0 => Latency::LongTail(fastest),
             _ => Latency::Uniform(fastest, fastest * 10),
         };
-        let weather = Weather { latency, stragglers, lost_requests, lost_answers, duplicates, bandwidth: None };
-        // From a good disk to one that is slower than the network. There, messages that must not leave too early wait
-        // long.
+        let weather = Weather {
+            latency,
+            stragglers,
+            lost_requests,
+            lost_answers,
+            duplicates,
+            bandwidth: None,
+        };
+        // From a good disk to one that is slower than the network. There, messages that must not
+        // leave too early wait long.
         let fsync = [500, 5000, 50_000, 200_000][rng.random_range(0..4_usize)];
-        Self { on, weather, fsync, cpu: None, haste: 1 }
+        Self {
+            on,
+            weather,
+            fsync,
+            cpu: None,
+            haste: 1,
+        }
     }
 
-    /// The same for a network with a hostile guest. It leaves out the faults after which only that guest might have a
-    /// copy, and those that are the work of a trusted node or an operator.
+    /// The same for a network with a hostile guest. It leaves out the faults after which only that
+    /// guest might have a copy, and those that are the work of a trusted node or an operator.
     pub(crate) fn draw_for_owners(rng: &mut ChaCha8Rng) -> Self {
-        let left_out = [FaultKind::RestoredDisk, FaultKind::CopiedDisk, FaultKind::RottenByte, FaultKind::Liar, FaultKind::TwoFounders];
+        let left_out = [
+            FaultKind::RestoredDisk,
+            FaultKind::CopiedDisk,
+            FaultKind::RottenByte,
+            FaultKind::Liar,
+            FaultKind::TwoFounders,
+        ];
         let mut plan = Self::draw(rng);
         plan.on.retain(|kind| !left_out.contains(kind));
         plan
     }
 
-    /// The same for a short seed about a lock, which relies on disks that remember and on one log. Some faults must
-    /// be sure to act within seconds.
+    /// The same for a short seed about a lock, which relies on disks that remember and on one log.
+    /// Some faults must be sure to act within seconds.
     pub(crate) fn draw_for_locks(rng: &mut ChaCha8Rng) -> Self {
         let mut plan = Self::draw_for_owners(rng);
         while !(plan.has(FaultKind::Reorder) && plan.has(FaultKind::Duplicate)) {
             plan = Self::draw_for_owners(rng);
         }
         plan.on.remove(&FaultKind::Flood);
-        plan.on.extend([FaultKind::ClockSkew, FaultKind::CrashLosing]);
+        plan.on
+            .extend([FaultKind::ClockSkew, FaultKind::CrashLosing]);
         plan
     }
 
-    /// The same for a short seed of strong buckets. Its faults are brief and its weather is mostly mild, so that many
-    /// slots are decided. A trusted node that lies could pass off an incomplete catch-up, so none does.
+    /// The same for a short seed of strong buckets. Its faults are brief and its weather is mostly
+    /// mild, so that many slots are decided. A trusted node that lies could pass off an incomplete
+    /// catch-up, so none does.
     pub(crate) fn draw_for_strong(rng: &mut ChaCha8Rng, has_hostile_guest: bool) -> Self {
-        let mut plan = if has_hostile_guest { Self::draw_for_owners(rng) } else { Self::draw(rng) };
-        plan.on.retain(|kind| ![FaultKind::Flood, FaultKind::Liar, FaultKind::TwoFounders].contains(kind));
-        let common = [(FaultKind::FullDisk, 2), (FaultKind::CutAfterEpoch, 2), (FaultKind::LateCall, 2), (FaultKind::SleepingVoter, 8)];
+        let mut plan = if has_hostile_guest {
+            Self::draw_for_owners(rng)
+        } else {
+            Self::draw(rng)
+        };
+        plan.on.retain(|kind| {
+            ![FaultKind::Flood, FaultKind::Liar, FaultKind::TwoFounders].contains(kind)
+        });
+        let common = [
+            (FaultKind::FullDisk, 2),
+            (FaultKind::CutAfterEpoch, 2),
+            (FaultKind::LateCall, 2),
+            (FaultKind::SleepingVoter, 8),
+        ];
         let drastic = [
             (FaultKind::LostDisk, 2),
             (FaultKind::DamagedRecord, 2),
@@ -320,12 +372,25 @@ impl Plan {
             (FaultKind::LoneNodes, 16),
             (FaultKind::TwoFounders, 32),
         ];
-        let kinds = common.into_iter().chain(drastic.into_iter().filter(|_| !has_hostile_guest));
-        plan.on.extend(kinds.filter(|(_, one_in)| rng.random_ratio(1, *one_in)).map(|(kind, _)| kind));
+        let kinds = common
+            .into_iter()
+            .chain(drastic.into_iter().filter(|_| !has_hostile_guest));
+        plan.on.extend(
+            kinds
+                .filter(|(_, one_in)| rng.random_ratio(1, *one_in))
+                .map(|(kind, _)| kind),
+        );
         plan.haste = 1 << rng.random_range(1..4);
         if rng.random_ratio(7, 8) {
-            let Weather { lost_requests, lost_answers, duplicates, .. } = &mut plan.weather;
-            [lost_requests, lost_answers, duplicates].into_iter().for_each(|chance| *chance /= 6);
+            let Weather {
+                lost_requests,
+                lost_answers,
+                duplicates,
+                ..
+            } = &mut plan.weather;
+            [lost_requests, lost_answers, duplicates]
+                .into_iter()
+                .for_each(|chance| *chance /= 6);
             plan.fsync = plan.fsync.min(20_000);
         }
         plan

@@ -1,8 +1,8 @@
-//! Measures the design's performance goals in simulation, where real processes would need too many nodes or too much
-//! time.
+//! Measures the design's performance goals in simulation, where real processes would need too many
+//! nodes or too much time.
 //!
-//! Each result comes from one run with a fixed seed and stated settings, so the same commit always prints the same
-//! output.
+//! Each result comes from one run with a fixed seed and stated settings, so the same commit always
+//! prints the same output.
 
 mod messages;
 mod table;
@@ -42,7 +42,8 @@ pub enum Figure {
     Apart,
     /// In how many rounds a causal message reaches 1000 nodes.
     Broadcast,
-    /// The traffic between 25 distant nodes for each operation of their clients, and how long deliveries take.
+    /// The traffic between 25 distant nodes for each operation of their clients, and how long
+    /// deliveries take.
     Batches,
 }
 
@@ -102,7 +103,10 @@ impl FromStr for Figure {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let all = || Self::ALL.map(Self::name).join(", ");
-        Self::ALL.into_iter().find(|figure| figure.name() == text).ok_or_else(|| format!("no such figure; there are: {}", all()))
+        Self::ALL
+            .into_iter()
+            .find(|figure| figure.name() == text)
+            .ok_or_else(|| format!("no such figure; there are: {}", all()))
     }
 }
 
@@ -115,7 +119,15 @@ const MANY: usize = 1000;
 const FAR: Latency = Latency::Constant(50_000);
 
 fn many(loss: u32) -> World {
-    let mut world = World::modelled(1, Model { latency: FAR, loss, bootstrap: false, ..Model::default() });
+    let mut world = World::modelled(
+        1,
+        Model {
+            latency: FAR,
+            loss,
+            bootstrap: false,
+            ..Model::default()
+        },
+    );
     world.acquainted(MANY);
     world.run_for(secs(10));
     world.reset_report();
@@ -126,15 +138,33 @@ fn spread(table: &mut Table) {
     for (loss, goals) in [(0, [500, 1500, 4000]), (200, [700, 3000, 6000])] {
         let (mut world, writes) = (many(loss), 5);
         for n in 0..writes {
-            world.write(usize::try_from(n * 97).unwrap_or(0), ClientRequest::put(None, n, 1024));
+            world.write(
+                usize::try_from(n * 97).unwrap_or(0),
+                ClientRequest::put(None, n, 1024),
+            );
             world.run_for(secs(12));
         }
         let report = world.report();
-        table.line(format_args!("{MANY} nodes, 50 ms one way, {} % of messages lost, {writes} writes of 1 KiB", loss / 10));
+        table.line(format_args!(
+            "{MANY} nodes, 50 ms one way, {} % of messages lost, {writes} writes of 1 KiB",
+            loss / 10
+        ));
         times(table, "record", &report.spread, goals);
         let wanted = writes * (MANY as u64 - 1);
-        table.at_most("nodes that did not get it", wanted.saturating_sub(report.needed), 0, |count| count.to_string(), "");
-        table.at_most("record copies for each one needed", report.copies * 100 / report.needed.max(1), 500, |c| ratio(c, 100), "");
+        table.at_most(
+            "nodes that did not get it",
+            wanted.saturating_sub(report.needed),
+            0,
+            |count| count.to_string(),
+            "",
+        );
+        table.at_most(
+            "record copies for each one needed",
+            report.copies * 100 / report.needed.max(1),
+            500,
+            |c| ratio(c, 100),
+            "",
+        );
         table.at_most(
             "payload bytes for each one stored",
             report.payload_received * 100 / report.payload_stored.max(1),
@@ -148,7 +178,11 @@ fn spread(table: &mut Table) {
 }
 
 fn times(table: &mut Table, what: &str, samples: &Samples, goals: [u64; 3]) {
-    let found = [("p50", samples.percentile(50)), ("p99", samples.percentile(99)), ("all", samples.greatest())];
+    let found = [
+        ("p50", samples.percentile(50)),
+        ("p99", samples.percentile(99)),
+        ("all", samples.greatest()),
+    ];
     for ((name, micros), goal) in found.into_iter().zip(goals) {
         table.time(&format!("{what}, {name}"), micros, goal);
     }
@@ -160,7 +194,8 @@ fn detection(table: &mut Table) {
     }
 }
 
-/// A silent host answers nothing. A host whose process was killed refuses connections, so the others notice it sooner.
+/// A silent host answers nothing. A host whose process was killed refuses connections, so the
+/// others notice it sooner.
 fn detect(table: &mut Table, silent: bool) {
     let (mut world, kills) = (many(0), 20);
     for n in 0..kills {
@@ -171,16 +206,30 @@ fn detect(table: &mut Table, silent: bool) {
         world.run_for(secs(45));
     }
     let report = world.report();
-    let how = if silent { "hosts vanish" } else { "processes are killed, their hosts refuse" };
-    table.line(format_args!("{MANY} nodes, 50 ms one way, {kills} {how}, one after the other"));
-    for (what, samples, goal) in
-        [("suspected", &report.suspected, 4000), ("dead", &report.dead, 10_000), ("known to all", &report.known, 13_000)]
-    {
+    let how = if silent {
+        "hosts vanish"
+    } else {
+        "processes are killed, their hosts refuse"
+    };
+    table.line(format_args!(
+        "{MANY} nodes, 50 ms one way, {kills} {how}, one after the other"
+    ));
+    for (what, samples, goal) in [
+        ("suspected", &report.suspected, 4000),
+        ("dead", &report.dead, 10_000),
+        ("known to all", &report.known, 13_000),
+    ] {
         table.time(&format!("{what}, median"), samples.percentile(50), goal);
         let (most, all) = (seconds(samples.percentile(99)), seconds(samples.greatest()));
-        table.line(format_args!("  p99 {most} s, all {all} s, noticed {} of {kills}", samples.count()));
+        table.line(format_args!(
+            "  p99 {most} s, all {all} s, noticed {} of {kills}",
+            samples.count()
+        ));
     }
-    table.line(format_args!("false suspicions {}, false deaths {}", report.false_suspicions, report.false_deaths));
+    table.line(format_args!(
+        "false suspicions {}, false deaths {}",
+        report.false_suspicions, report.false_deaths
+    ));
     table.sound(&world);
 }
 
@@ -188,16 +237,37 @@ fn false_deaths(table: &mut Table) {
     let mut world = many(50);
     world.run_for(secs(3600));
     let report = world.report();
-    table.line(format_args!("{MANY} nodes, 50 ms one way, 5 % of messages lost, one hour"));
-    table.at_most("false deaths", report.false_deaths, 0, |count| count.to_string(), "");
-    table.line(format_args!("false suspicions {}, refutations {}", report.false_suspicions, report.refutations));
-    table.line(format_args!("bytes a node and second {}", ratio(report.bytes(), report.node_seconds)));
+    table.line(format_args!(
+        "{MANY} nodes, 50 ms one way, 5 % of messages lost, one hour"
+    ));
+    table.at_most(
+        "false deaths",
+        report.false_deaths,
+        0,
+        |count| count.to_string(),
+        "",
+    );
+    table.line(format_args!(
+        "false suspicions {}, refutations {}",
+        report.false_suspicions, report.refutations
+    ));
+    table.line(format_args!(
+        "bytes a node and second {}",
+        ratio(report.bytes(), report.node_seconds)
+    ));
     table.calls(&report);
     table.sound(&world);
 }
 
 fn idle(table: &mut Table) {
-    let mut world = World::modelled(1, Model { latency: FAR, bootstrap: false, ..Model::default() });
+    let mut world = World::modelled(
+        1,
+        Model {
+            latency: FAR,
+            bootstrap: false,
+            ..Model::default()
+        },
+    );
     world.founds(0);
     world.acquainted(MANY);
     world.run_for(secs(60));
@@ -207,9 +277,20 @@ fn idle(table: &mut Table) {
     world.run_for(secs(60));
     let report = world.report();
     let exchange = report.traffic(Kind::Exchange);
-    table.line(format_args!("{MANY} nodes in one message history, no writes, one minute; heads as measured at the real node"));
-    table.bytes("an exchange, both ways", exchange.bytes() / exchange.calls.max(1), 512);
-    table.bytes("a node and second", report.bytes() / report.node_seconds.max(1), 1024);
+    table.line(format_args!(
+        "{MANY} nodes in one message history, no writes, one minute; heads as measured at the \
+         real node"
+    ));
+    table.bytes(
+        "an exchange, both ways",
+        exchange.bytes() / exchange.calls.max(1),
+        512,
+    );
+    table.bytes(
+        "a node and second",
+        report.bytes() / report.node_seconds.max(1),
+        1024,
+    );
     table.calls(&report);
     table.sound(&world);
     for records in [1000, RECORDS] {
@@ -218,7 +299,13 @@ fn idle(table: &mut Table) {
 }
 
 fn idle_with(table: &mut Table, records: u32) {
-    let mut world = World::modelled(1, Model { bootstrap: false, ..Model::default() });
+    let mut world = World::modelled(
+        1,
+        Model {
+            bootstrap: false,
+            ..Model::default()
+        },
+    );
     world.founds(0);
     world.acquainted(3);
     world.lay_over(records);
@@ -226,13 +313,23 @@ fn idle_with(table: &mut Table, records: u32) {
     world.reset_report();
     world.run_for(secs(60));
     let exchange = world.report().traffic(Kind::Exchange);
-    table.bytes(&format!("an exchange, both ways, of nodes with {records} records"), exchange.bytes() / exchange.calls.max(1), 512);
+    table.bytes(
+        &format!("an exchange, both ways, of nodes with {records} records"),
+        exchange.bytes() / exchange.calls.max(1),
+        512,
+    );
     table.sound(&world);
 }
 
 /// The number of differences, the most bytes for finding them, and the most calls.
-const DIFFERENCES: [(u64, u64, u64); 6] =
-    [(1, 2 << 10, 1), (100, 12 << 10, 10), (600, 600 * 64, 10), (2000, 2000 * 64, 10), (2800, 2800 * 64, 10), (50_000, 4 << 20, 10)];
+const DIFFERENCES: [(u64, u64, u64); 6] = [
+    (1, 2 << 10, 1),
+    (100, 12 << 10, 10),
+    (600, 600 * 64, 10),
+    (2000, 2000 * 64, 10),
+    (2800, 2800 * 64, 10),
+    (50_000, 4 << 20, 10),
+];
 const RECORDS: u32 = 1_000_000;
 /// The round trip between the two nodes, in microseconds. Everything else takes far less time here.
 const ROUND_TRIP: u64 = 100_000;
@@ -242,7 +339,14 @@ const MANY_RECORDS: u64 = 10_000;
 fn difference(table: &mut Table) {
     for (count, most_bytes, most_calls) in DIFFERENCES {
         let latency = Latency::Constant(ROUND_TRIP / 2);
-        let mut world = World::modelled(1, Model { latency, bootstrap: false, ..Model::default() });
+        let mut world = World::modelled(
+            1,
+            Model {
+                latency,
+                bootstrap: false,
+                ..Model::default()
+            },
+        );
         world.acquainted(2);
         world.lay_over(RECORDS);
         world.run_for(secs(3));
@@ -254,16 +358,20 @@ fn difference(table: &mut Table) {
         }
         world.run_for(secs(5));
         world.reset_report();
-        // The other node searches too, when it hears that this one is back. That is a second search, so only the calls
-        // of this node count.
+        // The other node searches too, when it hears that this one is back. That is a second
+        // search, so only the calls of this node count.
         world.count_alone(1);
         world.start(1);
         let began = world.now();
-        while !world.roots_agree() && world.now() < began + 600_000_000 && world.failure().is_none() {
+        while !world.roots_agree() && world.now() < began + 600_000_000 && world.failure().is_none()
+        {
             world.run_for(Duration::from_millis(1));
         }
         let report = world.report();
-        table.line(format_args!("{count} differences in {RECORDS} records, found and given in {} s", seconds(world.now() - began)));
+        table.line(format_args!(
+            "{count} differences in {RECORDS} records, found and given in {} s",
+            seconds(world.now() - began)
+        ));
         if !world.roots_agree() {
             table.missed(format_args!("MISSED: not equal after ten minutes"));
         }
@@ -272,10 +380,27 @@ fn difference(table: &mut Table) {
         table.bytes("finding", finding.1, most_bytes);
         // The first exchange, and then as many calls as fit into the time, one after the other.
         let sequential = world.searched_until().saturating_sub(began) / ROUND_TRIP;
-        table.at_most("calls to find them, one after the other", sequential.max(1), most_calls, |calls| calls.to_string(), "");
-        table.line(format_args!("records themselves: {} calls, {} B, {} B each", transfer.0, transfer.1, transfer.1 / count));
+        table.at_most(
+            "calls to find them, one after the other",
+            sequential.max(1),
+            most_calls,
+            |calls| calls.to_string(),
+            "",
+        );
+        table.line(format_args!(
+            "records themselves: {} calls, {} B, {} B each",
+            transfer.0,
+            transfer.1,
+            transfer.1 / count
+        ));
         if count >= MANY_RECORDS {
-            table.at_most("their bytes for each one of their JSON", transfer.1 * 100 / json.max(1), 110, |c| ratio(c, 100), "");
+            table.at_most(
+                "their bytes for each one of their JSON",
+                transfer.1 * 100 / json.max(1),
+                110,
+                |c| ratio(c, 100),
+                "",
+            );
         }
         table.calls(&report);
         table.sound(&world);
@@ -285,17 +410,25 @@ fn difference(table: &mut Table) {
 /// Calls and bytes of the search for differences, and of the transfer of records.
 fn found_and_given(report: &Report) -> ((u64, u64), (u64, u64)) {
     let sum = |carries: bool| {
-        let chosen = report.calls.iter().filter(|(kind, _)| kind_of(**kind) == Some(carries));
-        chosen.fold((0, 0), |(calls, bytes), (_, traffic)| (calls + traffic.calls, bytes + traffic.bytes()))
+        let chosen = report
+            .calls
+            .iter()
+            .filter(|(kind, _)| kind_of(**kind) == Some(carries));
+        chosen.fold((0, 0), |(calls, bytes), (_, traffic)| {
+            (calls + traffic.calls, bytes + traffic.bytes())
+        })
     };
     (sum(false), sum(true))
 }
 
-/// Whether a kind of call carries records; `None` if it belongs to neither the search nor the transfer.
+/// Whether a kind of call carries records; `None` if it belongs to neither the search nor the
+/// transfer.
 fn kind_of(kind: Kind) -> Option<bool> {
     match kind {
         Kind::Records | Kind::Snapshot | Kind::Rumors => Some(true),
-        Kind::Exchange | Kind::Cells | Kind::Partitions | Kind::Sketches | Kind::Items => Some(false),
+        Kind::Exchange | Kind::Cells | Kind::Partitions | Kind::Sketches | Kind::Items => {
+            Some(false)
+        }
         Kind::Keeps | Kind::Handoff | Kind::Layout => None,
         Kind::Members
         | Kind::Acks
@@ -314,8 +447,17 @@ fn kind_of(kind: Kind) -> Option<bool> {
 }
 
 fn cut(table: &mut Table) {
-    let cpu = Cpu { per_message: 50, bytes_per_micro: 50 };
-    let model = Model { latency: Latency::Constant(10_000), bandwidth: Some(125), cpu: Some(cpu), bootstrap: false, ..Model::default() };
+    let cpu = Cpu {
+        per_message: 50,
+        bytes_per_micro: 50,
+    };
+    let model = Model {
+        latency: Latency::Constant(10_000),
+        bandwidth: Some(125),
+        cpu: Some(cpu),
+        bootstrap: false,
+        ..Model::default()
+    };
     let (nodes, writes) = (20, 10_000);
     let mut world = World::modelled(1, model);
     world.acquainted(nodes);
@@ -344,11 +486,24 @@ fn cut(table: &mut Table) {
     let met = world.met_across(&side).unwrap_or(limit);
     let merged = wait(&mut world, 100, &World::roots_agree);
     let here = wait(&mut world, 500, &|world| world.gap().is_none());
-    table.line(format_args!("{nodes} nodes in two halves, {writes} writes of 1 KiB a side, cut for over five minutes"));
-    table.line(format_args!("10 ms one way, 125 B a microsecond out of each node, 50 microseconds a message and one for 50 B"));
+    table.line(format_args!(
+        "{nodes} nodes in two halves, {writes} writes of 1 KiB a side, cut for over five minutes"
+    ));
+    table.line(format_args!(
+        "10 ms one way, 125 B a microsecond out of each node, 50 microseconds a message and one \
+         for 50 B"
+    ));
     table.time("first exchange across", met - mended, 60_000);
-    table.time("records merged, after that", merged.saturating_sub(met), 10_000);
-    table.time("payloads everywhere, after that", here.saturating_sub(merged), 10_000);
+    table.time(
+        "records merged, after that",
+        merged.saturating_sub(met),
+        10_000,
+    );
+    table.time(
+        "payloads everywhere, after that",
+        here.saturating_sub(merged),
+        10_000,
+    );
     if let Some(gap) = world.gap() {
         table.missed(format_args!("MISSED: after ten minutes {gap}"));
     }
@@ -360,7 +515,13 @@ fn cut(table: &mut Table) {
         |c| ratio(c, 100),
         "",
     );
-    table.at_most("record copies for each one needed", report.copies * 100 / report.needed.max(1), 500, |c| ratio(c, 100), "");
+    table.at_most(
+        "record copies for each one needed",
+        report.copies * 100 / report.needed.max(1),
+        500,
+        |c| ratio(c, 100),
+        "",
+    );
     table.calls(&report);
     table.sound(&world);
 }
@@ -379,7 +540,10 @@ fn rest(table: &mut Table, world: &mut World, what: &str) {
     }
     match world.gap() {
         Some(gap) => table.missed(format_args!("{what}: MISSED, {gap}")),
-        None => table.line(format_args!("{what}: nothing lost, nothing back, at rest after {} s", seconds(world.now() - began))),
+        None => table.line(format_args!(
+            "{what}: nothing lost, nothing back, at rest after {} s",
+            seconds(world.now() - began)
+        )),
     }
     table.sound(world);
 }
@@ -402,11 +566,20 @@ fn write_apart(world: &mut World, sides: &[usize]) {
 }
 
 fn apart(table: &mut Table) {
-    let mut world = World::modelled(1, Model { bootstrap: false, ..Model::default() });
+    let mut world = World::modelled(
+        1,
+        Model {
+            bootstrap: false,
+            ..Model::default()
+        },
+    );
     world.acquainted(8);
     world.run_for(secs(5));
     for n in 0..500 {
-        world.write(usize::try_from(n % 8).unwrap_or(0), ClientRequest::put(Some(blob(n)), n, 1000));
+        world.write(
+            usize::try_from(n % 8).unwrap_or(0),
+            ClientRequest::put(Some(blob(n)), n, 1000),
+        );
         world.run_for(Duration::from_millis(10));
     }
     rest(table, &mut world, "500 blobs on 8 nodes");
@@ -418,12 +591,20 @@ fn apart(table: &mut Table) {
     }
     world.run_for(secs(600));
     world.mend(cut);
-    rest(table, &mut world, "two groups, cut for six months by their clocks, both writing and deleting");
+    rest(
+        table,
+        &mut world,
+        "two groups, cut for six months by their clocks, both writing and deleting",
+    );
     world.crash(7, Unsynced::KeepAll);
     world.run_for(secs(600));
     write_apart(&mut world, &[0]);
     world.leap(5 * 365 * DAY);
     world.run_for(secs(600));
     world.start(7);
-    rest(table, &mut world, "a node, away for five years by the clocks");
+    rest(
+        table,
+        &mut world,
+        "a node, away for five years by the clocks",
+    );
 }

@@ -1,10 +1,13 @@
-//! Fuzzes the protocol with malicious messages. No message may make a node crash, hang or fail an assertion.
+//! Fuzzes the protocol with malicious messages. No message may make a node crash, hang or fail an
+//! assertion.
 //!
-//! Each run (a *generation*) connects a few nodes. The fuzzer mutates their messages (`lies`) and changes senders and
-//! receivers (`arena`). The nodes' final state is not checked, because an attacker who can impersonate any node can
-//! mislead them. Simulations with hostile hosts check the final state instead.
+//! Each run (a *generation*) connects a few nodes. The fuzzer mutates their messages (`lies`) and
+//! changes senders and receivers (`arena`). The nodes' final state is not checked, because an
+//! attacker who can impersonate any node can mislead them. Simulations with hostile hosts check the
+//! final state instead.
 //!
-//! A run is determined by its seed. The only real measurement is the thread's CPU time for each input.
+//! A run is determined by its seed. The only real measurement is the thread's CPU time for each
+//! input.
 
 mod arena;
 mod lies;
@@ -51,14 +54,15 @@ impl Survived {
         self.believed += other.believed;
         self.delivered += other.delivered;
         if other.slowest > self.slowest {
-            (self.slowest, self.slowest_input, self.slowest_seed) = (other.slowest, other.slowest_input, other.slowest_seed);
+            (self.slowest, self.slowest_input, self.slowest_seed) =
+                (other.slowest, other.slowest_input, other.slowest_seed);
         }
         self.failures.extend(other.failures);
     }
 }
 
-/// Runs one generation, and runs it again if an input took long. The input takes as long again, unless the machine was
-/// busy.
+/// Runs one generation, and runs it again if an input took long. The input takes as long again,
+/// unless the machine was busy.
 fn live(seed: u64) -> Survived {
     let first = live_once(seed);
     if first.slowest < LONG || !first.failures.is_empty() {
@@ -71,34 +75,51 @@ fn live(seed: u64) -> Survived {
 fn live_once(seed: u64) -> Survived {
     let mut arena = Arena::new(seed);
     let ran = std::panic::catch_unwind(AssertUnwindSafe(|| arena.run(LIES_PER_GENERATION)));
-    let mut survived = Survived { slowest_seed: seed, ..arena.survived().clone() };
+    let mut survived = Survived {
+        slowest_seed: seed,
+        ..arena.survived().clone()
+    };
     if let Err(panic) = ran {
-        let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-        let why = format!("panicked: {}, by {}", text.unwrap_or("without a word"), arena.last());
+        let text = panic
+            .downcast_ref::<String>()
+            .map(String::as_str)
+            .or(panic.downcast_ref::<&str>().copied());
+        let why = format!(
+            "panicked: {}, by {}",
+            text.unwrap_or("without a word"),
+            arena.last()
+        );
         survived.failures.push((seed, why));
     }
     survived
 }
 
-/// Runs generations from the seed `first` on, on `threads` threads, until `lies` lies were told. If a generation hangs,
-/// it ends early and leaves the generation's thread behind.
+/// Runs generations from the seed `first` on, on `threads` threads, until `lies` lies were told. If
+/// a generation hangs, it ends early and leaves the generation's thread behind.
 pub fn outlive(first: u64, lies: u64, threads: usize) -> Survived {
     let (seeds, lie_count) = (Arc::new(AtomicU64::new(first)), Arc::new(AtomicU64::new(0)));
     let (sender, lives) = mpsc::channel();
     for thread in 0..threads.max(1) {
-        let (seeds, lie_count, sender) = (Arc::clone(&seeds), Arc::clone(&lie_count), sender.clone());
+        let (seeds, lie_count, sender) =
+            (Arc::clone(&seeds), Arc::clone(&lie_count), sender.clone());
         let work = move || {
             while lie_count.load(Ordering::Relaxed) < lies {
                 let seed = seeds.fetch_add(1, Ordering::Relaxed);
                 let begun = sender.send((thread, seed, None));
                 let survived = live(seed);
                 lie_count.fetch_add(survived.lies, Ordering::Relaxed);
-                if begun.and(sender.send((thread, seed, Some(survived)))).is_err() {
+                if begun
+                    .and(sender.send((thread, seed, Some(survived))))
+                    .is_err()
+                {
                     return;
                 }
             }
         };
-        #[expect(clippy::disallowed_methods, reason = "a thread that hangs is left behind, which a scope would wait for")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "a thread that hangs is left behind, which a scope would wait for"
+        )]
         drop(std::thread::spawn(work));
     }
     drop(sender);
@@ -112,7 +133,8 @@ pub fn outlive(first: u64, lies: u64, threads: usize) -> Survived {
             }
             Err(mpsc::RecvTimeoutError::Disconnected) => return all,
             Err(mpsc::RecvTimeoutError::Timeout) => {
-                all.failures.extend(running.into_values().map(|seed| (seed, "hangs".to_owned())));
+                all.failures
+                    .extend(running.into_values().map(|seed| (seed, "hangs".to_owned())));
                 return all;
             }
         }

@@ -1,5 +1,5 @@
-//! A deterministic simulator for Gossip CDN networks. It runs many `gossip-cdn-protocol` cores in one process and
-//! injects faults chosen by a random seed.
+//! A deterministic simulator for Gossip CDN networks. It runs many `gossip-cdn-protocol` cores in
+//! one process and injects faults chosen by a random seed.
 //!
 //! ```text
 //!   client --> Command --\                 /--> Call, Fetch, Join --> network, registry
@@ -8,15 +8,16 @@
 //!                     \_________ every arrow passes the checker _________/
 //! ```
 //!
-//! 1. All randomness comes from one generator, and only ordered collections are iterated. The same seed therefore
-//!    always produces the same output.
+//! 1. All randomness comes from one generator, and only ordered collections are iterated. The same
+//!    seed therefore always produces the same output.
 //! 2. Time is virtual. Simulating a few nodes for a minute takes less than a second.
-//! 3. The checker tracks writes and their causal order itself, and does not trust the nodes' vector clocks.
+//! 3. The checker tracks writes and their causal order itself, and does not trust the nodes' vector
+//!    clocks.
 //! 4. A run in which too few faults or writes occurred proves nothing, so it counts as a failure.
 //!
-//! See [`world`] for how a network runs, [`story`] for scenarios with transcripts, [`report`] for running many seeds,
-//! [`traps`] for scenarios that catch rare bugs, [`hostile`] for fuzzing, and [`models`] for the rules that
-//! run outside the core.
+//! See [`world`] for how a network runs, [`story`] for scenarios with transcripts, [`report`] for
+//! running many seeds, [`traps`] for scenarios that catch rare bugs, [`hostile`] for fuzzing, and
+//! [`models`] for the rules that run outside the core.
 
 mod checker;
 mod chronicle;

@@ -28,10 +28,12 @@ struct Arguments {
     /// How many nodes there are at the beginning; drawn from 5 to 9 if not given.
     #[arg(long)]
     nodes: Option<usize>,
-    /// How many simulated seconds faults last [default: 60, with --locks or --strong 12, for uploads 6]
+    /// How many simulated seconds faults last [default: 60, with --locks or --strong 12, for
+    /// uploads 6]
     #[arg(long)]
     seconds: Option<u64>,
-    /// How many random writes are tried [default: 150, with --locks 16, with --strong 90, for uploads 24]
+    /// How many random writes are tried [default: 150, with --locks 16, with --strong 90, for
+    /// uploads 24]
     #[arg(long)]
     writes: Option<u64>,
     /// Run short seeds of three or four nodes, in which clients compete for a lock.
@@ -43,7 +45,8 @@ struct Arguments {
     /// Close the network, and give up to a third of its nodes to a hostile owner.
     #[arg(long)]
     owners: bool,
-    /// Keep 1 to 3 copies of each payload, with every fault on, while disks fill and nodes are drained.
+    /// Keep 1 to 3 copies of each payload, with every fault on, while disks fill and nodes are
+    /// drained.
     #[arg(long)]
     placement: bool,
     /// The same, while operators set and change erasure codes, and one node computes wrong shards.
@@ -68,7 +71,8 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Measures large and long-lived networks, and prints each figure beside its goal. Fails if a goal is missed.
+    /// Measures large and long-lived networks, and prints each figure beside its goal. Fails if a
+    /// goal is missed.
     Figures {
         /// The figures to measure; all if none is named.
         figures: Vec<Figure>,
@@ -86,8 +90,8 @@ enum Command {
         #[arg(long)]
         without: bool,
     },
-    /// Sends nodes messages with lies in them, and prints the result. Fails if a node ends, hangs, or needs too long
-    /// for one message.
+    /// Sends nodes messages with lies in them, and prints the result. Fails if a node ends, hangs,
+    /// or needs too long for one message.
     Hostile {
         /// The first seed.
         #[arg(long, default_value_t = 1)]
@@ -111,7 +115,10 @@ fn run_stories(bless: bool, folder: &Path) -> io::Result<ExitCode> {
     let mut out = io::stdout().lock();
     for story in STORIES {
         if bless {
-            std::fs::write(folder.join(format!("{}.txt", story.name)), story.transcript())?;
+            std::fs::write(
+                folder.join(format!("{}.txt", story.name)),
+                story.transcript(),
+            )?;
         } else {
             writeln!(out, "{}\n{}", story.name, story.transcript())?;
         }
@@ -120,14 +127,22 @@ fn run_stories(bless: bool, folder: &Path) -> io::Result<ExitCode> {
 }
 
 fn measure(figures: &[Figure]) -> io::Result<ExitCode> {
-    let figures = if figures.is_empty() { &Figure::ALL } else { figures };
+    let figures = if figures.is_empty() {
+        &Figure::ALL
+    } else {
+        figures
+    };
     let mut all_missed = 0;
     for figure in figures {
         let (text, missed) = figure.measure();
         io::stdout().lock().write_all(text.as_bytes())?;
         all_missed += missed;
     }
-    Ok(if all_missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if all_missed == 0 {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 /// The longest that one message may take, in processor time.
@@ -139,20 +154,51 @@ fn outlive(seed: u64, lies: u64, threads: usize) -> io::Result<ExitCode> {
     let survived = hostile::outlive(seed, lies, threads);
     let mut out = io::stdout().lock();
     for (seed, why) in &survived.failures {
-        writeln!(out, "seed {seed} {why}\n  again: cargo run --profile swarm -p gossip-cdn-sim -- hostile --lies 1 --seed {seed}")?;
+        writeln!(
+            out,
+            "seed {seed} {why}\n  again: cargo run --profile swarm -p gossip-cdn-sim -- hostile \
+             --lies 1 --seed {seed}"
+        )?;
     }
-    let hostile::Survived { lies, believed, delivered, slowest, slowest_input, slowest_seed, failures } = &survived;
-    writeln!(out, "{lies} messages with a lie in them, {} lives ended badly", failures.len())?;
-    writeln!(out, "{believed} requests answered, {delivered} messages delivered")?;
-    writeln!(out, "slowest: {slowest:?} of processor time, at most {LONGEST:?}; seed {slowest_seed}, after {slowest_input}")?;
-    Ok(if failures.is_empty() && *slowest <= LONGEST { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let hostile::Survived {
+        lies,
+        believed,
+        delivered,
+        slowest,
+        slowest_input,
+        slowest_seed,
+        failures,
+    } = &survived;
+    writeln!(
+        out,
+        "{lies} messages with a lie in them, {} lives ended badly",
+        failures.len()
+    )?;
+    writeln!(
+        out,
+        "{believed} requests answered, {delivered} messages delivered"
+    )?;
+    writeln!(
+        out,
+        "slowest: {slowest:?} of processor time, at most {LONGEST:?}; seed {slowest_seed}, after \
+         {slowest_input}"
+    )?;
+    Ok(if failures.is_empty() && *slowest <= LONGEST {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 /// Plants the bugs. Fails if one of them goes unnoticed.
 fn plant(plants: Vec<Plant>) -> io::Result<ExitCode> {
     // A core that breaks its own assertions is a finding, which is reported below.
     std::panic::set_hook(Box::new(|_| {}));
-    let plants = if plants.is_empty() { Plant::all() } else { plants };
+    let plants = if plants.is_empty() {
+        Plant::all()
+    } else {
+        plants
+    };
     let mut out = io::stdout().lock();
     let mut unnoticed = 0;
     for plant in &plants {
@@ -165,16 +211,41 @@ fn plant(plants: Vec<Plant>) -> io::Result<ExitCode> {
             }
         }
     }
-    writeln!(out, "{} bugs, {} noticed", plants.len(), plants.len() - unnoticed)?;
-    Ok(if unnoticed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    writeln!(
+        out,
+        "{} bugs, {} noticed",
+        plants.len(),
+        plants.len() - unnoticed
+    )?;
+    Ok(if unnoticed == 0 {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 fn spring(plant: Plant, is_planted: bool) -> io::Result<ExitCode> {
-    let trap = TRAPS.iter().find(|trap| trap.plant == plant).ok_or_else(|| io::Error::other("random seeds catch this bug; use --plant"))?;
+    let trap = TRAPS
+        .iter()
+        .find(|trap| trap.plant == plant)
+        .ok_or_else(|| io::Error::other("random seeds catch this bug; use --plant"))?;
     let outcome = trap.spring(is_planted, true);
-    writeln!(io::stdout().lock(), "{}{}", outcome.transcript, outcome.failure.as_deref().unwrap_or("no rule was broken"))?;
-    let is_expected = if is_planted { outcome.finding().is_some() } else { outcome.failure.is_none() };
-    Ok(if is_expected { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    writeln!(
+        io::stdout().lock(),
+        "{}{}",
+        outcome.transcript,
+        outcome.failure.as_deref().unwrap_or("no rule was broken")
+    )?;
+    let is_expected = if is_planted {
+        outcome.finding().is_some()
+    } else {
+        outcome.failure.is_none()
+    };
+    Ok(if is_expected {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 impl Arguments {
@@ -228,7 +299,10 @@ fn main() -> io::Result<ExitCode> {
     let usual = match arguments {
         Arguments { locks: true, .. } => Settings::of_locks(),
         Arguments { strong: true, .. } => Settings::of_strong(),
-        Arguments { scenario: Some(Scenario::Uploads), .. } => Settings::of_uploads(),
+        Arguments {
+            scenario: Some(Scenario::Uploads),
+            ..
+        } => Settings::of_uploads(),
         Arguments { .. } => Settings::default(),
     };
     let settings = Settings {
@@ -245,7 +319,12 @@ fn main() -> io::Result<ExitCode> {
         trace: arguments.trace,
         weigh: arguments.report,
     };
-    let outcomes = swarm(arguments.seed, arguments.seeds, &settings, arguments.threads);
+    let outcomes = swarm(
+        arguments.seed,
+        arguments.seeds,
+        &settings,
+        arguments.threads,
+    );
     let mut out = io::stdout().lock();
     for outcome in &outcomes {
         out.write_all(outcome.transcript.as_bytes())?;
@@ -255,10 +334,16 @@ fn main() -> io::Result<ExitCode> {
     }
     if arguments.report {
         let mut all = Report::default();
-        outcomes.iter().for_each(|outcome| all.merge(&outcome.report));
+        outcomes
+            .iter()
+            .for_each(|outcome| all.merge(&outcome.report));
         write!(out, "all seeds\n{all}")?;
     }
     out.write_all(summary(&outcomes, &arguments.replay()).as_bytes())?;
     let passed = outcomes.iter().all(|outcome| outcome.failure.is_none());
-    Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if passed {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }

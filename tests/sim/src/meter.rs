@@ -1,5 +1,5 @@
-//! Collects traffic and latency statistics for a run. They use only virtual time, so they are comparable between
-//! commits.
+//! Collects traffic and latency statistics for a run. They use only virtual time, so they are
+//! comparable between commits.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
@@ -8,7 +8,8 @@ use gossip_cdn_protocol::wire::Kind;
 
 use crate::wire::{ANSWER_HEAD, REQUEST_HEAD};
 
-/// Many values, kept to one part in 64: the bucket of a value is its first seven binary digits and its length.
+/// Many values, kept to one part in 64: the bucket of a value is its first seven binary digits and
+/// its length.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Samples {
     buckets: BTreeMap<u64, u64>,
@@ -47,7 +48,8 @@ impl Samples {
         self.greatest
     }
 
-    /// The least value that this many per cent of the values do not exceed. It is at most one part in 64 too great.
+    /// The least value that this many per cent of the values do not exceed. It is at most one part
+    /// in 64 too great.
     pub fn percentile(&self, percent: u64) -> u64 {
         let rank = (self.count * percent).div_ceil(100).max(1);
         let mut seen = 0;
@@ -80,8 +82,13 @@ pub(crate) fn seconds(micros: u64) -> String {
 
 impl fmt::Display for Samples {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [half, most, all] = [self.percentile(50), self.percentile(99), self.greatest].map(seconds);
-        write!(f, "p50 {half} s, p99 {most} s, all {all} s ({} of them)", self.count)
+        let [half, most, all] =
+            [self.percentile(50), self.percentile(99), self.greatest].map(seconds);
+        write!(
+            f,
+            "p50 {half} s, p99 {most} s, all {all} s ({} of them)",
+            self.count
+        )
     }
 }
 
@@ -139,12 +146,13 @@ pub struct Report {
     pub joins: Traffic,
     /// Versions made.
     pub changes: u64,
-    /// Versions that reached a disk that had neither them nor a later one, their writer's disk excepted. These had to
-    /// be sent.
+    /// Versions that reached a disk that had neither them nor a later one, their writer's disk
+    /// excepted. These had to be sent.
     pub needed: u64,
     /// Records received by running nodes, in any kind of message.
     pub copies: u64,
-    /// Bytes of payloads that arrived whole, wrong ones included. A payload whose transfer ended early does not count.
+    /// Bytes of payloads that arrived whole, wrong ones included. A payload whose transfer ended
+    /// early does not count.
     pub payload_received: u64,
     /// Payload bytes that arrived and were stored on a disk that did not have them.
     pub payload_stored: u64,
@@ -215,7 +223,10 @@ impl Report {
         } else {
             String::new()
         };
-        format!("  {name}: {} calls, {} answered{weight}\n", traffic.calls, traffic.answered)
+        format!(
+            "  {name}: {} calls, {} answered{weight}\n",
+            traffic.calls, traffic.answered
+        )
     }
 }
 
@@ -228,23 +239,48 @@ pub(crate) fn ratio(of: u64, by: u64) -> String {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rounds = self.traffic(Kind::Exchange).calls;
-        writeln!(f, "rounds {rounds}, {} a node and second", ratio(rounds, self.node_seconds))?;
+        writeln!(
+            f,
+            "rounds {rounds}, {} a node and second",
+            ratio(rounds, self.node_seconds)
+        )?;
         f.write_str("calls by kind, heads included:\n")?;
         for (kind, traffic) in &self.calls {
             f.write_str(&self.line(kind.name(), traffic))?;
         }
         f.write_str(&self.line("join", &self.joins))?;
         if self.weighed {
-            writeln!(f, "bytes a node and second: {}", ratio(self.bytes(), self.node_seconds))?;
+            writeln!(
+                f,
+                "bytes a node and second: {}",
+                ratio(self.bytes(), self.node_seconds)
+            )?;
         }
-        writeln!(f, "changes {}, record copies received for each one needed: {}", self.changes, ratio(self.copies, self.needed))?;
-        writeln!(f, "payload bytes received for each one stored: {}", ratio(self.payload_received, self.payload_stored))?;
+        writeln!(
+            f,
+            "changes {}, record copies received for each one needed: {}",
+            self.changes,
+            ratio(self.copies, self.needed)
+        )?;
+        writeln!(
+            f,
+            "payload bytes received for each one stored: {}",
+            ratio(self.payload_received, self.payload_stored)
+        )?;
         writeln!(f, "spread: {}", self.spread)?;
         writeln!(f, "killed, then suspected: {}", self.suspected)?;
         writeln!(f, "killed, then believed dead: {}", self.dead)?;
         writeln!(f, "killed, then known to all: {}", self.known)?;
-        writeln!(f, "false suspicions {}, false deaths {}, refutations {}", self.false_suspicions, self.false_deaths, self.refutations)?;
-        writeln!(f, "decode failures {}, busy answers {}", self.decode_failures, self.busy)?;
+        writeln!(
+            f,
+            "false suspicions {}, false deaths {}, refutations {}",
+            self.false_suspicions, self.false_deaths, self.refutations
+        )?;
+        writeln!(
+            f,
+            "decode failures {}, busy answers {}",
+            self.decode_failures, self.busy
+        )?;
         f.write_char('\n')
     }
 }

@@ -1,4 +1,5 @@
-//! Small simulations of the rules that run outside the core: each has its own machines, messages and invariant.
+//! Small simulations of the rules that run outside the core: each has its own machines, messages
+//! and invariant.
 
 pub mod foundings;
 pub mod pieces;

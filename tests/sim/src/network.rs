@@ -1,7 +1,9 @@
 //! Simulates the network, which decides whether and when a message between two hosts arrives.
 //!
-//! 1. Each message is either lost or delayed by its own random latency, so messages can be reordered.
-//! 2. A cut link drops all new messages in the affected direction. Messages that are already in flight still arrive.
+//! 1. Each message is either lost or delayed by its own random latency, so messages can be
+//!    reordered.
+//! 2. A cut link drops all new messages in the affected direction. Messages that are already in
+//!    flight still arrive.
 //! 3. If bandwidth is limited, each host sends its messages one at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,8 +20,8 @@ pub enum Latency {
     Constant(u64),
     /// Anything from the first to the second.
     Uniform(u64, u64),
-    /// Half of them at most this long, one in a hundred fifty times as long: a Pareto distribution of shape 1, cut at
-    /// both ends.
+    /// Half of them at most this long, one in a hundred fifty times as long: a Pareto distribution
+    /// of shape 1, cut at both ends.
     LongTail(u64),
 }
 
@@ -27,7 +29,9 @@ impl Latency {
     fn draw(self, rng: &mut ChaCha8Rng) -> u64 {
         match self {
             Self::Constant(time) => time,
-            Self::Uniform(fastest, slowest) if slowest > fastest => rng.random_range(fastest..slowest),
+            Self::Uniform(fastest, slowest) if slowest > fastest => {
+                rng.random_range(fastest..slowest)
+            }
             Self::Uniform(fastest, _) => fastest,
             Self::LongTail(median) => median * 500 / rng.random_range(10..=1000_u64),
         }
@@ -61,8 +65,14 @@ pub(crate) struct Weather {
 
 impl Weather {
     /// No message is lost, and none overtakes another.
-    pub(crate) const FAIR: Self =
-        Self { latency: Latency::Constant(1000), stragglers: 0, lost_requests: 0, lost_answers: 0, duplicates: 0, bandwidth: None };
+    pub(crate) const FAIR: Self = Self {
+        latency: Latency::Constant(1000),
+        stragglers: 0,
+        lost_requests: 0,
+        lost_answers: 0,
+        duplicates: 0,
+        bandwidth: None,
+    };
 }
 
 /// A direction in which no message passes.
@@ -122,8 +132,20 @@ pub(crate) struct Network {
 
 impl Network {
     pub(crate) fn new(weather: Weather) -> Self {
-        let (cuts, latest, slow, uplinks) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Self { weather, cuts, next_cut: 0, latest, slow, uplinks }
+        let (cuts, latest, slow, uplinks) = (
+            BTreeMap::new(),
+            BTreeMap::new(),
+            BTreeMap::new(),
+            BTreeMap::new(),
+        );
+        Self {
+            weather,
+            cuts,
+            next_cut: 0,
+            latest,
+            slow,
+            uplinks,
+        }
     }
 
     /// Begins a cut, and returns its number for [`Self::mend`].
@@ -135,7 +157,9 @@ impl Network {
 
     /// Whether either direction between two hosts is cut.
     pub(crate) fn is_cut(&self, one: usize, other: usize) -> bool {
-        self.cuts.values().any(|cut| cut.covers(one, other) || cut.covers(other, one))
+        self.cuts
+            .values()
+            .any(|cut| cut.covers(one, other) || cut.covers(other, one))
     }
 
     pub(crate) fn mend(&mut self, cut: u64) {
@@ -155,12 +179,26 @@ impl Network {
         self.cuts.clear();
         self.slow.clear();
         let fastest = self.weather.latency.fastest();
-        self.weather = Weather { latency: Latency::Uniform(fastest, fastest * 2), ..Weather::FAIR };
+        self.weather = Weather {
+            latency: Latency::Uniform(fastest, fastest * 2),
+            ..Weather::FAIR
+        };
     }
 
     /// When a message sent now arrives; `None` if it never does.
-    pub(crate) fn carry(&mut self, parcel: Parcel, now: u64, rng: &mut ChaCha8Rng, tally: &mut Tally) -> Option<u64> {
-        let Parcel { from, to, half, bytes } = parcel;
+    pub(crate) fn carry(
+        &mut self,
+        parcel: Parcel,
+        now: u64,
+        rng: &mut ChaCha8Rng,
+        tally: &mut Tally,
+    ) -> Option<u64> {
+        let Parcel {
+            from,
+            to,
+            half,
+            bytes,
+        } = parcel;
         if let Some(cut) = self.cuts.values().find(|cut| cut.covers(from, to)) {
             tally.acted(cut.kind());
             return None;
@@ -175,7 +213,10 @@ impl Network {
         }
         let mut latency = self.latency(rng);
         if !self.slow.is_empty()
-            && let Some(times) = [from, to].iter().filter_map(|host| self.slow.get(host)).max()
+            && let Some(times) = [from, to]
+                .iter()
+                .filter_map(|host| self.slow.get(host))
+                .max()
         {
             latency *= times;
             tally.acted(FaultKind::SlowHost);
@@ -193,7 +234,9 @@ impl Network {
 
     /// When the last byte has left the host.
     fn leaves(&mut self, from: usize, bytes: u64, now: u64) -> u64 {
-        let Some(bandwidth) = self.weather.bandwidth else { return now };
+        let Some(bandwidth) = self.weather.bandwidth else {
+            return now;
+        };
         let free = self.uplinks.entry(from).or_default();
         *free = now.max(*free) + bytes / bandwidth;
         *free
@@ -202,7 +245,11 @@ impl Network {
     fn latency(&self, rng: &mut ChaCha8Rng) -> u64 {
         let usual = self.weather.latency.draw(rng);
         let stragglers = self.weather.stragglers;
-        if stragglers > 0 && rng.random_ratio(stragglers, 1000) { usual * 10 } else { usual }
+        if stragglers > 0 && rng.random_ratio(stragglers, 1000) {
+            usual * 10
+        } else {
+            usual
+        }
     }
 
     /// Whether the network delivers this request twice.

@@ -1,7 +1,9 @@
-//! Defines deliberate bugs that the simulator must detect, to show that its checks work (mutation testing).
+//! Defines deliberate bugs that the simulator must detect, to show that its checks work (mutation
+//! testing).
 //!
-//! Some bugs are in the core's environment, such as a disk that loses writes or a connection that drops data. The
-//! others are in the core itself ([`gossip_cdn_protocol::planted`]), and are compiled only with `--cfg planted`.
+//! Some bugs are in the core's environment, such as a disk that loses writes or a connection that
+//! drops data. The others are in the core itself ([`gossip_cdn_protocol::planted`]), and are
+//! compiled only with `--cfg planted`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,9 +15,9 @@ use crate::report::{Outcome, swarm};
 use crate::traps::TRAPS;
 use crate::world::Settings;
 
-/// A planted bug must show within this many seeds. Nearly all do within ten. The rarest need a crash between the row of
-/// a payload and its file, or a Commit for a voter that missed its batch and holds another: one seed in a hundred has
-/// them.
+/// A planted bug must show within this many seeds. Nearly all do within ten. The rarest need a
+/// crash between the row of a payload and its file, or a Commit for a voter that missed its batch
+/// and holds another: one seed in a hundred has them.
 pub const ENOUGH: u64 = 500;
 
 /// Number of seeds that look for a bug at once.
@@ -60,7 +62,13 @@ const IN_STRONG_BUCKETS: [Bug; 18] = [
 ];
 
 /// The bugs that show only where nodes hand off copies.
-const IN_PLACEMENT: [Bug; 5] = [Bug::NoMark, Bug::MarkAfterAsking, Bug::StaleAnswerCounted, Bug::CacheCounted, Bug::NamesUnchecked];
+const IN_PLACEMENT: [Bug; 5] = [
+    Bug::NoMark,
+    Bug::MarkAfterAsking,
+    Bug::StaleAnswerCounted,
+    Bug::CacheCounted,
+    Bug::NamesUnchecked,
+];
 
 /// The bugs that show only with erasure codes.
 const WITH_SHARDS: [Bug; 3] = [Bug::OwnMarkedPiece, Bug::WholesTooFew, Bug::ShardUnchecked];
@@ -133,17 +141,24 @@ impl Plant {
 
     /// All bugs that this build can plant.
     pub fn all() -> Vec<Self> {
-        let core = Bug::ALL.iter().filter(|_| planted::POSSIBLE).map(|bug| Self::Core(*bug));
+        let core = Bug::ALL
+            .iter()
+            .filter(|_| planted::POSSIBLE)
+            .map(|bug| Self::Core(*bug));
         Self::AROUND.into_iter().chain(core).collect()
     }
 
     /// The mutation of the core, if it is one.
     pub(crate) fn of_core(self) -> Option<Bug> {
-        if let Self::Core(bug) = self { Some(bug) } else { None }
+        if let Self::Core(bug) = self {
+            Some(bug)
+        } else {
+            None
+        }
     }
 
-    /// The first seed that notices the bug, and the failure; `None` if [`ENOUGH`] seeds do not notice it. A bug that has
-    /// a trap of its own must fall into that.
+    /// The first seed that notices the bug, and the failure; `None` if [`ENOUGH`] seeds do not
+    /// notice it. A bug that has a trap of its own must fall into that.
     pub fn caught(self) -> Option<(u64, String)> {
         let noticed = |outcome: Outcome| Some((outcome.seed, outcome.finding()?.to_owned()));
         if let Some(trap) = TRAPS.iter().find(|trap| trap.plant == self) {
@@ -151,20 +166,40 @@ impl Plant {
         }
         let is_among = |bugs: &[Bug]| self.of_core().is_some_and(|bug| bugs.contains(&bug));
         if is_among(&purges::BUGS) {
-            return (1..=ENOUGH).find_map(|seed| Some((seed, purges::simulate(seed, self.of_core()).err()?)));
+            return (1..=ENOUGH)
+                .find_map(|seed| Some((seed, purges::simulate(seed, self.of_core()).err()?)));
         }
         if is_among(&pieces::BUGS) {
-            return (1..=ENOUGH).find_map(|seed| Some((seed, pieces::simulate(seed, self.of_core()).err()?)));
+            return (1..=ENOUGH)
+                .find_map(|seed| Some((seed, pieces::simulate(seed, self.of_core()).err()?)));
         }
         if is_among(&foundings::BUGS) {
-            return (1..=ENOUGH).find_map(|seed| Some((seed, foundings::simulate(seed, self.of_core()).err()?)));
+            return (1..=ENOUGH)
+                .find_map(|seed| Some((seed, foundings::simulate(seed, self.of_core()).err()?)));
         }
-        let usual = if is_among(&IN_STRONG_BUCKETS) { Settings::of_strong() } else { Settings::default() };
-        let usual = if is_among(&AMONG_LOCKS) { Settings::of_locks() } else { usual };
+        let usual = if is_among(&IN_STRONG_BUCKETS) {
+            Settings::of_strong()
+        } else {
+            Settings::default()
+        };
+        let usual = if is_among(&AMONG_LOCKS) {
+            Settings::of_locks()
+        } else {
+            usual
+        };
         let shards = is_among(&WITH_SHARDS);
-        let settings =
-            Settings { plant: Some(self), owners: is_among(&AMONG_OWNERS), placement: shards || is_among(&IN_PLACEMENT), shards, ..usual };
-        (1..=ENOUGH).step_by(AT_ONCE).find_map(|first| swarm(first, AT_ONCE as u64, &settings, AT_ONCE).into_iter().find_map(noticed))
+        let settings = Settings {
+            plant: Some(self),
+            owners: is_among(&AMONG_OWNERS),
+            placement: shards || is_among(&IN_PLACEMENT),
+            shards,
+            ..usual
+        };
+        (1..=ENOUGH).step_by(AT_ONCE).find_map(|first| {
+            swarm(first, AT_ONCE as u64, &settings, AT_ONCE)
+                .into_iter()
+                .find_map(noticed)
+        })
     }
 
     /// Its name on the command line.
@@ -203,8 +238,21 @@ impl FromStr for Plant {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let names = || Self::all().into_iter().map(Self::name).collect::<Vec<_>>().join(", ");
-        let hint = if planted::POSSIBLE { "" } else { "; those of the core need RUSTFLAGS='--cfg planted'" };
-        Self::all().into_iter().find(|plant| plant.name() == text).ok_or_else(|| format!("no such bug; there are: {}{hint}", names()))
+        let names = || {
+            Self::all()
+                .into_iter()
+                .map(Self::name)
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
+        let hint = if planted::POSSIBLE {
+            ""
+        } else {
+            "; those of the core need RUSTFLAGS='--cfg planted'"
+        };
+        Self::all()
+            .into_iter()
+            .find(|plant| plant.name() == text)
+            .ok_or_else(|| format!("no such bug; there are: {}{hint}", names()))
     }
 }

@@ -73,31 +73,58 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// The rule that the seed has seen broken. An invalid seed has noticed nothing: too little happened in it.
+    /// The rule that the seed has seen broken. An invalid seed has noticed nothing: too little
+    /// happened in it.
     pub fn finding(&self) -> Option<&str> {
-        self.failure.as_deref().filter(|failure| !failure.starts_with("invalid"))
+        self.failure
+            .as_deref()
+            .filter(|failure| !failure.starts_with("invalid"))
     }
 }
 
 /// Runs one seed.
 pub fn simulate(seed: u64, settings: &Settings) -> Outcome {
     let plan = |rng: &mut _| match settings {
-        Settings { scenario: Some(Scenario::Uploads), .. } => Plan::draw_for_strong(rng, false),
-        Settings { scenario: Some(_), .. } => Plan::calm(),
+        Settings {
+            scenario: Some(Scenario::Uploads),
+            ..
+        } => Plan::draw_for_strong(rng, false),
+        Settings {
+            scenario: Some(_), ..
+        } => Plan::calm(),
         Settings { strong: true, .. } => Plan::draw_for_strong(rng, settings.owners),
         Settings { locks: true, .. } => Plan::draw_for_locks(rng),
         Settings { owners: true, .. } => Plan::draw_for_owners(rng),
-        Settings { placement: true, .. } => Plan::draw_for_placement(rng),
+        Settings {
+            placement: true, ..
+        } => Plan::draw_for_placement(rng),
         Settings { .. } => Plan::draw(rng),
     };
     let life = match settings {
-        Settings { scenario: Some(Scenario::Versions), .. } => World::swarm_versions,
-        Settings { scenario: Some(Scenario::Conflicts), .. } => World::swarm_conflicts,
-        Settings { scenario: Some(Scenario::Imports), .. } => World::race_an_import,
-        Settings { scenario: Some(Scenario::Clocks), .. } => World::swarm_clocks,
-        Settings { scenario: Some(Scenario::Uploads), .. } => World::swarm_uploads,
+        Settings {
+            scenario: Some(Scenario::Versions),
+            ..
+        } => World::swarm_versions,
+        Settings {
+            scenario: Some(Scenario::Conflicts),
+            ..
+        } => World::swarm_conflicts,
+        Settings {
+            scenario: Some(Scenario::Imports),
+            ..
+        } => World::race_an_import,
+        Settings {
+            scenario: Some(Scenario::Clocks),
+            ..
+        } => World::swarm_clocks,
+        Settings {
+            scenario: Some(Scenario::Uploads),
+            ..
+        } => World::swarm_uploads,
         Settings { strong: true, .. } => World::swarm_strong,
-        Settings { placement: true, .. } => World::swarm_with_placement,
+        Settings {
+            placement: true, ..
+        } => World::swarm_with_placement,
         Settings { .. } => World::swarm,
     };
     run(seed, World::new(seed, settings.clone(), plan), life)
@@ -105,10 +132,14 @@ pub fn simulate(seed: u64, settings: &Settings) -> Outcome {
 
 /// Lets a world live, and returns what became of it.
 pub(crate) fn run(seed: u64, mut world: World, life: fn(&mut World)) -> Outcome {
-    // A core that breaks its own assertions is a finding like any other. It must not end the other seeds.
+    // A core that breaks its own assertions is a finding like any other. It must not end the other
+    // seeds.
     let ran = std::panic::catch_unwind(AssertUnwindSafe(|| life(&mut world)));
     let broken = ran.err().map(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
+        let text = panic
+            .downcast_ref::<String>()
+            .map(String::as_str)
+            .or(panic.downcast_ref::<&str>().copied());
         format!("panicked: {}", text.unwrap_or("without a word"))
     });
     let (events, tried, acknowledged) = world.totals();
@@ -126,7 +157,8 @@ pub(crate) fn run(seed: u64, mut world: World, life: fn(&mut World)) -> Outcome 
     }
 }
 
-/// Runs `count` seeds from `first` on, on `threads` threads. The outcomes come in the order of the seeds.
+/// Runs `count` seeds from `first` on, on `threads` threads. The outcomes come in the order of the
+/// seeds.
 pub fn swarm(first: u64, count: u64, settings: &Settings, threads: usize) -> Vec<Outcome> {
     let next = AtomicU64::new(0);
     let work = || {
@@ -141,32 +173,53 @@ pub fn swarm(first: u64, count: u64, settings: &Settings, threads: usize) -> Vec
     };
     let mut outcomes: Vec<Outcome> = std::thread::scope(|scope| {
         let workers: Vec<_> = (0..threads.max(1)).map(|_| scope.spawn(work)).collect();
-        workers.into_iter().flat_map(|worker| worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
+        workers
+            .into_iter()
+            .flat_map(|worker| {
+                worker
+                    .join()
+                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            })
+            .collect()
     });
     outcomes.sort_by_key(|outcome| outcome.seed);
     outcomes
 }
 
-/// The summary of a swarm. `replay` is the command that runs a seed again, without the seed's number.
+/// The summary of a swarm. `replay` is the command that runs a seed again, without the seed's
+/// number.
 pub fn summary(outcomes: &[Outcome], replay: &str) -> String {
     let mut tally = Tally::default();
-    outcomes.iter().for_each(|outcome| tally.add(&outcome.tally));
+    outcomes
+        .iter()
+        .for_each(|outcome| tally.add(&outcome.tally));
     let total = |count: fn(&Outcome) -> u64| outcomes.iter().map(count).sum::<u64>();
-    let failed: Vec<&Outcome> = outcomes.iter().filter(|outcome| outcome.failure.is_some()).collect();
+    let failed: Vec<&Outcome> = outcomes
+        .iter()
+        .filter(|outcome| outcome.failure.is_some())
+        .collect();
     let mut text = String::new();
     for outcome in &failed {
         let what = outcome.failure.as_deref().unwrap_or_default();
-        let written = writeln!(text, "seed {} failed: {what}\n  again: {replay} --seed {}", outcome.seed, outcome.seed);
+        let written = writeln!(
+            text,
+            "seed {} failed: {what}\n  again: {replay} --seed {}",
+            outcome.seed, outcome.seed
+        );
         debug_assert!(written.is_ok(), "writing to a string cannot fail");
     }
-    let (events, tried, acknowledged) =
-        (total(|outcome| outcome.events), total(|outcome| outcome.tried), total(|outcome| outcome.acknowledged));
+    let (events, tried, acknowledged) = (
+        total(|outcome| outcome.events),
+        total(|outcome| outcome.tried),
+        total(|outcome| outcome.acknowledged),
+    );
     if let handed_off @ 1.. = total(|outcome| outcome.handed_off) {
         text += &format!("copies handed off {handed_off}\n");
     }
     if let reads @ 1.. = total(|outcome| outcome.coverage.reads) {
         text += &format!(
-            "slots {}, copies {}, reads {reads}, lists repeated {}, skips {}, catch-ups {}, recoveries {}, adoptions {}\n",
+            "slots {}, copies {}, reads {reads}, lists repeated {}, skips {}, catch-ups {}, \
+             recoveries {}, adoptions {}\n",
             total(|outcome| outcome.coverage.slots),
             total(|outcome| outcome.coverage.copies),
             total(|outcome| outcome.coverage.lists_repeated),
@@ -177,11 +230,15 @@ pub fn summary(outcomes: &[Outcome], replay: &str) -> String {
         );
     }
     if let collected @ 1.. = total(|outcome| outcome.coverage.collected) {
-        text += &format!("tombstones collected {collected}, records dropped {}\n", total(|outcome| outcome.coverage.dropped));
+        text += &format!(
+            "tombstones collected {collected}, records dropped {}\n",
+            total(|outcome| outcome.coverage.dropped)
+        );
     }
     if let plain @ 1.. = total(|outcome| outcome.coverage.plain_take_overs) {
         text += &format!(
-            "take-overs {} ordered and {plain} plain, completions {}, sources gone {}, chains {}, sweeps {}, restores {}\n",
+            "take-overs {} ordered and {plain} plain, completions {}, sources gone {}, chains {}, \
+             sweeps {}, restores {}\n",
             total(|outcome| outcome.coverage.take_overs),
             total(|outcome| outcome.coverage.completions),
             total(|outcome| outcome.coverage.sources_gone),
@@ -191,7 +248,8 @@ pub fn summary(outcomes: &[Outcome], replay: &str) -> String {
         );
     }
     text + &format!(
-        "seeds {}, failed {}\nevents {events}\nwrites {tried}, acknowledged {acknowledged}\nfaults that acted: {tally}\n",
+        "seeds {}, failed {}\nevents {events}\nwrites {tried}, acknowledged \
+         {acknowledged}\nfaults that acted: {tally}\n",
         outcomes.len(),
         failed.len()
     )

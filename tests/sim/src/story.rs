@@ -19,14 +19,26 @@ pub struct Story {
 }
 
 /// All stories.
-pub const STORIES: [Story; 2] = [Story { name: "two_nodes", play: two_nodes }, Story { name: "three_nodes", play: three_nodes }];
+pub const STORIES: [Story; 2] = [
+    Story {
+        name: "two_nodes",
+        play: two_nodes,
+    },
+    Story {
+        name: "three_nodes",
+        play: three_nodes,
+    },
+];
 
 impl Story {
     /// Runs the story, and returns its transcript.
     pub fn transcript(self) -> String {
         let mut world = World::calm(1, true);
         (self.play)(&mut world);
-        let end = world.failure().or(world.gap().as_ref()).map_or_else(|| "at rest\n".into(), |what| format!("NOT AT REST: {what}\n"));
+        let end = world.failure().or(world.gap().as_ref()).map_or_else(
+            || "at rest\n".into(),
+            |what| format!("NOT AT REST: {what}\n"),
+        );
         world.transcript().text().to_owned() + &end
     }
 }
@@ -39,15 +51,18 @@ fn blob(n: u128) -> BlobId {
     BlobId(uuid::Uuid::from_u128(n << 112))
 }
 
-/// Two nodes meet at the bootstrap node; one stores a blob on both; the other deletes it; the first is killed and comes
-/// back.
+/// Two nodes meet at the bootstrap node; one stores a blob on both; the other deletes it; the first
+/// is killed and comes back.
 fn two_nodes(world: &mut World) {
     let (first, second) = (world.add(), world.add());
     world.start(first);
     world.run_for(millis(100));
     world.start(second);
     world.run_for(millis(1500));
-    world.write(first, ClientRequest::put(Some(blob(1)), 1, 1000).copies(2, Duration::from_secs(5)));
+    world.write(
+        first,
+        ClientRequest::put(Some(blob(1)), 1, 1000).copies(2, Duration::from_secs(5)),
+    );
     world.run_for(millis(1000));
     world.crash(first, crate::world::Unsynced::KeepAll);
     world.write(second, ClientRequest::delete(blob(1)));
@@ -56,8 +71,8 @@ fn two_nodes(world: &mut World) {
     world.run_for(millis(2500));
 }
 
-/// One of three nodes is cut off while both sides write the same blob; both versions live until a later write covers
-/// them.
+/// One of three nodes is cut off while both sides write the same blob; both versions live until a
+/// later write covers them.
 fn three_nodes(world: &mut World) {
     let nodes = [world.add(), world.add(), world.add()];
     nodes.into_iter().for_each(|node| world.start(node));

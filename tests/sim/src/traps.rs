@@ -1,7 +1,7 @@
 //! Defines *traps*: scripted scenarios for the planted bugs that random seeds reach too rarely.
 //!
-//! A trap rarely asserts anything itself. It leads a network into one situation, and the usual checks must fail there
-//! with the bug and hold without it.
+//! A trap rarely asserts anything itself. It leads a network into one situation, and the usual
+//! checks must fail there with the bug and hold without it.
 
 pub mod copies;
 pub mod tombstones;
@@ -44,66 +44,233 @@ pub struct Trap {
 
 /// All traps.
 pub const TRAPS: [Trap; 51] = [
-    Trap { plant: Plant::Core(Bug::NoRefusal), script: tombstones::a_catch_up_is_slow },
-    Trap { plant: Plant::Core(Bug::NothingDropped), script: tombstones::a_node_returns_after_the_floor },
-    Trap { plant: Plant::Core(Bug::DropAboveFloor), script: tombstones::a_node_returns_after_the_floor },
-    Trap { plant: Plant::Core(Bug::FloorNotAdopted), script: tombstones::a_node_returns_after_the_floor },
-    Trap { plant: Plant::Core(Bug::IncompleteVouches), script: tombstones::a_catch_up_is_slow },
-    Trap { plant: Plant::Core(Bug::NoWitness), script: tombstones::a_source_has_lost_a_record_unawares },
-    Trap { plant: Plant::Core(Bug::WitnessNotMerged), script: tombstones::a_source_has_lost_a_key_that_was_overwritten },
-    Trap { plant: Plant::Core(Bug::GiverUpVouches), script: tombstones::an_only_voter_has_lost_a_record },
-    Trap { plant: Plant::Core(Bug::RecoveryBelowFloor), script: tombstones::a_stale_node_recovers },
-    Trap { plant: Plant::Core(Bug::PinByTimer), script: a_batch_is_decided_long_after_its_client_gave_up },
-    Trap { plant: Plant::PinLetGo, script: placement_moves_bytes_that_a_request_pins },
-    Trap { plant: Plant::Core(Bug::NoExpiry), script: a_copy_of_a_request_arrives_after_the_tail },
-    Trap { plant: Plant::Core(Bug::RejectedEarly), script: a_crash_undoes_the_plain_release_of_a_lock },
-    Trap { plant: Plant::Core(Bug::BarrierJoined), script: a_read_comes_while_an_older_barrier_waits },
-    Trap { plant: Plant::Core(Bug::BarrierOldEpoch), script: new_voters_write_without_half_of_the_old_ones },
-    Trap { plant: Plant::Core(Bug::SilentVoterAnswers), script: a_voter_has_forgotten_its_vote },
-    Trap { plant: Plant::Core(Bug::ListAhead), script: gossip_brings_the_later_of_two_writes },
-    Trap { plant: Plant::Core(Bug::IncompleteCounts), script: a_disk_fills_during_a_catch_up },
-    Trap { plant: Plant::Core(Bug::SlotAtEnd), script: the_log_is_cut_again_during_a_catch_up },
-    Trap { plant: Plant::DamageIgnored, script: a_record_is_damaged },
-    Trap { plant: Plant::Core(Bug::TimelineUnranked), script: the_old_majority_outlives_a_recovery },
-    Trap { plant: Plant::Core(Bug::TimelineUnfenced), script: the_old_majority_outlives_a_recovery },
-    Trap { plant: Plant::Core(Bug::RecoveryMergesLostBatch), script: a_survivor_holds_a_batch_that_has_lost },
-    Trap { plant: Plant::Core(Bug::VersionNotArchived), script: World::swarm_versions },
-    Trap { plant: Plant::Core(Bug::ArchiveNotAwaited), script: World::overwrite_on_the_losing_side },
-    Trap { plant: Plant::Core(Bug::CollectedUnsettled), script: World::restore_and_destroy },
-    Trap { plant: Plant::Core(Bug::StaysSettled), script: copies::gossip_brings_half_of_a_rename },
-    Trap { plant: Plant::Core(Bug::UnpinnedUnsettled), script: copies::a_rename_overtakes_its_upload },
-    Trap { plant: Plant::Core(Bug::FirstRemovalMissed), script: copies::a_renamed_key_is_written_again_in_the_same_slot },
-    Trap { plant: Plant::Core(Bug::GarbageWithoutBarrier), script: copies::a_peer_has_never_heard_of_the_source },
-    Trap { plant: Plant::Core(Bug::SourceUnchecked), script: copies::the_source_is_deleted_first },
-    Trap { plant: Plant::Core(Bug::CopyNotRecovered), script: copies::only_the_lost_coordinator_has_applied_a_copy },
-    Trap { plant: Plant::Core(Bug::FirstBlockChecked), script: uploads::the_second_part_is_replaced_during_a_completion },
-    Trap { plant: Plant::Core(Bug::AbortedCompleted), script: uploads::an_abort_overtakes_a_completion },
-    Trap { plant: Plant::Core(Bug::HeirNotAwaited), script: uploads::gossip_brings_the_end_of_a_part_first },
-    Trap { plant: Plant::Core(Bug::HeirOfHeirNotAwaited), script: uploads::gossip_brings_the_ends_of_two_parts_first },
-    Trap { plant: Plant::PartWithoutHeir, script: uploads::a_part_is_replaced_after_its_completion },
-    Trap { plant: Plant::Core(Bug::EventOverwritten), script: World::swarm_versions },
-    Trap { plant: Plant::Core(Bug::ResolutionAnnounced), script: World::swarm_conflicts },
-    Trap { plant: Plant::Core(Bug::ImportRevives), script: World::race_an_import },
-    Trap { plant: Plant::Core(Bug::ImportMarkKept), script: World::race_an_import },
-    Trap { plant: Plant::Core(Bug::EarlyDeleteForgotten), script: World::race_an_import },
-    Trap { plant: Plant::Core(Bug::LockIgnored), script: World::swarm_versions },
-    Trap { plant: Plant::Core(Bug::LoserSuperseded), script: World::swarm_conflicts },
-    Trap { plant: Plant::Core(Bug::LoserLockDropped), script: World::hold_on_the_losing_side },
-    Trap { plant: Plant::Core(Bug::LatestClockTrusted), script: World::swarm_clocks },
-    Trap { plant: Plant::Core(Bug::OwnClockTrusted), script: World::swarm_clocks },
-    Trap { plant: Plant::Core(Bug::DatedByStamp), script: World::swarm_clocks },
-    Trap { plant: Plant::Core(Bug::DateUnmarked), script: World::swarm_clocks },
-    Trap { plant: Plant::Core(Bug::RetentionWithoutTime), script: World::swarm_clocks },
-    Trap { plant: Plant::Core(Bug::HalfInOneZone), script: World::lose_each_zone },
+    Trap {
+        plant: Plant::Core(Bug::NoRefusal),
+        script: tombstones::a_catch_up_is_slow,
+    },
+    Trap {
+        plant: Plant::Core(Bug::NothingDropped),
+        script: tombstones::a_node_returns_after_the_floor,
+    },
+    Trap {
+        plant: Plant::Core(Bug::DropAboveFloor),
+        script: tombstones::a_node_returns_after_the_floor,
+    },
+    Trap {
+        plant: Plant::Core(Bug::FloorNotAdopted),
+        script: tombstones::a_node_returns_after_the_floor,
+    },
+    Trap {
+        plant: Plant::Core(Bug::IncompleteVouches),
+        script: tombstones::a_catch_up_is_slow,
+    },
+    Trap {
+        plant: Plant::Core(Bug::NoWitness),
+        script: tombstones::a_source_has_lost_a_record_unawares,
+    },
+    Trap {
+        plant: Plant::Core(Bug::WitnessNotMerged),
+        script: tombstones::a_source_has_lost_a_key_that_was_overwritten,
+    },
+    Trap {
+        plant: Plant::Core(Bug::GiverUpVouches),
+        script: tombstones::an_only_voter_has_lost_a_record,
+    },
+    Trap {
+        plant: Plant::Core(Bug::RecoveryBelowFloor),
+        script: tombstones::a_stale_node_recovers,
+    },
+    Trap {
+        plant: Plant::Core(Bug::PinByTimer),
+        script: a_batch_is_decided_long_after_its_client_gave_up,
+    },
+    Trap {
+        plant: Plant::PinLetGo,
+        script: placement_moves_bytes_that_a_request_pins,
+    },
+    Trap {
+        plant: Plant::Core(Bug::NoExpiry),
+        script: a_copy_of_a_request_arrives_after_the_tail,
+    },
+    Trap {
+        plant: Plant::Core(Bug::RejectedEarly),
+        script: a_crash_undoes_the_plain_release_of_a_lock,
+    },
+    Trap {
+        plant: Plant::Core(Bug::BarrierJoined),
+        script: a_read_comes_while_an_older_barrier_waits,
+    },
+    Trap {
+        plant: Plant::Core(Bug::BarrierOldEpoch),
+        script: new_voters_write_without_half_of_the_old_ones,
+    },
+    Trap {
+        plant: Plant::Core(Bug::SilentVoterAnswers),
+        script: a_voter_has_forgotten_its_vote,
+    },
+    Trap {
+        plant: Plant::Core(Bug::ListAhead),
+        script: gossip_brings_the_later_of_two_writes,
+    },
+    Trap {
+        plant: Plant::Core(Bug::IncompleteCounts),
+        script: a_disk_fills_during_a_catch_up,
+    },
+    Trap {
+        plant: Plant::Core(Bug::SlotAtEnd),
+        script: the_log_is_cut_again_during_a_catch_up,
+    },
+    Trap {
+        plant: Plant::DamageIgnored,
+        script: a_record_is_damaged,
+    },
+    Trap {
+        plant: Plant::Core(Bug::TimelineUnranked),
+        script: the_old_majority_outlives_a_recovery,
+    },
+    Trap {
+        plant: Plant::Core(Bug::TimelineUnfenced),
+        script: the_old_majority_outlives_a_recovery,
+    },
+    Trap {
+        plant: Plant::Core(Bug::RecoveryMergesLostBatch),
+        script: a_survivor_holds_a_batch_that_has_lost,
+    },
+    Trap {
+        plant: Plant::Core(Bug::VersionNotArchived),
+        script: World::swarm_versions,
+    },
+    Trap {
+        plant: Plant::Core(Bug::ArchiveNotAwaited),
+        script: World::overwrite_on_the_losing_side,
+    },
+    Trap {
+        plant: Plant::Core(Bug::CollectedUnsettled),
+        script: World::restore_and_destroy,
+    },
+    Trap {
+        plant: Plant::Core(Bug::StaysSettled),
+        script: copies::gossip_brings_half_of_a_rename,
+    },
+    Trap {
+        plant: Plant::Core(Bug::UnpinnedUnsettled),
+        script: copies::a_rename_overtakes_its_upload,
+    },
+    Trap {
+        plant: Plant::Core(Bug::FirstRemovalMissed),
+        script: copies::a_renamed_key_is_written_again_in_the_same_slot,
+    },
+    Trap {
+        plant: Plant::Core(Bug::GarbageWithoutBarrier),
+        script: copies::a_peer_has_never_heard_of_the_source,
+    },
+    Trap {
+        plant: Plant::Core(Bug::SourceUnchecked),
+        script: copies::the_source_is_deleted_first,
+    },
+    Trap {
+        plant: Plant::Core(Bug::CopyNotRecovered),
+        script: copies::only_the_lost_coordinator_has_applied_a_copy,
+    },
+    Trap {
+        plant: Plant::Core(Bug::FirstBlockChecked),
+        script: uploads::the_second_part_is_replaced_during_a_completion,
+    },
+    Trap {
+        plant: Plant::Core(Bug::AbortedCompleted),
+        script: uploads::an_abort_overtakes_a_completion,
+    },
+    Trap {
+        plant: Plant::Core(Bug::HeirNotAwaited),
+        script: uploads::gossip_brings_the_end_of_a_part_first,
+    },
+    Trap {
+        plant: Plant::Core(Bug::HeirOfHeirNotAwaited),
+        script: uploads::gossip_brings_the_ends_of_two_parts_first,
+    },
+    Trap {
+        plant: Plant::PartWithoutHeir,
+        script: uploads::a_part_is_replaced_after_its_completion,
+    },
+    Trap {
+        plant: Plant::Core(Bug::EventOverwritten),
+        script: World::swarm_versions,
+    },
+    Trap {
+        plant: Plant::Core(Bug::ResolutionAnnounced),
+        script: World::swarm_conflicts,
+    },
+    Trap {
+        plant: Plant::Core(Bug::ImportRevives),
+        script: World::race_an_import,
+    },
+    Trap {
+        plant: Plant::Core(Bug::ImportMarkKept),
+        script: World::race_an_import,
+    },
+    Trap {
+        plant: Plant::Core(Bug::EarlyDeleteForgotten),
+        script: World::race_an_import,
+    },
+    Trap {
+        plant: Plant::Core(Bug::LockIgnored),
+        script: World::swarm_versions,
+    },
+    Trap {
+        plant: Plant::Core(Bug::LoserSuperseded),
+        script: World::swarm_conflicts,
+    },
+    Trap {
+        plant: Plant::Core(Bug::LoserLockDropped),
+        script: World::hold_on_the_losing_side,
+    },
+    Trap {
+        plant: Plant::Core(Bug::LatestClockTrusted),
+        script: World::swarm_clocks,
+    },
+    Trap {
+        plant: Plant::Core(Bug::OwnClockTrusted),
+        script: World::swarm_clocks,
+    },
+    Trap {
+        plant: Plant::Core(Bug::DatedByStamp),
+        script: World::swarm_clocks,
+    },
+    Trap {
+        plant: Plant::Core(Bug::DateUnmarked),
+        script: World::swarm_clocks,
+    },
+    Trap {
+        plant: Plant::Core(Bug::RetentionWithoutTime),
+        script: World::swarm_clocks,
+    },
+    Trap {
+        plant: Plant::Core(Bug::HalfInOneZone),
+        script: World::lose_each_zone,
+    },
 ];
 
 impl Trap {
-    /// Runs the scenario, with its bug or without. One with random steps may miss its bug, so it gets a few seeds.
+    /// Runs the scenario, with its bug or without. One with random steps may miss its bug, so it
+    /// gets a few seeds.
     pub fn spring(self, is_planted: bool, trace: bool) -> Outcome {
-        let settings = Settings { plant: is_planted.then_some(self.plant), trace, ..Settings::default() };
-        let attempt = |seed| run(seed, World::new(seed, settings.clone(), |_| Plan::calm()), self.script);
+        let settings = Settings {
+            plant: is_planted.then_some(self.plant),
+            trace,
+            ..Settings::default()
+        };
+        let attempt = |seed| {
+            run(
+                seed,
+                World::new(seed, settings.clone(), |_| Plan::calm()),
+                self.script,
+            )
+        };
         let seeds = if is_planted { SEEDS } else { 0 };
-        (1..=seeds).map(attempt).find(|outcome| outcome.finding().is_some()).unwrap_or_else(|| attempt(1))
+        (1..=seeds)
+            .map(attempt)
+            .find(|outcome| outcome.finding().is_some())
+            .unwrap_or_else(|| attempt(1))
     }
 }
 
@@ -156,7 +323,8 @@ fn a_batch_is_decided_long_after_its_client_gave_up(world: &mut World) {
     world.run_for(20 * SECOND);
 }
 
-/// A loose blob has the same bytes, so they move away from drained nodes. Then that blob is deleted.
+/// A loose blob has the same bytes, so they move away from drained nodes. Then that blob is
+/// deleted.
 fn placement_moves_bytes_that_a_request_pins(world: &mut World) {
     let loose = BlobId(uuid::Uuid::from_u128(1));
     world.max_voters(3);
@@ -167,7 +335,10 @@ fn placement_moves_bytes_that_a_request_pins(world: &mut World) {
     world.run_for(20 * SECOND);
     (0..3).for_each(|host| world.hold(host, Kind::Submit));
     put(world, requester, 0, 1);
-    world.keeping(loose).into_iter().for_each(|host| world.drain(host, true));
+    world
+        .keeping(loose)
+        .into_iter()
+        .for_each(|host| world.drain(host, true));
     world.run_for(30 * SECOND);
     world.write(0, ClientRequest::delete(loose));
     world.run_for(2 * SECOND);
@@ -203,12 +374,17 @@ fn a_crash_undoes_the_plain_release_of_a_lock(world: &mut World) {
     world.slow_disk(0, 1);
     world.start(0);
     world.run_for(20 * SECOND);
-    world.require(!world.record(1, lock).is_live(), "a lock is stuck although its client has released it");
+    world.require(
+        !world.record(1, lock).is_live(),
+        "a lock is stuck although its client has released it",
+    );
 }
 
 fn a_read_comes_while_an_older_barrier_waits(world: &mut World) {
     three_voters(world, Retention::default());
-    [Kind::Barrier, Kind::Log].into_iter().for_each(|kind| world.hold(2, kind));
+    [Kind::Barrier, Kind::Log]
+        .into_iter()
+        .for_each(|kind| world.hold(2, kind));
     world.list(2, &STRONG[0], Duration::ZERO);
     world.run_for(SECOND / 100);
     put(world, 0, 0, 1);
@@ -217,12 +393,18 @@ fn a_read_comes_while_an_older_barrier_waits(world: &mut World) {
     world.run_for(SECOND);
 }
 
-/// Host 2 knows only the first three voters. It asks host 1, which knows the two new ones but not their write.
+/// Host 2 knows only the first three voters. It asks host 1, which knows the two new ones but not
+/// their write.
 fn new_voters_write_without_half_of_the_old_ones(world: &mut World) {
     three_voters(world, Retention::default());
     world.hold(2, Kind::Log);
     (0..2).for_each(|_| _ = newcomer(world));
-    world.wait_for(|world| [0, 1, 3, 4].into_iter().all(|host| world.voters(host) == 5).then_some(()));
+    world.wait_for(|world| {
+        [0, 1, 3, 4]
+            .into_iter()
+            .all(|host| world.voters(host) == 5)
+            .then_some(())
+    });
     world.split([1, 2]);
     put(world, 0, 0, 1);
     world.get(2, STRONG[0].keys[0], Some(STRONG[0].name));
@@ -231,7 +413,8 @@ fn new_voters_write_without_half_of_the_old_ones(world: &mut World) {
     world.run_for(10 * SECOND);
 }
 
-/// Host 1 is put back to before a write, and has not yet asked the others what they have seen of it.
+/// Host 1 is put back to before a write, and has not yet asked the others what they have seen of
+/// it.
 fn a_voter_has_forgotten_its_vote(world: &mut World) {
     three_voters(world, Retention::default());
     world.back_up(1);
@@ -287,7 +470,8 @@ fn a_record_is_damaged(world: &mut World) {
     world.list_and_wait(2, &STRONG[0]);
 }
 
-/// Both sides write one key, the old one later. After they have met, a node of the old side writes it again.
+/// Both sides write one key, the old one later. After they have met, a node of the old side writes
+/// it again.
 fn the_old_majority_outlives_a_recovery(world: &mut World) {
     three_voters(world, Retention::default());
     let cut = world.split([2]);

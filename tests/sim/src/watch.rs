@@ -1,5 +1,5 @@
-//! Measures failure detection by comparing each node's view of the members with the processes that are actually
-//! running.
+//! Measures failure detection by comparing each node's view of the members with the processes that
+//! are actually running.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,12 +37,27 @@ impl Watch {
     pub(crate) fn on_end(&mut self, node: NodeId, unannounced: bool, now: u64) {
         self.running.remove(&node);
         if unannounced {
-            self.killed.insert(node, Killed { at: now, suspected: false, dead: false, known: false });
+            self.killed.insert(
+                node,
+                Killed {
+                    at: now,
+                    suspected: false,
+                    dead: false,
+                    known: false,
+                },
+            );
         }
     }
 
     /// An observer's belief about a node changed.
-    pub(crate) fn on_belief(&mut self, observer: usize, node: NodeId, state: MemberState, now: u64, report: &mut Report) {
+    pub(crate) fn on_belief(
+        &mut self,
+        observer: usize,
+        node: NodeId,
+        state: MemberState,
+        now: u64,
+        report: &mut Report,
+    ) {
         let believers = self.believers.entry(node).or_default();
         if state == MemberState::Dead {
             believers.insert(observer);
@@ -51,13 +66,22 @@ impl Watch {
         }
         let all = believers.len() >= self.running.len();
         match (self.running.get(&node), state) {
-            (Some(generation), MemberState::Suspect) => report.false_suspicions += u64::from(self.suspected_in.insert((node, *generation))),
-            (Some(generation), MemberState::Dead) => report.false_deaths += u64::from(self.buried_in.insert((node, *generation))),
-            (Some(_), MemberState::Alive | MemberState::Left | MemberState::Forgotten) | (None, _) => {}
+            (Some(generation), MemberState::Suspect) => {
+                report.false_suspicions += u64::from(self.suspected_in.insert((node, *generation)))
+            }
+            (Some(generation), MemberState::Dead) => {
+                report.false_deaths += u64::from(self.buried_in.insert((node, *generation)))
+            }
+            (Some(_), MemberState::Alive | MemberState::Left | MemberState::Forgotten)
+            | (None, _) => {}
         }
-        let Some(killed) = self.killed.get_mut(&node) else { return };
+        let Some(killed) = self.killed.get_mut(&node) else {
+            return;
+        };
         let after = now - killed.at;
-        if matches!(state, MemberState::Suspect | MemberState::Dead) && !std::mem::replace(&mut killed.suspected, true) {
+        if matches!(state, MemberState::Suspect | MemberState::Dead)
+            && !std::mem::replace(&mut killed.suspected, true)
+        {
             report.suspected.add(after);
         }
         if state == MemberState::Dead && !std::mem::replace(&mut killed.dead, true) {

@@ -1,5 +1,5 @@
-//! Inspects protocol messages for the simulator: computes their size, checks their JSON round trip, and extracts the
-//! parts that the checker needs.
+//! Inspects protocol messages for the simulator: computes their size, checks their JSON round trip,
+//! and extracts the parts that the checker needs.
 
 use std::io;
 
@@ -8,13 +8,14 @@ use gossip_cdn_protocol::{Member, Record};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The head of a request without its path, in bytes: `POST`, `content-length` of three digits, `host` of fifteen
-/// characters, `content-type` and `date`. Measured at a socket that the real node called.
+/// The head of a request without its path, in bytes: `POST`, `content-length` of three digits,
+/// `host` of fifteen characters, `content-type` and `date`. Measured at a socket that the real node
+/// called.
 pub(crate) const REQUEST_HEAD: u64 = 131;
 /// The path of a call between nodes before its kind: `/gossip/`.
 pub(crate) const PATH: u64 = 8;
-/// The head of an answer, in bytes: status line, `content-length` of three digits, `content-type`, `date`. Measured
-/// likewise.
+/// The head of an answer, in bytes: status line, `content-length` of three digits, `content-type`,
+/// `date`. Measured likewise.
 pub(crate) const ANSWER_HEAD: u64 = 109;
 
 /// Whether a request survives the wire: its JSON is within its bound and reads back unchanged.
@@ -72,12 +73,30 @@ pub(crate) fn answer_survives(answer: &Envelope<Answer>) -> bool {
     }
 }
 
-fn survives<A, T: Clone + PartialEq + Serialize + DeserializeOwned>(envelope: &Envelope<A>, body: &T) -> bool {
-    let Envelope { version, cluster, sender, incarnation, body: _ } = envelope;
+fn survives<A, T: Clone + PartialEq + Serialize + DeserializeOwned>(
+    envelope: &Envelope<A>,
+    body: &T,
+) -> bool {
+    let Envelope {
+        version,
+        cluster,
+        sender,
+        incarnation,
+        body: _,
+    } = envelope;
     let (version, sender, incarnation) = (*version, *sender, *incarnation);
-    let sent = Envelope { version, cluster: cluster.clone(), sender, incarnation, body: body.clone() };
-    let Ok(json) = serde_json::to_vec(&sent) else { return false };
-    json.len() <= MAX_BODY && serde_json::from_slice::<Envelope<T>>(&json).is_ok_and(|read| read == sent)
+    let sent = Envelope {
+        version,
+        cluster: cluster.clone(),
+        sender,
+        incarnation,
+        body: body.clone(),
+    };
+    let Ok(json) = serde_json::to_vec(&sent) else {
+        return false;
+    };
+    json.len() <= MAX_BODY
+        && serde_json::from_slice::<Envelope<T>>(&json).is_ok_and(|read| read == sent)
 }
 
 /// The parts of a message that the checker looks at, and that a planted bug may change.
@@ -90,17 +109,32 @@ pub(crate) struct Said<'a> {
 
 impl Said<'_> {
     pub(crate) fn entries(&self) -> &[RecordEntry] {
-        self.entries.as_ref().map_or(&[], |entries| entries.as_slice())
+        self.entries
+            .as_ref()
+            .map_or(&[], |entries| entries.as_slice())
     }
 
     pub(crate) fn members(&self) -> &[Member] {
-        self.members.as_ref().map_or(&[], |members| members.as_slice())
+        self.members
+            .as_ref()
+            .map_or(&[], |members| members.as_slice())
     }
 
     /// Drops the siblings.
     pub(crate) fn winners_only(&mut self) {
-        for entry in self.entries.iter_mut().flat_map(|entries| entries.iter_mut()) {
-            entry.versions = Record::from(entry.versions.winner().cloned().into_iter().collect::<Vec<_>>());
+        for entry in self
+            .entries
+            .iter_mut()
+            .flat_map(|entries| entries.iter_mut())
+        {
+            entry.versions = Record::from(
+                entry
+                    .versions
+                    .winner()
+                    .cloned()
+                    .into_iter()
+                    .collect::<Vec<_>>(),
+            );
         }
     }
 }
@@ -108,11 +142,27 @@ impl Said<'_> {
 /// The parts of a request.
 pub(crate) fn said_in_request(request: &mut Request) -> Said<'_> {
     match request {
-        Request::Records(records) => Said { entries: Some(&mut records.give), ..Said::default() },
-        Request::Rumors(rumors) => Said { entries: Some(&mut rumors.records), members: Some(&mut rumors.members), ..Said::default() },
-        Request::Show(show) => Said { entries: Some(&mut show.records), ..Said::default() },
-        Request::Members(list) => Said { members: Some(&mut list.members), ..Said::default() },
-        Request::Acks(acks) => Said { acks: acks.acks.clone(), ..Said::default() },
+        Request::Records(records) => Said {
+            entries: Some(&mut records.give),
+            ..Said::default()
+        },
+        Request::Rumors(rumors) => Said {
+            entries: Some(&mut rumors.records),
+            members: Some(&mut rumors.members),
+            ..Said::default()
+        },
+        Request::Show(show) => Said {
+            entries: Some(&mut show.records),
+            ..Said::default()
+        },
+        Request::Members(list) => Said {
+            members: Some(&mut list.members),
+            ..Said::default()
+        },
+        Request::Acks(acks) => Said {
+            acks: acks.acks.clone(),
+            ..Said::default()
+        },
         Request::Exchange(_)
         | Request::Cells(_)
         | Request::Partitions(_)
@@ -138,9 +188,18 @@ pub(crate) fn said_in_request(request: &mut Request) -> Said<'_> {
 /// The parts of an answer.
 pub(crate) fn said_in_answer(answer: &mut Answer) -> Said<'_> {
     match answer {
-        Answer::Records(records) => Said { entries: Some(&mut records.give), ..Said::default() },
-        Answer::Snapshot(page) => Said { entries: Some(&mut page.give), ..Said::default() },
-        Answer::Members(list) => Said { members: Some(&mut list.members), ..Said::default() },
+        Answer::Records(records) => Said {
+            entries: Some(&mut records.give),
+            ..Said::default()
+        },
+        Answer::Snapshot(page) => Said {
+            entries: Some(&mut page.give),
+            ..Said::default()
+        },
+        Answer::Members(list) => Said {
+            members: Some(&mut list.members),
+            ..Said::default()
+        },
         Answer::Exchange(_)
         | Answer::Cells(_)
         | Answer::Partitions(_)

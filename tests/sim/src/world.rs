@@ -1,11 +1,11 @@
-//! Defines the simulated *world*: the hosts with their protocol cores and disks, the network between them, and an event
-//! queue in virtual time.
+//! Defines the simulated *world*: the hosts with their protocol cores and disks, the network
+//! between them, and an event queue in virtual time.
 //!
-//! Each host drives its core as a real node does: it performs the core's outputs in order, fires its timer, and reports
-//! completed operations.
+//! Each host drives its core as a real node does: it performs the core's outputs in order, fires
+//! its timer, and reports completed operations.
 //!
-//! A test can script a world with methods such as [`World::add`], [`World::write`], [`World::run_for`] and
-//! [`World::split`]. `World::swarm` drives it randomly instead.
+//! A test can script a world with methods such as [`World::add`], [`World::write`],
+//! [`World::run_for`] and [`World::split`]. `World::swarm` drives it randomly instead.
 
 mod buckets;
 mod clocks;
@@ -68,7 +68,8 @@ use host::Host;
 
 /// Microseconds.
 const SECOND: u64 = 1_000_000;
-/// The name of every simulated cluster: the default of the real one, since it is in every message that is weighed.
+/// The name of every simulated cluster: the default of the real one, since it is in every message
+/// that is weighed.
 const CLUSTER: &str = "gossip-cdn";
 /// The address under which the bootstrap node is reached.
 pub(crate) const BOOTSTRAP: &str = "http://bootstrap";
@@ -82,9 +83,9 @@ const JOIN_TIMEOUT: u64 = 3_000_000;
 const FETCH_TIMEOUT: u64 = 5_000_000;
 /// One message in this many is written as JSON and read back.
 const WRITTEN_OUT: u64 = 16;
-/// In a world with up to this many hosts, the core's own assertions run after every event. In a larger one they run
-/// after one event in [`CHECKED_IN_LARGE_WORLD`], because each is a pass over all members. All other checks run after
-/// every event in any world.
+/// In a world with up to this many hosts, the core's own assertions run after every event. In a
+/// larger one they run after one event in [`CHECKED_IN_LARGE_WORLD`], because each is a pass over
+/// all members. All other checks run after every event in any world.
 const SMALL_WORLD: usize = 16;
 const CHECKED_IN_LARGE_WORLD: u64 = 256;
 /// A clock is wrong by its rate when it is off by more than this many microseconds.
@@ -114,7 +115,8 @@ struct Registry {
     /// Whether it names a founder.
     names: bool,
     founder: Option<NodeId>,
-    /// It names nobody before this time. At the start of a world it does not wait, so that short runs have a log.
+    /// It names nobody before this time. At the start of a world it does not wait, so that short
+    /// runs have a log.
     names_from: u64,
     /// It has lost its disk, and nobody has registered since.
     is_emptied: bool,
@@ -147,7 +149,8 @@ pub struct World {
     ordering: ordering::Ordering,
     coverage: Coverage,
     retention: Retention,
-    /// Recoveries that were begun and have founded nothing. They may have left voters that do not vote.
+    /// Recoveries that were begun and have founded nothing. They may have left voters that do not
+    /// vote.
     open_recoveries: usize,
     /// Hosts may found a log when a request needs one.
     is_standalone: bool,
@@ -160,11 +163,13 @@ pub struct World {
     forger: Option<forging::Forger>,
     /// Hosts that were not invited.
     uninvited: BTreeSet<usize>,
-    /// The hosts that found a message history at their first start. If there are none, no client sends messages.
+    /// The hosts that found a message history at their first start. If there are none, no client
+    /// sends messages.
     founders: BTreeSet<usize>,
     /// The most voters.
     max_voters: usize,
-    /// Nodes start without `restore` on disks that were put back or copied, so the message history promises nothing.
+    /// Nodes start without `restore` on disks that were put back or copied, so the message history
+    /// promises nothing.
     careless: bool,
     /// The disk of a voter was put back.
     voter_lost: bool,
@@ -198,11 +203,18 @@ pub struct World {
 impl World {
     /// An empty world without faults, to be driven by hand.
     pub fn calm(seed: u64, trace: bool) -> Self {
-        let settings = Settings { trace, ..Settings::default() };
+        let settings = Settings {
+            trace,
+            ..Settings::default()
+        };
         Self::new(seed, settings, |_| Plan::calm())
     }
 
-    pub(crate) fn new(seed: u64, settings: Settings, plan: impl FnOnce(&mut ChaCha8Rng) -> Plan) -> Self {
+    pub(crate) fn new(
+        seed: u64,
+        settings: Settings,
+        plan: impl FnOnce(&mut ChaCha8Rng) -> Plan,
+    ) -> Self {
         planted::plant(settings.plant.and_then(Plant::of_core));
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let plan = plan(&mut rng);
@@ -263,24 +275,52 @@ impl World {
 
     /// An empty world of that model, to be driven by hand. Its messages are weighed.
     pub fn modelled(seed: u64, model: Model) -> Self {
-        let Model { latency, loss, bandwidth, cpu, fsync, bootstrap } = model;
-        let settings = Settings { weigh: true, ..Settings::default() };
-        let weather = Weather { latency, lost_requests: loss, lost_answers: loss, bandwidth, ..Weather::FAIR };
-        let mut world = Self::new(seed, settings, |_| Plan { weather, fsync, cpu, ..Plan::calm() });
+        let Model {
+            latency,
+            loss,
+            bandwidth,
+            cpu,
+            fsync,
+            bootstrap,
+        } = model;
+        let settings = Settings {
+            weigh: true,
+            ..Settings::default()
+        };
+        let weather = Weather {
+            latency,
+            lost_requests: loss,
+            lost_answers: loss,
+            bandwidth,
+            ..Weather::FAIR
+        };
+        let mut world = Self::new(seed, settings, |_| Plan {
+            weather,
+            fsync,
+            cpu,
+            ..Plan::calm()
+        });
         if !bootstrap {
             world.bootstraps.clear();
         }
         world
     }
 
-    /// Adds `count` hosts that know each other from an earlier generation. They start at once, so that none calls one
-    /// that does not run yet.
+    /// Adds `count` hosts that know each other from an earlier generation. They start at once, so
+    /// that none calls one that does not run yet.
     pub fn acquainted(&mut self, count: usize) {
         let hosts: Vec<usize> = (0..count).map(|_| self.add()).collect();
-        let members: Vec<Member> = hosts.iter().map(|host| self.hosts[*host].member()).collect();
+        let members: Vec<Member> = hosts
+            .iter()
+            .map(|host| self.hosts[*host].member())
+            .collect();
         for host in hosts {
             let id = self.hosts[host].id;
-            let others = members.iter().filter(|member| member.id != id).cloned().collect();
+            let others = members
+                .iter()
+                .filter(|member| member.id != id)
+                .cloned()
+                .collect();
             self.hosts[host].disk.remember(others);
             self.at(self.now, Event::Start(host));
         }
@@ -323,7 +363,11 @@ impl World {
 
     /// Starts the bootstrap node again with an empty disk.
     pub fn start_empty_bootstrap(&mut self) {
-        self.registry = Registry { names: true, is_emptied: true, ..Registry::default() };
+        self.registry = Registry {
+            names: true,
+            is_emptied: true,
+            ..Registry::default()
+        };
     }
 
     /// The identity of a host's node.
@@ -374,8 +418,8 @@ impl World {
         self.network.mend(cut);
     }
 
-    /// A client asks a host for a write. After some time [`Self::reply`] has the answer. `None` if the host does not
-    /// run.
+    /// A client asks a host for a write. After some time [`Self::reply`] has the answer. `None` if
+    /// the host does not run.
     pub fn write(&mut self, host: usize, wish: ClientRequest) -> Option<ClientCall> {
         self.ask_for_write(host, wish)
     }
@@ -391,22 +435,34 @@ impl World {
     /// The members that a running host knows.
     pub fn members(&self, host: usize) -> Vec<MemberView> {
         let host = &self.hosts[host];
-        host.core.as_ref().map_or_else(Vec::new, |core| core.members(host.now(self.now)))
+        host.core
+            .as_ref()
+            .map_or_else(Vec::new, |core| core.members(host.now(self.now)))
     }
 
     /// The ledger of a running host.
     pub fn ledger(&self, host: usize) -> Ledger {
-        self.hosts[host].core.as_ref().map(|core| core.ledger().clone()).unwrap_or_default()
+        self.hosts[host]
+            .core
+            .as_ref()
+            .map(|core| core.ledger().clone())
+            .unwrap_or_default()
     }
 
     /// Whether a host runs, and still waits for its first reconciliation.
     pub fn awaits_reconciliation(&self, host: usize) -> bool {
-        self.hosts[host].core.as_ref().is_some_and(|core| core.awaits_reconciliation())
+        self.hosts[host]
+            .core
+            .as_ref()
+            .is_some_and(|core| core.awaits_reconciliation())
     }
 
     /// The counters of a running host.
     pub fn counters(&self, host: usize) -> Counters {
-        self.hosts[host].core.as_ref().map_or_else(Counters::default, Node::counters)
+        self.hosts[host]
+            .core
+            .as_ref()
+            .map_or_else(Counters::default, Node::counters)
     }
 
     /// The answer to a client's call. It can be taken once.

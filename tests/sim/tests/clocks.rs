@@ -1,4 +1,5 @@
-//! Tests that doubt about the time survives restarts and changes of the voters, and that it ends when it should.
+//! Tests that doubt about the time survives restarts and changes of the voters, and that it ends
+//! when it should.
 
 use std::time::Duration;
 
@@ -34,7 +35,11 @@ fn watch(world: &mut World, seconds: u64) {
     let end = world.now() + seconds * 1_000_000;
     while world.now() < end && world.step() {
         for host in 0..world.count() {
-            assert!(world.error_of_time(host) <= Some(TOLERANCE), "n{host} relies on {:?}", world.time_at(host));
+            assert!(
+                world.error_of_time(host) <= Some(TOLERANCE),
+                "n{host} relies on {:?}",
+                world.time_at(host)
+            );
         }
     }
     assert_eq!(world.failure(), None);
@@ -93,7 +98,10 @@ fn the_confirmation_of_the_operator_ends_a_dispute_for_good() {
     assert_eq!(world.error_of_time(1), None);
     let (_, own) = world.time_at(1).unwrap();
     let call = world.ask(1, Command::ConfirmTime(own.wall)).unwrap();
-    assert_eq!(world.wait_for(|world| world.reply(call)), Some(Reply::ConfirmTime(Ok(true))));
+    assert_eq!(
+        world.wait_for(|world| world.reply(call)),
+        Some(Reply::ConfirmTime(Ok(true)))
+    );
     restart(&mut world, 1);
     assert_eq!(world.error_of_time(1), Some(0));
 }
@@ -119,6 +127,9 @@ fn no_order_of_jumps_stops_crashes_and_starts_makes_a_wrong_clock_trusted() {
             world.start(host);
         }
         watch(&mut world, 30);
-        assert!((0..world.count()).all(|host| world.error_of_time(host).is_some()), "seed {seed}: the doubt has not ended");
+        assert!(
+            (0..world.count()).all(|host| world.error_of_time(host).is_some()),
+            "seed {seed}: the doubt has not ended"
+        );
     }
 }

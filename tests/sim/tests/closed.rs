@@ -15,7 +15,10 @@ pub(crate) fn seconds(seconds: u64) -> Duration {
 
 /// The command that expels a host with that key.
 fn expulsion(world: &World, key: &OwnerKey, host: usize) -> Command {
-    Command::Expel(world.id(host), key.expel(&world.members(host)[0].member, Scope::Node))
+    Command::Expel(
+        world.id(host),
+        key.expel(&world.members(host)[0].member, Scope::Node),
+    )
 }
 
 /// A closed network of `count` hosts that know each other.
@@ -34,19 +37,29 @@ pub(crate) fn closed(count: usize) -> World {
 /// The hosts that a host believes to be live, itself included.
 fn live(world: &World, host: usize) -> Vec<usize> {
     let members = world.members(host);
-    let is_live = |other: &usize| members.iter().any(|view| view.member.id == world.id(*other) && view.member.state.is_live());
+    let is_live = |other: &usize| {
+        members
+            .iter()
+            .any(|view| view.member.id == world.id(*other) && view.member.state.is_live())
+    };
     (0..world.count()).filter(is_live).collect()
 }
 
 fn write(world: &mut World, host: usize) -> Written {
-    let call = world.write(host, ClientRequest::put(None, 1, 5000)).expect("the host runs");
+    let call = world
+        .write(host, ClientRequest::put(None, 1, 5000))
+        .expect("the host runs");
     world.run_for(seconds(5));
-    let Some(Reply::Write(Ok(written))) = world.reply(call) else { panic!("not written: {:?}", world.failure()) };
+    let Some(Reply::Write(Ok(written))) = world.reply(call) else {
+        panic!("not written: {:?}", world.failure())
+    };
     written
 }
 
 pub(crate) fn expel(world: &mut World, by: usize, host: usize) {
-    let call = world.ask(by, expulsion(world, &World::founder(), host)).expect("the host runs");
+    let call = world
+        .ask(by, expulsion(world, &World::founder(), host))
+        .expect("the host runs");
     world.run_for(seconds(2));
     assert!(matches!(world.reply(call), Some(Reply::Forget(Ok(member))) if member.is_expelled()));
 }
@@ -62,9 +75,15 @@ fn a_node_without_an_invitation_enters_no_list_and_reads_no_record() {
     world.run_for(seconds(60));
     for host in 0..3 {
         assert_eq!(live(&world, host), [0, 1, 2]);
-        assert!(world.holds_winner(host, inside.blob) && world.record(host, outside.blob).winner().is_none());
+        assert!(
+            world.holds_winner(host, inside.blob)
+                && world.record(host, outside.blob).winner().is_none()
+        );
     }
-    assert!(live(&world, stranger) == [stranger] && world.record(stranger, inside.blob).winner().is_none());
+    assert!(
+        live(&world, stranger) == [stranger]
+            && world.record(stranger, inside.blob).winner().is_none()
+    );
     assert_eq!(world.failure(), None);
 }
 
@@ -86,9 +105,15 @@ fn nobody_hears_an_expelled_node_two_seconds_later_nor_after_a_cut_nor_after_a_r
     world.run_for(seconds(10));
     for host in [0, 2, 3, 4] {
         assert_eq!(live(&world, host), [0, 2, 3, 4]);
-        let view = world.members(host).into_iter().find(|view| view.member.id == world.id(1)).expect("it is remembered");
+        let view = world
+            .members(host)
+            .into_iter()
+            .find(|view| view.member.id == world.id(1))
+            .expect("it is remembered");
         assert!(view.member.state == MemberState::Forgotten && view.member.is_expelled());
-        assert!(world.holds_winner(host, kept.blob) && world.record(host, lost.blob).winner().is_none());
+        assert!(
+            world.holds_winner(host, kept.blob) && world.record(host, lost.blob).winner().is_none()
+        );
     }
     assert!(world.record(1, kept.blob).winner().is_none());
     assert_eq!(world.failure(), None);
@@ -104,12 +129,19 @@ fn the_other_one_of_two_voters_goes_on_alone_when_one_is_expelled() {
         (0..2).for_each(|host| world.start(host));
         world.run_for(seconds(20));
         let by = 1 - expelled;
-        let call = world.ask(by, expulsion(&world, &World::founder(), expelled)).expect("the host runs");
+        let call = world
+            .ask(by, expulsion(&world, &World::founder(), expelled))
+            .expect("the host runs");
         world.run_for(seconds(12));
         assert!(matches!(world.reply(call), Some(Reply::Forget(Ok(_)))));
-        let call = world.say(by, Channel::Ordered, Some(seconds(10))).expect("the host runs");
+        let call = world
+            .say(by, Channel::Ordered, Some(seconds(10)))
+            .expect("the host runs");
         world.run_for(seconds(10));
-        assert!(matches!(world.reply(call), Some(Reply::Say(Ok(said))) if said.standing != Standing::Pending), "{expelled}");
+        assert!(
+            matches!(world.reply(call), Some(Reply::Say(Ok(said))) if said.standing != Standing::Pending),
+            "{expelled}"
+        );
     }
 }
 
@@ -117,7 +149,14 @@ fn the_other_one_of_two_voters_goes_on_alone_when_one_is_expelled() {
 fn only_the_key_of_the_network_expels() {
     let mut world = closed(2);
     let call = world
-        .ask(0, expulsion(&world, &OwnerKey::of_founder([6; 32], gossip_cdn_protocol::model::fixture::NETWORK), 1))
+        .ask(
+            0,
+            expulsion(
+                &world,
+                &OwnerKey::of_founder([6; 32], gossip_cdn_protocol::model::fixture::NETWORK),
+                1,
+            ),
+        )
         .expect("the host runs");
     world.run_for(seconds(2));
     assert!(matches!(world.reply(call), Some(Reply::Forget(Err(_)))));
@@ -132,7 +171,9 @@ fn a_third_node_joins_while_the_founder_and_the_bootstrap_node_are_off() {
     let third = world.add();
     world.start(third);
     let (address, id) = (world.address(1), world.id(1));
-    let call = world.ask(third, Command::Introduce(address)).expect("the host runs");
+    let call = world
+        .ask(third, Command::Introduce(address))
+        .expect("the host runs");
     world.run_for(seconds(5));
     assert!(matches!(world.reply(call), Some(Reply::Introduce(Ok(member))) if member.id == id));
     assert!(live(&world, 1).contains(&third));

@@ -1,4 +1,5 @@
-//! Tests conditional writes under races, retries and crashes, and read-after-write consistency across nodes.
+//! Tests conditional writes under races, retries and crashes, and read-after-write consistency
+//! across nodes.
 
 use std::time::Duration;
 
@@ -33,7 +34,11 @@ fn reply(world: &mut World, call: Option<ClientCall>) -> Reply {
         if let Some(reply) = world.reply(call.expect("the host runs")) {
             return reply;
         }
-        assert!(world.step() && world.now() < end, "no answer: {:?}", world.failure());
+        assert!(
+            world.step() && world.now() < end,
+            "no answer: {:?}",
+            world.failure()
+        );
     }
 }
 
@@ -43,15 +48,25 @@ fn write(world: &mut World, host: usize, wish: ClientRequest) -> Result<Written,
 }
 
 fn result(reply: Reply) -> Option<Result<Written, WriteError>> {
-    if let Reply::Write(result) = reply { Some(result) } else { None }
+    if let Reply::Write(result) = reply {
+        Some(result)
+    } else {
+        None
+    }
 }
 
 /// Asserts that all hosts come to rest with that client's lock and its bytes.
 #[track_caller]
 fn assert_held_by(world: &mut World, client: u64) {
     world.run_for(40 * SECOND);
-    assert_eq!((world.failure(), world.gap(), world.history_gap()), (None, None, None));
-    assert_eq!(world.record(0, key("lock")).winning_hash(), take(client).hash());
+    assert_eq!(
+        (world.failure(), world.gap(), world.history_gap()),
+        (None, None, None)
+    );
+    assert_eq!(
+        world.record(0, key("lock")).winning_hash(),
+        take(client).hash()
+    );
 }
 
 #[test]
@@ -60,7 +75,13 @@ fn of_three_that_create_at_three_nodes_one_does() {
     let calls = [0, 1, 2].map(|host| world.write(host, take(host as u64)));
     let results = calls.map(|call| result(reply(&mut world, call)).unwrap());
     let winner = results.iter().position(Result::is_ok).unwrap() as u64;
-    assert_eq!(results.iter().filter(|result| **result == Err(Rejection::Unexpected(take(winner).hash()).into())).count(), 2);
+    assert_eq!(
+        results
+            .iter()
+            .filter(|result| **result == Err(Rejection::Unexpected(take(winner).hash()).into()))
+            .count(),
+        2
+    );
     assert_held_by(&mut world, winner);
 }
 
@@ -89,16 +110,32 @@ fn a_later_plain_write_at_the_same_node_does_not_swallow_a_conditional_one() {
     world.release(1, Kind::Log);
     assert!(plain.version > result(reply(&mut world, call)).unwrap().unwrap().version);
     assert_held_by(&mut world, 1);
-    assert!(world.record(0, key("lock")).version(plain.version).is_some(), "the loser is kept");
+    assert!(
+        world
+            .record(0, key("lock"))
+            .version(plain.version)
+            .is_some(),
+        "the loser is kept"
+    );
 }
 
 #[test]
 fn a_retry_gets_the_answer_of_its_first_attempt_whatever_was_written_since() {
     let mut world = voters();
-    let first = Written { is_repeat: true, ..write(&mut world, 0, take(1).named("a")).unwrap() };
+    let first = Written {
+        is_repeat: true,
+        ..write(&mut world, 0, take(1).named("a")).unwrap()
+    };
     assert_eq!(write(&mut world, 1, take(1).named("a")).unwrap(), first);
     write(&mut world, 1, take(2).named("b")).unwrap_err();
-    write(&mut world, 2, ClientRequest::delete(key("lock")).over(take(1).hash()).named("c")).unwrap();
+    write(
+        &mut world,
+        2,
+        ClientRequest::delete(key("lock"))
+            .over(take(1).hash())
+            .named("c"),
+    )
+    .unwrap();
     assert_eq!(write(&mut world, 2, take(1).named("a")).unwrap(), first);
     write(&mut world, 2, take(2).named("b")).unwrap_err();
     write(&mut world, 2, take(3)).unwrap();
@@ -107,7 +144,9 @@ fn a_retry_gets_the_answer_of_its_first_attempt_whatever_was_written_since() {
 
 #[cfg_attr(feature = "long", test)]
 fn a_crash_at_any_moment_leaves_one_decision_and_its_bytes() {
-    for (millis, unsynced) in (0..16).flat_map(|millis| [(millis, Unsynced::Keep(0)), (millis, Unsynced::KeepAll)]) {
+    for (millis, unsynced) in
+        (0..16).flat_map(|millis| [(millis, Unsynced::Keep(0)), (millis, Unsynced::KeepAll)])
+    {
         let mut world = voters();
         world.write(1, take(1).named("a"));
         world.run_for(Duration::from_millis(millis));
@@ -127,12 +166,26 @@ fn a_minority_changes_nothing_once_it_knows_and_keeps_what_it_has_sent_before() 
     let call = world.write(2, take(1));
     world.run_for(SECOND / 10);
     let cut = world.split([2]);
-    assert_eq!(write(&mut world, 2, ClientRequest::put_key("other", 2, 10).over(None)), Err(WriteError::NoSecondCopy));
-    assert_eq!(result(reply(&mut world, call)), Some(Err(WriteError::Undecided)));
+    assert_eq!(
+        write(
+            &mut world,
+            2,
+            ClientRequest::put_key("other", 2, 10).over(None)
+        ),
+        Err(WriteError::NoSecondCopy)
+    );
+    assert_eq!(
+        result(reply(&mut world, call)),
+        Some(Err(WriteError::Undecided))
+    );
     world.release(0, Kind::Submit);
     world.run_for(20 * SECOND);
     assert_eq!(
-        write(&mut world, 2, ClientRequest::put_key("other", 2, 10).over(None)),
+        write(
+            &mut world,
+            2,
+            ClientRequest::put_key("other", 2, 10).over(None)
+        ),
         Err(WriteError::Unavailable(Unavailable::NoMajority))
     );
     world.crash(2, Unsynced::Keep(0));
@@ -148,7 +201,10 @@ fn a_client_that_cannot_wait_still_keeps_the_bytes_until_its_slot_is_decided() {
     (0..3).for_each(|host| world.hold(host, Kind::Log));
     let call = world.write(1, take(1));
     world.ask(1, Command::Conclude);
-    assert_eq!(result(reply(&mut world, call)), Some(Err(WriteError::Undecided)));
+    assert_eq!(
+        result(reply(&mut world, call)),
+        Some(Err(WriteError::Undecided))
+    );
     (0..3).for_each(|host| world.release(host, Kind::Log));
     assert_held_by(&mut world, 1);
 }
@@ -160,7 +216,10 @@ fn a_newcomer_takes_the_decisions_from_the_log() {
     write(&mut world, 0, ClientRequest::put_key("lock", 2, 10)).unwrap();
     let newcomer = world.add();
     world.start(newcomer);
-    assert_eq!(write(&mut world, newcomer, take(1).named("a")).unwrap(), first);
+    assert_eq!(
+        write(&mut world, newcomer, take(1).named("a")).unwrap(),
+        first
+    );
     assert_held_by(&mut world, 2);
 }
 
@@ -169,10 +228,21 @@ fn a_visible_write_is_on_every_disk_and_a_silent_member_costs_a_second() {
     let mut world = voters();
     for number in 0..30 {
         let (host, put) = (number % 3, ClientRequest::put_key("a", number as u64, 10));
-        let written = write(&mut world, host, if number % 4 == 3 { ClientRequest::delete(key("a")) } else { put }).unwrap();
+        let written = write(
+            &mut world,
+            host,
+            if number % 4 == 3 {
+                ClientRequest::delete(key("a"))
+            } else {
+                put
+            },
+        )
+        .unwrap();
         let call = world.make_visible(host, written.blob);
         assert_eq!(reply(&mut world, call), Reply::Visible(true));
-        assert!((0..3).all(|host| world.record(host, written.blob).winner().unwrap().id() == written.version));
+        assert!((0..3).all(
+            |host| world.record(host, written.blob).winner().unwrap().id() == written.version
+        ));
     }
     world.split([2]);
     let (began, call) = (world.now(), world.make_visible(0, key("a")));

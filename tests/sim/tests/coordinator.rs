@@ -1,5 +1,5 @@
-//! Kills the coordinator (the Paxos leader) at each step of a round. No accepted message may be lost or ordered twice,
-//! and no client may be blocked.
+//! Kills the coordinator (the Paxos leader) at each step of a round. No accepted message may be
+//! lost or ordered twice, and no client may be blocked.
 
 use std::time::Duration;
 
@@ -22,14 +22,20 @@ fn voters() -> World {
     world.founds(hosts[0]);
     hosts.iter().for_each(|host| world.start(*host));
     world.run_for(seconds(10));
-    assert!(hosts.iter().all(|host| world.voters(*host) == VOTERS), "{:?}", world.failure());
+    assert!(
+        hosts.iter().all(|host| world.voters(*host) == VOTERS),
+        "{:?}",
+        world.failure()
+    );
     assert_eq!(world.coordinator(), Some(hosts[0]));
     world
 }
 
 /// Sends a message to a host. The answer comes when the message is delivered there.
 fn say(world: &mut World, host: usize) -> ClientCall {
-    world.say(host, Channel::Ordered, Some(seconds(60))).expect("it runs")
+    world
+        .say(host, Channel::Ordered, Some(seconds(60)))
+        .expect("it runs")
 }
 
 fn is_delivered(world: &mut World, call: ClientCall) -> Option<MessageId> {
@@ -39,9 +45,18 @@ fn is_delivered(world: &mut World, call: ClientCall) -> Option<MessageId> {
     }
 }
 
-/// Kills the victim after this many events. Returns whether all messages were delivered everywhere by then.
-fn dies(mut world: World, victim: impl Fn(&World) -> usize, after: usize, unsynced: Unsynced) -> bool {
-    let (mut calls, running): (Vec<ClientCall>, Vec<usize>) = (vec![], (0..VOTERS).filter(|host| world.voters(*host) > 0).collect());
+/// Kills the victim after this many events. Returns whether all messages were delivered everywhere
+/// by then.
+fn dies(
+    mut world: World,
+    victim: impl Fn(&World) -> usize,
+    after: usize,
+    unsynced: Unsynced,
+) -> bool {
+    let (mut calls, running): (Vec<ClientCall>, Vec<usize>) = (
+        vec![],
+        (0..VOTERS).filter(|host| world.voters(*host) > 0).collect(),
+    );
     for host in &running {
         calls.push(say(&mut world, *host));
     }
@@ -51,19 +66,33 @@ fn dies(mut world: World, victim: impl Fn(&World) -> usize, after: usize, unsync
     let victim = victim(&world);
     world.crash(victim, unsynced);
     // The others go on with the nodes that were down before.
-    (0..VOTERS).filter(|host| !running.contains(host)).for_each(|host| world.start(host));
+    (0..VOTERS)
+        .filter(|host| !running.contains(host))
+        .for_each(|host| world.start(host));
     world.run_for(seconds(20));
-    for (host, call) in running.iter().zip(calls).filter(|(host, _)| **host != victim) {
-        assert!(is_delivered(&mut world, call).is_some(), "event {after}, {unsynced:?}: n{host} is blocked, {:?}", world.failure());
+    for (host, call) in running
+        .iter()
+        .zip(calls)
+        .filter(|(host, _)| **host != victim)
+    {
+        assert!(
+            is_delivered(&mut world, call).is_some(),
+            "event {after}, {unsynced:?}: n{host} is blocked, {:?}",
+            world.failure()
+        );
     }
     world.start(victim);
     world.run_for(seconds(10));
-    assert_eq!((world.history_gap(), world.failure()), (None, None), "event {after}, {unsynced:?}");
+    assert_eq!(
+        (world.history_gap(), world.failure()),
+        (None, None),
+        "event {after}, {unsynced:?}"
+    );
     over
 }
 
-/// Kills the victim after every event until the flow is over: each time with none, the first, and all of the waiting
-/// steps on its disk.
+/// Kills the victim after every event until the flow is over: each time with none, the first, and
+/// all of the waiting steps on its disk.
 fn at_every_event(prepared: impl Fn() -> World, victim: impl Fn(&World) -> usize + Copy) -> usize {
     for after in 0..10_000 {
         let unsynced = [Unsynced::Keep(0), Unsynced::Keep(1), Unsynced::KeepAll];

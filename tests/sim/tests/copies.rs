@@ -26,11 +26,17 @@ fn network() -> World {
 
 /// Whether a host has the payload that was uploaded to that key.
 fn has(world: &World, host: usize, key: usize) -> bool {
-    STRONG[0].put(key, key as u64).hash().is_some_and(|hash| world.has_payload(host, hash))
+    STRONG[0]
+        .put(key, key as u64)
+        .hash()
+        .is_some_and(|hash| world.has_payload(host, hash))
 }
 
 fn make_eventual(world: &mut World) {
-    let mut change = STRONG[0].make_with(BucketConfig { is_eventual: true, ..BucketConfig::default() });
+    let mut change = STRONG[0].make_with(BucketConfig {
+        is_eventual: true,
+        ..BucketConfig::default()
+    });
     change.write.condition = Condition::default();
     assert!(matches!(world.write_and_wait(0, change), Some(Ok(_))));
 }
@@ -42,7 +48,14 @@ fn a_host_without_the_bytes_copies_them_without_fetching_them() {
     assert_eq!(written.unwrap().unwrap().copies, 2);
     world.write_and_wait(1, STRONG[0].delete(0));
     world.run_for(10 * SECOND);
-    assert_eq!((world.keeping(STRONG[0].keys[1]), has(&world, 1, 0), world.failure()), (vec![0, 2], false, None));
+    assert_eq!(
+        (
+            world.keeping(STRONG[0].keys[1]),
+            has(&world, 1, 0),
+            world.failure()
+        ),
+        (vec![0, 2], false, None)
+    );
 }
 
 #[test]
@@ -52,14 +65,25 @@ fn a_host_that_is_too_full_to_apply_the_log_frees_what_was_deleted_and_keeps_wha
     rename(&mut world);
     world.write_and_wait(0, STRONG[0].delete(2));
     world.run_for(20 * SECOND);
-    assert!(STRONG[0].keys.iter().all(|key| !world.record(2, *key).is_live()), "it has heard only of the deletes");
-    assert_eq!((has(&world, 2, 0), has(&world, 2, 2), world.failure()), (true, false, None));
+    assert!(
+        STRONG[0]
+            .keys
+            .iter()
+            .all(|key| !world.record(2, *key).is_live()),
+        "it has heard only of the deletes"
+    );
+    assert_eq!(
+        (has(&world, 2, 0), has(&world, 2, 2), world.failure()),
+        (true, false, None)
+    );
 }
 
 #[test]
 fn a_deferral_outlasts_a_restart_and_ends_when_the_host_has_settled() {
     let mut world = network();
-    [Kind::Log, Kind::Garbage].into_iter().for_each(|kind| world.hold(2, kind));
+    [Kind::Log, Kind::Garbage]
+        .into_iter()
+        .for_each(|kind| world.hold(2, kind));
     world.write_and_wait(0, STRONG[0].delete(2));
     world.run_for(5 * SECOND);
     world.crash(2, Unsynced::KeepAll);
@@ -79,7 +103,10 @@ fn a_source_in_a_bucket_that_has_become_eventual_is_refused() {
     let source = STRONG[0].keys[0];
     let late = STRONG[1].copy(0, source, &world.record(0, source)).unwrap();
     world.expect_derived_versions();
-    assert_eq!(world.write_and_wait(0, late), Some(Err(WriteError::Rejected(Rejection::SourceGone))));
+    assert_eq!(
+        world.write_and_wait(0, late),
+        Some(Err(WriteError::Rejected(Rejection::SourceGone)))
+    );
 }
 
 #[test]
@@ -91,7 +118,15 @@ fn a_plain_delete_that_overtakes_a_copy_frees_nothing() {
     world.write_and_wait(0, copy(&world));
     make_eventual(&mut world);
     world.expect_derived_versions();
-    assert!(!world.write_and_wait(0, STRONG[0].delete(0)).unwrap().unwrap().version.writer.is_log());
+    assert!(
+        !world
+            .write_and_wait(0, STRONG[0].delete(0))
+            .unwrap()
+            .unwrap()
+            .version
+            .writer
+            .is_log()
+    );
     world.ask(0, Command::MakeVisible(STRONG[0].keys[0]));
     world.run_for(3 * SECOND);
     assert!(!world.record(2, STRONG[0].keys[0]).is_live() && has(&world, 2, 0));

@@ -11,7 +11,14 @@ fn held(figure: Figure) -> String {
 #[cfg_attr(feature = "long", test)]
 fn months_apart_and_years_away_lose_nothing_and_bring_nothing_back() {
     let printed = held(Figure::Apart);
-    assert!(printed.lines().count() == 4 && printed.lines().skip(1).all(|line| line.contains("nothing lost")), "{printed}");
+    assert!(
+        printed.lines().count() == 4
+            && printed
+                .lines()
+                .skip(1)
+                .all(|line| line.contains("nothing lost")),
+        "{printed}"
+    );
 }
 
 #[cfg_attr(feature = "long", test)]
@@ -25,5 +32,12 @@ fn a_goal_is_met_or_missed() {
     let mut table = Table::new("both");
     table.time("fast", 500_000, 500);
     table.bytes("large", 513, 512);
-    assert_eq!(table.finish(), ("both\n  fast: 0.50 s, goal 0.50 s: met\n  large: 513 B, goal 512 B: MISSED\n".to_owned(), 1));
+    assert_eq!(
+        table.finish(),
+        (
+            "both\n  fast: 0.50 s, goal 0.50 s: met\n  large: 513 B, goal 512 B: MISSED\n"
+                .to_owned(),
+            1
+        )
+    );
 }

@@ -24,7 +24,13 @@ fn network() -> World {
         world.start(host);
     });
     world.run_for(seconds(10));
-    (1..=3).for_each(|n| _ = write(&mut world, 0, ClientRequest::put(Some(blob(u128::from(n))), n, 1000)));
+    (1..=3).for_each(|n| {
+        _ = write(
+            &mut world,
+            0,
+            ClientRequest::put(Some(blob(u128::from(n))), n, 1000),
+        )
+    });
     world.run_for(seconds(5));
     world
 }
@@ -34,7 +40,9 @@ fn write(world: &mut World, host: usize, wish: ClientRequest) -> Written {
     let call = world.write(host, wish);
     world.run_for(seconds(1));
     let reply = call.and_then(|call| world.reply(call));
-    let Some(Reply::Write(Ok(written))) = reply else { panic!("not written: {reply:?}, {:?}", world.failure()) };
+    let Some(Reply::Write(Ok(written))) = reply else {
+        panic!("not written: {reply:?}, {:?}", world.failure())
+    };
     written
 }
 
@@ -45,11 +53,23 @@ fn assert_at_rest(world: &World) {
 
 /// The live versions of a blob at each of the first three hosts.
 fn versions(world: &World, blob: BlobId) -> [Vec<VersionId>; 3] {
-    [0, 1, 2].map(|host| world.record(host, blob).versions().iter().map(Version::id).collect())
+    [0, 1, 2].map(|host| {
+        world
+            .record(host, blob)
+            .versions()
+            .iter()
+            .map(Version::id)
+            .collect()
+    })
 }
 
 fn is_deleted(world: &World, blob: BlobId) -> bool {
-    (0..3).all(|host| world.record(host, blob).winner().is_some_and(|winner| winner.content == Content::Tombstone))
+    (0..3).all(|host| {
+        world
+            .record(host, blob)
+            .winner()
+            .is_some_and(|winner| winner.content == Content::Tombstone)
+    })
 }
 
 #[test]
@@ -72,11 +92,23 @@ fn a_copied_disk_makes_two_nodes_and_what_both_wrote_apart_is_kept() {
         assert_at_rest(&world);
         let ids: BTreeSet<_> = (0..4).map(|host| world.id(host)).collect();
         assert_eq!(ids.len(), 4);
-        assert!(versions(&world, blob(4)).iter().all(|versions| *versions == [ours.version]));
-        assert!(versions(&world, blob(5)).iter().all(|versions| *versions == [theirs.version]));
+        assert!(
+            versions(&world, blob(4))
+                .iter()
+                .all(|versions| *versions == [ours.version])
+        );
+        assert!(
+            versions(&world, blob(5))
+                .iter()
+                .all(|versions| *versions == [theirs.version])
+        );
         assert!(is_deleted(&world, blob(1)));
         world.run_for(seconds(100));
-        assert_eq!((0..4).map(|host| world.id(host)).collect::<BTreeSet<_>>(), ids, "nobody changes its key again");
+        assert_eq!(
+            (0..4).map(|host| world.id(host)).collect::<BTreeSet<_>>(),
+            ids,
+            "nobody changes its key again"
+        );
     }
 }
 
@@ -95,10 +127,23 @@ fn a_disk_put_back_within_one_generation_has_everything_again_under_a_new_key() 
     assert_ne!(world.id(0), was);
     assert!(is_deleted(&world, blob(2)));
     for (n, written) in [(1, &replaced), (4, &forgotten)] {
-        assert!(versions(&world, blob(n)).iter().all(|versions| *versions == [written.version]));
-        let later = write(&mut world, 0, ClientRequest::put(Some(blob(n)), 80 + u64::try_from(n).expect("small"), 8000));
+        assert!(
+            versions(&world, blob(n))
+                .iter()
+                .all(|versions| *versions == [written.version])
+        );
+        let later = write(
+            &mut world,
+            0,
+            ClientRequest::put(Some(blob(n)), 80 + u64::try_from(n).expect("small"), 8000),
+        );
         world.run_for(seconds(10));
-        assert!(versions(&world, blob(n)).iter().all(|versions| *versions == [later.version]), "it had seen what it had forgotten");
+        assert!(
+            versions(&world, blob(n))
+                .iter()
+                .all(|versions| *versions == [later.version]),
+            "it had seen what it had forgotten"
+        );
     }
     assert_at_rest(&world);
 }
@@ -118,9 +163,20 @@ fn what_was_on_no_other_disk_is_lost_with_the_disk_and_nothing_else() {
     world.run_for(seconds(100));
     assert_at_rest(&world);
     assert!(versions(&world, blob(4)).iter().all(Vec::is_empty));
-    assert!((0..3).all(|host| world.holds_winner(host, blob(2))), "the delete is gone, as if it had never been");
-    assert!(versions(&world, blob(3)).iter().all(|versions| *versions == [elsewhere.version]));
-    assert_eq!(world.id(0), was, "nobody knows of what it forgot, so nothing tells it apart");
+    assert!(
+        (0..3).all(|host| world.holds_winner(host, blob(2))),
+        "the delete is gone, as if it had never been"
+    );
+    assert!(
+        versions(&world, blob(3))
+            .iter()
+            .all(|versions| *versions == [elsewhere.version])
+    );
+    assert_eq!(
+        world.id(0),
+        was,
+        "nobody knows of what it forgot, so nothing tells it apart"
+    );
 }
 
 #[test]
@@ -138,9 +194,22 @@ fn a_write_to_a_blob_before_its_forgotten_write_is_heard_of_replaces_it_everywhe
     world.mend(cut);
     world.run_for(seconds(100));
     assert_at_rest(&world);
-    assert!(versions(&world, blob(1)).iter().all(|versions| *versions == [blind.version]));
-    assert!(versions(&world, blob(2)).iter().all(|versions| *versions == [other.version]), "what it did not write to is kept");
-    assert_ne!(world.id(0), blind.version.writer, "by that it has found out");
+    assert!(
+        versions(&world, blob(1))
+            .iter()
+            .all(|versions| *versions == [blind.version])
+    );
+    assert!(
+        versions(&world, blob(2))
+            .iter()
+            .all(|versions| *versions == [other.version]),
+        "what it did not write to is kept"
+    );
+    assert_ne!(
+        world.id(0),
+        blind.version.writer,
+        "by that it has found out"
+    );
 }
 
 #[test]

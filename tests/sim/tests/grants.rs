@@ -11,14 +11,20 @@ use gossip_cdn_sim::world::Unsynced;
 use crate::closed::{closed, expel, seconds};
 
 fn change(world: &mut World, host: usize, change: LedgerChange) {
-    let call = world.ask(host, Command::Ledger(change)).expect("the host runs");
+    let call = world
+        .ask(host, Command::Ledger(change))
+        .expect("the host runs");
     world.run_for(seconds(1) / 4);
     assert_eq!(world.reply(call), Some(Reply::Ledger(Ok(()))));
 }
 
 /// Issues a key that says how many expulsions came before it.
 fn issue(world: &mut World, host: usize, expulsions: usize) -> KeyId {
-    let (id, issuer, scope) = (KeyId(world.now()), world.id(host), KeyScope::parse(["write:photos"]).expect("a permission"));
+    let (id, issuer, scope) = (
+        KeyId(world.now()),
+        world.id(host),
+        KeyScope::parse(["write:photos"]).expect("a permission"),
+    );
     let key = IssuedKey {
         chosen_id: None,
         id,
@@ -43,13 +49,18 @@ fn a_revocation_reaches_nodes_that_were_off_or_cut_off_and_outlives_all_restarts
     let cut = world.split([4]);
     world.crash(3, Unsynced::KeepAll);
     change(&mut world, 1, LedgerChange::RevokeKey(key));
-    assert_eq!([0, 1, 2, 4].map(|host| is_revoked(&world, host)), [true, true, true, false]);
+    assert_eq!(
+        [0, 1, 2, 4].map(|host| is_revoked(&world, host)),
+        [true, true, true, false]
+    );
     world.crash(1, Unsynced::KeepAll);
     world.run_for(seconds(60));
     world.mend(cut);
     world.start(3);
     world.run_for(seconds(60));
-    [0, 2, 3, 4].into_iter().for_each(|host| world.crash(host, Unsynced::KeepAll));
+    [0, 2, 3, 4]
+        .into_iter()
+        .for_each(|host| world.crash(host, Unsynced::KeepAll));
     (0..5).for_each(|host| world.start(host));
     assert!((0..5).all(|host| is_revoked(&world, host)));
     assert_eq!(world.failure(), None);
@@ -59,7 +70,15 @@ fn a_revocation_reaches_nodes_that_were_off_or_cut_off_and_outlives_all_restarts
 fn a_revoked_link_is_known_on_every_node_after_a_partition() {
     let (mut world, link) = (closed(3), KeyId(u64::MAX));
     let cut = world.split([2]);
-    change(&mut world, 2, LedgerChange::RevokeLink { id: link, until: NEVER, is_admin: true });
+    change(
+        &mut world,
+        2,
+        LedgerChange::RevokeLink {
+            id: link,
+            until: NEVER,
+            is_admin: true,
+        },
+    );
     assert!(!world.ledger(0).is_revoked(link, NEVER));
     world.mend(cut);
     world.run_for(seconds(30));
@@ -75,9 +94,13 @@ fn bytes_that_were_used_on_both_sides_of_a_cut_add_up() {
     (0..3).for_each(|host| change(&mut world, host, LedgerChange::Charge(key, 30)));
     world.mend(cut);
     world.run_for(seconds(30));
-    assert!((0..3).all(
-        |host| world.ledger(host).entry(key).is_ok_and(|entry| entry.bytes_left() == Some(10)) && world.ledger(host) == world.ledger(0)
-    ));
+    assert!((0..3).all(|host| {
+        world
+            .ledger(host)
+            .entry(key)
+            .is_ok_and(|entry| entry.bytes_left() == Some(10))
+            && world.ledger(host) == world.ledger(0)
+    }));
     assert_eq!(world.failure(), None);
 }
 
@@ -93,8 +116,14 @@ fn neither_a_stranger_nor_an_expelled_node_learns_a_secret_or_plants_one() {
     let fresh = issue(&mut world, 0, 1);
     world.run_for(seconds(30));
     let knowing = |key: KeyId| [0, 1, 2].map(|host| world.ledger(host).entry(key).is_ok());
-    assert_eq!((knowing(planted), knowing(fresh)), ([false, false, true], [true, true, false]));
-    assert_eq!((world.ledger(stranger), world.failure()), (Ledger::default(), None));
+    assert_eq!(
+        (knowing(planted), knowing(fresh)),
+        ([false, false, true], [true, true, false])
+    );
+    assert_eq!(
+        (world.ledger(stranger), world.failure()),
+        (Ledger::default(), None)
+    );
 }
 
 #[test]
@@ -108,5 +137,11 @@ fn each_owner_has_a_ledger_of_its_own() {
     let keys = [0, 2].map(|host| issue(&mut world, host, 0));
     world.run_for(seconds(30));
     let knowing = keys.map(|key| [0, 1, 2, 3].map(|host| world.ledger(host).entry(key).is_ok()));
-    assert_eq!((knowing, world.failure()), ([[true, true, false, false], [false, false, true, true]], None));
+    assert_eq!(
+        (knowing, world.failure()),
+        (
+            [[true, true, false, false], [false, false, true, true]],
+            None
+        )
+    );
 }

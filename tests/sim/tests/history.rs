@@ -1,5 +1,5 @@
-//! Tests the message history in a small network, while the log is being created and after disks are copied or
-//! restored.
+//! Tests the message history in a small network, while the log is being created and after disks are
+//! copied or restored.
 
 use std::time::Duration;
 
@@ -23,23 +23,39 @@ fn voters(count: usize) -> World {
     world.founds(0);
     (0..count).for_each(|host| world.start(host));
     world.run_for(seconds(20));
-    assert!((0..count).all(|host| world.voters(host) == count), "{:?}", world.failure());
+    assert!(
+        (0..count).all(|host| world.voters(host) == count),
+        "{:?}",
+        world.failure()
+    );
     world
 }
 
 fn say_all(world: &mut World, host: usize) -> Vec<ClientCall> {
-    CHANNELS.iter().map(|channel| world.say(host, *channel, None).expect("it runs")).collect()
+    CHANNELS
+        .iter()
+        .map(|channel| world.say(host, *channel, None).expect("it runs"))
+        .collect()
 }
 
-/// Whether the client learned its message's place in the common order, before or after the delivery was on disk.
+/// Whether the client learned its message's place in the common order, before or after the delivery
+/// was on disk.
 fn has_number(reply: Option<&Reply>) -> bool {
-    let Some(Reply::Say(Ok(said))) = reply else { return false };
-    matches!(said.standing, Standing::Ordered(_) | Standing::Delivered(Place { order: Some(_), .. }))
+    let Some(Reply::Say(Ok(said))) = reply else {
+        return false;
+    };
+    matches!(
+        said.standing,
+        Standing::Ordered(_) | Standing::Delivered(Place { order: Some(_), .. })
+    )
 }
 
 #[track_caller]
 fn assert_all_alike(world: &World) {
-    assert_eq!((world.failure(), world.gap(), world.history_gap()), (None, None, None));
+    assert_eq!(
+        (world.failure(), world.gap(), world.history_gap()),
+        (None, None, None)
+    );
 }
 
 #[test]
@@ -71,7 +87,9 @@ fn an_ordered_message_follows_the_causal_ones_before_it_though_there_was_no_log_
         (0..3).for_each(|host| world.start(host));
         for round in 0..10 {
             for (host, channels) in [(1, [1, 0, 1]), (2, [0, 1, 0])] {
-                channels.iter().for_each(|channel| _ = world.say(host, CHANNELS[*channel], None));
+                channels
+                    .iter()
+                    .for_each(|channel| _ = world.say(host, CHANNELS[*channel], None));
             }
             world.run_for(Duration::from_millis(10 << round));
         }
@@ -89,12 +107,28 @@ fn a_coordinator_without_room_on_its_disk_is_replaced_and_has_everything_when_th
     let coordinator = world.coordinator().expect("somebody coordinates");
     world.fill(coordinator, true);
     let others = (0..3).filter(|host| *host != coordinator);
-    let calls: Vec<ClientCall> =
-        others.flat_map(|host| CHANNELS.map(|channel| world.say(host, channel, Some(seconds(30))).expect("it runs"))).collect();
+    let calls: Vec<ClientCall> = others
+        .flat_map(|host| {
+            CHANNELS.map(|channel| {
+                world
+                    .say(host, channel, Some(seconds(30)))
+                    .expect("it runs")
+            })
+        })
+        .collect();
     world.run_for(seconds(20));
     for call in calls {
         let reply = world.reply(call);
-        assert!(matches!(reply, Some(Reply::Say(Ok(Said { standing: Standing::Delivered(_) | Standing::Ordered(_), .. })))), "{reply:?}");
+        assert!(
+            matches!(
+                reply,
+                Some(Reply::Say(Ok(Said {
+                    standing: Standing::Delivered(_) | Standing::Ordered(_),
+                    ..
+                })))
+            ),
+            "{reply:?}"
+        );
     }
     assert!(world.history_gap().is_some(), "it lacks them");
     world.fill(coordinator, false);
@@ -117,10 +151,17 @@ fn a_voter_that_is_put_back_takes_another_key_and_what_it_says_then_is_delivered
         world.run_for(seconds(6));
         let calls = say_all(&mut world, 1);
         world.run_for(seconds(60));
-        assert_ne!(world.id(1), was, "it finds out where it was not told, {again:?}");
+        assert_ne!(
+            world.id(1),
+            was,
+            "it finds out where it was not told, {again:?}"
+        );
         for call in calls {
             let reply = world.reply(call);
-            assert!(matches!(reply, Some(Reply::Say(Ok(_) | Err(SayError::KeyTaken)))), "{reply:?}");
+            assert!(
+                matches!(reply, Some(Reply::Say(Ok(_) | Err(SayError::KeyTaken)))),
+                "{reply:?}"
+            );
         }
         let (said, delivered) = world.messages();
         assert!(delivered >= said - 2, "{delivered} of {said}");
@@ -148,8 +189,8 @@ fn a_copy_of_a_voters_disk_becomes_a_node_of_its_own_and_nothing_accepted_is_los
     }
 }
 
-/// There are too many nodes for a voter to tell them all. The others get a message as a rumor, or find it when they
-/// compare logs.
+/// There are too many nodes for a voter to tell them all. The others get a message as a rumor, or
+/// find it when they compare logs.
 #[cfg_attr(feature = "long", test)]
 fn among_forty_nodes_rumors_and_comparisons_bring_everything_everywhere() {
     const NODES: usize = 40;
@@ -158,11 +199,25 @@ fn among_forty_nodes_rumors_and_comparisons_bring_everything_everywhere() {
     world.founds(0);
     (0..NODES).for_each(|host| world.start(host));
     world.run_for(seconds(60));
-    assert!((0..NODES).all(|host| world.voters(host) == 7), "{:?}", world.failure());
-    let said_by_some = |world: &mut World| (0..NODES).step_by(5).for_each(|host| _ = say_all(world, host));
-    (0..NODES).step_by(5).for_each(|host| _ = world.say(host, Channel::Causal, None));
+    assert!(
+        (0..NODES).all(|host| world.voters(host) == 7),
+        "{:?}",
+        world.failure()
+    );
+    let said_by_some = |world: &mut World| {
+        (0..NODES)
+            .step_by(5)
+            .for_each(|host| _ = say_all(world, host))
+    };
+    (0..NODES)
+        .step_by(5)
+        .for_each(|host| _ = world.say(host, Channel::Causal, None));
     world.run_for(seconds(2));
-    assert_eq!((world.messages(), world.history_gap()), ((8, 8), None), "everywhere, in hops of milliseconds or when it is told again");
+    assert_eq!(
+        (world.messages(), world.history_gap()),
+        ((8, 8), None),
+        "everywhere, in hops of milliseconds or when it is told again"
+    );
     // Some nodes get no rumor, and a coordinator dies while others send messages.
     let cut = world.split(NODES - 5..NODES);
     let coordinator = world.coordinator().expect("somebody coordinates");
@@ -174,21 +229,34 @@ fn among_forty_nodes_rumors_and_comparisons_bring_everything_everywhere() {
     world.run_for(seconds(120));
     assert_all_alike(&world);
     let (said, delivered) = world.messages();
-    // No client was told about the messages that the coordinator had just taken and did not have on disk.
+    // No client was told about the messages that the coordinator had just taken and did not have on
+    // disk.
     assert!(said > 16 && delivered + 2 >= said, "{delivered} of {said}");
 }
 
 #[cfg_attr(feature = "long", test)]
 fn messages_are_ordered_where_round_trips_or_disks_take_seconds() {
-    let far = Model { latency: Latency::Constant(1_000_000), ..Model::default() };
-    let slow = Model { fsync: 1_100_000, ..Model::default() };
+    let far = Model {
+        latency: Latency::Constant(1_000_000),
+        ..Model::default()
+    };
+    let slow = Model {
+        fsync: 1_100_000,
+        ..Model::default()
+    };
     for (seed, model) in (0..10).flat_map(|seed| [(seed, far), (seed, slow)]) {
         let mut world = World::modelled(seed, model);
         (0..5).for_each(|_| _ = world.add());
         world.founds(0);
         (0..5).for_each(|host| world.start(host));
         world.run_for(seconds(120));
-        let calls: Vec<ClientCall> = (0..5).map(|host| world.say(host, Channel::Ordered, Some(seconds(60))).expect("it runs")).collect();
+        let calls: Vec<ClientCall> = (0..5)
+            .map(|host| {
+                world
+                    .say(host, Channel::Ordered, Some(seconds(60)))
+                    .expect("it runs")
+            })
+            .collect();
         world.run_for(seconds(60));
         for call in calls {
             let reply = world.reply(call);
@@ -200,7 +268,9 @@ fn messages_are_ordered_where_round_trips_or_disks_take_seconds() {
 /// What the founder answered as delivered is delivered everywhere, and the others go on without it.
 #[cfg_attr(feature = "long", test)]
 fn a_young_network_outlives_its_founder() {
-    for (seed, age) in (0..200).flat_map(|seed| (1..=12).map(move |halves| (seed, Duration::from_millis(500 * halves)))) {
+    for (seed, age) in (0..200)
+        .flat_map(|seed| (1..=12).map(move |halves| (seed, Duration::from_millis(500 * halves))))
+    {
         let mut world = World::calm(seed, false);
         (0..5).for_each(|_| _ = world.add());
         world.founds(0);
@@ -209,10 +279,16 @@ fn a_young_network_outlives_its_founder() {
         world.run_for(age);
         let was_delivered = early.and_then(|call| world.reply(call)).is_some();
         world.crash(0, Unsynced::Keep(0));
-        let call = world.say(2, Channel::Ordered, Some(seconds(60))).expect("it runs");
+        let call = world
+            .say(2, Channel::Ordered, Some(seconds(60)))
+            .expect("it runs");
         world.run_for(seconds(60));
         let is_ordered = has_number(world.reply(call).as_ref());
-        assert!(is_ordered && world.messages().1 > u64::from(was_delivered), "seed {seed}, after {age:?}: {:?}", world.messages());
+        assert!(
+            is_ordered && world.messages().1 > u64::from(was_delivered),
+            "seed {seed}, after {age:?}: {:?}",
+            world.messages()
+        );
         assert_eq!(world.history_gap(), None, "seed {seed}, after {age:?}");
     }
 }
@@ -222,7 +298,9 @@ fn messages_that_wait_for_a_majority_are_delivered_soon_after_it_is_back() {
     for away in [3, 10, 25, 45, 90] {
         let mut world = voters(3);
         (1..3).for_each(|host| world.crash(host, Unsynced::KeepAll));
-        let call = world.say(0, Channel::Ordered, Some(seconds(120))).expect("it runs");
+        let call = world
+            .say(0, Channel::Ordered, Some(seconds(120)))
+            .expect("it runs");
         world.run_for(seconds(away));
         assert!(world.reply(call).is_none(), "one of three is no majority");
         world.start(1);
@@ -259,9 +337,14 @@ fn in_an_idle_network_the_voters_are_not_asked_much_more_than_others() {
     world.run_for(seconds(120));
     let before: Vec<u64> = (0..100).map(|host| world.handled(host)).collect();
     world.run_for(seconds(120));
-    let handled: Vec<u64> = (0..100).map(|host| world.handled(host) - before[host]).collect();
+    let handled: Vec<u64> = (0..100)
+        .map(|host| world.handled(host) - before[host])
+        .collect();
     let (least, most) = (handled.iter().min().unwrap(), handled.iter().max().unwrap());
-    assert!(*least > 60 && *most <= 5 * least, "{least} to {most} calls in two minutes");
+    assert!(
+        *least > 60 && *most <= 5 * least,
+        "{least} to {most} calls in two minutes"
+    );
 }
 
 /// Whatever the sender had told when it died, the two others soon have the same.
@@ -275,12 +358,15 @@ fn of_three_nodes_the_last_gets_a_message_soon_though_its_sender_died() {
         // A voter waits some seconds before it decides what a dead coordinator proposed.
         world.run_for(seconds(if channel == Channel::Causal { 3 } else { 7 }));
         // Perhaps only the sender had it.
-        let gap = world.history_gap().filter(|gap| !gap.starts_with("nobody delivered"));
+        let gap = world
+            .history_gap()
+            .filter(|gap| !gap.starts_with("nobody delivered"));
         assert_eq!(gap, None, "{channel:?}, event {after}");
     }
 }
 
-/// Two voters die one after the other. The first loses its vote if three others remain, or if an operator forgets it.
+/// Two voters die one after the other. The first loses its vote if three others remain, or if an
+/// operator forgets it.
 #[test]
 fn who_is_gone_or_forgotten_leaves_a_majority_to_the_others_and_votes_again_when_it_comes_back() {
     for (count, is_forgotten, left) in [(4, false, 3), (4, true, 3), (3, false, 3), (3, true, 2)] {
@@ -290,17 +376,30 @@ fn who_is_gone_or_forgotten_leaves_a_majority_to_the_others_and_votes_again_when
         if is_forgotten {
             let call = world.ask(0, Command::Forget(world.id(count - 1)));
             world.run_for(seconds(30));
-            assert!(matches!(call.and_then(|call| world.reply(call)), Some(Reply::Forget(Ok(_)))));
+            assert!(matches!(
+                call.and_then(|call| world.reply(call)),
+                Some(Reply::Forget(Ok(_)))
+            ));
         }
         world.run_for(seconds(60));
-        assert!((0..count - 1).all(|host| world.voters(host) == left), "{:?}", world.failure());
+        assert!(
+            (0..count - 1).all(|host| world.voters(host) == left),
+            "{:?}",
+            world.failure()
+        );
         world.crash(count - 2, Unsynced::KeepAll);
-        let call = world.say(0, Channel::Ordered, Some(seconds(60))).expect("it runs");
+        let call = world
+            .say(0, Channel::Ordered, Some(seconds(60)))
+            .expect("it runs");
         world.run_for(seconds(60));
         assert_eq!(has_number(world.reply(call).as_ref()), count == 4);
         (count - 2..count).for_each(|host| world.start(host));
         world.run_for(seconds(60));
-        assert!((0..count).all(|host| world.voters(host) == count), "{:?}", world.failure());
+        assert!(
+            (0..count).all(|host| world.voters(host) == count),
+            "{:?}",
+            world.failure()
+        );
         assert_all_alike(&world);
     }
 }
@@ -311,7 +410,10 @@ fn who_is_only_said_to_be_forgotten_goes_on_voting() {
     world.let_lie(3, true);
     for second in 0..300 {
         world.run_for(seconds(1));
-        assert!((0..3).all(|host| world.voters(host) == 4), "after {second} s");
+        assert!(
+            (0..3).all(|host| world.voters(host) == 4),
+            "after {second} s"
+        );
     }
     world.let_lie(3, false);
     world.run_for(seconds(60));
@@ -341,7 +443,11 @@ fn of_two_voters_one_may_stop_and_messages_go_on() {
         (2..4).for_each(|host| world.start(host));
         say_all(&mut world, staying);
         world.run_for(seconds(20));
-        assert!((2..4).all(|host| world.voters(host) == 3), "{:?}", world.failure());
+        assert!(
+            (2..4).all(|host| world.voters(host) == 3),
+            "{:?}",
+            world.failure()
+        );
         world.start(stopping);
         world.run_for(seconds(20));
         assert_eq!(world.messages(), (6, 6));
@@ -358,16 +464,23 @@ fn a_causal_message_follows_an_ordered_one_that_was_answered_just_before_a_crash
         let learner = world.add();
         world.start(learner);
         world.run_for(seconds(10));
-        let call = world.say(host, Channel::Ordered, Some(seconds(30))).expect("it runs");
+        let call = world
+            .say(host, Channel::Ordered, Some(seconds(30)))
+            .expect("it runs");
         let reply = loop {
             assert!(world.step());
             if let Some(reply) = world.reply(call) {
                 break reply;
             }
         };
-        let Reply::Say(Ok(Said { standing, .. })) = reply else { panic!("{reply:?}") };
+        let Reply::Say(Ok(Said { standing, .. })) = reply else {
+            panic!("{reply:?}")
+        };
         assert_ne!(standing, Standing::Pending);
-        assert!(host != learner || matches!(standing, Standing::Delivered(_)), "a learner's disk has no batch");
+        assert!(
+            host != learner || matches!(standing, Standing::Delivered(_)),
+            "a learner's disk has no batch"
+        );
         early += usize::from(matches!(standing, Standing::Ordered(_)));
         world.crash(host, Unsynced::Keep(0));
         world.start(host);
@@ -378,7 +491,10 @@ fn a_causal_message_follows_an_ordered_one_that_was_answered_just_before_a_crash
         assert_all_alike(&world);
         assert_eq!(world.messages(), (2, 2));
     }
-    assert!(early > 0, "no client was answered before the delivery was on disk");
+    assert!(
+        early > 0,
+        "no client was answered before the delivery was on disk"
+    );
 }
 
 #[test]
@@ -401,8 +517,18 @@ fn a_voter_that_tells_two_others_different_batches_is_noticed_also_after_a_resta
             world.run_for(seconds(5));
             for (host, other, count) in [(1, 2, 1), (2, 1, 2)] {
                 let forks = world.forks(host);
-                let fork = forks.iter().find(|fork| fork.node == world.id(other)).expect("the other one is named");
-                assert_eq!((fork.slot, fork.ballot.map(|ballot| ballot.node), forks.len()), (Some(slot), Some(world.id(0)), count));
+                let fork = forks
+                    .iter()
+                    .find(|fork| fork.node == world.id(other))
+                    .expect("the other one is named");
+                assert_eq!(
+                    (
+                        fork.slot,
+                        fork.ballot.map(|ballot| ballot.node),
+                        forks.len()
+                    ),
+                    (Some(slot), Some(world.id(0)), count)
+                );
             }
             for host in [1, 2] {
                 world.crash(host, Unsynced::Keep(0));
@@ -411,7 +537,11 @@ fn a_voter_that_tells_two_others_different_batches_is_noticed_also_after_a_resta
         }
         world.crash(2, Unsynced::KeepAll);
         world.run_for(seconds(30));
-        assert_eq!((world.forks(1), world.failure()), (vec![], None), "the nodes that are left agree");
+        assert_eq!(
+            (world.forks(1), world.failure()),
+            (vec![], None),
+            "the nodes that are left agree"
+        );
     }
 }
 
@@ -427,7 +557,11 @@ fn a_newcomer_at_an_emptied_bootstrap_node_joins_the_old_history_however_long_th
         say_all(&mut world, newcomer);
         world.start_empty_bootstrap();
         world.run_for(seconds(20));
-        assert_eq!(world.founding(newcomer), world.founding(0), "after {down} s");
+        assert_eq!(
+            world.founding(newcomer),
+            world.founding(0),
+            "after {down} s"
+        );
         assert_eq!(world.messages(), (4, 4), "after {down} s");
         assert_all_alike(&world);
     }

@@ -7,5 +7,8 @@ fn no_lie_ends_a_node_or_holds_it_up() {
     let survived = outlive(1, 300_000, 2);
     assert!(survived.failures.is_empty(), "{:?}", survived.failures);
     // A liar proves nothing if no node believes it.
-    assert!(survived.believed > survived.lies / 10 && survived.delivered > 1000, "{survived:?}");
+    assert!(
+        survived.believed > survived.lies / 10 && survived.delivered > 1000,
+        "{survived:?}"
+    );
 }

@@ -1,9 +1,16 @@
 //! Tests the protocol in the simulator, and tests that the simulator itself detects bugs.
 //!
-//! A scenario that takes more than a few seconds without optimisation is a test only with the feature `long`.
-//! `tests/sim/run` turns that on, and optimises the build.
+//! A scenario that takes more than a few seconds without optimisation is a test only with the
+//! feature `long`. `tests/sim/run` turns that on, and optimises the build.
 
-#![cfg_attr(not(feature = "long"), expect(dead_code, clippy::unwrap_used, reason = "the long scenarios are compiled, but not run"))]
+#![cfg_attr(
+    not(feature = "long"),
+    expect(
+        dead_code,
+        clippy::unwrap_used,
+        reason = "the long scenarios are compiled, but not run"
+    )
+)]
 
 mod base;
 mod broadcasts;

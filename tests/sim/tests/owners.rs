@@ -1,5 +1,5 @@
-//! Tests that a malicious owner (the hostile guest) cannot disrupt honest nodes. No other faults are injected, so any
-//! delay or false suspicion must come from the attack.
+//! Tests that a malicious owner (the hostile guest) cannot disrupt honest nodes. No other faults
+//! are injected, so any delay or false suspicion must come from the attack.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -34,7 +34,12 @@ fn assert_at_rest(world: &mut World, within: u32) {
         world.run_for(SECOND / 10);
         world.gap()
     });
-    assert!(gaps.any(|gap| gap.is_none()), "{:?}, {:?}", world.failure(), world.gap());
+    assert!(
+        gaps.any(|gap| gap.is_none()),
+        "{:?}, {:?}",
+        world.failure(),
+        world.gap()
+    );
     assert_eq!(world.failure(), None);
 }
 
@@ -43,13 +48,28 @@ fn honest_nodes_never_doubt_each_other_keep_their_votes_and_deliver_at_once() {
     for seed in 1..=5 {
         let mut world = beset(seed, 2);
         for host in HONEST.cycle().take(400) {
-            let channel = if host % 2 == 0 { Channel::Ordered } else { Channel::Causal };
-            let call = world.say(host, channel, Some(SECOND)).expect("the host runs");
+            let channel = if host % 2 == 0 {
+                Channel::Ordered
+            } else {
+                Channel::Causal
+            };
+            let call = world
+                .say(host, channel, Some(SECOND))
+                .expect("the host runs");
             world.run_for(SECOND / 4);
-            assert!(matches!(world.reply(call), Some(Reply::Say(Ok(said))) if said.standing != Standing::Pending), "{:?}", world.failure());
+            assert!(
+                matches!(world.reply(call), Some(Reply::Say(Ok(said))) if said.standing != Standing::Pending),
+                "{:?}",
+                world.failure()
+            );
             let members = world.members(host);
-            let alive = members.iter().filter(|view| view.member.charter().is_none() && view.member.state == MemberState::Alive);
-            assert_eq!((alive.count(), world.voters(host)), (HONEST.end, HONEST.end));
+            let alive = members.iter().filter(|view| {
+                view.member.charter().is_none() && view.member.state == MemberState::Alive
+            });
+            assert_eq!(
+                (alive.count(), world.voters(host)),
+                (HONEST.end, HONEST.end)
+            );
         }
     }
 }
@@ -79,7 +99,12 @@ fn a_guest_that_never_compares_its_records_does_not_keep_a_restarted_founder_wai
     world.run_for(5 * SECOND);
     assert!(world.awaits_reconciliation(0));
     world.run_for(10 * SECOND);
-    assert!(world.members(0).iter().all(|view| view.member.state.is_live() && (view.is_self || view.last_heard.is_some())));
+    assert!(
+        world
+            .members(0)
+            .iter()
+            .all(|view| view.member.state.is_live() && (view.is_self || view.last_heard.is_some()))
+    );
     assert!(!world.awaits_reconciliation(0));
 }
 
@@ -95,17 +120,35 @@ fn more_forks_than_a_record_holds_leave_the_same_record_everywhere() {
 fn a_guest_that_asks_for_ever_more_gets_its_allowance() {
     let mut world = beset(1, 0);
     for _ in 0..10_000 {
-        world.send_as_adversary(0, Request::Snapshot(SnapshotRequest { first: 0, last: 255, after: None }));
+        world.send_as_adversary(
+            0,
+            Request::Snapshot(SnapshotRequest {
+                first: 0,
+                last: 255,
+                after: None,
+            }),
+        );
         world.run_for(SECOND / 1000);
     }
     // Fifty a second, and two seconds in advance.
-    assert!((100..=601).contains(&world.counters(0).snapshot_pages_served), "{:?}", world.counters(0));
+    assert!(
+        (100..=601).contains(&world.counters(0).snapshot_pages_served),
+        "{:?}",
+        world.counters(0)
+    );
 }
 
 #[cfg_attr(feature = "long", test)]
 fn all_nodes_of_an_expelled_guest_are_out_two_seconds_later_and_after_a_cut_and_a_restart() {
     let mut world = beset(1, 2);
-    let is_out = |world: &World, host| world.members(host).iter().filter(|view| view.member.is_expelled()).count() == 3;
+    let is_out = |world: &World, host| {
+        world
+            .members(host)
+            .iter()
+            .filter(|view| view.member.is_expelled())
+            .count()
+            == 3
+    };
     let cut = world.split([3, 4]);
     world.expel_hostile_guest();
     world.run_for(2 * SECOND);
@@ -129,9 +172,13 @@ fn all_voters_replace_their_keys_at_once_without_a_bootstrap_node_and_go_on_voti
         world.rotate(host);
     }
     HONEST.for_each(|host| world.start(host));
-    let call = world.say(0, Channel::Ordered, Some(15 * SECOND)).expect("the host runs");
+    let call = world
+        .say(0, Channel::Ordered, Some(15 * SECOND))
+        .expect("the host runs");
     world.run_for(15 * SECOND);
-    assert!(matches!(world.reply(call), Some(Reply::Say(Ok(said))) if said.standing != Standing::Pending));
+    assert!(
+        matches!(world.reply(call), Some(Reply::Say(Ok(said))) if said.standing != Standing::Pending)
+    );
     assert_eq!(world.voters(0), HONEST.end);
     assert_at_rest(&mut world, 30);
 }

@@ -1,5 +1,5 @@
-//! Tests that replicas move to their assigned nodes and are repaired after a loss. The simulator checks that every
-//! handoff leaves enough copies.
+//! Tests that replicas move to their assigned nodes and are repaired after a loss. The simulator
+//! checks that every handoff leaves enough copies.
 
 mod shards;
 
@@ -25,7 +25,8 @@ fn network(nodes: usize, copies: u8) -> World {
     network_with(nodes, copies, 60)
 }
 
-/// A network that keeps this many copies (0 means all), and whose nodes may be away for this many seconds.
+/// A network that keeps this many copies (0 means all), and whose nodes may be away for this many
+/// seconds.
 pub(crate) fn network_with(nodes: usize, copies: u8, away: u32) -> World {
     let mut world = World::calm(1, false);
     world.acquainted(nodes);
@@ -44,11 +45,17 @@ fn filled(mut world: World) -> World {
 /// The fewest and the most copies of a blob.
 fn copies(world: &World) -> (usize, usize) {
     assert_eq!(world.failure(), None);
-    (0..BLOBS).map(|n| world.keeping(blob(n)).len()).fold((usize::MAX, 0), |(fewest, most), kept| (fewest.min(kept), most.max(kept)))
+    (0..BLOBS)
+        .map(|n| world.keeping(blob(n)).len())
+        .fold((usize::MAX, 0), |(fewest, most), kept| {
+            (fewest.min(kept), most.max(kept))
+        })
 }
 
 fn kept_at(world: &World, host: usize) -> u64 {
-    (0..BLOBS).filter(|n| world.keeping(blob(*n)).contains(&host)).count() as u64
+    (0..BLOBS)
+        .filter(|n| world.keeping(blob(*n)).contains(&host))
+        .count() as u64
 }
 
 #[test]
@@ -58,7 +65,10 @@ fn others_take_over_from_a_node_only_after_its_time_and_give_back_when_it_return
     world.crash(4, Unsynced::KeepAll);
     world.reset_report();
     world.run_for(seconds(50));
-    assert_eq!((copies(&world), world.report().payload_received), ((2, 3), 0));
+    assert_eq!(
+        (copies(&world), world.report().payload_received),
+        ((2, 3), 0)
+    );
     world.run_for(seconds(40));
     assert_eq!(copies(&world), (3, 3));
     // The writer finds its part in its cache.
@@ -66,7 +76,14 @@ fn others_take_over_from_a_node_only_after_its_time_and_give_back_when_it_return
     world.leap(30 * 86_400_000);
     world.start(4);
     world.run_for(seconds(20));
-    assert_eq!((copies(&world), kept_at(&world, 4), world.report().payload_received), ((3, 3), had, fetched * 1000));
+    assert_eq!(
+        (
+            copies(&world),
+            kept_at(&world, 4),
+            world.report().payload_received
+        ),
+        ((3, 3), had, fetched * 1000)
+    );
 }
 
 #[test]
@@ -77,7 +94,10 @@ fn a_newcomer_gets_its_share_and_nothing_else_moves() {
     world.start(newcomer);
     world.run_for(seconds(30));
     assert!(kept_at(&world, newcomer) > 0);
-    assert_eq!((copies(&world), world.report().payload_received), ((2, 2), kept_at(&world, newcomer) * 1000));
+    assert_eq!(
+        (copies(&world), world.report().payload_received),
+        ((2, 2), kept_at(&world, newcomer) * 1000)
+    );
 }
 
 #[test]
@@ -87,7 +107,10 @@ fn two_nodes_are_drained_at_once_but_not_a_third_that_is_needed() {
     world.run_for(seconds(20));
     world.drain(2, true);
     world.run_for(seconds(60));
-    assert_eq!((copies(&world), [0, 1, 2].map(|host| kept_at(&world, host))), ((3, 3), [0, 0, BLOBS]));
+    assert_eq!(
+        (copies(&world), [0, 1, 2].map(|host| kept_at(&world, host))),
+        ((3, 3), [0, 0, BLOBS])
+    );
 }
 
 #[test]
@@ -107,7 +130,12 @@ fn a_node_that_is_cut_off_lets_go_of_nothing() {
 fn rotten_copies_do_not_count_for_a_node_that_leaves() {
     let mut world = filled(network(2, 2));
     for n in 0..BLOBS {
-        let hash = world.record(1, blob(n)).winner().and_then(|winner| winner.content.payload()).expect("it was written").hash;
+        let hash = world
+            .record(1, blob(n))
+            .winner()
+            .and_then(|winner| winner.content.payload())
+            .expect("it was written")
+            .hash;
         world.rot(1, hash);
     }
     world.run_for(seconds(1));
@@ -160,9 +188,18 @@ fn a_guest_neither_changes_the_settings_nor_gets_the_founders_last_copy() {
     world.run_for(seconds(15));
     let mut world = filled(world);
     let call = world
-        .ask(1, Command::Layout(LayoutChange::Settings(SettingsChange { away: Some(0), ..SettingsChange::default() })))
+        .ask(
+            1,
+            Command::Layout(LayoutChange::Settings(SettingsChange {
+                away: Some(0),
+                ..SettingsChange::default()
+            })),
+        )
         .expect("the host runs");
-    assert_eq!((world.reply(call), copies(&world)), (Some(Reply::Layout(Err(LayoutError::Guest))), (2, 2)));
+    assert_eq!(
+        (world.reply(call), copies(&world)),
+        (Some(Reply::Layout(Err(LayoutError::Guest))), (2, 2))
+    );
     world.drain(0, true);
     world.run_for(seconds(60));
     assert_eq!((copies(&world), kept_at(&world, 0)), ((3, 3), BLOBS));
@@ -191,8 +228,8 @@ fn others_keep_nothing_new_for_an_overdrawn_guest_but_still_move_what_they_have(
         world.write(1, ClientRequest::put(Some(late), 2, 1000));
         world.give(1, 3000);
         world.run_for(seconds(15));
-        // A node sees that the guest is overdrawn only if it has the layout and the earlier record, and believes the
-        // guest alive. The later record waits until that holds at both nodes.
+        // A node sees that the guest is overdrawn only if it has the layout and the earlier record,
+        // and believes the guest alive. The later record waits until that holds at both nodes.
         world.start(2);
         world.run_for(seconds(5));
         for host in [0, 2] {
@@ -204,7 +241,11 @@ fn others_keep_nothing_new_for_an_overdrawn_guest_but_still_move_what_they_have(
             world.release(host, Kind::Records);
         }
         world.run_for(seconds(60));
-        assert_eq!((world.keeping(late), world.record(0, late).versions().len()), (vec![1], 1), "{copies}");
+        assert_eq!(
+            (world.keeping(late), world.record(0, late).versions().len()),
+            (vec![1], 1),
+            "{copies}"
+        );
         world.drain(0, true);
         world.run_for(seconds(30));
         assert!(world.keeping(early).contains(&2));

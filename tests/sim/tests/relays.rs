@@ -10,8 +10,13 @@ use gossip_cdn_sim::{ClientRequest, World};
 
 use crate::closed::seconds;
 
-/// A network with a log, whose `hidden` hosts accept no connections. `prepare` sees it before any host starts.
-fn network(count: usize, hidden: impl IntoIterator<Item = usize>, prepare: impl FnOnce(&mut World)) -> World {
+/// A network with a log, whose `hidden` hosts accept no connections. `prepare` sees it before any
+/// host starts.
+fn network(
+    count: usize,
+    hidden: impl IntoIterator<Item = usize>,
+    prepare: impl FnOnce(&mut World),
+) -> World {
     let mut world = World::calm(1, false);
     world.founds(0);
     (0..count).for_each(|_| _ = world.add());
@@ -24,24 +29,37 @@ fn network(count: usize, hidden: impl IntoIterator<Item = usize>, prepare: impl 
 
 fn relays(world: &World, host: usize) -> Vec<usize> {
     let me = &world.members(host)[0].member;
-    (0..world.count()).filter(|relay| me.relays().contains(&world.id(*relay))).collect()
+    (0..world.count())
+        .filter(|relay| me.relays().contains(&world.id(*relay)))
+        .collect()
 }
 
 fn reachability(world: &World, host: usize) -> Reachability {
     world.reachability(host).expect("the host runs")
 }
 
-/// Asserts that an upload at each of these hosts gets three copies, and that an ordered message is decided.
+/// Asserts that an upload at each of these hosts gets three copies, and that an ordered message is
+/// decided.
 fn assert_works(world: &mut World, hosts: impl IntoIterator<Item = usize>) {
     for host in hosts {
         let mut wish = ClientRequest::put(None, world.now() + host as u64, 5000);
         (wish.write.copies, wish.write.timeout) = (3, seconds(2));
-        let (write, say) =
-            (world.write(host, wish).expect("the host runs"), world.say(host, Channel::Ordered, Some(seconds(4))).expect("the host runs"));
+        let (write, say) = (
+            world.write(host, wish).expect("the host runs"),
+            world
+                .say(host, Channel::Ordered, Some(seconds(4)))
+                .expect("the host runs"),
+        );
         world.run_for(seconds(5));
         let (written, said) = (world.reply(write), world.reply(say));
-        assert!(matches!(&written, Some(Reply::Write(Ok(written))) if written.copies >= 3), "n{host}: {written:?}");
-        assert!(matches!(&said, Some(Reply::Say(Ok(said))) if said.standing != Standing::Pending), "n{host}: {said:?}");
+        assert!(
+            matches!(&written, Some(Reply::Write(Ok(written))) if written.copies >= 3),
+            "n{host}: {written:?}"
+        );
+        assert!(
+            matches!(&said, Some(Reply::Say(Ok(said))) if said.standing != Standing::Pending),
+            "n{host}: {said:?}"
+        );
     }
     assert_eq!(world.failure(), None);
 }
@@ -49,8 +67,15 @@ fn assert_works(world: &mut World, hosts: impl IntoIterator<Item = usize>) {
 #[test]
 fn hidden_nodes_take_two_relays_and_survive_the_loss_of_one() {
     let mut world = network(5, 2..5, World::close);
-    assert_eq!(Vec::from_iter((0..5).map(|host| relays(&world, host))), [vec![], vec![], vec![0, 1], vec![0, 1], vec![0, 1]]);
-    assert!(matches!(world.voting_hosts(0)[..], [0, 1, _]), "{:?}", world.voting_hosts(0));
+    assert_eq!(
+        Vec::from_iter((0..5).map(|host| relays(&world, host))),
+        [vec![], vec![], vec![0, 1], vec![0, 1], vec![0, 1]]
+    );
+    assert!(
+        matches!(world.voting_hosts(0)[..], [0, 1, _]),
+        "{:?}",
+        world.voting_hosts(0)
+    );
     assert_works(&mut world, 0..5);
     world.crash(0, Unsynced::KeepAll);
     world.run_for(seconds(7));
@@ -85,7 +110,10 @@ fn one_reachable_member_is_enough_even_if_it_is_a_guest() {
         world.close();
         world.give_to_guest([2], OwnerId(7), false);
     });
-    assert_eq!([relays(&world, 0), relays(&world, 1), world.voting_hosts(0)], [vec![2], vec![2], vec![0, 1]]);
+    assert_eq!(
+        [relays(&world, 0), relays(&world, 1), world.voting_hosts(0)],
+        [vec![2], vec![2], vec![0, 1]]
+    );
     assert_works(&mut world, 0..2);
 }
 
@@ -94,7 +122,11 @@ fn a_hidden_node_that_is_not_called_by_chance_never_counts_as_unreachable() {
     let mut world = network(12, 2..12, World::close);
     for _ in 0..3000 {
         world.run_for(seconds(1));
-        assert!((2..12).all(|host| reachability(&world, host) == Reachability::Relayed), "at {} µs", world.now());
+        assert!(
+            (2..12).all(|host| reachability(&world, host) == Reachability::Relayed),
+            "at {} µs",
+            world.now()
+        );
     }
 }
 
@@ -115,8 +147,16 @@ fn a_node_follows_the_changes_of_its_firewall_and_starts_with_its_last_relays() 
     let mut world = network(4, [], World::close);
     world.hide(3, []);
     world.run_for(seconds(30));
-    assert_eq!((relays(&world, 3).len(), reachability(&world, 3)), (2, Reachability::Relayed));
-    assert!(world.members(0).iter().all(|view| view.member.state == MemberState::Alive));
+    assert_eq!(
+        (relays(&world, 3).len(), reachability(&world, 3)),
+        (2, Reachability::Relayed)
+    );
+    assert!(
+        world
+            .members(0)
+            .iter()
+            .all(|view| view.member.state == MemberState::Alive)
+    );
     assert_works(&mut world, [3]);
 
     let before = relays(&world, 3);
@@ -125,7 +165,14 @@ fn a_node_follows_the_changes_of_its_firewall_and_starts_with_its_last_relays() 
     assert_eq!(relays(&world, 3), before);
     world.expose(3);
     world.run_for(CHECK_INTERVAL + seconds(10));
-    assert_eq!((relays(&world, 3), reachability(&world, 3), world.voting_hosts(0)), (vec![], Reachability::Direct, vec![0, 1, 2, 3]));
+    assert_eq!(
+        (
+            relays(&world, 3),
+            reachability(&world, 3),
+            world.voting_hosts(0)
+        ),
+        (vec![], Reachability::Direct, vec![0, 1, 2, 3])
+    );
 }
 
 #[test]
@@ -139,11 +186,17 @@ fn a_firewall_against_one_member_makes_that_member_the_relay() {
 #[test]
 fn a_hidden_node_of_an_open_network_is_unreachable_and_has_no_vote() {
     let mut world = network(4, [2], |_| ());
-    assert_eq!((reachability(&world, 2), world.voting_hosts(0)), (Reachability::Unreachable, vec![0, 1, 3]));
+    assert_eq!(
+        (reachability(&world, 2), world.voting_hosts(0)),
+        (Reachability::Unreachable, vec![0, 1, 3])
+    );
     world.expose(2);
     world.hide(3, []);
     world.run_for(seconds(50));
-    assert_eq!([2, 3].map(|host| reachability(&world, host)), [Reachability::Direct, Reachability::Unreachable]);
+    assert_eq!(
+        [2, 3].map(|host| reachability(&world, host)),
+        [Reachability::Direct, Reachability::Unreachable]
+    );
     assert_eq!(world.voting_hosts(0), [0, 1, 2]);
 }
 
@@ -156,12 +209,19 @@ fn a_member_that_is_hidden_only_from_one_other_can_still_be_a_relay() {
     world.hide(home, []);
     world.start(home);
     world.run_for(seconds(30));
-    assert_eq!([relays(&world, 0), relays(&world, home)], [vec![1], vec![0, 1]]);
+    assert_eq!(
+        [relays(&world, 0), relays(&world, home)],
+        [vec![1], vec![0, 1]]
+    );
 }
 
 #[test]
 fn neighbours_behind_one_router_do_not_outvote_the_server_of_an_open_network() {
-    let mut world = network(3, [], |world| [(1, 2), (2, 1)].into_iter().for_each(|(desk, other)| world.hide(desk, [other])));
+    let mut world = network(3, [], |world| {
+        [(1, 2), (2, 1)]
+            .into_iter()
+            .for_each(|(desk, other)| world.hide(desk, [other]))
+    });
     world.run_for(seconds(30));
     assert_eq!(world.voting_hosts(0), [0]);
 }
@@ -171,5 +231,8 @@ fn a_node_that_reaches_nobody_is_only_cut_off() {
     let mut world = network(3, [2], World::close);
     (0..2).for_each(|host| world.crash(host, Unsynced::KeepAll));
     world.run_for(seconds(60));
-    assert_eq!((reachability(&world, 2), relays(&world, 2)), (Reachability::Relayed, vec![0, 1]));
+    assert_eq!(
+        (reachability(&world, 2), relays(&world, 2)),
+        (Reachability::Relayed, vec![0, 1])
+    );
 }

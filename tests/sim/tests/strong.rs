@@ -1,4 +1,5 @@
-//! Tests strong buckets in the situations that their design names, and in those that random seeds have found.
+//! Tests strong buckets in the situations that their design names, and in those that random seeds
+//! have found.
 
 use std::time::Duration;
 
@@ -28,7 +29,11 @@ fn network(retention: Retention) -> World {
 #[track_caller]
 fn write(world: &mut World, host: usize, wish: ClientRequest) {
     let result = world.write_and_wait(host, wish);
-    assert!(matches!(result, Some(Ok(_))), "{result:?}, {:?}", world.failure());
+    assert!(
+        matches!(result, Some(Ok(_))),
+        "{result:?}, {:?}",
+        world.failure()
+    );
 }
 
 /// Stores the payload with that number under a key.
@@ -41,25 +46,49 @@ fn put(world: &mut World, host: usize, key: usize, number: u64) {
 #[track_caller]
 fn assert_lists(world: &mut World, host: usize, numbers: [Option<u64>; 3]) {
     let expected = numbers.map(|number| STRONG[0].put(0, number?).hash());
-    let found = world.list_and_wait(host, &STRONG[0]).map(|found| found.map(|hashes| hashes[..3].to_vec()));
-    assert_eq!((found, world.failure()), (Some(Ok(expected.to_vec())), None));
+    let found = world
+        .list_and_wait(host, &STRONG[0])
+        .map(|found| found.map(|hashes| hashes[..3].to_vec()));
+    assert_eq!(
+        (found, world.failure()),
+        (Some(Ok(expected.to_vec())), None)
+    );
 }
 
 #[track_caller]
 fn recover(world: &mut World, host: usize) {
-    let reply = world.recover(host).and_then(|call| world.wait_for(|world| world.reply(call)));
-    assert!(matches!(reply, Some(Reply::Recover(Ok(_)))), "{reply:?}, {:?}", world.failure());
+    let reply = world
+        .recover(host)
+        .and_then(|call| world.wait_for(|world| world.reply(call)));
+    assert!(
+        matches!(reply, Some(Reply::Recover(Ok(_)))),
+        "{reply:?}, {:?}",
+        world.failure()
+    );
 }
 
 #[cfg_attr(feature = "long", test)]
 fn seeds_pass_and_reach_the_rare_paths() {
     let outcomes = swarm(1, 40, &Settings::of_strong(), 2);
     let text = summary(&outcomes, "again");
-    assert!(outcomes.iter().all(|outcome| outcome.failure.is_none()), "{text}");
+    assert!(
+        outcomes.iter().all(|outcome| outcome.failure.is_none()),
+        "{text}"
+    );
     let coverage = || outcomes.iter().map(|outcome| outcome.coverage);
-    assert!(coverage().map(|seen| seen.slots.min(seen.reads)).sum::<u64>() > 400, "{text}");
+    assert!(
+        coverage()
+            .map(|seen| seen.slots.min(seen.reads))
+            .sum::<u64>()
+            > 400,
+        "{text}"
+    );
     assert!(coverage().any(|seen| seen.copies > 0), "{text}");
-    assert!(coverage().any(|seen| seen.skips > 0 && seen.catch_ups > 0) && coverage().any(|seen| seen.recoveries > 0), "{text}");
+    assert!(
+        coverage().any(|seen| seen.skips > 0 && seen.catch_ups > 0)
+            && coverage().any(|seen| seen.recoveries > 0),
+        "{text}"
+    );
 }
 
 #[cfg_attr(feature = "long", test)]
@@ -88,19 +117,31 @@ fn a_minority_refuses_to_read_and_to_write() {
     let mut world = network(Retention::default());
     world.split([2]);
     put(&mut world, 0, 0, 1);
-    assert_eq!(world.list_and_wait(2, &STRONG[0]), Some(Err(Unavailable::NoMajority)));
+    assert_eq!(
+        world.list_and_wait(2, &STRONG[0]),
+        Some(Err(Unavailable::NoMajority))
+    );
     world.run_for(10 * SECOND);
-    assert_eq!(world.write_and_wait(2, STRONG[0].delete(0)), Some(Err(WriteError::Unavailable(Unavailable::NoMajority))));
+    assert_eq!(
+        world.write_and_wait(2, STRONG[0].delete(0)),
+        Some(Err(WriteError::Unavailable(Unavailable::NoMajority)))
+    );
 }
 
 #[test]
 fn a_newcomer_passes_over_the_slots_that_are_cut_and_lists_what_they_wrote() {
-    let mut world = network(Retention { slots: Retention::default().slots, ..BRIEF });
+    let mut world = network(Retention {
+        slots: Retention::default().slots,
+        ..BRIEF
+    });
     put(&mut world, 0, 1, 1);
     (2..100).for_each(|number| put(&mut world, 0, 0, number));
     let host = newcomer(&mut world);
     assert_lists(&mut world, host, [Some(99), Some(1), None]);
-    assert_eq!((world.coverage().skips, world.counters(host).catch_ups), (1, 1));
+    assert_eq!(
+        (world.coverage().skips, world.counters(host).catch_ups),
+        (1, 1)
+    );
 }
 
 #[cfg_attr(feature = "long", test)]
@@ -109,7 +150,11 @@ fn lists_end_under_steady_writes_at_a_node_that_gossip_reaches_first() {
     let mut lists = Vec::new();
     for number in 0..300_usize {
         world.write(0, STRONG[0].put(number % 3, number as u64));
-        lists.extend(world.list(2, &STRONG[0], SECOND / 10).filter(|_| number < 200));
+        lists.extend(
+            world
+                .list(2, &STRONG[0], SECOND / 10)
+                .filter(|_| number < 200),
+        );
         world.hold(2, Kind::Log);
         world.run_for(SECOND / 100);
         world.make_visible(0, STRONG[0].keys[number % 3]);
@@ -117,7 +162,13 @@ fn lists_end_under_steady_writes_at_a_node_that_gossip_reaches_first() {
         world.release(2, Kind::Log);
         world.run_for(SECOND / 500);
     }
-    assert!(lists.into_iter().all(|list| matches!(world.found(list), Some(Ok(_)))), "{:?}", world.failure());
+    assert!(
+        lists
+            .into_iter()
+            .all(|list| matches!(world.found(list), Some(Ok(_)))),
+        "{:?}",
+        world.failure()
+    );
     assert_eq!(world.failure(), None);
 }
 
@@ -127,7 +178,11 @@ fn an_upload_whose_second_copy_takes_many_periods_ends_under_steady_writes() {
     let upload = world.write(1, STRONG[0].put_sized(0, 1, 30 << 20)).unwrap();
     (0..8).for_each(|_| outlast_the_tail(&mut world, 0));
     let reply = world.reply(upload);
-    assert!(matches!(&reply, Some(Reply::Write(Ok(written))) if written.copies == 2), "{reply:?}, {:?}", world.failure());
+    assert!(
+        matches!(&reply, Some(Reply::Write(Ok(written))) if written.copies == 2),
+        "{reply:?}, {:?}",
+        world.failure()
+    );
 }
 
 #[test]
@@ -141,7 +196,10 @@ fn a_recovery_keeps_a_write_that_the_survivor_has_only_accepted() {
     world.wait_for(|world| (world.coverage().slots > slots).then_some(()));
     world.lose_disk(0);
     world.run_for(10 * SECOND);
-    assert_eq!(world.record(1, STRONG[0].keys[0]).winning_hash(), STRONG[0].put(0, 1).hash());
+    assert_eq!(
+        world.record(1, STRONG[0].keys[0]).winning_hash(),
+        STRONG[0].put(0, 1).hash()
+    );
     recover(&mut world, 1);
     assert_lists(&mut world, 1, [Some(2), None, None]);
     assert!(world.holds_winner(1, STRONG[0].keys[0]));
@@ -160,11 +218,18 @@ fn a_call_to_stop_voting_that_arrives_after_its_recovery_stops_nothing() {
     put(&mut world, 0, 0, 1);
 }
 
-/// Each node is the second node of the other's attempt, and has pinned the bytes before its own upload is durable.
+/// Each node is the second node of the other's attempt, and has pinned the bytes before its own
+/// upload is durable.
 #[test]
 fn two_attempts_at_two_nodes_leave_only_when_both_disks_have_the_bytes() {
     for millis in 0..30 {
-        let mut world = World::modelled(1, Model { fsync: 10_000, ..Model::default() });
+        let mut world = World::modelled(
+            1,
+            Model {
+                fsync: 10_000,
+                ..Model::default()
+            },
+        );
         three_voters(&mut world, Retention::default());
         world.crash(2, Unsynced::KeepAll);
         world.run_for(10 * SECOND);
@@ -184,39 +249,77 @@ fn an_only_voter_that_leaves_keeps_the_bytes_of_the_write_that_it_has_just_decid
     world.write(0, STRONG[0].put(0, 1));
     world.ask(0, Command::Leave);
     world.run_for(SECOND);
-    assert_eq!((world.holds_winner(0, STRONG[0].keys[0]), world.failure()), (true, None));
+    assert_eq!(
+        (world.holds_winner(0, STRONG[0].keys[0]), world.failure()),
+        (true, None)
+    );
 }
 
 #[test]
 fn the_checksums_of_ten_thousand_parts_reach_every_node_and_the_archive() {
     let mut world = network(Retention::default());
     let bucket = &STRONG[1];
-    write(&mut world, 0, bucket.make_with(BucketConfig { versioning: Some(Versioning::Enabled), ..BucketConfig::default() }));
-    let checksums: Vec<_> =
-        (0..MAX_PARTS).map(|number| Checksum::new(Algorithm::Sha256, Digest(number.to_be_bytes().repeat(16)))).collect();
-    let parts = Parts::new(Some(Algorithm::Sha256), checksums.iter().map(|checksum| (1, Some(checksum))));
+    write(
+        &mut world,
+        0,
+        bucket.make_with(BucketConfig {
+            versioning: Some(Versioning::Enabled),
+            ..BucketConfig::default()
+        }),
+    );
+    let checksums: Vec<_> = (0..MAX_PARTS)
+        .map(|number| Checksum::new(Algorithm::Sha256, Digest(number.to_be_bytes().repeat(16))))
+        .collect();
+    let parts = Parts::new(
+        Some(Algorithm::Sha256),
+        checksums.iter().map(|checksum| (1, Some(checksum))),
+    );
     let upload = |seed| {
-        bucket.put_sized(0, seed, MAX_PARTS.into()).with_object(|object| {
-            object.checksum = Some(checksums[0].clone());
-            object.parts = parts.clone();
-        })
+        bucket
+            .put_sized(0, seed, MAX_PARTS.into())
+            .with_object(|object| {
+                object.checksum = Some(checksums[0].clone());
+                object.parts = parts.clone();
+            })
     };
     world.expect_derived_versions();
-    let first = world.write_and_wait(1, upload(1)).unwrap().unwrap().version.stamp;
+    let first = world
+        .write_and_wait(1, upload(1))
+        .unwrap()
+        .unwrap()
+        .version
+        .stamp;
     write(&mut world, 2, upload(2));
     world.run_for(SECOND);
-    let archived = BlobId::of_archived(OwnerId::FOUNDER, bucket.name, "a", ObjectVersionId::Stamp(first));
+    let archived = BlobId::of_archived(
+        OwnerId::FOUNDER,
+        bucket.name,
+        "a",
+        ObjectVersionId::Stamp(first),
+    );
     for host in 0..3 {
         for blob in [bucket.keys[0], archived] {
-            let stored = world.record(host, blob).winner().unwrap().object().unwrap().part_list();
-            assert!(stored.iter().map(|part| part.checksum.as_ref()).eq(checksums.iter().map(Some)), "n{host}");
+            let stored = world
+                .record(host, blob)
+                .winner()
+                .unwrap()
+                .object()
+                .unwrap()
+                .part_list();
+            assert!(
+                stored
+                    .iter()
+                    .map(|part| part.checksum.as_ref())
+                    .eq(checksums.iter().map(Some)),
+                "n{host}"
+            );
         }
     }
     assert_eq!(world.failure(), None);
 }
 
-/// A node with a bucket and a message, and its restored copy, which is cut off and has written in a log of its own.
-/// Returns the host of the copy, and the cut.
+/// A node with a bucket and a message, and its restored copy, which is cut off and has written in a
+/// log of its own. Returns the host of the copy, and the cut.
 fn node_and_restored_copy(seed: u64) -> (World, usize, u64) {
     let mut world = World::calm(seed, false);
     world.founds(0);
@@ -236,12 +339,18 @@ fn a_node_that_meets_its_restored_copy_can_adopt_the_log_of_the_copy() {
     let (mut world, copy, cut) = node_and_restored_copy(1);
     world.mend(cut);
     world.run_for(40 * SECOND);
-    let call = world.ask(0, Command::AdoptLog(world.founding(copy).unwrap().id)).unwrap();
-    assert!(matches!(world.wait_for(|world| world.reply(call)), Some(Reply::AdoptLog(Ok(_)))));
+    let call = world
+        .ask(0, Command::AdoptLog(world.founding(copy).unwrap().id))
+        .unwrap();
+    assert!(matches!(
+        world.wait_for(|world| world.reply(call)),
+        Some(Reply::AdoptLog(Ok(_)))
+    ));
     assert_lists(&mut world, 0, [Some(1), None, None]);
 }
 
-/// The copy's log holds no message, so it should yield. But the copy cannot return to the log that it has left.
+/// The copy's log holds no message, so it should yield. But the copy cannot return to the log that
+/// it has left.
 #[test]
 fn a_log_that_should_yield_and_cannot_stops_and_can_be_adopted() {
     for seed in 1..=6 {
@@ -249,10 +358,18 @@ fn a_log_that_should_yield_and_cannot_stops_and_can_be_adopted() {
         recover(&mut world, copy);
         world.mend(cut);
         world.run_for(40 * SECOND);
-        assert_eq!(world.write_and_wait(copy, STRONG[0].put(1, 2)), Some(Err(WriteError::Unavailable(Unavailable::Superseded))));
+        assert_eq!(
+            world.write_and_wait(copy, STRONG[0].put(1, 2)),
+            Some(Err(WriteError::Unavailable(Unavailable::Superseded)))
+        );
         put(&mut world, 0, 1, 3);
-        let call = world.ask(0, Command::AdoptLog(world.founding(copy).unwrap().id)).unwrap();
-        assert!(matches!(world.wait_for(|world| world.reply(call)), Some(Reply::AdoptLog(Ok(_)))));
+        let call = world
+            .ask(0, Command::AdoptLog(world.founding(copy).unwrap().id))
+            .unwrap();
+        assert!(matches!(
+            world.wait_for(|world| world.reply(call)),
+            Some(Reply::AdoptLog(Ok(_)))
+        ));
         world.run_for(10 * SECOND);
         assert_lists(&mut world, copy, [Some(1), Some(3), None]);
     }
@@ -284,7 +401,10 @@ fn lone_nodes_that_meet_keep_what_each_has_written() {
     }
     cuts.into_iter().for_each(|cut| world.mend(cut));
     world.run_for(40 * SECOND);
-    assert_eq!((world.gap(), world.history_gap(), world.voters(0)), (None, None, 3));
+    assert_eq!(
+        (world.gap(), world.history_gap(), world.voters(0)),
+        (None, None, 3)
+    );
     (0..3).for_each(|host| assert_lists(&mut world, host, [Some(0), Some(1), Some(2)]));
 }
 
@@ -356,7 +476,14 @@ fn one_wrong_clock_changes_no_date_and_no_retention() {
 
 /// Three voters with 50 ms between them, which have measured how long their pins take.
 fn distant_network() -> World {
-    let mut world = World::modelled(1, Model { latency: Latency::Constant(25_000), fsync: 200, ..Model::default() });
+    let mut world = World::modelled(
+        1,
+        Model {
+            latency: Latency::Constant(25_000),
+            fsync: 200,
+            ..Model::default()
+        },
+    );
     three_voters(&mut world, Retention::default());
     (0..12).for_each(|seed| _ = world.write_and_wait(0, STRONG[0].put(0, seed)));
     world
@@ -369,7 +496,10 @@ fn a_slot_waits_a_moment_for_a_pin_that_is_nearly_back_from_a_distant_node() {
         let before = world.coverage().slots;
         world.write(0, STRONG[0].put(0, 100 + gap));
         world.run_for(Duration::from_millis(gap));
-        world.write_and_wait(0, STRONG[0].put(1, 200 + gap)).unwrap().unwrap();
+        world
+            .write_and_wait(0, STRONG[0].put(1, 200 + gap))
+            .unwrap()
+            .unwrap();
         assert_eq!(world.coverage().slots - before, slots);
     }
 }
@@ -377,7 +507,8 @@ fn a_slot_waits_a_moment_for_a_pin_that_is_nearly_back_from_a_distant_node() {
 #[test]
 fn nodes_rarely_reconcile_the_versions_that_the_log_is_bringing() {
     let mut world = distant_network();
-    // A learner hears of a slot only when the coordinator's disk has it, so its records always differ.
+    // A learner hears of a slot only when the coordinator's disk has it, so its records always
+    // differ.
     let learner = world.add();
     world.give_up_vote(learner);
     world.start(learner);
@@ -389,13 +520,20 @@ fn nodes_rarely_reconcile_the_versions_that_the_log_is_bringing() {
         world.write(0, STRONG[0].put(0, seed));
         world.run_for(Duration::from_millis(40));
     }
-    assert!((1..=5).contains(&(reconciliations(&world) - before)), "{} in 20 exchanges", reconciliations(&world) - before);
+    assert!(
+        (1..=5).contains(&(reconciliations(&world) - before)),
+        "{} in 20 exchanges",
+        reconciliations(&world) - before
+    );
 }
 
 #[test]
 fn a_full_node_knows_that_a_bucket_has_become_private_until_it_has_stored_that() {
     let mut world = network(Retention::default());
-    let public = STRONG[1].make_with(BucketConfig { public: [String::new()].into(), ..BucketConfig::default() });
+    let public = STRONG[1].make_with(BucketConfig {
+        public: [String::new()].into(),
+        ..BucketConfig::default()
+    });
     let settings = world.write_and_wait(0, public).unwrap().unwrap().blob;
     world.run_for(SECOND);
     world.fill(2, true);
@@ -425,7 +563,11 @@ fn the_earlier_versions_of_an_import_stay_below_the_latest_one() {
 #[test]
 fn a_full_node_that_starts_alone_trusts_no_stored_access_until_a_member_answers() {
     let mut world = network(Retention::default());
-    let settings = world.write_and_wait(0, STRONG[1].make()).unwrap().unwrap().blob;
+    let settings = world
+        .write_and_wait(0, STRONG[1].make())
+        .unwrap()
+        .unwrap()
+        .blob;
     world.run_for(SECOND);
     world.fill(2, true);
     for host in 0..3 {

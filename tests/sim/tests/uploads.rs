@@ -15,12 +15,36 @@ const SECOND: Duration = Duration::from_secs(1);
 fn seeds_pass_and_take_blocks_over_in_every_way() {
     let outcomes = swarm(1, 100, &Settings::of_uploads(), 2);
     let text = summary(&outcomes, "again");
-    assert!(outcomes.iter().all(|outcome| outcome.failure.is_none()), "{text}");
-    let total = |count: fn(&Coverage) -> u64| outcomes.iter().map(|outcome| count(&outcome.coverage)).sum::<u64>();
-    assert!(total(|seen| seen.completions) > 30 && total(|seen| seen.plain_take_overs) > 200, "{text}");
-    assert!(total(|seen| seen.copies) > 30 && total(|seen| seen.sources_gone) > 10 && total(|seen| seen.sweeps) > 10, "{text}");
-    assert!(total(|seen| seen.chains) > 10 && total(|seen| seen.restores) > 0 && total(|seen| seen.recoveries) > 0, "{text}");
-    assert!(outcomes.iter().any(|outcome| outcome.handed_off > 0), "{text}");
+    assert!(
+        outcomes.iter().all(|outcome| outcome.failure.is_none()),
+        "{text}"
+    );
+    let total = |count: fn(&Coverage) -> u64| {
+        outcomes
+            .iter()
+            .map(|outcome| count(&outcome.coverage))
+            .sum::<u64>()
+    };
+    assert!(
+        total(|seen| seen.completions) > 30 && total(|seen| seen.plain_take_overs) > 200,
+        "{text}"
+    );
+    assert!(
+        total(|seen| seen.copies) > 30
+            && total(|seen| seen.sources_gone) > 10
+            && total(|seen| seen.sweeps) > 10,
+        "{text}"
+    );
+    assert!(
+        total(|seen| seen.chains) > 10
+            && total(|seen| seen.restores) > 0
+            && total(|seen| seen.recoveries) > 0,
+        "{text}"
+    );
+    assert!(
+        outcomes.iter().any(|outcome| outcome.handed_off > 0),
+        "{text}"
+    );
 }
 
 /// Host 1 never had the part, so it takes the tombstone without the file, and has nothing to sweep.
@@ -28,13 +52,22 @@ fn seeds_pass_and_take_blocks_over_in_every_way() {
 fn a_part_whose_heir_was_lost_stays_until_its_holder_sweeps_it() {
     let mut world = World::calm(1, false);
     three_voters(&mut world, Retention::default());
-    let (upload, target) = (world.new_upload(0, false), BlobId::random(OwnerId::FOUNDER, [1; 16]));
-    let (part, blob) = (ClientRequest::put(None, 1, 1000).into_part(upload, 1, target), upload.part(OwnerId::FOUNDER, 1));
+    let (upload, target) = (
+        world.new_upload(0, false),
+        BlobId::random(OwnerId::FOUNDER, [1; 16]),
+    );
+    let (part, blob) = (
+        ClientRequest::put(None, 1, 1000).into_part(upload, 1, target),
+        upload.part(OwnerId::FOUNDER, 1),
+    );
     world.deafen(1);
     world.write(0, part.clone());
     world.run_for(5 * SECOND);
     let cut = world.split([2]);
-    world.write_and_wait(0, ClientRequest::put(Some(target), 0, 0).joining(std::slice::from_ref(&part)));
+    world.write_and_wait(
+        0,
+        ClientRequest::put(Some(target), 0, 0).joining(std::slice::from_ref(&part)),
+    );
     world.remove_parts(0, upload);
     world.run_for(SECOND / 10);
     world.ask(0, Command::MakeVisible(blob));
@@ -42,9 +75,17 @@ fn a_part_whose_heir_was_lost_stays_until_its_holder_sweeps_it() {
     world.lose_disk(0);
     world.mend(cut);
     world.run_for(30 * SECOND);
-    assert!(world.record(1, blob).winner().is_some_and(|winner| winner.heir.is_some()) && world.holds_winner(2, blob));
+    assert!(
+        world
+            .record(1, blob)
+            .winner()
+            .is_some_and(|winner| winner.heir.is_some())
+            && world.holds_winner(2, blob)
+    );
     world.remove_parts(2, upload);
     world.run_for(10 * SECOND);
-    assert!(!world.has_payload(2, part.hash().unwrap()) && world.record(2, blob).versions().len() == 2);
+    assert!(
+        !world.has_payload(2, part.hash().unwrap()) && world.record(2, blob).versions().len() == 2
+    );
     assert_eq!(world.failure(), None);
 }

@@ -1,4 +1,5 @@
-//! Measures a large network in which a third of the nodes are killed and restarted while clients keep writing.
+//! Measures a large network in which a third of the nodes are killed and restarted while clients
+//! keep writing.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,37 +28,85 @@ pub(crate) fn measure(count: usize, seconds: u64) -> Result<Report, Broken> {
     let mut report = Report::default();
     let begin = Instant::now();
     let mut network = Network::of(count);
-    report.note(&format!("{count} nodes are started one by one and know each other"), &Amount::Time(begin.elapsed()).to_string());
-    let urls: Vec<String> = network.nodes.iter().map(|node| node.server.url.clone()).collect();
+    report.note(
+        &format!("{count} nodes are started one by one and know each other"),
+        &Amount::Time(begin.elapsed()).to_string(),
+    );
+    let urls: Vec<String> = network
+        .nodes
+        .iter()
+        .map(|node| node.server.url.clone())
+        .collect();
     let written = write(&mut network, &urls, Duration::from_secs(seconds))?;
     let stopped = Instant::now();
-    let what = format!("1 KiB written at all {count} nodes for {seconds} s, {} of them killed with -9 and started again", written.killed);
-    report.note(&what, &format!("{} acknowledged, {} unanswered", written.paths.len(), written.unanswered));
+    let what = format!(
+        "1 KiB written at all {count} nodes for {seconds} s, {} of them killed with -9 and \
+         started again",
+        written.killed
+    );
+    report.note(
+        &what,
+        &format!(
+            "{} acknowledged, {} unanswered",
+            written.paths.len(),
+            written.unanswered
+        ),
+    );
 
-    let mut clients = urls.iter().map(|url| Client::new(url)).collect::<Result<Vec<_>, _>>()?;
-    wait("all have the same records", PATIENCE, || same_records(&mut clients))?;
-    report.note("all have the same records, from the last write", &Amount::Time(stopped.elapsed()).to_string());
+    let mut clients = urls
+        .iter()
+        .map(|url| Client::new(url))
+        .collect::<Result<Vec<_>, _>>()?;
+    wait("all have the same records", PATIENCE, || {
+        same_records(&mut clients)
+    })?;
+    report.note(
+        "all have the same records, from the last write",
+        &Amount::Time(stopped.elapsed()).to_string(),
+    );
     let least = written.paths.len() as u64;
     wait("all have all bytes", PATIENCE, || {
-        clients.iter_mut().try_fold(true, |all, client| Ok(all && number(client, "payloads")? >= least && number(client, "wanted")? == 0))
+        clients.iter_mut().try_fold(true, |all, client| {
+            Ok(all && number(client, "payloads")? >= least && number(client, "wanted")? == 0)
+        })
     })?;
-    report.note("and all bytes", &Amount::Time(stopped.elapsed()).to_string());
-    let expected = written.paths.into_iter().map(|(number, path)| (path, Some(bytes(number, SIZE)))).collect();
+    report.note(
+        "and all bytes",
+        &Amount::Time(stopped.elapsed()).to_string(),
+    );
+    let expected = written
+        .paths
+        .into_iter()
+        .map(|(number, path)| (path, Some(bytes(number, SIZE))))
+        .collect();
     check(&mut clients, &expected)?;
-    report.row("acknowledged blobs that are not at every node with the same bytes", Amount::Count(0), Amount::Count(0));
+    report.row(
+        "acknowledged blobs that are not at every node with the same bytes",
+        Amount::Count(0),
+        Amount::Count(0),
+    );
     Ok(report)
 }
 
 /// Writes at all nodes in turn, while a third of them dies and comes back.
 fn write(network: &mut Network, urls: &[String], duration: Duration) -> Result<Written, Broken> {
-    let (acknowledged, unanswered, over) = (Mutex::new(BTreeMap::new()), AtomicU64::new(0), AtomicBool::new(false));
+    let (acknowledged, unanswered, over) = (
+        Mutex::new(BTreeMap::new()),
+        AtomicU64::new(0),
+        AtomicBool::new(false),
+    );
     let next = AtomicU64::new(0);
     let write = || {
         while !over.load(Ordering::Relaxed) {
             let number = next.fetch_add(1, Ordering::Relaxed);
             let url = &urls[usize::try_from(number).unwrap_or_default() % urls.len()];
             match Client::new(url).and_then(|mut client| client.write(&bytes(number, SIZE))) {
-                Ok(path) => drop(acknowledged.lock().unwrap_or_else(PoisonError::into_inner).insert(number, path)),
+                Ok(path) => drop(
+                    acknowledged
+                        .lock()
+                        .unwrap_or_else(PoisonError::into_inner)
+                        .insert(number, path),
+                ),
                 // The node is dead, or died during the request.
                 Err(_) => drop(unanswered.fetch_add(1, Ordering::Relaxed)),
             }
@@ -69,11 +118,18 @@ fn write(network: &mut Network, urls: &[String], duration: Duration) -> Result<W
         over.store(true, Ordering::Relaxed);
         killed
     })?;
-    let paths = acknowledged.into_inner().unwrap_or_else(PoisonError::into_inner);
-    Ok(Written { paths, unanswered: unanswered.into_inner(), killed })
+    let paths = acknowledged
+        .into_inner()
+        .unwrap_or_else(PoisonError::into_inner);
+    Ok(Written {
+        paths,
+        unanswered: unanswered.into_inner(),
+        killed,
+    })
 }
 
-/// Kills a third of the nodes one after the other and starts them again. The writers go on until the time is over.
+/// Kills a third of the nodes one after the other and starts them again. The writers go on until
+/// the time is over.
 fn kill(network: &mut Network, duration: Duration) -> Result<usize, Broken> {
     let begin = Instant::now();
     let third = network.nodes.len() / 3;

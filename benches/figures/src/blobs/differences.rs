@@ -39,35 +39,62 @@ pub(crate) fn measure(records: u64, differences: &[u64]) -> Result<Report, Broke
         costs.sort_by(|one, other| one.finding.total_cmp(&other.finding));
         let (median, worst) = (&costs[TIMES / 2], &costs[TIMES - 1]);
         let what = format!("finding {count} differences in {records} records, median of {TIMES}");
-        let (bytes, each) = (Amount::Bytes(median.finding), Amount::Bytes(median.finding / (*count).max(1) as f64));
+        let (bytes, each) = (
+            Amount::Bytes(median.finding),
+            Amount::Bytes(median.finding / (*count).max(1) as f64),
+        );
         match count {
             1 => report.row(&what, bytes, Amount::Bytes(2048.0)),
             100 => report.row(&what, bytes, Amount::Bytes(12_288.0)),
             600..=2800 => report.row(&format!("{what}, for each"), each, Amount::Bytes(64.0)),
             _ => report.note(&what, &bytes.to_string()),
         }
-        let calls = format!("{} calls beyond the exchange, the records' own among them", median.calls);
-        let took = format!("same records {:.2} s after the write; worst {:.0} B", median.took.as_secs_f64(), worst.finding);
-        report.note("with", &format!("{calls}; {:.0} B of records; {took}", median.records));
+        let calls = format!(
+            "{} calls beyond the exchange, the records' own among them",
+            median.calls
+        );
+        let took = format!(
+            "same records {:.2} s after the write; worst {:.0} B",
+            median.took.as_secs_f64(),
+            worst.finding
+        );
+        report.note(
+            "with",
+            &format!("{calls}; {:.0} B of records; {took}", median.records),
+        );
     }
     Ok(report)
 }
 
 /// Gives one node records that the other finds with its next exchange.
 fn cost(pair: &mut Pair, first: u64, count: u64, idle: f64) -> Result<Cost, Broken> {
-    // The records seem to come from the other node. So they are not pushed there at once, and it has to find them.
+    // The records seem to come from the other node. So they are not pushed there at once, and it
+    // has to find them.
     let giver = Giver::like(&mut pair.clients[0], KEY)?;
-    let before = (pair.traffic()?, calls(pair)?, number(&mut pair.clients[1], "records")?);
+    let before = (
+        pair.traffic()?,
+        calls(pair)?,
+        number(&mut pair.clients[1], "records")?,
+    );
     let records = giver.give(&mut pair.clients[1], first..first + count)? as f64;
     let took = pair.agree()?;
     pause(LAST)?;
     let found = number(&mut pair.clients[0], "records")?;
-    claim(found == before.2 + count, || format!("{found} records instead of {}", before.2 + count))?;
+    claim(found == before.2 + count, || {
+        format!("{found} records instead of {}", before.2 + count)
+    })?;
     let http = pair.traffic()?.since(before.0).http() as f64;
     let finding = (http - records - idle * (took + LAST).as_secs_f64()).max(0.0);
-    Ok(Cost { finding, records, calls: calls(pair)? - before.1, took })
+    Ok(Cost {
+        finding,
+        records,
+        calls: calls(pair)? - before.1,
+        took,
+    })
 }
 
 fn calls(pair: &mut Pair) -> Result<u64, Broken> {
-    pair.clients.iter_mut().try_fold(0, |sum, client| Ok(sum + counter(client, "reconciliation_calls")?))
+    pair.clients.iter_mut().try_fold(0, |sum, client| {
+        Ok(sum + counter(client, "reconciliation_calls")?)
+    })
 }

@@ -15,22 +15,39 @@ pub(crate) fn measure(records: &[u64], seconds: u64) -> Result<Report, Broken> {
     Ok(report)
 }
 
-/// Measures a pair that has `records` records. Returns the bytes of HTTP that both send in a second.
-pub(crate) fn listen(pair: &mut Pair, records: u64, seconds: u64, report: &mut Report) -> Result<f64, Broken> {
+/// Measures a pair that has `records` records. Returns the bytes of HTTP that both send in a
+/// second.
+pub(crate) fn listen(
+    pair: &mut Pair,
+    records: u64,
+    seconds: u64,
+    report: &mut Report,
+) -> Result<f64, Broken> {
     let before = (pair.traffic()?, exchanges(pair)?);
     pause(Duration::from_secs(seconds))?;
     let (traffic, count) = (pair.traffic()?.since(before.0), exchanges(pair)? - before.1);
     let each = |bytes: u64| bytes as f64 / count.max(1) as f64;
     let what = format!("an idle exchange at {records} records, both ways, HTTP heads included");
-    report.row(&what, Amount::Bytes(each(traffic.http())), Amount::Bytes(512.0));
-    report.note("of that on the wire with the heads of TCP, IP and Ethernet", &Amount::Bytes(each(traffic.bytes)).to_string());
-    // Each node sends and receives, so the sum of what both sent is also what one node sent and received.
+    report.row(
+        &what,
+        Amount::Bytes(each(traffic.http())),
+        Amount::Bytes(512.0),
+    );
+    report.note(
+        "of that on the wire with the heads of TCP, IP and Ethernet",
+        &Amount::Bytes(each(traffic.bytes)).to_string(),
+    );
+    // Each node sends and receives, so the sum of what both sent is also what one node sent and
+    // received.
     let rate = traffic.http() as f64 / seconds.max(1) as f64;
-    let what = format!("sent and received by an idle node, {count} exchanges of both in {seconds} s");
+    let what =
+        format!("sent and received by an idle node, {count} exchanges of both in {seconds} s");
     report.row(&what, Amount::Rate(rate), Amount::Rate(1024.0));
     Ok(rate)
 }
 
 fn exchanges(pair: &mut Pair) -> Result<u64, Broken> {
-    pair.clients.iter_mut().try_fold(0, |sum, client| Ok(sum + counter(client, "exchanges")?))
+    pair.clients
+        .iter_mut()
+        .try_fold(0, |sum, client| Ok(sum + counter(client, "exchanges")?))
 }

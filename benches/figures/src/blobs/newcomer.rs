@@ -1,4 +1,5 @@
-//! Measures how fast an empty node catches up with a node that has many records, and how both recover from `kill -9`.
+//! Measures how fast an empty node catches up with a node that has many records, and how both
+//! recover from `kill -9`.
 
 use std::time::{Duration, Instant};
 
@@ -27,39 +28,72 @@ pub(crate) fn measure(records: u64) -> Result<Report, Broken> {
     let begin = Instant::now();
     newcomer.introduce(&old);
     let mut client = Client::new(&newcomer.server.url)?;
-    wait("the newcomer has all records", PATIENCE, || Ok(self::root(&mut client)? == root))?;
-    report.row(&format!("a newcomer has {records} records"), Amount::Time(begin.elapsed()), Amount::Time(goal));
+    wait("the newcomer has all records", PATIENCE, || {
+        Ok(self::root(&mut client)? == root)
+    })?;
+    report.row(
+        &format!("a newcomer has {records} records"),
+        Amount::Time(begin.elapsed()),
+        Amount::Time(goal),
+    );
     cost::note(&mut report, "the newcomer", newcomer.server.pid())?;
-    cost::note(&mut report, "its giver, which was given them before", old.server.pid())?;
+    cost::note(
+        &mut report,
+        "its giver, which was given them before",
+        old.server.pid(),
+    )?;
     drop((client, newcomer));
 
     let mut newcomer = Node::alone();
     newcomer.introduce(&old);
     let mut client = Client::new(&newcomer.server.url)?;
     let begin = Instant::now();
-    wait("half of the records are there", PATIENCE, || Ok(number(&mut client, "records")? >= records / 2))?;
+    wait("half of the records are there", PATIENCE, || {
+        Ok(number(&mut client, "records")? >= records / 2)
+    })?;
     let before = begin.elapsed();
     newcomer.server.kill();
     newcomer.restart();
     let again = Instant::now();
     let mut client = Client::new(&newcomer.server.url)?;
     let kept = number(&mut client, "records")?;
-    wait("the newcomer that was killed has all records", PATIENCE, || Ok(self::root(&mut client)? == root))?;
+    wait(
+        "the newcomer that was killed has all records",
+        PATIENCE,
+        || Ok(self::root(&mut client)? == root),
+    )?;
     let (before, after) = (Amount::Time(before), Amount::Time(again.elapsed()));
-    report.note("the same, killed with -9 halfway", &format!("{before}; then {kept} records were on disk; {after} more"));
+    report.note(
+        "the same, killed with -9 halfway",
+        &format!("{before}; then {kept} records were on disk; {after} more"),
+    );
     // The count includes records that still wait for the disk, at most [`MAX_PENDING`].
     let expected = (records / 2).saturating_sub(MAX_PENDING as u64);
-    claim(kept >= expected, || format!("only {kept} of about {} records were on disk after kill -9", records / 2))?;
+    claim(kept >= expected, || {
+        format!(
+            "only {kept} of about {} records were on disk after kill -9",
+            records / 2
+        )
+    })?;
 
     old.server.kill();
     let begin = Instant::now();
     old.restart();
     let found = Client::new(&old.server.url)?.read(&path)?;
-    let what = format!("start with {records} records of empty blobs after kill -9, to the answer of a GET");
+    let what = format!(
+        "start with {records} records of empty blobs after kill -9, to the answer of a GET"
+    );
     report.row(&what, Amount::Time(begin.elapsed()), Amount::seconds(2));
-    claim(found == Some(vec![]), || format!("{path} does not read back after kill -9"))?;
+    claim(found == Some(vec![]), || {
+        format!("{path} does not read back after kill -9")
+    })?;
     let there = number(&mut Client::new(&old.server.url)?, "records")?;
-    claim(there == records + 1, || format!("{there} records are there after kill -9, {} were", records + 1))?;
+    claim(there == records + 1, || {
+        format!(
+            "{there} records are there after kill -9, {} were",
+            records + 1
+        )
+    })?;
     Ok(report)
 }
 

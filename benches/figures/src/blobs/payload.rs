@@ -1,4 +1,5 @@
-//! Measures how two new nodes fetch a large payload while one source node is killed and one new node restarts.
+//! Measures how two new nodes fetch a large payload while one source node is killed and one new
+//! node restarts.
 
 use std::io::{Read, Seek, SeekFrom, Write};
 
@@ -27,47 +28,88 @@ pub(crate) fn measure(mebibytes: u64) -> Result<Report, Broken> {
     let data = |number: usize| folder.path().join(number.to_string());
     let start = |number: usize| places.all()[number].node(&data(number), &[]);
     let mut holders = (0..HOLDERS).map(start).collect::<Result<Vec<Node>, _>>()?;
-    let mut clients = places.all()[..HOLDERS].iter().map(Place::client).collect::<Result<Vec<_>, _>>()?;
+    let mut clients = places.all()[..HOLDERS]
+        .iter()
+        .map(Place::client)
+        .collect::<Result<Vec<_>, _>>()?;
     for place in &places.all()[1..HOLDERS] {
         introduce(&mut clients[0], &place.address())?;
     }
     acquainted(&mut clients, HOLDERS as u64)?;
     let path = clients[0].write_from(&mut file, size)?;
-    wait("all holders hold it", PATIENCE, || Ok(settled(&mut clients)? && number(&mut clients[0], "payload_bytes")? == size))?;
+    wait("all holders hold it", PATIENCE, || {
+        Ok(settled(&mut clients)? && number(&mut clients[0], "payload_bytes")? == size)
+    })?;
 
-    let mut newcomers = (HOLDERS..places.all().len()).map(start).collect::<Result<Vec<Node>, _>>()?;
-    let mut arriving = places.all()[HOLDERS..].iter().map(Place::client).collect::<Result<Vec<_>, _>>()?;
-    let before = places.all()[..HOLDERS].iter().map(Place::traffic).collect::<Result<Vec<_>, _>>()?;
+    let mut newcomers = (HOLDERS..places.all().len())
+        .map(start)
+        .collect::<Result<Vec<Node>, _>>()?;
+    let mut arriving = places.all()[HOLDERS..]
+        .iter()
+        .map(Place::client)
+        .collect::<Result<Vec<_>, _>>()?;
+    let before = places.all()[..HOLDERS]
+        .iter()
+        .map(Place::traffic)
+        .collect::<Result<Vec<_>, _>>()?;
     for client in &mut arriving {
         introduce(client, &places.all()[0].address())?;
     }
     let received = |place: &Place| -> Result<u64, Broken> { Ok(place.traffic()?.received.http()) };
     let half = wait("half of it is there", PATIENCE, || {
-        let most = places.all()[HOLDERS..].iter().map(received).try_fold(0, |most: u64, bytes| Ok::<u64, Broken>(most.max(bytes?)))?;
+        let most = places.all()[HOLDERS..]
+            .iter()
+            .map(received)
+            .try_fold(0, |most: u64, bytes| Ok::<u64, Broken>(most.max(bytes?)))?;
         Ok(most >= size / 2)
     })?;
-    let sent = places.all()[..HOLDERS].iter().zip(&before).map(|(place, before)| Ok(place.traffic()?.sent.since(before.sent).bytes));
+    let sent = places.all()[..HOLDERS]
+        .iter()
+        .zip(&before)
+        .map(|(place, before)| Ok(place.traffic()?.sent.since(before.sent).bytes));
     let sent = sent.collect::<Result<Vec<u64>, Broken>>()?;
     // The holder that sends most is killed, so that its death matters.
-    let busiest = (0..HOLDERS).max_by_key(|number| sent[*number]).unwrap_or_default();
+    let busiest = (0..HOLDERS)
+        .max_by_key(|number| sent[*number])
+        .unwrap_or_default();
     holders[busiest].server.kill();
     // The interface goes on counting, so the figure covers the newcomer before and after its death.
     newcomers[1].server.kill();
     newcomers[1] = start(HOLDERS + 1)?;
     arriving[1] = places.all()[HOLDERS + 1].client()?;
     let rest = wait("both newcomers have it", PATIENCE, || {
-        arriving.iter_mut().try_fold(true, |all, client| Ok(all && number(client, "payload_bytes")? == size))
+        arriving.iter_mut().try_fold(true, |all, client| {
+            Ok(all && number(client, "payload_bytes")? == size)
+        })
     })?;
-    let shares = sent.iter().map(|bytes| percent(*bytes, size)).collect::<Vec<_>>().join(", ");
-    report.note("sent by the three holders until one was killed, of the payload", &shares);
-    report.note(&format!("{mebibytes} MiB at both newcomers"), &Amount::Time(half + rest).to_string());
+    let shares = sent
+        .iter()
+        .map(|bytes| percent(*bytes, size))
+        .collect::<Vec<_>>()
+        .join(", ");
+    report.note(
+        "sent by the three holders until one was killed, of the payload",
+        &shares,
+    );
+    report.note(
+        &format!("{mebibytes} MiB at both newcomers"),
+        &Amount::Time(half + rest).to_string(),
+    );
     for (number, place) in places.all()[HOLDERS..].iter().enumerate() {
         let factor = received(place)? as f64 / size as f64;
-        let what = format!("received by newcomer {}, all HTTP, per byte of the payload", number + 1);
+        let what = format!(
+            "received by newcomer {}, all HTTP, per byte of the payload",
+            number + 1
+        );
         report.row(&what, Amount::Factor(factor), Amount::Factor(1.05));
     }
-    let resumed = arriving[1].status()?["transfers"]["payload_bytes_resumed"].as_u64().unwrap_or_default();
-    report.note("newcomer 2 was killed and started again: found on its disk, of the payload", &percent(resumed, size));
+    let resumed = arriving[1].status()?["transfers"]["payload_bytes_resumed"]
+        .as_u64()
+        .unwrap_or_default();
+    report.note(
+        "newcomer 2 was killed and started again: found on its disk, of the payload",
+        &percent(resumed, size),
+    );
     for client in &mut arriving {
         file.seek(SeekFrom::Start(0))?;
         check(client, &path, &mut file, size)?;

@@ -1,4 +1,5 @@
-//! Measures propagation latency: the time from an upload's response until every node serves the blob.
+//! Measures propagation latency: the time from an upload's response until every node serves the
+//! blob.
 
 use std::time::{Duration, Instant};
 
@@ -9,13 +10,18 @@ use crate::harness::client::Client;
 use crate::harness::filling::bytes;
 use crate::harness::report::{Amount, Broken, Report, claim, quantile};
 
-/// Pause between two looks at a node that does not have the blob yet. A figure may be too large by this and one GET.
+/// Pause between two looks at a node that does not have the blob yet. A figure may be too large by
+/// this and one GET.
 const LOOK: Duration = Duration::from_micros(200);
 const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(crate) fn measure(writes: u64) -> Result<Report, Broken> {
     let network = Network::of(3);
-    let mut clients = network.nodes.iter().map(|node| Client::new(&node.server.url)).collect::<Result<Vec<_>, _>>()?;
+    let mut clients = network
+        .nodes
+        .iter()
+        .map(|node| Client::new(&node.server.url))
+        .collect::<Result<Vec<_>, _>>()?;
     let (mut written, mut spread, mut read) = (Vec::new(), Vec::new(), Vec::new());
     for number in 0..writes {
         go_on()?;
@@ -32,7 +38,9 @@ pub(crate) fn measure(writes: u64) -> Result<Report, Broken> {
                     read.push(look.elapsed());
                     break;
                 }
-                claim(answered.elapsed() < PATIENCE, || format!("{path} is not readable everywhere within {PATIENCE:?}"))?;
+                claim(answered.elapsed() < PATIENCE, || {
+                    format!("{path} is not readable everywhere within {PATIENCE:?}")
+                })?;
                 std::thread::sleep(LOOK);
             }
         }
@@ -42,12 +50,29 @@ pub(crate) fn measure(writes: u64) -> Result<Report, Broken> {
     }
     let mut report = Report::default();
     let what = format!("3 nodes, {writes} writes of 1 KiB: 201 at one, readable at all");
-    report.row(&format!("{what}, p50"), Amount::Time(quantile(&mut spread, 500)), Amount::millis(20));
-    report.row(&format!("{what}, p99"), Amount::Time(quantile(&mut spread, 990)), Amount::millis(100));
-    report.note(&format!("{what}, all"), &Amount::Time(quantile(&mut spread, 1000)).to_string());
+    report.row(
+        &format!("{what}, p50"),
+        Amount::Time(quantile(&mut spread, 500)),
+        Amount::millis(20),
+    );
+    report.row(
+        &format!("{what}, p99"),
+        Amount::Time(quantile(&mut spread, 990)),
+        Amount::millis(100),
+    );
+    report.note(
+        &format!("{what}, all"),
+        &Amount::Time(quantile(&mut spread, 1000)).to_string(),
+    );
     let last = Amount::Time(quantile(&mut read, 500));
-    report.note("of that the GET that succeeds, p50", &format!("{last}, looks {LOOK:?} apart"));
-    let (p50, p99) = (Amount::Time(quantile(&mut written, 500)), Amount::Time(quantile(&mut written, 990)));
+    report.note(
+        "of that the GET that succeeds, p50",
+        &format!("{last}, looks {LOOK:?} apart"),
+    );
+    let (p50, p99) = (
+        Amount::Time(quantile(&mut written, 500)),
+        Amount::Time(quantile(&mut written, 990)),
+    );
     report.note("the write itself", &format!("p50 {p50}, p99 {p99}"));
     Ok(report)
 }

@@ -1,4 +1,5 @@
-//! Checks that nodes have converged: the same records, the same payloads, and the same view of which nodes are alive.
+//! Checks that nodes have converged: the same records, the same payloads, and the same view of
+//! which nodes are alive.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,33 +21,48 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
 pub(crate) fn introduce(client: &mut Client, address: &str) -> Result<(), Broken> {
     let body = serde_json::json!({"address": address}).to_string();
     let status = client.post_json("/-/members", body.as_bytes())?.status;
-    claim(status == 200 || status == 202, || format!("{address} cannot be introduced: {status}"))
+    claim(status == 200 || status == 202, || {
+        format!("{address} cannot be introduced: {status}")
+    })
 }
 
 /// The root of a node's records.
 pub(crate) fn root(client: &mut Client) -> Result<String, Broken> {
-    Ok(client.status()?["root"].as_str().unwrap_or_default().to_owned())
+    Ok(client.status()?["root"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned())
 }
 
 /// A number from a node's status.
 pub(crate) fn number(client: &mut Client, name: &str) -> Result<u64, Broken> {
-    client.status()?[name].as_u64().ok_or_else(|| Broken::new(format!("the status has no {name}")))
+    client.status()?[name]
+        .as_u64()
+        .ok_or_else(|| Broken::new(format!("the status has no {name}")))
 }
 
 /// A counter from a node's status.
 pub(crate) fn counter(client: &mut Client, name: &str) -> Result<u64, Broken> {
-    client.status()?["counters"][name].as_u64().ok_or_else(|| Broken::new(format!("there is no counter {name}")))
+    client.status()?["counters"][name]
+        .as_u64()
+        .ok_or_else(|| Broken::new(format!("there is no counter {name}")))
 }
 
 /// Whether all nodes have the same records.
 pub(crate) fn same_records(clients: &mut [Client]) -> Result<bool, Broken> {
-    let roots = clients.iter_mut().map(root).collect::<Result<Vec<_>, _>>()?;
+    let roots = clients
+        .iter_mut()
+        .map(root)
+        .collect::<Result<Vec<_>, _>>()?;
     Ok(roots.windows(2).all(|pair| pair[0] == pair[1]))
 }
 
 /// Whether all nodes have the same records, and every payload that they name.
 pub(crate) fn settled(clients: &mut [Client]) -> Result<bool, Broken> {
-    let told = clients.iter_mut().map(Client::status).collect::<Result<Vec<Value>, _>>()?;
+    let told = clients
+        .iter_mut()
+        .map(Client::status)
+        .collect::<Result<Vec<Value>, _>>()?;
     let same = |name: &str| told.windows(2).all(|pair| pair[0][name] == pair[1][name]);
     Ok(same("root") && same("payloads") && told.iter().all(|status| status["wanted"] == 0))
 }
@@ -54,7 +70,9 @@ pub(crate) fn settled(clients: &mut [Client]) -> Result<bool, Broken> {
 /// Waits until every node believes that `count` nodes are alive, itself included.
 pub(crate) fn acquainted(clients: &mut [Client], count: u64) -> Result<Duration, Broken> {
     wait(&format!("{count} are alive to each"), PATIENCE, || {
-        clients.iter_mut().try_fold(true, |all, client| Ok(all && number(client, "live_members")? == count))
+        clients.iter_mut().try_fold(true, |all, client| {
+            Ok(all && number(client, "live_members")? == count)
+        })
     })
 }
 
@@ -68,8 +86,18 @@ pub(crate) fn check(clients: &mut [Client], expected: &Expected) -> Result<(), B
                 Some(bytes) => answer.status == 200 && answer.body == *bytes,
                 None => answer.status == 410,
             };
-            let wanted = if bytes.is_some() { "is lost or has other bytes" } else { "was deleted" };
-            claim(right, || format!("{path} {wanted}: answered with {} and {} bytes", answer.status, answer.body.len()))?;
+            let wanted = if bytes.is_some() {
+                "is lost or has other bytes"
+            } else {
+                "was deleted"
+            };
+            claim(right, || {
+                format!(
+                    "{path} {wanted}: answered with {} and {} bytes",
+                    answer.status,
+                    answer.body.len()
+                )
+            })?;
         }
     }
     Ok(())

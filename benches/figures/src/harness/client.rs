@@ -1,5 +1,5 @@
-//! A minimal HTTP client that uses little CPU time, because it runs on the same machine as the measured nodes. It
-//! reuses one connection and supports only bodies of known length.
+//! A minimal HTTP client that uses little CPU time, because it runs on the same machine as the
+//! measured nodes. It reuses one connection and supports only bodies of known length.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 /// How long an answer may take.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A connection that was idle for this long is replaced, because the server closes it after five seconds.
+/// A connection that was idle for this long is replaced, because the server closes it after five
+/// seconds.
 const STALE: Duration = Duration::from_secs(2);
 
 type Connect = Arc<dyn Fn(&str) -> io::Result<TcpStream> + Send + Sync>;
@@ -47,7 +48,13 @@ impl Client {
     pub(crate) fn by(connect: Connect, url: &str) -> io::Result<Self> {
         let authority = url.strip_prefix("http://").unwrap_or(url).to_owned();
         let stream = BufReader::new(ready(connect(&authority)?)?);
-        Ok(Self { authority, connect, stream, used: Instant::now(), request: Vec::new() })
+        Ok(Self {
+            authority,
+            connect,
+            stream,
+            used: Instant::now(),
+            request: Vec::new(),
+        })
     }
 
     /// Connects to the same server.
@@ -67,10 +74,19 @@ impl Client {
     }
 
     /// Like [`Self::send`], with more header lines. Each ends in CRLF.
-    pub(crate) fn call(&mut self, method: &str, path: &str, headers: &str, body: &[u8]) -> io::Result<Answer> {
+    pub(crate) fn call(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &str,
+        body: &[u8],
+    ) -> io::Result<Answer> {
         self.request.clear();
         let (host, length) = (&self.authority, body.len());
-        write!(self.request, "{method} {path} HTTP/1.1\r\nHost: {host}\r\n{headers}Content-Length: {length}\r\n\r\n")?;
+        write!(
+            self.request,
+            "{method} {path} HTTP/1.1\r\nHost: {host}\r\n{headers}Content-Length: {length}\r\n\r\n"
+        )?;
         self.request.extend_from_slice(body);
         self.begin()?;
         let (status, length) = self.head()?;
@@ -90,14 +106,20 @@ impl Client {
     /// The status of an answer, and the length of its body.
     fn head(&mut self) -> io::Result<(u16, usize)> {
         let status = self.line()?;
-        let status = status.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or_else(|| odd("no status"))?;
+        let status = status
+            .split(' ')
+            .nth(1)
+            .and_then(|status| status.parse().ok())
+            .ok_or_else(|| odd("no status"))?;
         let mut length = None;
         loop {
             let line = self.line()?;
             if line.is_empty() {
                 break;
             }
-            let (name, value) = line.split_once(':').ok_or_else(|| odd("a header without a colon"))?;
+            let (name, value) = line
+                .split_once(':')
+                .ok_or_else(|| odd("a header without a colon"))?;
             if name.eq_ignore_ascii_case("content-length") {
                 length = value.trim().parse().ok();
             }
@@ -124,11 +146,20 @@ impl Client {
         Ok((answer.status == 200).then_some(answer.body))
     }
 
-    /// Reads a blob piece by piece until `next` rejects a piece. Returns whether the size was right and `next` accepted
-    /// all pieces.
-    pub(crate) fn compare(&mut self, path: &str, size: u64, mut next: impl FnMut(&[u8]) -> io::Result<bool>) -> io::Result<bool> {
+    /// Reads a blob piece by piece until `next` rejects a piece. Returns whether the size was right
+    /// and `next` accepted all pieces.
+    pub(crate) fn compare(
+        &mut self,
+        path: &str,
+        size: u64,
+        mut next: impl FnMut(&[u8]) -> io::Result<bool>,
+    ) -> io::Result<bool> {
         self.request.clear();
-        write!(self.request, "GET {path} HTTP/1.1\r\nHost: {}\r\n\r\n", self.authority)?;
+        write!(
+            self.request,
+            "GET {path} HTTP/1.1\r\nHost: {}\r\n\r\n",
+            self.authority
+        )?;
         self.begin()?;
         let (status, mut left) = self.head()?;
         let mut piece = vec![0; 1 << 20];
@@ -152,7 +183,11 @@ impl Client {
     pub(crate) fn write_from(&mut self, file: &mut File, size: u64) -> io::Result<String> {
         file.seek(SeekFrom::Start(0))?;
         self.request.clear();
-        write!(self.request, "PUT / HTTP/1.1\r\nHost: {}\r\nContent-Length: {size}\r\n\r\n", self.authority)?;
+        write!(
+            self.request,
+            "PUT / HTTP/1.1\r\nHost: {}\r\nContent-Length: {size}\r\n\r\n",
+            self.authority
+        )?;
         self.begin()?;
         io::copy(&mut file.take(size), self.stream.get_mut())?;
         let (status, length) = self.head()?;
@@ -163,7 +198,9 @@ impl Client {
 
     /// `GET /-/status`.
     pub(crate) fn status(&mut self) -> io::Result<serde_json::Value> {
-        Ok(serde_json::from_slice(&self.send("GET", "/-/status", &[])?.body)?)
+        Ok(serde_json::from_slice(
+            &self.send("GET", "/-/status", &[])?.body,
+        )?)
     }
 }
 
@@ -179,7 +216,10 @@ fn link(answer: Answer) -> io::Result<String> {
     let link = String::from_utf8(answer.body).map_err(|_| odd("a link that is no text"))?;
     match link.trim().rsplit_once("/blobs/") {
         Some((_, id)) if answer.status == 201 => Ok(format!("/blobs/{id}")),
-        Some(_) | None => Err(odd(&format!("an upload was answered with {}: {link}", answer.status))),
+        Some(_) | None => Err(odd(&format!(
+            "an upload was answered with {}: {link}",
+            answer.status
+        ))),
     }
 }
 

@@ -1,7 +1,8 @@
 //! Runs an etcd cluster for comparison, and provides minimal gRPC clients for it.
 //!
-//! Three etcd processes run on loopback with separate data folders. By default they fsync their log on every commit. A
-//! put is one call to `etcdserverpb.KV/Put`, encoded by hand as a five-byte gRPC prefix and a message with two fields.
+//! Three etcd processes run on loopback with separate data folders. By default they fsync their log
+//! on every commit. A put is one call to `etcdserverpb.KV/Put`, encoded by hand as a five-byte gRPC
+//! prefix and a message with two fields.
 
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
@@ -42,34 +43,76 @@ impl Drop for Etcd {
 }
 
 fn free_ports(count: usize) -> Result<Vec<u16>, Broken> {
-    let held = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
-    Ok(held.iter().map(|held| Ok(held.local_addr()?.port())).collect::<Result<_, std::io::Error>>()?)
+    let held = (0..count)
+        .map(|_| TcpListener::bind("127.0.0.1:0"))
+        .collect::<Result<Vec<_>, _>>()?;
+    Ok(held
+        .iter()
+        .map(|held| Ok(held.local_addr()?.port()))
+        .collect::<Result<_, std::io::Error>>()?)
 }
 
 impl Etcd {
     /// Starts `count` processes and waits until each of them accepts a put.
     pub(crate) fn of(count: usize) -> Result<Self, Broken> {
         let (folder, ports, peers) = (TempDir::new()?, free_ports(count)?, free_ports(count)?);
-        let cluster: Vec<String> = peers.iter().enumerate().map(|(n, port)| format!("n{n}=http://127.0.0.1:{port}")).collect();
+        let cluster: Vec<String> = peers
+            .iter()
+            .enumerate()
+            .map(|(n, port)| format!("n{n}=http://127.0.0.1:{port}"))
+            .collect();
         let cluster = cluster.join(",");
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let mut etcd = Self { processes: vec![], ports, runtime, _folder: folder };
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let mut etcd = Self {
+            processes: vec![],
+            ports,
+            runtime,
+            _folder: folder,
+        };
         for (n, (port, peer)) in etcd.ports.clone().into_iter().zip(peers).enumerate() {
-            let (client, peer) = (format!("http://127.0.0.1:{port}"), format!("http://127.0.0.1:{peer}"));
+            let (client, peer) = (
+                format!("http://127.0.0.1:{port}"),
+                format!("http://127.0.0.1:{peer}"),
+            );
             let process = Command::new("etcd")
                 .args(["--name", &format!("n{n}"), "--data-dir"])
                 .arg(etcd._folder.path().join(n.to_string()))
-                .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-                .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-                .args(["--initial-cluster", &cluster, "--initial-cluster-state", "new"])
+                .args([
+                    "--listen-client-urls",
+                    &client,
+                    "--advertise-client-urls",
+                    &client,
+                ])
+                .args([
+                    "--listen-peer-urls",
+                    &peer,
+                    "--initial-advertise-peer-urls",
+                    &peer,
+                ])
+                .args([
+                    "--initial-cluster",
+                    &cluster,
+                    "--initial-cluster-state",
+                    "new",
+                ])
                 .stdin(Stdio::null())
                 .stdout(Stdio::null())
                 .stderr(Stdio::null())
                 .spawn();
-            etcd.processes.push(process.map_err(|error| Broken::new(format!("etcd: {error}: install etcd-server")))?);
+            etcd.processes.push(
+                process
+                    .map_err(|error| Broken::new(format!("etcd: {error}: install etcd-server")))?,
+            );
         }
         for port in etcd.ports.clone() {
-            wait("etcd puts", PATIENCE, || Ok(etcd.runtime.block_on(async { Putter::new(port).await?.put(0, 1).await }).is_ok()))?;
+            wait("etcd puts", PATIENCE, || {
+                Ok(etcd
+                    .runtime
+                    .block_on(async { Putter::new(port).await?.put(0, 1).await })
+                    .is_ok())
+            })?;
         }
         Ok(etcd)
     }
@@ -79,7 +122,8 @@ impl Etcd {
         self.processes.iter().map(Child::id)
     }
 
-    /// Makes `count` puts one after the other, an equal share at each process, and returns how long each took.
+    /// Makes `count` puts one after the other, an equal share at each process, and returns how long
+    /// each took.
     pub(crate) fn alone(&self, count: usize, size: usize) -> Result<Vec<Duration>, Broken> {
         let mut took = Vec::with_capacity(count);
         for (n, port) in self.ports.iter().enumerate() {
@@ -99,8 +143,8 @@ impl Etcd {
         Ok(took)
     }
 
-    /// Lets `clients` clients make one put after the other until `meanwhile` ends. `meanwhile` can read how many puts
-    /// are done.
+    /// Lets `clients` clients make one put after the other until `meanwhile` ends. `meanwhile` can
+    /// read how many puts are done.
     pub(crate) fn under_load<T: Send>(
         &self,
         clients: usize,
@@ -116,7 +160,8 @@ impl Etcd {
             shared = Some(putter.clone());
             Ok(putter)
         };
-        let put = async |putter: &mut Putter, key: u64| putter.put(usize::try_from(key)?, size).await;
+        let put =
+            async |putter: &mut Putter, key: u64| putter.put(usize::try_from(key)?, size).await;
         load::under_load(&self.runtime, clients, putter, put, meanwhile)
     }
 }
@@ -135,12 +180,18 @@ impl Putter {
         let (calls, connection) = h2::client::handshake(stream).await?;
         // This task ends when the last clone of `calls` is dropped.
         tokio::spawn(async move { drop(connection.await) });
-        Ok(Self { calls, url: format!("http://127.0.0.1:{port}/etcdserverpb.KV/Put") })
+        Ok(Self {
+            calls,
+            url: format!("http://127.0.0.1:{port}/etcdserverpb.KV/Put"),
+        })
     }
 
     async fn put(&mut self, key: usize, size: usize) -> Result<(), Broken> {
         let message = put_request(format!("key{key}").as_bytes(), &vec![b'v'; size]);
-        let request = Request::post(&self.url).header("content-type", "application/grpc").header("te", "trailers").body(())?;
+        let request = Request::post(&self.url)
+            .header("content-type", "application/grpc")
+            .header("te", "trailers")
+            .body(())?;
         let mut calls = self.calls.clone().ready().await?;
         let (answer, mut sending) = calls.send_request(request, false)?;
         sending.send_data(message, true)?;
@@ -149,13 +200,21 @@ impl Putter {
             body.flow_control().release_capacity(piece?.len())?;
         }
         let trailers = body.trailers().await?.unwrap_or_default();
-        let status = trailers.get("grpc-status").map(|status| status.as_bytes().to_vec()).unwrap_or_default();
-        claim(status == b"0", || format!("etcd answered with the status {}", String::from_utf8_lossy(&status)))
+        let status = trailers
+            .get("grpc-status")
+            .map(|status| status.as_bytes().to_vec())
+            .unwrap_or_default();
+        claim(status == b"0", || {
+            format!(
+                "etcd answered with the status {}",
+                String::from_utf8_lossy(&status)
+            )
+        })
     }
 }
 
-/// A `PutRequest`: field 1 is the key, field 2 the value. As gRPC demands, a byte that says "not compressed" and the
-/// length come first.
+/// A `PutRequest`: field 1 is the key, field 2 the value. As gRPC demands, a byte that says "not
+/// compressed" and the length come first.
 fn put_request(key: &[u8], value: &[u8]) -> Bytes {
     let mut message = Vec::with_capacity(key.len() + value.len() + 16);
     for (tag, field) in [(0x0a, key), (0x12, value)] {

@@ -16,9 +16,9 @@ struct Progress {
     over: AtomicBool,
 }
 
-/// Runs `clients` clients, each of which asks one question after the other until `meanwhile` has ended. `meanwhile` can
-/// read how many questions were answered. `client` gets the client's number, and `ask` the number of the question among
-/// all of them.
+/// Runs `clients` clients, each of which asks one question after the other until `meanwhile` has
+/// ended. `meanwhile` can read how many questions were answered. `client` gets the client's number,
+/// and `ask` the number of the question among all of them.
 pub(crate) fn under_load<T: Send, C>(
     runtime: &Runtime,
     clients: usize,
@@ -49,7 +49,9 @@ pub(crate) fn under_load<T: Send, C>(
             asking.try_collect::<Vec<()>>().await.map(drop)
         });
         progress.over.store(true, Ordering::Relaxed);
-        let seen = watching.join().map_err(|_| Broken::new("the watch panicked"))?;
+        let seen = watching
+            .join()
+            .map_err(|_| Broken::new("the watch panicked"))?;
         asked.and(seen)
     })
 }

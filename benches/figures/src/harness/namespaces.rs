@@ -1,5 +1,5 @@
-//! Runs each node in its own network namespace, so that links can be cut and traffic can be counted. Requires Linux,
-//! root and iproute2.
+//! Runs each node in its own network namespace, so that links can be cut and traffic can be
+//! counted. Requires Linux, root and iproute2.
 //!
 //! ```text
 //!  the hub's namespace:    bridge group0 ──── cable ──── bridge group1
@@ -7,9 +7,11 @@
 //!  a node's namespace:     gossip 10.77.0.N             gossip 10.77.0.N     and loopback, for this program's requests
 //! ```
 //!
-//! 1. Each namespace is unnamed and held open by a child process that reads a pipe from this program. When this program
-//!    exits for any reason, the child exits and the namespace disappears. The machine's own network is not changed.
-//! 2. This program's requests are not counted as traffic, because a thread enters the namespace and uses loopback.
+//! 1. Each namespace is unnamed and held open by a child process that reads a pipe from this
+//!    program. When this program exits for any reason, the child exits and the namespace
+//!    disappears. The machine's own network is not changed.
+//! 2. This program's requests are not counted as traffic, because a thread enters the namespace and
+//!    uses loopback.
 
 use std::fs::File;
 use std::io;
@@ -48,17 +50,26 @@ impl Drop for Namespace {
 impl Namespace {
     fn new() -> Result<Self, Broken> {
         let own = std::fs::read_link(OWN)?;
-        let mut keeper = Command::new("unshare").args(["--net", "--", "cat"]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
+        let mut keeper = Command::new("unshare")
+            .args(["--net", "--", "cat"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .spawn()?;
         let path = format!("/proc/{}/ns/net", keeper.id());
         // Until `unshare` has made the namespace, the path still leads to the one of this process.
         while std::fs::read_link(&path).is_ok_and(|found| found == own) {
             go_on()?;
             if let Some(status) = keeper.try_wait()? {
-                return Err(Broken::new(format!("unshare ended with {status}: namespaces need root")));
+                return Err(Broken::new(format!(
+                    "unshare ended with {status}: namespaces need root"
+                )));
             }
             std::thread::sleep(Duration::from_millis(1));
         }
-        let namespace = Self { file: File::open(path)?, keeper };
+        let namespace = Self {
+            file: File::open(path)?,
+            keeper,
+        };
         namespace.run("ip link set lo up")?;
         Ok(namespace)
     }
@@ -75,17 +86,22 @@ impl Namespace {
         if output.status.success() {
             return Ok(());
         }
-        Err(Broken::new(format!("{command}: {}", String::from_utf8_lossy(&output.stderr))))
+        Err(Broken::new(format!(
+            "{command}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        )))
     }
 }
 
-/// Runs `work` on a thread that enters the namespace. Sockets and processes that it opens stay there.
+/// Runs `work` on a thread that enters the namespace. Sockets and processes that it opens stay
+/// there.
 fn inside<T: Send>(namespace: &File, work: impl FnOnce() -> T + Send) -> io::Result<T> {
     let go = || {
         move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
         Ok(work())
     };
-    std::thread::scope(|scope| scope.spawn(go).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    std::thread::scope(|scope| scope.spawn(go).join())
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// A namespace for a node.
@@ -101,7 +117,8 @@ pub(crate) struct Places {
 }
 
 impl Places {
-    /// Makes a group for each number, with that many nodes. If there are two groups, a cable connects them.
+    /// Makes a group for each number, with that many nodes. If there are two groups, a cable
+    /// connects them.
     pub(crate) fn of(groups: &[u8]) -> Result<Self, Broken> {
         let hub = Namespace::new()?;
         for group in 0..groups.len() {
@@ -120,10 +137,15 @@ impl Places {
             }
         }
         // Address resolution would be counted too, so the hardware addresses are set here.
-        for (one, other) in places.iter().flat_map(|one: &Place| places.iter().map(move |other| (one, other))) {
+        for (one, other) in places
+            .iter()
+            .flat_map(|one: &Place| places.iter().map(move |other| (one, other)))
+        {
             if one.number != other.number {
                 let neighbour = format!("10.77.0.{0} lladdr 02:00:00:00:00:{0:02x}", other.number);
-                one.namespace.run(&format!("ip neigh replace {neighbour} dev gossip nud permanent"))?;
+                one.namespace.run(&format!(
+                    "ip neigh replace {neighbour} dev gossip nud permanent"
+                ))?;
             }
         }
         Ok(Self { places, hub })
@@ -136,21 +158,29 @@ impl Places {
 
     /// Cuts or restores the cable between the two groups.
     pub(crate) fn cable(&self, up: bool) -> Result<(), Broken> {
-        self.hub.run(if up { "ip link set cable0 up" } else { "ip link set cable0 down" })
+        self.hub.run(if up {
+            "ip link set cable0 up"
+        } else {
+            "ip link set cable0 down"
+        })
     }
 }
 
 impl Place {
     fn new(number: u8, hub: &Namespace, group: usize) -> Result<Self, Broken> {
         let namespace = Namespace::new()?;
-        // IPv6 neighbour discovery would be counted too. Without IPv6 this write fails, and there is nothing to switch
-        // off.
+        // IPv6 neighbour discovery would be counted too. Without IPv6 this write fails, and there
+        // is nothing to switch off.
         let quiet = || std::fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "1");
         drop(namespace.inside(quiet)?);
         let pid = namespace.keeper.id();
-        hub.run(&format!("ip link add node{number} type veth peer name gossip netns {pid}"))?;
+        hub.run(&format!(
+            "ip link add node{number} type veth peer name gossip netns {pid}"
+        ))?;
         hub.run(&format!("ip link set node{number} master group{group} up"))?;
-        namespace.run(&format!("ip link set gossip address 02:00:00:00:00:{number:02x}"))?;
+        namespace.run(&format!(
+            "ip link set gossip address 02:00:00:00:00:{number:02x}"
+        ))?;
         namespace.run(&format!("ip address add 10.77.0.{number}/24 dev gossip"))?;
         namespace.run("ip link set gossip up")?;
         Ok(Self { namespace, number })
@@ -158,10 +188,21 @@ impl Place {
 
     /// Starts a node there, with that folder and without a bootstrap node.
     pub(crate) fn node(&self, data: &Path, flags: &[&str]) -> Result<Node, Broken> {
-        let own = ["--no-bootstrap".to_owned(), "--advertise".to_owned(), self.address()];
-        let flags = own.into_iter().chain(flags.iter().map(|&flag| flag.to_owned())).collect();
-        let start =
-            Start { listen: format!("0.0.0.0:{PORT}"), reached: Some(format!("http://127.0.0.1:{PORT}")), flags, ..Start::default() };
+        let own = [
+            "--no-bootstrap".to_owned(),
+            "--advertise".to_owned(),
+            self.address(),
+        ];
+        let flags = own
+            .into_iter()
+            .chain(flags.iter().map(|&flag| flag.to_owned()))
+            .collect();
+        let start = Start {
+            listen: format!("0.0.0.0:{PORT}"),
+            reached: Some(format!("http://127.0.0.1:{PORT}")),
+            flags,
+            ..Start::default()
+        };
         self.namespace.inside(|| Node::start_as(data, start))
     }
 
@@ -174,7 +215,10 @@ impl Place {
     pub(crate) fn client(&self) -> Result<Client, Broken> {
         let namespace = self.namespace.file.try_clone()?;
         let connect = move |authority: &str| inside(&namespace, || TcpStream::connect(authority))?;
-        Ok(Client::by(Arc::new(connect), &format!("http://127.0.0.1:{PORT}"))?)
+        Ok(Client::by(
+            Arc::new(connect),
+            &format!("http://127.0.0.1:{PORT}"),
+        )?)
     }
 
     /// The node's base URL for other nodes.
@@ -182,16 +226,32 @@ impl Place {
         format!("http://10.77.0.{}:{PORT}", self.number)
     }
 
-    /// The traffic between this node and the others, as the kernel counts it: Ethernet headers included.
+    /// The traffic between this node and the others, as the kernel counts it: Ethernet headers
+    /// included.
     pub(crate) fn traffic(&self) -> Result<Traffic, Broken> {
-        let table = std::fs::read_to_string(format!("/proc/{}/net/dev", self.namespace.keeper.id()))?;
-        let line = table.lines().find_map(|line| line.trim().strip_prefix("gossip:"));
-        let numbers: Vec<u64> = line.unwrap_or_default().split_whitespace().filter_map(|number| number.parse().ok()).collect();
-        // Eight columns for received traffic, bytes and packets first, then the same for sent traffic.
-        let flow = |column: usize| Some(Flow { bytes: *numbers.get(column)?, packets: *numbers.get(column + 1)? });
+        let table =
+            std::fs::read_to_string(format!("/proc/{}/net/dev", self.namespace.keeper.id()))?;
+        let line = table
+            .lines()
+            .find_map(|line| line.trim().strip_prefix("gossip:"));
+        let numbers: Vec<u64> = line
+            .unwrap_or_default()
+            .split_whitespace()
+            .filter_map(|number| number.parse().ok())
+            .collect();
+        // Eight columns for received traffic, bytes and packets first, then the same for sent
+        // traffic.
+        let flow = |column: usize| {
+            Some(Flow {
+                bytes: *numbers.get(column)?,
+                packets: *numbers.get(column + 1)?,
+            })
+        };
         match (flow(0), flow(8)) {
             (Some(received), Some(sent)) => Ok(Traffic { received, sent }),
-            _ => Err(Broken::new("the kernel does not tell what the interface carried")),
+            _ => Err(Broken::new(
+                "the kernel does not tell what the interface carried",
+            )),
         }
     }
 }
@@ -210,8 +270,8 @@ pub(crate) struct Flow {
     packets: u64,
 }
 
-/// Bytes of headers in a packet: Ethernet 14, IPv4 20, TCP with timestamps 32. (The first packet of a connection has 8
-/// more; an acknowledgement consists of headers only.)
+/// Bytes of headers in a packet: Ethernet 14, IPv4 20, TCP with timestamps 32. (The first packet of
+/// a connection has 8 more; an acknowledgement consists of headers only.)
 const HEADERS: u64 = 66;
 
 impl Flow {
@@ -219,12 +279,18 @@ impl Flow {
     pub(crate) fn sent(places: &[Place]) -> Result<Self, Broken> {
         places.iter().try_fold(Self::default(), |sum, place| {
             let sent = place.traffic()?.sent;
-            Ok(Self { bytes: sum.bytes + sent.bytes, packets: sum.packets + sent.packets })
+            Ok(Self {
+                bytes: sum.bytes + sent.bytes,
+                packets: sum.packets + sent.packets,
+            })
         })
     }
 
     pub(crate) fn since(self, before: Self) -> Self {
-        Self { bytes: self.bytes - before.bytes, packets: self.packets - before.packets }
+        Self {
+            bytes: self.bytes - before.bytes,
+            packets: self.packets - before.packets,
+        }
     }
 
     /// Bytes of HTTP: the traffic without the headers of packets.

@@ -17,7 +17,8 @@ use crate::messages::histories::voters;
 /// The Ed25519 seed of the first node.
 pub(crate) const KEY: [u8; 32] = [78; 32];
 const PATIENCE: Duration = Duration::from_secs(900);
-/// How long the nodes are left alone before the measurement. By then members and payloads have spread.
+/// How long the nodes are left alone before the measurement. By then members and payloads have
+/// spread.
 const SETTLING: Duration = Duration::from_secs(5);
 
 pub(crate) struct Pair {
@@ -36,9 +37,17 @@ impl Pair {
         let flags = |number: usize| if number == 0 { &["--found"][..] } else { &[] };
         // The first node has a known key, so that others can speak as that node.
         drop(Store::open(&data(0), Options::small("gossip-cdn", KEY))?);
-        let nodes = places.all().iter().enumerate().map(|(number, place)| place.node(&data(number), flags(number)));
+        let nodes = places
+            .all()
+            .iter()
+            .enumerate()
+            .map(|(number, place)| place.node(&data(number), flags(number)));
         let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
-        let mut clients = places.all().iter().map(|place| place.client()).collect::<Result<Vec<_>, _>>()?;
+        let mut clients = places
+            .all()
+            .iter()
+            .map(|place| place.client())
+            .collect::<Result<Vec<_>, _>>()?;
         for client in &mut clients {
             // The empty payload that all the records name.
             client.write(b"")?;
@@ -46,19 +55,35 @@ impl Pair {
         }
         introduce(&mut clients[0], &places.all()[1].address())?;
         acquainted(&mut clients, 2)?;
-        wait("both vote", PATIENCE, || clients.iter_mut().try_fold(true, |all, client| Ok(all && voters(client)? == 2)))?;
+        wait("both vote", PATIENCE, || {
+            clients
+                .iter_mut()
+                .try_fold(true, |all, client| Ok(all && voters(client)? == 2))
+        })?;
         let said = clients[0].send("POST", "/-/messages?wait=delivered", b"hello")?;
-        claim(said.status == 201, || format!("a message is not delivered: {}", said.status))?;
-        let mut pair = Self { clients, places, _nodes: nodes, _folder: folder };
+        claim(said.status == 201, || {
+            format!("a message is not delivered: {}", said.status)
+        })?;
+        let mut pair = Self {
+            clients,
+            places,
+            _nodes: nodes,
+            _folder: folder,
+        };
         let took = pair.agree()?;
-        remark(&format!("both have the same {records} records, {:.1} s after they met", took.as_secs_f64()));
+        remark(&format!(
+            "both have the same {records} records, {:.1} s after they met",
+            took.as_secs_f64()
+        ));
         pause(SETTLING)?;
         Ok(pair)
     }
 
     /// Waits until both have the same records.
     pub(crate) fn agree(&mut self) -> Result<Duration, Broken> {
-        wait("both have the same records", PATIENCE, || same_records(&mut self.clients))
+        wait("both have the same records", PATIENCE, || {
+            same_records(&mut self.clients)
+        })
     }
 
     /// The traffic that both have sent to each other so far.

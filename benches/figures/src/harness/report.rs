@@ -70,7 +70,9 @@ impl Display for Amount {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Time(time) if time.as_micros() < 1000 => write!(f, "{} us", time.as_micros()),
-            Self::Time(time) if time.as_millis() < 1000 => write!(f, "{:.1} ms", time.as_secs_f64() * 1e3),
+            Self::Time(time) if time.as_millis() < 1000 => {
+                write!(f, "{:.1} ms", time.as_secs_f64() * 1e3)
+            }
             Self::Time(time) => write!(f, "{:.1} s", time.as_secs_f64()),
             Self::Bytes(bytes) if *bytes < 100.0 => write!(f, "{bytes:.1} B"),
             Self::Bytes(bytes) => write!(f, "{bytes:.0} B"),
@@ -90,11 +92,15 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Adds a figure, its goal and their ratio, which is at most 1 if the goal is met. Only a figure of 0 meets a goal
-    /// of 0, and it has no ratio.
+    /// Adds a figure, its goal and their ratio, which is at most 1 if the goal is met. Only a
+    /// figure of 0 meets a goal of 0, and it has no ratio.
     pub(crate) fn row(&mut self, what: &str, figure: Amount, goal: Amount) {
         let (measured, wanted) = (figure.value(), goal.value());
-        let ratio = if wanted > 0.0 { format!("{:.2}", measured / wanted) } else { "-".to_owned() };
+        let ratio = if wanted > 0.0 {
+            format!("{:.2}", measured / wanted)
+        } else {
+            "-".to_owned()
+        };
         if measured > wanted {
             self.missed.push(what.to_owned());
         }
@@ -108,7 +114,8 @@ impl Report {
 
     fn line(&mut self, what: &str, figure: &str, goal: &str, ratio: &str) {
         remark(&format!("{what}: {figure}"));
-        self.rows.push(format!("| {what} | {figure} | {goal} | {ratio} |"));
+        self.rows
+            .push(format!("| {what} | {figure} | {goal} | {ratio} |"));
     }
 
     /// The goals that were missed, by what was measured.
@@ -120,7 +127,11 @@ impl Report {
     /// Prints the table.
     pub(crate) fn print(&self) -> Result<(), Broken> {
         let mut out = io::stdout().lock();
-        writeln!(out, "| quantity | measured | goal | ratio |\n|---|---|---|---|\n{}", self.rows.join("\n"))?;
+        writeln!(
+            out,
+            "| quantity | measured | goal | ratio |\n|---|---|---|---|\n{}",
+            self.rows.join("\n")
+        )?;
         if !self.missed.is_empty() {
             remark(&format!("beyond the goal: {}", self.missed.join("; ")));
         }

@@ -21,32 +21,51 @@ pub(crate) struct Stocked {
 }
 
 fn piece(number: u64, size: u64) -> Vec<u8> {
-    noise(usize::try_from(size.min(PIECE)).unwrap_or(0), 2 * number + 1)
+    noise(
+        usize::try_from(size.min(PIECE)).unwrap_or(0),
+        2 * number + 1,
+    )
 }
 
 impl Stocked {
     pub(crate) fn write(node: &Node, number: u64, size: u64) -> io::Result<Self> {
         let (mut file, piece) = (tempfile::tempfile()?, piece(number, size));
         (0..size.div_ceil(PIECE)).try_for_each(|_| file.write_all(&piece))?;
-        Ok(Self { path: Client::new(&node.server.url)?.write_from(&mut file, size)?, number, size })
+        Ok(Self {
+            path: Client::new(&node.server.url)?.write_from(&mut file, size)?,
+            number,
+            size,
+        })
     }
 
     /// Fails unless a node answers with the right bytes.
     pub(crate) fn check(&self, client: &mut Client) -> Result<(), Broken> {
         go_on()?;
         let piece = piece(self.number, self.size);
-        claim(client.compare(&self.path, self.size, |found| Ok(piece.starts_with(found)))?, || format!("a read of {} failed", self.path))
+        claim(
+            client.compare(&self.path, self.size, |found| Ok(piece.starts_with(found)))?,
+            || format!("a read of {} failed", self.path),
+        )
     }
 
     /// Reads it, and checks only its length.
     pub(crate) fn read(&self, client: &mut Client) -> Result<(), Broken> {
-        claim(client.read(&self.path)?.is_some_and(|body| body.len() as u64 == self.size), || format!("a read of {} failed", self.path))
+        claim(
+            client
+                .read(&self.path)?
+                .is_some_and(|body| body.len() as u64 == self.size),
+            || format!("a read of {} failed", self.path),
+        )
     }
 }
 
-/// Sizes from `largest` down to [`SMALLEST`], again and again. A round has about four times the largest.
+/// Sizes from `largest` down to [`SMALLEST`], again and again. A round has about four times the
+/// largest.
 pub(crate) fn sizes(largest: u64) -> impl Iterator<Item = u64> {
-    std::iter::successors(Some(largest), |size| (*size > SMALLEST).then(|| (size * 3 / 4).max(SMALLEST))).cycle()
+    std::iter::successors(Some(largest), |size| {
+        (*size > SMALLEST).then(|| (size * 3 / 4).max(SMALLEST))
+    })
+    .cycle()
 }
 
 /// Uploads `bytes` to these nodes in turn.

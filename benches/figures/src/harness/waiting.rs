@@ -7,7 +7,11 @@ use gossip_cdn_cluster::interruption::go_on;
 use crate::harness::report::Broken;
 
 /// Waits until the claim holds, and returns how long that took.
-pub(crate) fn wait(what: &str, patience: Duration, mut claim: impl FnMut() -> Result<bool, Broken>) -> Result<Duration, Broken> {
+pub(crate) fn wait(
+    what: &str,
+    patience: Duration,
+    mut claim: impl FnMut() -> Result<bool, Broken>,
+) -> Result<Duration, Broken> {
     let start = Instant::now();
     while !claim()? {
         go_on()?;

@@ -1,7 +1,7 @@
 //! Measures the latency of a single client on otherwise idle nodes, and compares it with etcd.
 //!
-//! The nodes and etcd are measured alternately and their medians are compared, because a shared disk or processor can
-//! be slow for seconds at a time.
+//! The nodes and etcd are measured alternately and their medians are compared, because a shared
+//! disk or processor can be slow for seconds at a time.
 
 use std::time::{Duration, Instant};
 
@@ -20,8 +20,8 @@ const ONCE: usize = 200;
 /// How long the disk rests before a turn.
 const REST: Duration = Duration::from_secs(2);
 
-/// Measures this many networks one after the other, because chance decides which threads of two nodes meet, and that
-/// stays so while the nodes run.
+/// Measures this many networks one after the other, because chance decides which threads of two
+/// nodes meet, and that stays so while the nodes run.
 pub(crate) fn measure(networks: usize) -> Result<Report, Broken> {
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for _ in 0..networks {
@@ -33,7 +33,11 @@ pub(crate) fn measure(networks: usize) -> Result<Report, Broken> {
     }
     let [ours, theirs] = [ours, theirs].map(|mut took| quantile(&mut took, 500));
     let mut report = Report::default();
-    report.row("one client waits for an ordered message, median, beside one of etcd", Amount::Time(ours), Amount::Time(theirs));
+    report.row(
+        "one client waits for an ordered message, median, beside one of etcd",
+        Amount::Time(ours),
+        Amount::Time(theirs),
+    );
     Ok(report)
 }
 
@@ -44,8 +48,14 @@ fn take_turn(assembly: &Assembly) -> Result<Vec<Duration>, Broken> {
         for _ in 0..ONCE {
             go_on()?;
             let begin = Instant::now();
-            let answer = client.send("POST", "/-/messages?channel=ordered&wait=delivered&timeout=30", &[b'm'; SIZE])?;
-            claim(answer.status == 201, || format!("an ordered message was answered with {}", answer.status))?;
+            let answer = client.send(
+                "POST",
+                "/-/messages?channel=ordered&wait=delivered&timeout=30",
+                &[b'm'; SIZE],
+            )?;
+            claim(answer.status == 201, || {
+                format!("an ordered message was answered with {}", answer.status)
+            })?;
             took.push(begin.elapsed());
         }
     }
@@ -59,6 +69,9 @@ mod tests {
     #[test]
     fn every_node_has_its_turn() {
         let assembly = Assembly::of(NODES).expect("all vote");
-        assert_eq!(take_turn(&assembly).expect("all are delivered").len(), NODES * ONCE);
+        assert_eq!(
+            take_turn(&assembly).expect("all are delivered").len(),
+            NODES * ONCE
+        );
     }
 }

@@ -23,14 +23,26 @@ impl Assembly {
         let joining = ["--bootstrap", &bootstrap.url];
         let founder = Node::start(&[&joining, ["--found"].as_slice()].concat());
         let others = (1..count).map(|_| Node::start(&joining));
-        let assembly = Self { nodes: std::iter::once(founder).chain(others).collect(), bootstrap, _folder: folder };
+        let assembly = Self {
+            nodes: std::iter::once(founder).chain(others).collect(),
+            bootstrap,
+            _folder: folder,
+        };
         let mut clients = assembly.clients()?;
-        wait("all of them vote", PATIENCE, || clients.iter_mut().try_fold(true, |all, client| Ok(all && voters(client)? == count)))?;
+        wait("all of them vote", PATIENCE, || {
+            clients
+                .iter_mut()
+                .try_fold(true, |all, client| Ok(all && voters(client)? == count))
+        })?;
         Ok(assembly)
     }
 
     /// A connection to each.
     pub(crate) fn clients(&self) -> Result<Vec<Client>, Broken> {
-        Ok(self.nodes.iter().map(|node| Client::new(&node.server.url)).collect::<Result<_, _>>()?)
+        Ok(self
+            .nodes
+            .iter()
+            .map(|node| Client::new(&node.server.url))
+            .collect::<Result<_, _>>()?)
     }
 }

@@ -1,5 +1,5 @@
-//! Sends messages to five nodes while two of them are killed and restarted and one is partitioned from the rest. Then
-//! compares the five message histories.
+//! Sends messages to five nodes while two of them are killed and restarted and one is partitioned
+//! from the rest. Then compares the five message histories.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -25,42 +25,93 @@ pub(crate) fn measure(clients: usize, duration: Duration) -> Result<Report, Brok
         places.all()[number].node(&folder.path().join(number.to_string()), flags)
     };
     let mut nodes = (0..NODES).map(start).collect::<Result<Vec<Node>, _>>()?;
-    let mut asking = places.all().iter().map(|place| place.client()).collect::<Result<Vec<_>, _>>()?;
+    let mut asking = places
+        .all()
+        .iter()
+        .map(|place| place.client())
+        .collect::<Result<Vec<_>, _>>()?;
     for place in &places.all()[1..] {
         introduce(&mut asking[0], &place.address())?;
     }
     acquainted(&mut asking, NODES as u64)?;
-    wait("all five vote", PATIENCE, || asking.iter_mut().try_fold(true, |all, client| Ok(all && voters(client)? == NODES)))?;
+    wait("all five vote", PATIENCE, || {
+        asking
+            .iter_mut()
+            .try_fold(true, |all, client| Ok(all && voters(client)? == NODES))
+    })?;
 
     let tally = Tally::default();
-    let manner = Manner { ordered: 2, answers: 3, waits: 4 };
+    let manner = Manner {
+        ordered: 2,
+        answers: 3,
+        waits: 4,
+    };
     let connect = |client: usize| places.all()[client % NODES].client();
-    let posted = speak_all(clients, manner, connect, &tally, u64::MAX, || disturb(&mut nodes, &places, duration))?;
+    let posted = speak_all(clients, manner, connect, &tally, u64::MAX, || {
+        disturb(&mut nodes, &places, duration)
+    })?;
     let stopped = Instant::now();
-    let [accepted, refused, unanswered] = [&tally.accepted, &tally.refused, &tally.unanswered].map(|count| count.load(Ordering::Relaxed));
+    let [accepted, refused, unanswered] = [&tally.accepted, &tally.refused, &tally.unanswered]
+        .map(|count| count.load(Ordering::Relaxed));
     let what = format!(
-        "{clients} clients at {NODES} nodes for {} s, two nodes killed with -9 and started again, one cut off and healed",
+        "{clients} clients at {NODES} nodes for {} s, two nodes killed with -9 and started again, \
+         one cut off and healed",
         duration.as_secs()
     );
-    report.note(&what, &format!("{accepted} messages accepted, {refused} refused, {unanswered} unanswered"));
+    report.note(
+        &what,
+        &format!("{accepted} messages accepted, {refused} refused, {unanswered} unanswered"),
+    );
 
-    let mut clients = places.all().iter().map(|place| place.client()).collect::<Result<Vec<_>, _>>()?;
+    let mut clients = places
+        .all()
+        .iter()
+        .map(|place| place.client())
+        .collect::<Result<Vec<_>, _>>()?;
     settle(&mut clients, accepted)?;
-    report.note("all five have delivered everything, from the last message", &Amount::Time(stopped.elapsed()).to_string());
-    let histories = clients.iter_mut().map(read).collect::<Result<Vec<_>, _>>()?;
+    report.note(
+        "all five have delivered everything, from the last message",
+        &Amount::Time(stopped.elapsed()).to_string(),
+    );
+    let histories = clients
+        .iter_mut()
+        .map(read)
+        .collect::<Result<Vec<_>, _>>()?;
     check(&histories, &posted)?;
-    let answers = posted.iter().filter(|posted| posted.id.is_some() && posted.answers.is_some()).count();
+    let answers = posted
+        .iter()
+        .filter(|posted| posted.id.is_some() && posted.answers.is_some())
+        .count();
     let delivered = histories.first().map_or(0, Vec::len);
-    report.note("messages in each of the five histories, answers among them", &format!("{delivered}, {answers}"));
-    report.row("accepted and not exactly once in all five histories", Amount::Count(0), Amount::Count(0));
-    report.row("answers before their questions, anywhere", Amount::Count(0), Amount::Count(0));
-    report.row("ordered messages whose numbers differ or leave a gap", Amount::Count(0), Amount::Count(0));
-    report.row("an origin's messages out of their order", Amount::Count(0), Amount::Count(0));
+    report.note(
+        "messages in each of the five histories, answers among them",
+        &format!("{delivered}, {answers}"),
+    );
+    report.row(
+        "accepted and not exactly once in all five histories",
+        Amount::Count(0),
+        Amount::Count(0),
+    );
+    report.row(
+        "answers before their questions, anywhere",
+        Amount::Count(0),
+        Amount::Count(0),
+    );
+    report.row(
+        "ordered messages whose numbers differ or leave a gap",
+        Amount::Count(0),
+        Amount::Count(0),
+    );
+    report.row(
+        "an origin's messages out of their order",
+        Amount::Count(0),
+        Amount::Count(0),
+    );
     Ok(report)
 }
 
-/// Kills two nodes and cuts one off, so that for a while only two of five can talk to each other. All are back at the
-/// end.
+/// Kills two nodes and cuts one off, so that for a while only two of five can talk to each other.
+/// All are back at the end.
 fn disturb(nodes: &mut [Node], places: &Places, duration: Duration) -> Result<(), Broken> {
     let step = duration / 8;
     pause(step)?;

@@ -1,5 +1,5 @@
-//! Load-test clients that send ordered messages. Like the clients in [`crate::harness::etcd`], they share one thread.
-//! Each has its own connection and one request in flight.
+//! Load-test clients that send ordered messages. Like the clients in [`crate::harness::etcd`], they
+//! share one thread. Each has its own connection and one request in flight.
 
 use std::sync::atomic::AtomicU64;
 
@@ -15,17 +15,25 @@ struct Speaker {
     answer: Vec<u8>,
 }
 
-/// Runs `clients` clients, spread over these nodes, until `meanwhile` has ended. `meanwhile` can read how many messages
-/// are delivered.
+/// Runs `clients` clients, spread over these nodes, until `meanwhile` has ended. `meanwhile` can
+/// read how many messages are delivered.
 pub(crate) fn under_load<T: Send>(
     urls: &[String],
     clients: usize,
     size: usize,
     meanwhile: impl FnOnce(&AtomicU64) -> Result<T, Broken> + Send,
 ) -> Result<T, Broken> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     let speaker = async |client: usize| Speaker::new(&urls[client % urls.len()], size).await;
-    load::under_load(&runtime, clients, speaker, async |speaker, _| speaker.say().await, meanwhile)
+    load::under_load(
+        &runtime,
+        clients,
+        speaker,
+        async |speaker, _| speaker.say().await,
+        meanwhile,
+    )
 }
 
 impl Speaker {
@@ -34,9 +42,14 @@ impl Speaker {
         let stream = TcpStream::connect(authority).await?;
         stream.set_nodelay(true)?;
         let head = "POST /-/messages?channel=ordered&wait=delivered&timeout=30 HTTP/1.1";
-        let mut request = format!("{head}\r\nHost: {authority}\r\nContent-Length: {size}\r\n\r\n").into_bytes();
+        let mut request =
+            format!("{head}\r\nHost: {authority}\r\nContent-Length: {size}\r\n\r\n").into_bytes();
         request.resize(request.len() + size, b'm');
-        Ok(Self { stream, request, answer: Vec::with_capacity(1024) })
+        Ok(Self {
+            stream,
+            request,
+            answer: Vec::with_capacity(1024),
+        })
     }
 
     /// Sends one message and waits for its delivery.
@@ -62,15 +75,27 @@ impl Speaker {
             }
         }
         let delivered = self.answer.starts_with(b"HTTP/1.1 201");
-        claim(delivered, || format!("an ordered message was answered with {}", String::from_utf8_lossy(&self.answer)))
+        claim(delivered, || {
+            format!(
+                "an ordered message was answered with {}",
+                String::from_utf8_lossy(&self.answer)
+            )
+        })
     }
 }
 
 /// Whether the head of an answer is complete, and as many bytes follow as it announces.
 fn is_whole(answer: &[u8]) -> bool {
-    let Some(head) = answer.windows(4).position(|end| end == b"\r\n\r\n") else { return false };
+    let Some(head) = answer.windows(4).position(|end| end == b"\r\n\r\n") else {
+        return false;
+    };
     let text = String::from_utf8_lossy(&answer[..head]).to_ascii_lowercase();
-    let length = text.lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse::<usize>().ok());
+    let length = text.lines().find_map(|line| {
+        line.strip_prefix("content-length:")?
+            .trim()
+            .parse::<usize>()
+            .ok()
+    });
     answer.len() >= head + 4 + length.unwrap_or(0)
 }
 

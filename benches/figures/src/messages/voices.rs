@@ -1,4 +1,5 @@
-//! Test clients that send a series of messages to a node, including replies to messages that they have read.
+//! Test clients that send a series of messages to a node, including replies to messages that they
+//! have read.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -40,8 +41,9 @@ fn every(n: u64, of: u64) -> bool {
     of > 0 && n.is_multiple_of(of)
 }
 
-/// Runs `clients` clients, each until `most` of its messages are accepted, and `meanwhile` beside them. If `most` is
-/// [`u64::MAX`], the clients stop when `meanwhile` has ended. Returns the messages that they sent.
+/// Runs `clients` clients, each until `most` of its messages are accepted, and `meanwhile` beside
+/// them. If `most` is [`u64::MAX`], the clients stop when `meanwhile` has ended. Returns the
+/// messages that they sent.
 pub(crate) fn speak_all<C>(
     clients: usize,
     manner: Manner,
@@ -55,21 +57,33 @@ where
 {
     std::thread::scope(|scope| {
         let connect = &connect;
-        let speaking: Vec<_> = (0..clients).map(|client| scope.spawn(move || speak(client, manner, connect, tally, most))).collect();
+        let speaking: Vec<_> = (0..clients)
+            .map(|client| scope.spawn(move || speak(client, manner, connect, tally, most)))
+            .collect();
         let done = meanwhile();
         if most == u64::MAX || done.is_err() {
             tally.over.store(true, Ordering::Relaxed);
         }
         let mut posted = Vec::new();
         for speaking in speaking {
-            posted.extend(speaking.join().map_err(|_| Broken::new("a client panicked"))??);
+            posted.extend(
+                speaking
+                    .join()
+                    .map_err(|_| Broken::new("a client panicked"))??,
+            );
         }
         done.map(|()| posted)
     })
 }
 
 /// The part of one client.
-fn speak<C>(client: usize, manner: Manner, connect: &C, tally: &Tally, most: u64) -> Result<Vec<Posted>, Broken>
+fn speak<C>(
+    client: usize,
+    manner: Manner,
+    connect: &C,
+    tally: &Tally,
+    most: u64,
+) -> Result<Vec<Posted>, Broken>
 where
     C: Fn(usize) -> Result<Client, Broken>,
 {
@@ -82,9 +96,17 @@ where
             std::thread::sleep(AGAIN);
             continue;
         };
-        let question = if every(turn, manner.answers) { question(&mut connected, &mut cursor) } else { Ok(None) };
+        let question = if every(turn, manner.answers) {
+            question(&mut connected, &mut cursor)
+        } else {
+            Ok(None)
+        };
         let Ok(answers) = question else { continue };
-        let mut said = Posted { body: format!("{client}/{turn}"), id: None, answers };
+        let mut said = Posted {
+            body: format!("{client}/{turn}"),
+            id: None,
+            answers,
+        };
         match say(&mut connected, &said.body, turn, manner) {
             Ok(Some(id)) => {
                 accepted += 1;
@@ -113,14 +135,33 @@ fn question(client: &mut Client, cursor: &mut Option<String>) -> Result<Option<S
 }
 
 /// Sends one message. Returns its id, or `None` if it was refused.
-fn say(client: &mut Client, body: &str, turn: u64, manner: Manner) -> Result<Option<String>, Broken> {
-    let channel = if every(turn, manner.ordered) { "ordered" } else { "causal" };
-    let wait = if every(turn, manner.waits) { "&wait=delivered&timeout=2" } else { "&timeout=0" };
-    let answer = client.send("POST", &format!("/-/messages?channel={channel}{wait}"), body.as_bytes())?;
+fn say(
+    client: &mut Client,
+    body: &str,
+    turn: u64,
+    manner: Manner,
+) -> Result<Option<String>, Broken> {
+    let channel = if every(turn, manner.ordered) {
+        "ordered"
+    } else {
+        "causal"
+    };
+    let wait = if every(turn, manner.waits) {
+        "&wait=delivered&timeout=2"
+    } else {
+        "&timeout=0"
+    };
+    let answer = client.send(
+        "POST",
+        &format!("/-/messages?channel={channel}{wait}"),
+        body.as_bytes(),
+    )?;
     if answer.status == 503 {
         return Ok(None);
     }
-    claim(answer.status == 201 || answer.status == 202, || format!("a message was answered with {}", answer.status))?;
+    claim(answer.status == 201 || answer.status == 202, || {
+        format!("a message was answered with {}", answer.status)
+    })?;
     let taken: Value = serde_json::from_slice(&answer.body)?;
     Ok(taken["id"].as_str().map(ToOwned::to_owned))
 }

@@ -48,7 +48,11 @@ fn tags() -> Tags {
 }
 
 fn object() -> Object {
-    let checksum = Checksum { algorithm: Algorithm::Crc32, digest: Digest(vec![1; 4]), part_count: Some(1) };
+    let checksum = Checksum {
+        algorithm: Algorithm::Crc32,
+        digest: Digest(vec![1; 4]),
+        part_count: Some(1),
+    };
     Object {
         bucket: "app".into(),
         key: "key".into(),
@@ -60,67 +64,163 @@ fn object() -> Object {
         upload: Some(upload_id()),
         acl: Some(Acl::Private),
         tags: tags(),
-        retention: Some(Retention { mode: LockMode::Compliance, until: WallTime(9) }),
+        retention: Some(Retention {
+            mode: LockMode::Compliance,
+            until: WallTime(9),
+        }),
         legal_hold: Some(true),
         written: Some(Stamp(3)),
         has_id: true,
         is_archived: true,
-        imported: Some(Imported { id: ObjectVersionId::Stamp(Stamp(3)), date: WallTime(0) }),
+        imported: Some(Imported {
+            id: ObjectVersionId::Stamp(Stamp(3)),
+            date: WallTime(0),
+        }),
     }
 }
 
 fn upload_id() -> UploadId {
-    UploadId::new(NodeId::from_public_key(&[1; 32]), true, WallTime(1), [1; 10])
+    UploadId::new(
+        NodeId::from_public_key(&[1; 32]),
+        true,
+        WallTime(1),
+        [1; 10],
+    )
 }
 
 fn upload() -> Upload {
-    let (checksum, charged_to) = (Some((Algorithm::Crc32, ChecksumType::Composite)), Some(ChargedKey { key: 1, is_presigned: true }));
-    Upload { id: upload_id(), object: object(), media_type: "a/b".into(), checksum, incarnation: Incarnation(1), charged_to }
+    let (checksum, charged_to) = (
+        Some((Algorithm::Crc32, ChecksumType::Composite)),
+        Some(ChargedKey {
+            key: 1,
+            is_presigned: true,
+        }),
+    );
+    Upload {
+        id: upload_id(),
+        object: object(),
+        media_type: "a/b".into(),
+        checksum,
+        incarnation: Incarnation(1),
+        charged_to,
+    }
 }
 
 /// A part of two blocks.
 fn part() -> Content {
-    let multipart = Some(ClientPart { bucket: "app".into(), digests: Digests { md5: [1; 16], checksum: object().checksum } });
-    let part = UploadPart { upload: upload_id(), number: 1, target: BlobId::of_key(OWNER, "app", "key"), multipart };
-    let extent = Extent::join([1, 2].map(|size| Block { hash: ContentHash::of(b"a"), size })).unwrap();
-    Content::Payload(Payload::new(extent, String::new(), PayloadKind::Part(part.into())))
+    let multipart = Some(ClientPart {
+        bucket: "app".into(),
+        digests: Digests {
+            md5: [1; 16],
+            checksum: object().checksum,
+        },
+    });
+    let part = UploadPart {
+        upload: upload_id(),
+        number: 1,
+        target: BlobId::of_key(OWNER, "app", "key"),
+        multipart,
+    };
+    let extent = Extent::join([1, 2].map(|size| Block {
+        hash: ContentHash::of(b"a"),
+        size,
+    }))
+    .unwrap();
+    Content::Payload(Payload::new(
+        extent,
+        String::new(),
+        PayloadKind::Part(part.into()),
+    ))
 }
 
 fn marker() -> DeleteMarker {
-    DeleteMarker { bucket: "app".into(), key: "key".into(), written: Stamp(3), has_id: true, imported: None }
+    DeleteMarker {
+        bucket: "app".into(),
+        key: "key".into(),
+        written: Stamp(3),
+        has_id: true,
+        imported: None,
+    }
 }
 
 fn bucket() -> BucketSettings {
     let texts = || vec!["text".to_owned()];
-    let cors = CorsRule { id: None, origins: texts(), methods: texts(), headers: Some(texts()), exposed: None, max_age: Some(1) };
+    let cors = CorsRule {
+        id: None,
+        origins: texts(),
+        methods: texts(),
+        headers: Some(texts()),
+        exposed: None,
+        max_age: Some(1),
+    };
     let config = BucketConfig {
         is_uncompressed: false,
         public: ["img/".to_owned()].into(),
         is_listable: true,
         allows_public_uploads: true,
         ignores_acls: true,
-        policy: Some(Policy { text: "{}".into(), read: texts(), list: texts(), read_versions: texts() }),
-        public_access_block: Some(PublicAccessBlock { block_acls: true, ignore_acls: true, block_policy: true, ignore_policy: true }),
+        policy: Some(Policy {
+            text: "{}".into(),
+            read: texts(),
+            list: texts(),
+            read_versions: texts(),
+        }),
+        public_access_block: Some(PublicAccessBlock {
+            block_acls: true,
+            ignore_acls: true,
+            block_policy: true,
+            ignore_policy: true,
+        }),
         cors: Some(CorsRules(vec![cors])),
-        site: Some(SiteSettings { domains: vec!["example.org".to_owned()], ..SiteSettings::default() }),
+        site: Some(SiteSettings {
+            domains: vec!["example.org".to_owned()],
+            ..SiteSettings::default()
+        }),
         max_bytes: Some(1),
         max_objects: Some(1),
         is_eventual: true,
         versioning: Some(Versioning::Enabled),
-        lock: Some(LockSettings { default_retention: Some(DefaultRetention { mode: LockMode::Compliance, period: Period::Days(1) }) }),
-        lifecycle: Lifecycle(vec![Rule { id: "rule".into(), prefix: Some("logs/".into()), days: Some(1), ..Rule::default() }].into()),
+        lock: Some(LockSettings {
+            default_retention: Some(DefaultRetention {
+                mode: LockMode::Compliance,
+                period: Period::Days(1),
+            }),
+        }),
+        lifecycle: Lifecycle(
+            vec![Rule {
+                id: "rule".into(),
+                prefix: Some("logs/".into()),
+                days: Some(1),
+                ..Rule::default()
+            }]
+            .into(),
+        ),
         transition_minimum: Some("size".into()),
         max_retention_days: Some(1),
         wants_encryption: true,
         import: Some(ImportState::default()),
-        events: vec![EventRule { webhook: "hook".into(), on: vec!["s3:ObjectCreated:*".into()], ..EventRule::default() }],
+        events: vec![EventRule {
+            webhook: "hook".into(),
+            on: vec!["s3:ObjectCreated:*".into()],
+            ..EventRule::default()
+        }],
         tags: tags(),
     };
-    BucketSettings { name: "app".into(), incarnation: Incarnation(5), created: Some(WallTime(1)), is_provisional: true, config }
+    BucketSettings {
+        name: "app".into(),
+        incarnation: Incarnation(5),
+        created: Some(WallTime(1)),
+        is_provisional: true,
+        config,
+    }
 }
 
 fn versions() -> Vec<Version> {
-    let blob = Blob { file_name: Some("\"a\"".into()), is_public: true, expires: Some(WallTime(u64::MAX)) };
+    let blob = Blob {
+        file_name: Some("\"a\"".into()),
+        is_public: true,
+        expires: Some(WallTime(u64::MAX)),
+    };
     let contents = [
         Content::Tombstone,
         payload(PayloadKind::default()),
@@ -135,13 +235,29 @@ fn versions() -> Vec<Version> {
     let signature = Signature([1; 64]);
     let mut versions = Vec::new();
     for content in contents {
-        let plain = Version::new(Stamp(5), writer, content, VectorClock::from_iter([(writer, Stamp(5))]));
+        let plain = Version::new(
+            Stamp(5),
+            writer,
+            content,
+            VectorClock::from_iter([(writer, Stamp(5))]),
+        );
         versions.push(plain.clone());
         versions.push(Version {
             shares_second: true,
-            heir: Some(Box::new(Heir { blob: BlobId::of_key(OWNER, "app", "key"), clock: plain.clock.clone() })),
-            archive: Some(ArchiveLink::Of { key: BlobId::of_key(OWNER, "app", "key"), stamp: Stamp(4) }),
-            seal: Some(Box::new(Seal { writer, period: u64::MAX, made: WallTime(u64::MAX), signature })),
+            heir: Some(Box::new(Heir {
+                blob: BlobId::of_key(OWNER, "app", "key"),
+                clock: plain.clock.clone(),
+            })),
+            archive: Some(ArchiveLink::Of {
+                key: BlobId::of_key(OWNER, "app", "key"),
+                stamp: Stamp(4),
+            }),
+            seal: Some(Box::new(Seal {
+                writer,
+                period: u64::MAX,
+                made: WallTime(u64::MAX),
+                signature,
+            })),
             coordinator: Some(writer),
             signature: Some(Box::new(signature)),
             more: [("name".to_owned(), "value".to_owned())].into(),
@@ -151,7 +267,8 @@ fn versions() -> Vec<Version> {
     versions
 }
 
-/// Every value that results from `change` at one place in `value`, with the JSON pointer of that place.
+/// Every value that results from `change` at one place in `value`, with the JSON pointer of that
+/// place.
 fn mutations(value: &Value, change: impl Fn(&mut Value) -> bool) -> Vec<(String, Value)> {
     let mut pointers = vec![String::new()];
     let mut mutations = Vec::new();
@@ -188,17 +305,28 @@ fn a_value_of_the_wrong_type_in_any_field_makes_the_whole_record_unreadable() {
     };
     for version in versions() {
         for (pointer, spoiled) in mutations(&serde_json::to_value([version]).unwrap(), spoil) {
-            assert!(serde_json::from_value::<Record>(spoiled).is_err(), "{pointer}");
+            assert!(
+                serde_json::from_value::<Record>(spoiled).is_err(),
+                "{pointer}"
+            );
         }
     }
 }
 
 #[test]
 fn an_unknown_field_at_any_depth_makes_the_whole_record_unreadable() {
-    let extend = |place: &mut Value| place.as_object_mut().map(|fields| fields.insert("retension".into(), true.into())).is_some();
+    let extend = |place: &mut Value| {
+        place
+            .as_object_mut()
+            .map(|fields| fields.insert("retension".into(), true.into()))
+            .is_some()
+    };
     for version in versions() {
         for (pointer, extended) in mutations(&serde_json::to_value([version]).unwrap(), extend) {
-            assert!(serde_json::from_value::<Record>(extended).is_err(), "{pointer}");
+            assert!(
+                serde_json::from_value::<Record>(extended).is_err(),
+                "{pointer}"
+            );
         }
     }
 }
@@ -208,7 +336,10 @@ fn an_unknown_lock_mode_acl_or_versioning_makes_the_whole_record_unreadable() {
     let text = serde_json::to_string(&versions()).unwrap();
     assert!(serde_json::from_str::<Record>(&text).is_ok());
     for word in ["\"COMPLIANCE\"", "\"private\"", "\"enabled\"", "\"crc32\""] {
-        assert!(serde_json::from_str::<Record>(&text.replace(word, "\"other\"")).is_err(), "{word}");
+        assert!(
+            serde_json::from_str::<Record>(&text.replace(word, "\"other\"")).is_err(),
+            "{word}"
+        );
     }
 }
 
@@ -219,7 +350,11 @@ fn the_state_hash_covers_every_field_but_the_sha_256() {
             Value::Bool(flag) => (!flag).into(),
             Value::Number(number) => (number.as_u64().unwrap() ^ 1).into(),
             Value::String(mut text) => {
-                let first = if !text.is_empty() && text.remove(0) == '0' { '1' } else { '0' };
+                let first = if !text.is_empty() && text.remove(0) == '0' {
+                    '1'
+                } else {
+                    '0'
+                };
                 format!("{first}{text}").into()
             }
             Value::Null | Value::Array(_) | Value::Object(_) => return false,
@@ -229,8 +364,14 @@ fn the_state_hash_covers_every_field_but_the_sha_256() {
     let state = |version: Version| ItemHasher::new("test").state(&vec![version].into());
     for version in versions() {
         for (pointer, changed) in mutations(&serde_json::to_value(&version).unwrap(), change) {
-            let Ok(changed) = serde_json::from_value::<Version>(changed) else { continue };
-            assert_eq!(state(changed) == state(version.clone()), pointer.ends_with("/sha256"), "{pointer}");
+            let Ok(changed) = serde_json::from_value::<Version>(changed) else {
+                continue;
+            };
+            assert_eq!(
+                state(changed) == state(version.clone()),
+                pointer.ends_with("/sha256"),
+                "{pointer}"
+            );
         }
     }
 }
@@ -248,50 +389,111 @@ fn each_kind_of_content_fits_only_its_own_guid() {
         (part(), [false; 4]),
         (Content::Tombstone, [true; 4]),
         (payload(PayloadKind::default()), [true, false, false, false]),
-        (payload(Object::new("app", "key").into()), [false, true, false, false]),
+        (
+            payload(Object::new("app", "key").into()),
+            [false, true, false, false],
+        ),
         (payload(object().into()), [false, false, true, false]),
-        (Content::DeleteMarker(marker().into()), [false, false, true, false]),
-        (Content::Bucket(bucket().into()), [false, false, false, true]),
+        (
+            Content::DeleteMarker(marker().into()),
+            [false, false, true, false],
+        ),
+        (
+            Content::Bucket(bucket().into()),
+            [false, false, false, true],
+        ),
         (payload(Object::new("app", "").into()), [false; 4]),
         (payload(Object::new("ap", "pkey").into()), [false; 4]),
     ] {
-        let expected = fits.map(|fits| if fits { Ok(()) } else { Err(ObjectError::Misplaced) });
-        assert_eq!(guids.map(|guid| content.fits(guid)), expected, "{content:?}");
+        let expected = fits.map(|fits| {
+            if fits {
+                Ok(())
+            } else {
+                Err(ObjectError::Misplaced)
+            }
+        });
+        assert_eq!(
+            guids.map(|guid| content.fits(guid)),
+            expected,
+            "{content:?}"
+        );
     }
 }
 
 #[test]
 fn an_object_whose_parts_do_not_add_up_to_its_size_is_refused() {
-    let object = Object { parts: Parts::new(None, [(5, None)]), ..Object::new("app", "key") };
-    assert_eq!(payload(object.into()).fits(BlobId::of_key(OWNER, "app", "key")), Err(ObjectError::Inconsistent));
+    let object = Object {
+        parts: Parts::new(None, [(5, None)]),
+        ..Object::new("app", "key")
+    };
+    assert_eq!(
+        payload(object.into()).fits(BlobId::of_key(OWNER, "app", "key")),
+        Err(ObjectError::Inconsistent)
+    );
 }
 
 #[test]
 fn a_hidden_guid_takes_only_its_own_upload_or_part() {
-    let guids = [upload_id().record(OWNER), upload_id().part(OWNER, 1), UploadId { uuid: uuid::Uuid::nil(), ..upload_id() }.part(OWNER, 1)];
+    let guids = [
+        upload_id().record(OWNER),
+        upload_id().part(OWNER, 1),
+        UploadId {
+            uuid: uuid::Uuid::nil(),
+            ..upload_id()
+        }
+        .part(OWNER, 1),
+    ];
     for (content, fits) in [
         (Content::Tombstone, [true; 3]),
         (Content::Upload(upload().into()), [true, false, false]),
         (part(), [false, true, false]),
         (payload(PayloadKind::default()), [false; 3]),
     ] {
-        assert_eq!(guids.map(|guid| content.fits(guid).is_ok()), fits, "{content:?}");
+        assert_eq!(
+            guids.map(|guid| content.fits(guid).is_ok()),
+            fits,
+            "{content:?}"
+        );
     }
 }
 
 #[test]
 fn a_file_whose_blocks_do_not_add_up_to_its_size_is_refused() {
-    let longer = Payload { size: 4, ..part().payload().unwrap().clone() };
-    assert_eq!([part(), Content::Payload(longer)].map(|content| content.validate()), [Ok(()), Err(Malformed::BlocksDiffer)]);
+    let longer = Payload {
+        size: 4,
+        ..part().payload().unwrap().clone()
+    };
+    assert_eq!(
+        [part(), Content::Payload(longer)].map(|content| content.validate()),
+        [Ok(()), Err(Malformed::BlocksDiffer)]
+    );
 }
 
 #[test]
 fn two_versions_with_the_longest_lists_fit_into_a_record() {
-    let [block, plain] = [b"a", b"b"].map(|bytes| Block { hash: ContentHash::of(bytes), size: 1 });
-    let extent = Extent::join(vec![crate::blocks::Segment { block, plain }; crate::blocks::MAX_BLOCKS]).unwrap();
+    let [block, plain] = [b"a", b"b"].map(|bytes| Block {
+        hash: ContentHash::of(bytes),
+        size: 1,
+    });
+    let extent = Extent::join(vec![
+        crate::blocks::Segment { block, plain };
+        crate::blocks::MAX_BLOCKS
+    ])
+    .unwrap();
     let checksum = Checksum::new(Algorithm::Sha256, Digest(vec![1; 32]));
     let parts = Parts::new(Some(Algorithm::Sha256), vec![(2, Some(&checksum)); 10_000]);
-    let object = Object { parts, part_md5s: Digest(vec![1; 160_000]), checksum: Some(checksum), ..Object::new("app", "key") };
-    let version = Version { content: Content::Payload(Payload::new(extent, String::new(), object.into())), ..versions().remove(0) };
-    assert_eq!([2, 3].map(|count| crate::record::is_within_limits(&vec![version.clone(); count], 0)), [true, false]);
+    let object = Object {
+        parts,
+        part_md5s: Digest(vec![1; 160_000]),
+        checksum: Some(checksum),
+        ..Object::new("app", "key")
+    };
+    let version = Version {
+        content: Content::Payload(Payload::new(extent, String::new(), object.into())),
+        ..versions().remove(0)
+    };
+    assert_eq!(
+        [2, 3].map(|count| crate::record::is_within_limits(&vec![version.clone(); count], 0)),
+        [true, false]
+    );
 }

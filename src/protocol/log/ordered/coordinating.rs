@@ -1,12 +1,12 @@
-//! The Paxos leader (proposer), here called the coordinator. It runs the leader election (prepare, or Start), proposes
-//! batches (accept, or Update), and counts the votes until it has a quorum.
+//! The Paxos leader (proposer), here called the coordinator. It runs the leader election (prepare,
+//! or Start), proposes batches (accept, or Update), and counts the votes until it has a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{
-    Accepted, AfterOrdered, BATCH_BUDGET, Ballot, Batch, COMMIT_DELAY, Entry, LAG_PAUSE, LogChange, MAX_BATCH, MAX_ELECTION_TIMEOUT,
-    Ordered, OrderedEffect, Ready, Step, Vote,
+    Accepted, AfterOrdered, BATCH_BUDGET, Ballot, Batch, COMMIT_DELAY, Entry, LAG_PAUSE, LogChange,
+    MAX_BATCH, MAX_ELECTION_TIMEOUT, Ordered, OrderedEffect, Ready, Step, Vote,
 };
 use crate::log::transaction::Signal;
 use crate::model::ids::NodeId;
@@ -21,7 +21,11 @@ pub(super) enum Phase {
     /// A majority confirmed, and no batch is proposed.
     Steady,
     /// Update is sent. `received` holds the voters that have the batch.
-    Updating { slot: u64, batch: Batch, received: BTreeSet<NodeId> },
+    Updating {
+        slot: u64,
+        batch: Batch,
+        received: BTreeSet<NodeId>,
+    },
 }
 
 #[derive(Debug)]
@@ -32,10 +36,11 @@ pub(super) struct Coordinator {
     pub(super) phase: Phase,
     /// For each slot, the batch that was reported with the greatest ballot.
     pub(super) reported: BTreeMap<u64, Accepted>,
-    /// The last slot that any confirming voter knows to be decided. This node proposes nothing until it knows that slot
-    /// too.
+    /// The last slot that any confirming voter knows to be decided. This node proposes nothing
+    /// until it knows that slot too.
     decided: u64,
-    /// The last decided slot, until its Commit is sent; and how long the Commit waits for an Update to go along with.
+    /// The last decided slot, until its Commit is sent; and how long the Commit waits for an Update
+    /// to go along with.
     pub(super) unannounced: Option<(u64, Instant)>,
     /// The voters that could not vote on the present step yet, and when to ask each again.
     pub(super) lagging: BTreeMap<NodeId, Instant>,
@@ -47,25 +52,48 @@ pub(super) struct Coordinator {
 
 impl Ordered {
     /// Handles a voter's answer.
-    pub fn on_vote(&mut self, now: Instant, from: NodeId, vote: Vote, ready: Ready<'_>, out: &mut Vec<OrderedEffect>) {
+    pub fn on_vote(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        vote: Vote,
+        ready: Ready<'_>,
+        out: &mut Vec<OrderedEffect>,
+    ) {
         match vote {
-            Vote::Confirm { ballot, accepted, decided } => {
+            Vote::Confirm {
+                ballot,
+                accepted,
+                decided,
+            } => {
                 if decided > self.decided {
                     out.push(OrderedEffect::Behind(from, decided));
                 }
                 self.on_confirm(from, ballot, accepted, decided);
                 self.proceed(now, ready, out);
             }
-            Vote::Received { ballot, slot } => self.on_received(now, from, ballot, slot, ready, out),
+            Vote::Received { ballot, slot } => {
+                self.on_received(now, from, ballot, slot, ready, out)
+            }
             Vote::Refused { promised } => {
                 self.seen = self.seen.max(Some(promised));
-                if self.coordinator.as_ref().is_some_and(|coordinator| promised > coordinator.ballot) {
+                if self
+                    .coordinator
+                    .as_ref()
+                    .is_some_and(|coordinator| promised > coordinator.ballot)
+                {
                     self.roll_back(now, out);
                 }
             }
-            Vote::Ahead { decided } if decided > self.decided => out.push(OrderedEffect::Behind(from, decided)),
+            Vote::Ahead { decided } if decided > self.decided => {
+                out.push(OrderedEffect::Behind(from, decided))
+            }
             Vote::Behind => {
-                if let Some(coordinator) = self.coordinator.as_mut().filter(|_| self.epoch.voters.contains(&from)) {
+                if let Some(coordinator) = self
+                    .coordinator
+                    .as_mut()
+                    .filter(|_| self.epoch.voters.contains(&from))
+                {
                     coordinator.lagging.insert(from, now + LAG_PAUSE);
                 }
             }
@@ -73,24 +101,55 @@ impl Ordered {
         }
     }
 
-    /// Repeats the present step to the voters that were behind. Their votes may be needed for a majority.
+    /// Repeats the present step to the voters that were behind. Their votes may be needed for a
+    /// majority.
     pub(super) fn ask_lagging_again(&mut self, now: Instant, out: &mut Vec<OrderedEffect>) {
-        let Some(Coordinator { ballot, phase, lagging, .. }) = &mut self.coordinator else { return };
+        let Some(Coordinator {
+            ballot,
+            phase,
+            lagging,
+            ..
+        }) = &mut self.coordinator
+        else {
+            return;
+        };
         for (voter, _) in lagging.extract_if(.., |_, at| *at <= now) {
             let step = match phase {
                 // No other node may hear of a ballot before it is durable here.
-                Phase::Starting(confirmed) if confirmed.contains(&self.me) => Step::Start { ballot: *ballot, slot: self.decided + 1 },
-                Phase::Updating { slot, batch, .. } => Step::Update { ballot: *ballot, slot: *slot, batch: batch.clone(), commit: false },
+                Phase::Starting(confirmed) if confirmed.contains(&self.me) => Step::Start {
+                    ballot: *ballot,
+                    slot: self.decided + 1,
+                },
+                Phase::Updating { slot, batch, .. } => Step::Update {
+                    ballot: *ballot,
+                    slot: *slot,
+                    batch: batch.clone(),
+                    commit: false,
+                },
                 Phase::Starting(_) | Phase::Steady => continue,
             };
             out.push(OrderedEffect::Ask(voter, step));
         }
     }
 
-    pub(super) fn on_confirm(&mut self, from: NodeId, ballot: Ballot, accepted: BTreeMap<u64, Accepted>, decided: u64) {
+    pub(super) fn on_confirm(
+        &mut self,
+        from: NodeId,
+        ballot: Ballot,
+        accepted: BTreeMap<u64, Accepted>,
+        decided: u64,
+    ) {
         self.on_voted(from, ballot, 0);
-        let Some(coordinator) = self.coordinator.as_mut().filter(|coordinator| coordinator.ballot == ballot) else { return };
-        let Phase::Starting(confirmed) = &mut coordinator.phase else { return };
+        let Some(coordinator) = self
+            .coordinator
+            .as_mut()
+            .filter(|coordinator| coordinator.ballot == ballot)
+        else {
+            return;
+        };
+        let Phase::Starting(confirmed) = &mut coordinator.phase else {
+            return;
+        };
         confirmed.insert(from);
         coordinator.decided = coordinator.decided.max(decided);
         for (slot, accepted) in accepted {
@@ -111,8 +170,21 @@ impl Ordered {
         out: &mut Vec<OrderedEffect>,
     ) {
         self.on_voted(from, ballot, of);
-        let Some(coordinator) = self.coordinator.as_mut().filter(|coordinator| coordinator.ballot == ballot) else { return };
-        let Phase::Updating { slot, batch, received } = &mut coordinator.phase else { return };
+        let Some(coordinator) = self
+            .coordinator
+            .as_mut()
+            .filter(|coordinator| coordinator.ballot == ballot)
+        else {
+            return;
+        };
+        let Phase::Updating {
+            slot,
+            batch,
+            received,
+        } = &mut coordinator.phase
+        else {
+            return;
+        };
         if *slot != of {
             return;
         }
@@ -123,7 +195,14 @@ impl Ordered {
         let (slot, batch) = (*slot, batch.clone());
         self.step = self.step.max(now.since(coordinator.asked));
         // Readers and writers at other nodes wait for the Commit of outcomes.
-        coordinator.unannounced = Some((slot, now + if batch.outcomes().is_some() { Duration::ZERO } else { COMMIT_DELAY }));
+        coordinator.unannounced = Some((
+            slot,
+            now + if batch.outcomes().is_some() {
+                Duration::ZERO
+            } else {
+                COMMIT_DELAY
+            },
+        ));
         if batch.next_epoch(&self.epoch).is_some() {
             // Send the Commit now, so that a voter that loses its vote gets it too.
             self.send_commit(out);
@@ -135,12 +214,22 @@ impl Ordered {
 
     /// Sends the Commit of the last slot, unless an Update has already carried it.
     ///
-    /// A Commit is piggybacked on the next Update, or sent alone if no Update follows within `COMMIT_DELAY`.
+    /// A Commit is piggybacked on the next Update, or sent alone if no Update follows within
+    /// `COMMIT_DELAY`.
     pub(super) fn send_commit(&mut self, out: &mut Vec<OrderedEffect>) {
-        let Some(coordinator) = &mut self.coordinator else { return };
-        let Some((slot, _)) = coordinator.unannounced.take() else { return };
+        let Some(coordinator) = &mut self.coordinator else {
+            return;
+        };
+        let Some((slot, _)) = coordinator.unannounced.take() else {
+            return;
+        };
         let ballot = coordinator.ballot;
-        out.extend(self.epoch.others(self.me).into_iter().map(|voter| OrderedEffect::Ask(voter, Step::Commit { ballot, slot })));
+        out.extend(
+            self.epoch
+                .others(self.me)
+                .into_iter()
+                .map(|voter| OrderedEffect::Ask(voter, Step::Commit { ballot, slot })),
+        );
     }
 
     /// Records a voter's vote, even if it comes late.
@@ -161,36 +250,72 @@ impl Ordered {
     /// Starts a ballot.
     pub(super) fn start(&mut self, now: Instant, out: &mut Vec<OrderedEffect>) {
         let round = self.seen.max(self.promised).map_or(0, |seen| seen.round) + 1;
-        let ballot = Ballot { round, node: self.me };
+        let ballot = Ballot {
+            round,
+            node: self.me,
+        };
         let phase = Phase::Starting(BTreeSet::new());
         let (epoch, reported, decided) = (self.epoch.number, BTreeMap::new(), self.decided);
         let (lagging, until) = (BTreeMap::new(), now + MAX_ELECTION_TIMEOUT);
-        self.coordinator = Some(Coordinator { ballot, epoch, phase, reported, decided, unannounced: None, lagging, asked: now, until });
-        (self.seen, self.promised, self.followed, self.ballot_at) = (Some(ballot), Some(ballot), None, None);
+        self.coordinator = Some(Coordinator {
+            ballot,
+            epoch,
+            phase,
+            reported,
+            decided,
+            unannounced: None,
+            lagging,
+            asked: now,
+            until,
+        });
+        (self.seen, self.promised, self.followed, self.ballot_at) =
+            (Some(ballot), Some(ballot), None, None);
         self.own_slots = 0;
-        self.transaction.on_signal(Signal::StartTransactionSent, now);
-        self.persist(LogChange::Promise(ballot), AfterOrdered::OwnConfirm(ballot), out);
+        self.transaction
+            .on_signal(Signal::StartTransactionSent, now);
+        self.persist(
+            LogChange::Promise(ballot),
+            AfterOrdered::OwnConfirm(ballot),
+            out,
+        );
     }
 
-    /// Sends Start, once this node's ballot is durable. If Start were sent earlier, a node that forgot the ballot in a
-    /// crash would use it twice.
-    pub(super) fn ask_for_ballot(&mut self, now: Instant, ballot: Ballot, out: &mut Vec<OrderedEffect>) {
-        if let Some(coordinator) = self.coordinator.as_mut().filter(|coordinator| coordinator.ballot == ballot) {
+    /// Sends Start, once this node's ballot is durable. If Start were sent earlier, a node that
+    /// forgot the ballot in a crash would use it twice.
+    pub(super) fn ask_for_ballot(
+        &mut self,
+        now: Instant,
+        ballot: Ballot,
+        out: &mut Vec<OrderedEffect>,
+    ) {
+        if let Some(coordinator) = self
+            .coordinator
+            .as_mut()
+            .filter(|coordinator| coordinator.ballot == ballot)
+        {
             (coordinator.asked, coordinator.until) = (now, now + self.silence * 2);
             let slot = self.decided + 1;
-            out.extend(self.epoch.others(self.me).into_iter().map(|voter| OrderedEffect::Ask(voter, Step::Start { ballot, slot })));
+            out.extend(
+                self.epoch
+                    .others(self.me)
+                    .into_iter()
+                    .map(|voter| OrderedEffect::Ask(voter, Step::Start { ballot, slot })),
+            );
         }
     }
 
-    /// Proposes a batch for the next slot, if there is anything to propose. Call this whenever this node took a message
-    /// or delivered something.
+    /// Proposes a batch for the next slot, if there is anything to propose. Call this whenever this
+    /// node took a message or delivered something.
     ///
-    /// A new coordinator proposes nothing until it has caught up: it must have every decided slot known to the voters
-    /// that confirmed its ballot.
+    /// A new coordinator proposes nothing until it has caught up: it must have every decided slot
+    /// known to the voters that confirmed its ballot.
     pub fn proceed(&mut self, now: Instant, ready: Ready<'_>, out: &mut Vec<OrderedEffect>) {
         let slot = self.decided + 1;
-        let Some(coordinator) = &mut self.coordinator else { return };
-        if matches!(&coordinator.phase, Phase::Starting(by) if self.epoch.is_majority(by) && coordinator.decided <= self.decided) {
+        let Some(coordinator) = &mut self.coordinator else {
+            return;
+        };
+        if matches!(&coordinator.phase, Phase::Starting(by) if self.epoch.is_majority(by) && coordinator.decided <= self.decided)
+        {
             coordinator.phase = Phase::Steady;
             self.step = self.step.max(now.since(coordinator.asked));
         }
@@ -205,7 +330,10 @@ impl Ordered {
             }
             return;
         }
-        let reported = coordinator.reported.get(&slot).map(|accepted| accepted.batch.clone());
+        let reported = coordinator
+            .reported
+            .get(&slot)
+            .map(|accepted| accepted.batch.clone());
         if reported.is_none() && self.has_writes && self.is_turn_of_writes {
             return;
         }
@@ -219,27 +347,55 @@ impl Ordered {
 
     /// Asks the voters to accept a batch for the next slot.
     pub(super) fn propose(&mut self, now: Instant, batch: Batch, out: &mut Vec<OrderedEffect>) {
-        let Some(coordinator) = &mut self.coordinator else { return };
+        let Some(coordinator) = &mut self.coordinator else {
+            return;
+        };
         let (ballot, slot) = (coordinator.ballot, self.decided + 1);
-        let commit = coordinator.unannounced.take().is_some_and(|(unannounced, _)| unannounced + 1 == slot);
-        coordinator.phase = Phase::Updating { slot, batch: batch.clone(), received: BTreeSet::new() };
+        let commit = coordinator
+            .unannounced
+            .take()
+            .is_some_and(|(unannounced, _)| unannounced + 1 == slot);
+        coordinator.phase = Phase::Updating {
+            slot,
+            batch: batch.clone(),
+            received: BTreeSet::new(),
+        };
         (coordinator.asked, coordinator.until) = (now, now + self.silence.max(self.step) * 2);
         coordinator.lagging.clear();
         self.transaction.on_signal(Signal::UpdateRemoteNodes, now);
-        let accepted = Accepted { ballot, batch: batch.clone() };
+        let accepted = Accepted {
+            ballot,
+            batch: batch.clone(),
+        };
         self.accepted.insert(slot, accepted.clone());
-        self.persist(LogChange::Accept(slot, accepted), AfterOrdered::OwnReceived(ballot, slot), out);
-        let update = Step::Update { ballot, slot, batch, commit };
-        out.extend(self.epoch.others(self.me).into_iter().map(|voter| OrderedEffect::Ask(voter, update.clone())));
+        self.persist(
+            LogChange::Accept(slot, accepted),
+            AfterOrdered::OwnReceived(ballot, slot),
+            out,
+        );
+        let update = Step::Update {
+            ballot,
+            slot,
+            batch,
+            commit,
+        };
+        out.extend(
+            self.epoch
+                .others(self.me)
+                .into_iter()
+                .map(|voter| OrderedEffect::Ask(voter, update.clone())),
+        );
     }
 
-    /// All messages that may be in the next slot, each sender's in their order, and the next epoch if there is one to
-    /// propose.
+    /// All messages that may be in the next slot, each sender's in their order, and the next epoch
+    /// if there is one to propose.
     pub(super) fn form(&self, ready: Ready<'_>) -> Batch {
         let mut entries = Vec::new();
         let (mut bytes, mut ordered) = (0, BTreeMap::new());
         for message in self.waiting.values() {
-            let last = ordered.entry(message.id.sender).or_insert_with(|| self.ordered.get(&message.id.sender).map_or(0, |last| *last));
+            let last = ordered
+                .entry(message.id.sender)
+                .or_insert_with(|| self.ordered.get(&message.id.sender).map_or(0, |last| *last));
             if !message.follows(*last) || !ready(&message.frontier) {
                 continue;
             }
@@ -257,7 +413,9 @@ impl Ordered {
     /// Gives up this node's ballot. Its messages are proposed or handed over again later.
     pub(super) fn roll_back(&mut self, now: Instant, out: &mut Vec<OrderedEffect>) {
         self.send_commit(out);
-        let Some(coordinator) = self.coordinator.take() else { return };
+        let Some(coordinator) = self.coordinator.take() else {
+            return;
+        };
         let ballot = coordinator.ballot;
         self.transaction.on_signal(Signal::RollbackSent, now);
         // If the ballot is not on disk yet, no other node has heard of it.

@@ -1,5 +1,5 @@
-//! The message types of Paxos: the leader's requests (steps), the acceptors' replies (votes), ballot numbers and
-//! batches.
+//! The message types of Paxos: the leader's requests (steps), the acceptors' replies (votes),
+//! ballot numbers and batches.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,14 +35,17 @@ pub enum Entry {
 /// What one slot decides.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Batch {
-    /// The entries in their order. They are shared because many places hold a batch and pass it on at once.
+    /// The entries in their order. They are shared because many places hold a batch and pass it on
+    /// at once.
     pub entries: Arc<Vec<Entry>>,
 }
 
 impl Batch {
     /// A batch of these entries.
     pub fn of(entries: Vec<Entry>) -> Self {
-        Self { entries: Arc::new(entries) }
+        Self {
+            entries: Arc::new(entries),
+        }
     }
 
     /// The epoch that begins after this batch, if one does.
@@ -63,23 +66,37 @@ impl Batch {
 
     /// Its outcomes, if it is a slot of ordered writes.
     pub fn outcomes(&self) -> Option<&Outcomes> {
-        if let [Entry::Outcomes(outcomes)] = &self.entries[..] { Some(outcomes) } else { None }
+        if let [Entry::Outcomes(outcomes)] = &self.entries[..] {
+            Some(outcomes)
+        } else {
+            None
+        }
     }
 
     /// The nodes whose clients sent its messages or writes.
     pub fn senders(&self) -> impl Iterator<Item = NodeId> {
-        let outcomes = self.outcomes().into_iter().flat_map(|outcomes| &outcomes.list);
-        self.messages().map(|message| message.id.sender).chain(outcomes.map(|outcome| outcome.requester))
+        let outcomes = self
+            .outcomes()
+            .into_iter()
+            .flat_map(|outcomes| &outcomes.list);
+        self.messages()
+            .map(|message| message.id.sender)
+            .chain(outcomes.map(|outcome| outcome.requester))
     }
 
-    /// How many bytes its messages or outcomes take in a call to another node; see [`Message::length`].
+    /// How many bytes its messages or outcomes take in a call to another node; see
+    /// [`Message::length`].
     pub fn length(&self) -> usize {
-        self.outcomes().map_or_else(|| self.messages().map(Message::length).sum(), Outcomes::weight)
+        self.outcomes().map_or_else(
+            || self.messages().map(Message::length).sum(),
+            Outcomes::weight,
+        )
     }
 }
 
-/// Whether an ordered message is the next one of its sender. If so, `last` moves on to it. Every node skips a message
-/// that is already in the order or that comes too early. No honest coordinator puts a message into a batch too early.
+/// Whether an ordered message is the next one of its sender. If so, `last` moves on to it. Every
+/// node skips a message that is already in the order or that comes too early. No honest coordinator
+/// puts a message into a batch too early.
 pub fn advance_if_next(last: &mut BTreeMap<NodeId, u64>, message: &Message) -> bool {
     let last = last.entry(message.id.sender).or_default();
     let is_next = message.follows(*last);
@@ -142,7 +159,8 @@ pub enum Vote {
     Confirm {
         /// The ballot promised.
         ballot: Ballot,
-        /// What this voter accepted for the requested slot and later ones, and does not know to be decided.
+        /// What this voter accepted for the requested slot and later ones, and does not know to be
+        /// decided.
         accepted: BTreeMap<u64, Accepted>,
         /// The last slot known decided.
         decided: u64,

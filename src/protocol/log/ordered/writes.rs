@@ -1,5 +1,5 @@
-//! The parts of Paxos that only ordered writes need: proposing outcomes, and passing over slots that others have
-//! deleted.
+//! The parts of Paxos that only ordered writes need: proposing outcomes, and passing over slots
+//! that others have deleted.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +19,8 @@ impl Ordered {
         &self.accepted
     }
 
-    /// Sets whether the caller has outcomes to propose. If it has, this node seeks to coordinate when no other does.
-    /// Returns whether that is a change.
+    /// Sets whether the caller has outcomes to propose. If it has, this node seeks to coordinate
+    /// when no other does. Returns whether that is a change.
     pub fn set_has_writes(&mut self, has_writes: bool, now: Instant) -> bool {
         if has_writes {
             self.on_new_work(now);
@@ -28,23 +28,34 @@ impl Ordered {
         std::mem::replace(&mut self.has_writes, has_writes) != has_writes
     }
 
-    /// Whether this node may propose a new batch for the next slot: it coordinates, knows all earlier slots, and no
-    /// voter has reported a batch for that one.
+    /// Whether this node may propose a new batch for the next slot: it coordinates, knows all
+    /// earlier slots, and no voter has reported a batch for that one.
     pub fn is_open(&self) -> bool {
         self.coordinator.as_ref().is_some_and(|coordinator| {
             let is_reported = coordinator.reported.contains_key(&(self.decided + 1));
-            coordinator.phase == Phase::Steady && coordinator.epoch == self.epoch.number && !is_reported
+            coordinator.phase == Phase::Steady
+                && coordinator.epoch == self.epoch.number
+                && !is_reported
         })
     }
 
     /// Proposes outcomes for the next slot, which must be open.
     ///
-    /// An only voter is a majority, so it decides the slot at once and saves a write to the disk. Until that decision
-    /// is durable, the caller must show the new versions to no one.
-    pub fn propose_outcomes(&mut self, now: Instant, outcomes: Outcomes, out: &mut Vec<OrderedEffect>) {
+    /// An only voter is a majority, so it decides the slot at once and saves a write to the disk.
+    /// Until that decision is durable, the caller must show the new versions to no one.
+    pub fn propose_outcomes(
+        &mut self,
+        now: Instant,
+        outcomes: Outcomes,
+        out: &mut Vec<OrderedEffect>,
+    ) {
         debug_assert!(self.is_open(), "outcomes must be judged for an open slot");
         let batch = Batch::of(vec![Entry::Outcomes(outcomes)]);
-        if self.epoch.is_only(self.me) { self.record(self.decided + 1, batch, out) } else { self.propose(now, batch, out) }
+        if self.epoch.is_only(self.me) {
+            self.record(self.decided + 1, batch, out)
+        } else {
+            self.propose(now, batch, out)
+        }
     }
 
     /// Passes over the slots up to `last`, which are decided and held outcomes.

@@ -1,12 +1,13 @@
 //! What the replica offers to ordered writes, and how far the node's records follow the log.
 //!
-//! A slot is **applied** when its decision is durable, because its versions are in the same commit. A node is
-//! **complete** when its records cover every version of the slots that it has applied.
+//! A slot is **applied** when its decision is durable, because its versions are in the same commit.
+//! A node is **complete** when its records cover every version of the slots that it has applied.
 //!
-//! 1. A node stops being complete when it passes over deleted slots, joins a log whose founder had records, or
-//!    removes a damaged record. It then catches up ([`crate::sync::catch_up`]).
+//! 1. A node stops being complete when it passes over deleted slots, joins a log whose founder had
+//!    records, or removes a damaged record. It then catches up ([`crate::sync::catch_up`]).
 //! 2. Until then it judges no write, passes no barrier, and seeks no vote.
-//! 3. If it lacks versions of slots, it does not vote either. So a majority has the versions of every deleted slot.
+//! 3. If it lacks versions of slots, it does not vote either. So a majority has the versions of
+//!    every deleted slot.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,7 +50,11 @@ pub(super) struct Progress {
 
 impl Progress {
     pub(super) fn new(remembered: &Remembered) -> Self {
-        Self { applied: remembered.decided, lacks: remembered.lacks, ..Self::default() }
+        Self {
+            applied: remembered.decided,
+            lacks: remembered.lacks,
+            ..Self::default()
+        }
     }
 
     pub(super) fn on_rival(&mut self, node: NodeId, now: Instant) {
@@ -77,7 +82,11 @@ impl Replica {
 
     /// The last slot applied.
     pub fn applied(&self) -> u64 {
-        if is_planted(Bug::AppliedBeforeDurable) { self.decided() } else { self.progress.applied }
+        if is_planted(Bug::AppliedBeforeDurable) {
+            self.decided()
+        } else {
+            self.progress.applied
+        }
     }
 
     /// The batches that this node has accepted, and does not know to be decided.
@@ -115,7 +124,8 @@ impl Replica {
         self.progress.frozen_until.is_some()
     }
 
-    /// Whether this node refuses to vote: it may have forgotten a vote, it lacks versions, or a recovery is under way.
+    /// Whether this node refuses to vote: it may have forgotten a vote, it lacks versions, or a
+    /// recovery is under way.
     pub(crate) fn abstains(&self) -> bool {
         self.is_silent() || self.progress.lacks.is_some_and(|slot| slot > 0) || self.is_frozen()
     }
@@ -130,10 +140,15 @@ impl Replica {
         self.decided() - self.progress.applied > MAX_AHEAD as u64
     }
 
-    /// Whether to believe that node about deleted slots and its own completeness, which cannot be checked. A guest is
-    /// believed only if this node has no trusted voter to ask.
+    /// Whether to believe that node about deleted slots and its own completeness, which cannot be
+    /// checked. A guest is believed only if this node has no trusted voter to ask.
     pub(crate) fn takes_state_from(&self, network: &dyn Network, node: NodeId) -> bool {
-        network.trusts(node) || !self.voters().voters.iter().any(|voter| *voter != self.me && network.trusts(*voter))
+        network.trusts(node)
+            || !self
+                .voters()
+                .voters
+                .iter()
+                .any(|voter| *voter != self.me && network.trusts(*voter))
     }
 
     /// Whether this node has reached a majority of the voters, and they still seem alive.
@@ -152,20 +167,40 @@ impl Replica {
         self.may_judge() && self.ordered.is_open()
     }
 
-    /// What this node answers to a barrier: the greatest slot that it has accepted or decided. `None` if it may have
-    /// forgotten a vote, or is about to leave the log.
+    /// What this node answers to a barrier: the greatest slot that it has accepted or decided.
+    /// `None` if it may have forgotten a vote, or is about to leave the log.
     pub(crate) fn last_vote(&self) -> Option<u64> {
-        let is_sure = (!self.is_silent() || is_planted(Bug::SilentVoterAnswers)) && self.progress.frozen_until.is_none() && !self.joining;
-        let accepted = self.ordered.accepted().keys().next_back().filter(|_| !is_planted(Bug::BarrierDecided));
+        let is_sure = (!self.is_silent() || is_planted(Bug::SilentVoterAnswers))
+            && self.progress.frozen_until.is_none()
+            && !self.joining;
+        let accepted = self
+            .ordered
+            .accepted()
+            .keys()
+            .next_back()
+            .filter(|_| !is_planted(Bug::BarrierDecided));
         is_sure.then(|| accepted.copied().unwrap_or(self.decided()))
     }
 
-    /// Tells the replica whether writes wait to be judged, and whether the disk is too full to apply them.
-    pub(crate) fn on_writes(&mut self, world: &mut World<'_>, has_writes: bool, is_full: bool, out: &mut Vec<Effect>) {
+    /// Tells the replica whether writes wait to be judged, and whether the disk is too full to
+    /// apply them.
+    pub(crate) fn on_writes(
+        &mut self,
+        world: &mut World<'_>,
+        has_writes: bool,
+        is_full: bool,
+        out: &mut Vec<Effect>,
+    ) {
         let now = world.now.instant;
-        self.progress.rivals.retain(|_, met| now.since(*met) < RIVALRY);
+        self.progress
+            .rivals
+            .retain(|_, met| now.since(*met) < RIVALRY);
         self.progress.sees_majority = self.sees_majority_of(self.voters(), world.network);
-        let has_thawed = self.progress.frozen_until.take_if(|until| *until <= now).is_some();
+        let has_thawed = self
+            .progress
+            .frozen_until
+            .take_if(|until| *until <= now)
+            .is_some();
         if std::mem::replace(&mut self.progress.is_full, is_full) != is_full || has_thawed {
             self.update_candidacy(world, out);
         }
@@ -177,13 +212,25 @@ impl Replica {
     }
 
     /// Proposes outcomes for the next slot, which must be open.
-    pub(crate) fn propose(&mut self, world: &mut World<'_>, outcomes: Outcomes, out: &mut Vec<Effect>) {
-        self.with_ordered(world, out, |ordered, now, _, out| ordered.propose_outcomes(now, outcomes, out));
+    pub(crate) fn propose(
+        &mut self,
+        world: &mut World<'_>,
+        outcomes: Outcomes,
+        out: &mut Vec<Effect>,
+    ) {
+        self.with_ordered(world, out, |ordered, now, _, out| {
+            ordered.propose_outcomes(now, outcomes, out)
+        });
         self.advance(world, out);
     }
 
     /// That node may have decided slots that this one waits for.
-    pub(crate) fn fetch_from(&mut self, world: &mut World<'_>, node: NodeId, out: &mut Vec<Effect>) {
+    pub(crate) fn fetch_from(
+        &mut self,
+        world: &mut World<'_>,
+        node: NodeId,
+        out: &mut Vec<Effect>,
+    ) {
         self.asking.on_ahead(node);
         self.advance(world, out);
     }
@@ -211,13 +258,23 @@ impl Replica {
         let is_unable = self.abstains() || self.progress.is_full;
         self.ordered.set_silent(is_unable);
         if is_unable {
-            self.with_ordered(world, out, |ordered, now, _, out| ordered.step_down(now, out));
+            self.with_ordered(world, out, |ordered, now, _, out| {
+                ordered.step_down(now, out)
+            });
         }
     }
 
     /// The next slot is decided.
-    pub(super) fn on_reached(&mut self, world: &World<'_>, slot: u64, batch: &Batch, out: &mut Vec<Effect>) {
-        let Some(outcomes) = batch.outcomes() else { return };
+    pub(super) fn on_reached(
+        &mut self,
+        world: &World<'_>,
+        slot: u64,
+        batch: &Batch,
+        out: &mut Vec<Effect>,
+    ) {
+        let Some(outcomes) = batch.outcomes() else {
+            return;
+        };
         self.tail.add(slot, outcomes, world.now.instant);
         if let Some(last) = self.tail.cut(slot, world.now.instant) {
             self.persist(vec![LogChange::Cut(last)], Then::Forgotten, out);

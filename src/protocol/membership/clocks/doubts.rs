@@ -1,11 +1,15 @@
-//! Decides whether the time of the voters may be relied on, after a jump or after a dispute among clocks.
+//! Decides whether the time of the voters may be relied on, after a jump or after a dispute among
+//! clocks.
 //!
-//! 1. While clocks disagree, the nodes whose clocks count are *parties* to a dispute. A node stays a party when it
-//!    loses its vote, and a time needs a majority of the parties. So losing a voter never settles a dispute.
-//! 2. A time that has jumped is in doubt until a majority of at least two clocks shows it, or until it jumps back.
-//! 3. A node without peers accepts jumps that add up to less than a day, when it has run for [`PAUSE`] after the last.
-//! 4. A node cannot tell downtime from a jump. At a start, a gap of a day or more counts as a jump, and so does a time
-//!    that has gone back.
+//! 1. While clocks disagree, the nodes whose clocks count are *parties* to a dispute. A node stays
+//!    a party when it loses its vote, and a time needs a majority of the parties. So losing a voter
+//!    never settles a dispute.
+//! 2. A time that has jumped is in doubt until a majority of at least two clocks shows it, or until
+//!    it jumps back.
+//! 3. A node without peers accepts jumps that add up to less than a day, when it has run for
+//!    [`PAUSE`] after the last.
+//! 4. A node cannot tell downtime from a jump. At a start, a gap of a day or more counts as a jump,
+//!    and so does a time that has gone back.
 //! 5. The parties and the jump are kept on disk. The operator's confirmation clears both.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,14 +34,20 @@ pub(super) struct Poll(pub(super) BTreeMap<NodeId, Option<WallTime>>);
 impl Poll {
     /// Whether a majority of the nodes shows that time.
     pub(super) fn supports(&self, time: WallTime) -> bool {
-        let agreeing = self.0.values().flatten().filter(|shown| shown.0.abs_diff(time.0) <= AGREEMENT);
+        let agreeing = self
+            .0
+            .values()
+            .flatten()
+            .filter(|shown| shown.0.abs_diff(time.0) <= AGREEMENT);
         agreeing.count() > self.0.len() / 2
     }
 
     fn has_disagreement(&self) -> bool {
         let earliest = self.0.values().flatten().min();
         let latest = self.0.values().flatten().max();
-        earliest.zip(latest).is_some_and(|(earliest, latest)| latest.0 - earliest.0 > AGREEMENT)
+        earliest
+            .zip(latest)
+            .is_some_and(|(earliest, latest)| latest.0 - earliest.0 > AGREEMENT)
     }
 }
 
@@ -55,7 +65,12 @@ pub(crate) struct Doubts {
 
 impl Doubts {
     pub(super) fn new(memory: TimeMemory, now: Instant) -> Self {
-        Self { stored: memory.clone(), memory, seen_at: None, steady_since: now }
+        Self {
+            stored: memory.clone(),
+            memory,
+            seen_at: None,
+            steady_since: now,
+        }
     }
 
     pub(crate) fn parties(&self) -> &BTreeSet<NodeId> {
@@ -74,7 +89,8 @@ impl Doubts {
         }
     }
 
-    /// Returns the doubt about the voters' `time`, if there is one. `poll` must include the parties.
+    /// Returns the doubt about the voters' `time`, if there is one. `poll` must include the
+    /// parties.
     pub(super) fn judge(&mut self, time: Now, poll: &Poll, has_peers: bool) -> Option<Doubt> {
         self.notice_jump(time);
         if !poll.supports(time.wall) && !is_planted(Bug::LatestClockTrusted) {
@@ -91,14 +107,28 @@ impl Doubts {
             self.memory.jump = 0;
             return None;
         }
-        Some(if is_small { Doubt::SmallJump } else { Doubt::Jump })
+        Some(if is_small {
+            Doubt::SmallJump
+        } else {
+            Doubt::Jump
+        })
     }
 
     fn notice_jump(&mut self, time: Now) {
         let seen_at = self.seen_at.replace(time.instant);
-        let Some(last_seen) = self.memory.last_seen.replace(time.wall) else { return };
-        let expected = Now { instant: seen_at.unwrap_or(self.steady_since), wall: last_seen }.wall_at(time.instant);
-        let step = time.wall.0.checked_signed_diff(expected.0).unwrap_or(i64::MAX);
+        let Some(last_seen) = self.memory.last_seen.replace(time.wall) else {
+            return;
+        };
+        let expected = Now {
+            instant: seen_at.unwrap_or(self.steady_since),
+            wall: last_seen,
+        }
+        .wall_at(time.instant);
+        let step = time
+            .wall
+            .0
+            .checked_signed_diff(expected.0)
+            .unwrap_or(i64::MAX);
         let is_downtime = seen_at.is_none() && (0..DAY.cast_signed()).contains(&step);
         if step.unsigned_abs() > AGREEMENT && !is_downtime {
             self.memory.jump = self.memory.jump.saturating_add(step);
@@ -115,7 +145,10 @@ impl Doubts {
     /// Whether the disk lacks a change of the doubts, or has a time that is too old.
     pub(crate) fn must_be_stored(&self) -> bool {
         let Self { memory, stored, .. } = self;
-        let is_old = memory.last_seen.zip(stored.last_seen).is_some_and(|(now, then)| now.0.abs_diff(then.0) >= RENEWAL);
+        let is_old = memory
+            .last_seen
+            .zip(stored.last_seen)
+            .is_some_and(|(now, then)| now.0.abs_diff(then.0) >= RENEWAL);
         is_old || memory.jump != stored.jump || memory.parties != stored.parties
     }
 

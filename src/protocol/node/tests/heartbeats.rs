@@ -10,13 +10,26 @@ use crate::store::memory::MemoryStore;
 use crate::wire::{Answer, Compared, Envelope, Heartbeat, VERSION};
 
 fn at(millis: u64) -> Now {
-    Now { instant: Instant(millis * 1000), wall: WallTime(millis) }
+    Now {
+        instant: Instant(millis * 1000),
+        wall: WallTime(millis),
+    }
 }
 
 fn heartbeat(n: u8, incarnation: u64) -> Heartbeat {
     let key = PublicKey([n; 32]);
-    let (id, address) = (NodeId::from_public_key(&key.0), format!("http://127.0.0.1:{n}"));
-    Heartbeat { version: VERSION, cluster: "c".into(), id, incarnation, address, key }
+    let (id, address) = (
+        NodeId::from_public_key(&key.0),
+        format!("http://127.0.0.1:{n}"),
+    );
+    Heartbeat {
+        version: VERSION,
+        cluster: "c".into(),
+        id,
+        incarnation,
+        address,
+        key,
+    }
 }
 
 fn datagram(heartbeat: &Heartbeat) -> Input {
@@ -25,9 +38,24 @@ fn datagram(heartbeat: &Heartbeat) -> Input {
 
 /// Node 1, alone, with its first heartbeat and exchange behind it.
 fn node() -> Node<MemoryStore> {
-    let config = Config { heartbeats: true, ..Config::new("c", "http://127.0.0.1:1".into()) };
-    let identity = Identity { key: PublicKey([1; 32]), incarnation: 1 };
-    let mut node = Node::new(config, identity, vec![], vec![], MemoryStore::default(), [0; 32], at(0)).expect("an empty disk can be read");
+    let config = Config {
+        heartbeats: true,
+        ..Config::new("c", "http://127.0.0.1:1".into())
+    };
+    let identity = Identity {
+        key: PublicKey([1; 32]),
+        incarnation: 1,
+    };
+    let mut node = Node::new(
+        config,
+        identity,
+        vec![],
+        vec![],
+        MemoryStore::default(),
+        [0; 32],
+        at(0),
+    )
+    .expect("an empty disk can be read");
     tick(&mut node, 0);
     node
 }
@@ -43,7 +71,13 @@ fn tick(node: &mut Node<MemoryStore>, millis: u64) -> Vec<Output> {
 }
 
 fn called(out: &[Output]) -> Vec<(OwnCall, NodeId)> {
-    let call = |output: &Output| if let Output::Call(call, target, _) = output { Some((*call, target.id?)) } else { None };
+    let call = |output: &Output| {
+        if let Output::Call(call, target, _) = output {
+            Some((*call, target.id?))
+        } else {
+            None
+        }
+    };
     out.iter().filter_map(call).collect()
 }
 
@@ -52,19 +86,41 @@ fn states(node: &mut Node<MemoryStore>, millis: u64) -> Vec<(MemberState, Member
     given(node, millis, Input::Tick);
     let shown = node.members(at(millis));
     let others = shown.iter().filter(|view| !view.is_self);
-    others.map(|view| (view.member.state, node.membership.member(view.member.id).expect("known").state)).collect()
+    others
+        .map(|view| {
+            (
+                view.member.state,
+                node.membership.member(view.member.id).expect("known").state,
+            )
+        })
+        .collect()
 }
 
 #[test]
 fn a_newcomer_heard_by_a_lonely_node_is_exchanged_with_at_once_and_kept_when_it_answers() {
     let mut node = node();
     let out = given(&mut node, 1, datagram(&heartbeat(2, 1)));
-    let kept = |out: &[Output]| out.iter().any(|output| matches!(output, Output::Persist(persist) if persist.members.len() == 1));
-    let [(call, sender)] = called(&out)[..] else { panic!("{out:?}") };
+    let kept = |out: &[Output]| {
+        out.iter()
+            .any(|output| matches!(output, Output::Persist(persist) if persist.members.len() == 1))
+    };
+    let [(call, sender)] = called(&out)[..] else {
+        panic!("{out:?}")
+    };
     assert_eq!((sender, kept(&out)), (heartbeat(2, 1).id, false));
     let body = Answer::Exchange(Compared::default());
-    let answer = Envelope { version: VERSION, cluster: "c".into(), sender, incarnation: 1, body };
-    assert!(kept(&given(&mut node, 2, Input::Answered(call, Ok(answer)))));
+    let answer = Envelope {
+        version: VERSION,
+        cluster: "c".into(),
+        sender,
+        incarnation: 1,
+        body,
+    };
+    assert!(kept(&given(
+        &mut node,
+        2,
+        Input::Answered(call, Ok(answer))
+    )));
 }
 
 #[test]
@@ -72,17 +128,51 @@ fn who_falls_silent_is_called_at_once_and_told_to_others_only_if_that_fails() {
     for answers in [false, true] {
         let mut node = node();
         let first = called(&given(&mut node, 1, datagram(&heartbeat(2, 1))));
-        assert_eq!(states(&mut node, 2), [(MemberState::Alive, MemberState::Alive)]);
-        (100..480).step_by(100).for_each(|millis| drop(tick(&mut node, millis)));
+        assert_eq!(
+            states(&mut node, 2),
+            [(MemberState::Alive, MemberState::Alive)]
+        );
+        (100..480)
+            .step_by(100)
+            .for_each(|millis| drop(tick(&mut node, millis)));
         let call = called(&tick(&mut node, 481))[0].0;
         assert_ne!(call, first[0].0);
-        assert_eq!(states(&mut node, 482), [(MemberState::Suspect, MemberState::Alive)], "suspected here, and only here");
-        let answer = if answers { CallError::Busy } else { CallError::Unreachable };
-        let again = called(&given(&mut node, 490, Input::Answered(call, Err(answer.clone()))));
-        assert_eq!(again.len(), usize::from(!answers), "with nobody else to ask, it is called once more itself");
-        again.into_iter().for_each(|(call, _)| drop(given(&mut node, 490, Input::Answered(call, Err(answer.clone())))));
+        assert_eq!(
+            states(&mut node, 482),
+            [(MemberState::Suspect, MemberState::Alive)],
+            "suspected here, and only here"
+        );
+        let answer = if answers {
+            CallError::Busy
+        } else {
+            CallError::Unreachable
+        };
+        let again = called(&given(
+            &mut node,
+            490,
+            Input::Answered(call, Err(answer.clone())),
+        ));
+        assert_eq!(
+            again.len(),
+            usize::from(!answers),
+            "with nobody else to ask, it is called once more itself"
+        );
+        again.into_iter().for_each(|(call, _)| {
+            drop(given(
+                &mut node,
+                490,
+                Input::Answered(call, Err(answer.clone())),
+            ))
+        });
         let state = states(&mut node, 491);
-        assert_eq!(state, [if answers { (MemberState::Alive, MemberState::Alive) } else { (MemberState::Suspect, MemberState::Suspect) }]);
+        assert_eq!(
+            state,
+            [if answers {
+                (MemberState::Alive, MemberState::Alive)
+            } else {
+                (MemberState::Suspect, MemberState::Suspect)
+            }]
+        );
     }
 }
 
@@ -90,10 +180,24 @@ fn who_falls_silent_is_called_at_once_and_told_to_others_only_if_that_fails() {
 fn a_heartbeat_of_a_greater_incarnation_or_another_address_is_a_new_claim_and_an_older_one_none() {
     let mut node = node();
     given(&mut node, 1, datagram(&heartbeat(2, 5)));
-    given(&mut node, 2, datagram(&Heartbeat { address: "http://127.0.0.1:99".into(), ..heartbeat(2, 6) }));
+    given(
+        &mut node,
+        2,
+        datagram(&Heartbeat {
+            address: "http://127.0.0.1:99".into(),
+            ..heartbeat(2, 6)
+        }),
+    );
     given(&mut node, 3, datagram(&heartbeat(2, 4)));
-    let member = node.membership.member(heartbeat(2, 1).id).cloned().expect("known");
-    assert_eq!((member.incarnation, member.address.as_str()), (6, "http://127.0.0.1:99"));
+    let member = node
+        .membership
+        .member(heartbeat(2, 1).id)
+        .cloned()
+        .expect("known");
+    assert_eq!(
+        (member.incarnation, member.address.as_str()),
+        (6, "http://127.0.0.1:99")
+    );
 }
 
 #[test]
@@ -103,14 +207,32 @@ fn its_own_heartbeats_and_hostile_ones_change_nothing() {
         (datagram(&heartbeat(1, 1)), 0),
         (Input::Datagram(b"{".to_vec()), 1),
         (Input::Datagram(vec![0xff; 5000]), 2),
-        (datagram(&Heartbeat { cluster: "d".into(), ..heartbeat(2, 1) }), 3),
-        (datagram(&Heartbeat { key: PublicKey([9; 32]), ..heartbeat(2, 1) }), 4),
+        (
+            datagram(&Heartbeat {
+                cluster: "d".into(),
+                ..heartbeat(2, 1)
+            }),
+            3,
+        ),
+        (
+            datagram(&Heartbeat {
+                key: PublicKey([9; 32]),
+                ..heartbeat(2, 1)
+            }),
+            4,
+        ),
     ] {
         assert_eq!(given(&mut node, 1, input), []);
         assert_eq!(node.counters.heartbeats_ignored, ignored);
     }
     assert!(states(&mut node, 2).is_empty());
-    assert_eq!((node.counters.heartbeats_sent, node.counters.heartbeats_heard), (1, 0));
+    assert_eq!(
+        (
+            node.counters.heartbeats_sent,
+            node.counters.heartbeats_heard
+        ),
+        (1, 0)
+    );
 }
 
 #[test]
@@ -119,7 +241,10 @@ fn a_flood_of_newcomers_is_bounded_and_members_are_heard_all_the_same() {
     for n in 2..=u8::MAX {
         given(&mut node, 1, datagram(&heartbeat(n, 1)));
     }
-    assert_eq!(node.membership.others().count(), crate::membership::lan::MAX_NEIGHBOURS);
+    assert_eq!(
+        node.membership.others().count(),
+        crate::membership::lan::MAX_NEIGHBOURS
+    );
     let heard = node.counters.heartbeats_heard;
     given(&mut node, 2, datagram(&heartbeat(2, 1)));
     assert_eq!(node.counters.heartbeats_heard, heard + 1);

@@ -10,7 +10,14 @@ use crate::model::item::{ItemHasher, KeyHash, RecordKey};
 use crate::model::member::{Member, MemberState};
 
 fn missing(n: u8, size: u64) -> Missing {
-    Missing { hash: ContentHash([n; 32]), size, key: RecordKey { hash: KeyHash(0), blob: BlobId(uuid::Uuid::nil()) } }
+    Missing {
+        hash: ContentHash([n; 32]),
+        size,
+        key: RecordKey {
+            hash: KeyHash(0),
+            blob: BlobId(uuid::Uuid::nil()),
+        },
+    }
 }
 
 fn members(count: u8) -> Membership {
@@ -22,7 +29,12 @@ fn members(count: u8) -> Membership {
         key: PublicKey([n; 32]),
         proof: None,
     };
-    Membership::new(member(0), (1..=count).map(member).collect(), ItemHasher::new("x"), Instant(0))
+    Membership::new(
+        member(0),
+        (1..=count).map(member).collect(),
+        ItemHasher::new("x"),
+        Instant(0),
+    )
 }
 
 fn start(transfers: &mut Transfers, members: &Membership, now: Instant) -> Option<Fetch> {
@@ -30,7 +42,9 @@ fn start(transfers: &mut Transfers, members: &Membership, now: Instant) -> Optio
     while let Some(due) = transfers.due(now) {
         match transfers.choose(due.hash, members, &mut rng) {
             Choice::Holder(from) => {
-                let fetch = transfers.start(due.hash, from, members, now).expect("a member");
+                let fetch = transfers
+                    .start(due.hash, from, members, now)
+                    .expect("a member");
                 transfers.check();
                 return Some(fetch);
             }
@@ -46,7 +60,12 @@ fn start(transfers: &mut Transfers, members: &Membership, now: Instant) -> Optio
 fn the_likeliest_holder_is_asked_first_then_the_next_then_strangers_then_a_pause() {
     let members = members(3);
     let mut transfers = Transfers::default();
-    transfers.want(missing(1, 1 << 30), &[node(2), node(1)], Some(ClientCall(7)), Instant(0));
+    transfers.want(
+        missing(1, 1 << 30),
+        &[node(2), node(1)],
+        Some(ClientCall(7)),
+        Instant(0),
+    );
     let mut asked = vec![];
     while let Some(fetch) = start(&mut transfers, &members, Instant(0)) {
         asked.extend(fetch.from.id);
@@ -56,7 +75,10 @@ fn the_likeliest_holder_is_asked_first_then_the_next_then_strangers_then_a_pause
     assert_eq!(asked, [node(1), node(2), node(3)]);
     assert_eq!(transfers.deadline(), Some(Instant(0) + INITIAL_BACKOFF));
     transfers.want(missing(1, 1 << 30), &[], Some(ClientCall(8)), Instant(10));
-    assert!(start(&mut transfers, &members, Instant(10)).is_some(), "a waiting reader does not wait for the pause");
+    assert!(
+        start(&mut transfers, &members, Instant(10)).is_some(),
+        "a waiting reader does not wait for the pause"
+    );
 }
 
 #[test]
@@ -65,11 +87,21 @@ fn small_payloads_travel_together_and_large_ones_alone() {
     let mut transfers = Transfers::default();
     for n in 0..10 {
         let holders = [node(if n < 9 { 1 } else { 2 })];
-        transfers.want(missing(n, if n < 8 { 100 } else { SMALL + 1 }), &holders, None, Instant(0));
+        transfers.want(
+            missing(n, if n < 8 { 100 } else { SMALL + 1 }),
+            &holders,
+            None,
+            Instant(0),
+        );
     }
-    let sizes: Vec<usize> = std::iter::from_fn(|| start(&mut transfers, &members, Instant(0))).map(|fetch| fetch.wants.len()).collect();
+    let sizes: Vec<usize> = std::iter::from_fn(|| start(&mut transfers, &members, Instant(0)))
+        .map(|fetch| fetch.wants.len())
+        .collect();
     assert_eq!(sizes, [8, 1, 1]);
-    assert!(transfers.due(Instant(0)).is_none(), "each payload is fetched once at a time");
+    assert!(
+        transfers.due(Instant(0)).is_none(),
+        "each payload is fetched once at a time"
+    );
 }
 
 /// Starts every transfer that the limits allow.
@@ -79,11 +111,22 @@ fn start_due(transfers: &mut Transfers, members: &Membership) -> Vec<Fetch> {
 
 #[test]
 fn the_size_of_payloads_decides_how_many_are_in_flight_from_one_peer_and_from_all() {
-    for (size, from_one, from_all) in [(100 << 10, 16, 48), (1 << 20, 8, 24), (MEDIUM, 2, 6), (BLOCK_SIZE, 2, 6)] {
+    for (size, from_one, from_all) in [
+        (100 << 10, 16, 48),
+        (1 << 20, 8, 24),
+        (MEDIUM, 2, 6),
+        (BLOCK_SIZE, 2, 6),
+    ] {
         for (peers, expected) in [(1, from_one), (10, from_all)] {
             let mut transfers = Transfers::default();
-            (0..200).for_each(|n| _ = transfers.want(missing(n, size), &[node(1 + n % peers)], None, Instant(0)));
-            assert_eq!(start_due(&mut transfers, &members(peers)).len(), expected, "{size} bytes from {peers} peers");
+            (0..200).for_each(|n| {
+                _ = transfers.want(missing(n, size), &[node(1 + n % peers)], None, Instant(0))
+            });
+            assert_eq!(
+                start_due(&mut transfers, &members(peers)).len(),
+                expected,
+                "{size} bytes from {peers} peers"
+            );
         }
     }
 }
@@ -91,12 +134,30 @@ fn the_size_of_payloads_decides_how_many_are_in_flight_from_one_peer_and_from_al
 #[test]
 fn a_busy_peer_is_asked_again_when_a_transfer_ends_and_smaller_payloads_do_not_overtake() {
     let (members, mut transfers) = (members(1), Transfers::default());
-    (0..20).for_each(|n| _ = transfers.want(missing(n, if n == 16 { MEDIUM } else { SMALL + 1 }), &[node(1)], None, Instant(0)));
+    (0..20).for_each(|n| {
+        _ = transfers.want(
+            missing(n, if n == 16 { MEDIUM } else { SMALL + 1 }),
+            &[node(1)],
+            None,
+            Instant(0),
+        )
+    });
     let running = start_due(&mut transfers, &members);
-    assert_eq!(transfers.deadline(), None, "the rest waits for an end, not for a time");
+    assert_eq!(
+        transfers.deadline(),
+        None,
+        "the rest waits for an end, not for a time"
+    );
     transfers.drop_want(running[0].wants[0].hash);
     transfers.on_ended(running[0].transfer, Instant(0));
-    assert_eq!(Vec::from_iter(start_due(&mut transfers, &members).into_iter().flat_map(|fetch| fetch.wants)), [missing(16, MEDIUM)]);
+    assert_eq!(
+        Vec::from_iter(
+            start_due(&mut transfers, &members)
+                .into_iter()
+                .flat_map(|fetch| fetch.wants)
+        ),
+        [missing(16, MEDIUM)]
+    );
 }
 
 #[test]
@@ -106,8 +167,15 @@ fn large_payloads_leave_room_for_smaller_ones_and_for_readers() {
     assert_eq!(start_due(&mut transfers, &members).len(), 2);
     (3..6).for_each(|n| _ = transfers.want(missing(n, 10), &[node(1)], None, Instant(0)));
     transfers.want(missing(6, SMALL + 1), &[node(1)], None, Instant(0));
-    transfers.want_as_cache(missing(7, MEDIUM + 1), &[node(1)], ClientCall(1), Instant(0));
-    let started = start_due(&mut transfers, &members).into_iter().map(|fetch| (fetch.wants[0].hash.0[0], fetch.wants.len()));
+    transfers.want_as_cache(
+        missing(7, MEDIUM + 1),
+        &[node(1)],
+        ClientCall(1),
+        Instant(0),
+    );
+    let started = start_due(&mut transfers, &members)
+        .into_iter()
+        .map(|fetch| (fetch.wants[0].hash.0[0], fetch.wants.len()));
     assert_eq!(Vec::from_iter(started), [(3, 3), (6, 1), (7, 1)]);
 }
 
@@ -117,9 +185,17 @@ fn a_waiting_reader_comes_first_and_turns_to_strangers() {
     let mut transfers = Transfers::default();
     (0..3).for_each(|n| _ = transfers.want(missing(n, MEDIUM), &[node(1)], None, Instant(0)));
     while start(&mut transfers, &members, Instant(0)).is_some() {}
-    transfers.want(missing(2, MEDIUM), &[node(1)], Some(ClientCall(1)), Instant(5));
+    transfers.want(
+        missing(2, MEDIUM),
+        &[node(1)],
+        Some(ClientCall(1)),
+        Instant(5),
+    );
     let fetch = start(&mut transfers, &members, Instant(5)).expect("a stranger is free");
-    assert_eq!((fetch.from.id, fetch.wants[0].hash), (Some(node(2)), ContentHash([2; 32])));
+    assert_eq!(
+        (fetch.from.id, fetch.wants[0].hash),
+        (Some(node(2)), ContentHash([2; 32]))
+    );
 }
 
 #[test]
@@ -132,7 +208,8 @@ fn a_record_that_lies_about_a_size_does_not_keep_the_payload_away() {
     assert_eq!(lie.wants[0].size, 10);
     transfers.on_ended(lie.transfer, Instant(0));
     assert_eq!(start(&mut transfers, &members, Instant(0)), None);
-    let truth = start(&mut transfers, &members, Instant(0) + INITIAL_BACKOFF).expect("starts again");
+    let truth =
+        start(&mut transfers, &members, Instant(0) + INITIAL_BACKOFF).expect("starts again");
     assert_eq!(truth.wants[0].size, 99);
 }
 
@@ -153,7 +230,10 @@ fn what_a_transfer_does_not_report_is_asked_for_elsewhere() {
 
 /// The `n`th of many small payloads.
 fn one_of_many(n: usize) -> Missing {
-    Missing { hash: ContentHash::of(&n.to_be_bytes()), ..missing(0, 10) }
+    Missing {
+        hash: ContentHash::of(&n.to_be_bytes()),
+        ..missing(0, 10)
+    }
 }
 
 #[test]
@@ -175,7 +255,10 @@ fn what_nobody_has_makes_way_for_what_somebody_has() {
     let members = members(2);
     let mut transfers = Transfers::default();
     assert!((0..MAX_WANTS).all(|n| transfers.want(one_of_many(n), &[node(1)], None, Instant(0))));
-    assert!(!transfers.want(one_of_many(MAX_WANTS), &[node(2)], None, Instant(0)), "none of them was tried yet");
+    assert!(
+        !transfers.want(one_of_many(MAX_WANTS), &[node(2)], None, Instant(0)),
+        "none of them was tried yet"
+    );
     while let Some(fetch) = start(&mut transfers, &members, Instant(0)) {
         transfers.on_ended(fetch.transfer, Instant(0));
     }
@@ -183,34 +266,70 @@ fn what_nobody_has_makes_way_for_what_somebody_has() {
     let wanted = one_of_many(MAX_WANTS);
     assert!(transfers.want(wanted.clone(), &[node(2)], None, Instant(1)));
     assert_eq!(transfers.count(), MAX_WANTS);
-    assert_eq!(start(&mut transfers, &members, Instant(1)).map(|fetch| fetch.wants), Some(vec![wanted]));
+    assert_eq!(
+        start(&mut transfers, &members, Instant(1)).map(|fetch| fetch.wants),
+        Some(vec![wanted])
+    );
 }
 
 #[test]
 fn a_candidate_that_is_back_is_asked_at_once() {
     let mut members = members(2);
-    let claim = |members: &Membership, incarnation, state| Member { incarnation, state, ..members.member(node(1)).expect("known").clone() };
+    let claim = |members: &Membership, incarnation, state| Member {
+        incarnation,
+        state,
+        ..members.member(node(1)).expect("known").clone()
+    };
     let dead = claim(&members, 1, MemberState::Dead);
     members.merge(vec![dead], Instant(0));
     let mut transfers = Transfers::default();
-    (0..2).for_each(|n| _ = transfers.want(one_of_many(n), &[node(1 + u8::from(n > 0))], None, Instant(0)));
+    (0..2).for_each(|n| {
+        _ = transfers.want(
+            one_of_many(n),
+            &[node(1 + u8::from(n > 0))],
+            None,
+            Instant(0),
+        )
+    });
     while let Some(fetch) = start(&mut transfers, &members, Instant(0)) {
         transfers.on_ended(fetch.transfer, Instant(0));
     }
     let back = claim(&members, 2, MemberState::Alive);
     members.merge(vec![back], Instant(1));
-    assert_eq!(start(&mut transfers, &members, Instant(1)), None, "it pauses");
+    assert_eq!(
+        start(&mut transfers, &members, Instant(1)),
+        None,
+        "it pauses"
+    );
     transfers.on_returned(node(1), Instant(1));
     let fetch = start(&mut transfers, &members, Instant(1)).expect("the pause is over");
-    assert_eq!((fetch.from.id, fetch.wants), (Some(node(1)), vec![one_of_many(0)]));
-    assert_eq!(start(&mut transfers, &members, Instant(1)), None, "what it is no candidate for pauses on");
+    assert_eq!(
+        (fetch.from.id, fetch.wants),
+        (Some(node(1)), vec![one_of_many(0)])
+    );
+    assert_eq!(
+        start(&mut transfers, &members, Instant(1)),
+        None,
+        "what it is no candidate for pauses on"
+    );
 }
 
 #[test]
 fn the_blocks_of_a_file_are_spread_over_its_likely_holders_and_then_over_strangers() {
     let (members, mut transfers) = (members(3), Transfers::default());
-    (0..9).for_each(|n| _ = transfers.want(missing(n, BLOCK_SIZE), &[node(2), node(1)], None, Instant(0)));
-    let holders = Vec::from_iter(start_due(&mut transfers, &members).into_iter().filter_map(|fetch| fetch.from.id));
+    (0..9).for_each(|n| {
+        _ = transfers.want(
+            missing(n, BLOCK_SIZE),
+            &[node(2), node(1)],
+            None,
+            Instant(0),
+        )
+    });
+    let holders = Vec::from_iter(
+        start_due(&mut transfers, &members)
+            .into_iter()
+            .filter_map(|fetch| fetch.from.id),
+    );
     assert_eq!(holders, [1, 2, 1, 2, 3, 3].map(node));
 }
 
@@ -218,9 +337,17 @@ fn the_blocks_of_a_file_are_spread_over_its_likely_holders_and_then_over_strange
 fn a_block_that_a_stranger_lacks_waits_for_its_busy_holder() {
     let (members, mut transfers) = (members(2), Transfers::default());
     (0..3).for_each(|n| _ = transfers.want(missing(n, BLOCK_SIZE), &[node(1)], None, Instant(0)));
-    let [first, _, absent] = &start_due(&mut transfers, &members)[..] else { panic!("each block has a transfer") };
+    let [first, _, absent] = &start_due(&mut transfers, &members)[..] else {
+        panic!("each block has a transfer")
+    };
     transfers.on_ended(absent.transfer, Instant(0));
-    assert_eq!((start(&mut transfers, &members, Instant(0)), transfers.deadline()), (None, None));
+    assert_eq!(
+        (
+            start(&mut transfers, &members, Instant(0)),
+            transfers.deadline()
+        ),
+        (None, None)
+    );
     transfers.drop_want(first.wants[0].hash);
     transfers.on_ended(first.transfer, Instant(0));
     let last = start(&mut transfers, &members, Instant(0)).expect("the holder is free");
@@ -230,28 +357,56 @@ fn a_block_that_a_stranger_lacks_waits_for_its_busy_holder() {
 #[test]
 fn repairs_leave_room_for_uploads_and_a_payload_that_others_want_is_not_throttled() {
     let (members, mut transfers, rate) = (members(5), Transfers::default(), NonZeroU64::MIN);
-    let rates =
-        |transfers: &mut Transfers| Vec::from_iter(std::iter::from_fn(|| start(transfers, &members, Instant(0))).map(|fetch| fetch.rate));
+    let rates = |transfers: &mut Transfers| {
+        Vec::from_iter(
+            std::iter::from_fn(|| start(transfers, &members, Instant(0))).map(|fetch| fetch.rate),
+        )
+    };
     for n in 0..20 {
         assert!(transfers.want_as_repair(missing(n, SMALL + 1), &[node(1)], rate, Instant(0)));
     }
-    assert_eq!(rates(&mut transfers), [Some(rate); 16], "as many bytes are in flight as for uploads");
+    assert_eq!(
+        rates(&mut transfers),
+        [Some(rate); 16],
+        "as many bytes are in flight as for uploads"
+    );
     transfers.want(missing(18, SMALL + 1), &[node(1)], None, Instant(0));
     transfers.want_as_repair(missing(30, SMALL), &[node(1)], rate, Instant(0));
-    assert_eq!(rates(&mut transfers), [None, None], "both come from a peer that sends a repair");
+    assert_eq!(
+        rates(&mut transfers),
+        [None, None],
+        "both come from a peer that sends a repair"
+    );
 
     let (running, waiting) = (ContentHash([0; 32]), ContentHash([19; 32]));
-    [running, waiting].into_iter().for_each(|hash| transfers.drop_planned(hash, Instant(0)));
+    [running, waiting]
+        .into_iter()
+        .for_each(|hash| transfers.drop_planned(hash, Instant(0)));
     assert!(transfers.wants(running) && !transfers.wants(waiting));
 }
 
 #[test]
 fn one_repair_leaves_room_for_another_and_is_hurried_when_an_upload_wants_it() {
-    let (members, mut transfers, payload) = (members(4), Transfers::default(), missing(1, BLOCK_SIZE));
-    transfers.want_as_repair(payload.clone(), &[1, 2, 3, 4].map(node), NonZeroU64::MIN, Instant(0));
-    let running = Vec::from_iter(start_due(&mut transfers, &members).into_iter().map(|fetch| fetch.transfer));
+    let (members, mut transfers, payload) =
+        (members(4), Transfers::default(), missing(1, BLOCK_SIZE));
+    transfers.want_as_repair(
+        payload.clone(),
+        &[1, 2, 3, 4].map(node),
+        NonZeroU64::MIN,
+        Instant(0),
+    );
+    let running = Vec::from_iter(
+        start_due(&mut transfers, &members)
+            .into_iter()
+            .map(|fetch| fetch.transfer),
+    );
     assert_eq!((running.len(), transfers.take_hurried()), (1, vec![]));
-    transfers.want_as_repair(missing(2, BLOCK_SIZE), &[node(1)], NonZeroU64::MIN, Instant(0));
+    transfers.want_as_repair(
+        missing(2, BLOCK_SIZE),
+        &[node(1)],
+        NonZeroU64::MIN,
+        Instant(0),
+    );
     assert!(start(&mut transfers, &members, Instant(0)).is_some());
     transfers.want(payload, &[], None, Instant(0));
     assert_eq!(transfers.take_hurried(), running);
@@ -261,8 +416,18 @@ fn one_repair_leaves_room_for_another_and_is_hurried_when_an_upload_wants_it() {
 #[test]
 fn repairs_keep_their_turns_when_uploads_come_and_members_return() {
     let mut transfers = Transfers::default();
-    let numbered = |n: usize| Missing { hash: ContentHash::of(&n.to_be_bytes()), ..missing(0, SMALL) };
-    let plan = |n: &usize| transfers.want_as_repair(numbered(*n), &[node(1)], NonZeroU64::MIN, Instant(*n as u64));
+    let numbered = |n: usize| Missing {
+        hash: ContentHash::of(&n.to_be_bytes()),
+        ..missing(0, SMALL)
+    };
+    let plan = |n: &usize| {
+        transfers.want_as_repair(
+            numbered(*n),
+            &[node(1)],
+            NonZeroU64::MIN,
+            Instant(*n as u64),
+        )
+    };
     let planned: Vec<_> = (1..=MAX_WANTS).filter(plan).collect();
     assert!(planned.len() > MAX_WANTS / 2);
     transfers.on_returned(node(1), Instant(0));

@@ -1,18 +1,20 @@
-//! The responder's side of set reconciliation: answers the requests of peers that are searching for the records in
-//! which they differ from this node.
+//! The responder's side of set reconciliation: answers the requests of peers that are searching for
+//! the records in which they differ from this node.
 //!
-//! The search takes several calls, so this node keeps a session for each such peer. A session can hold a copy of this
-//! node's sketch, which is an invertible Bloom lookup table (IBLT) of 128 KiB. The number of sessions is therefore
-//! limited.
+//! The search takes several calls, so this node keeps a session for each such peer. A session can
+//! hold a copy of this node's sketch, which is an invertible Bloom lookup table (IBLT) of 128 KiB.
+//! The number of sessions is therefore limited.
 //!
-//! 1. At most [`MAX_SERVED`] peers have a session at once. A session ends when its peer finishes or starts over. If all
-//!    sessions are in use, a new peer may replace a session that has been idle for [`IDLE_TIMEOUT`].
-//! 2. The sketch is copied when the session begins. All cells that the peer requests from that sketch therefore
-//!    describe the same point in time, even if records change between the requests.
-//! 3. Half of the sessions are reserved for verified members, which are the peers that have answered a call from this
-//!    node.
-//! 4. To compute one answer, this node reads at most [`MAX_SCANNED`] items (digests of records), so that the protocol
-//!    core never stalls.
+//! 1. At most [`MAX_SERVED`] peers have a session at once. A session ends when its peer finishes or
+//!    starts over. If all sessions are in use, a new peer may replace a session that has been idle
+//!    for [`IDLE_TIMEOUT`].
+//! 2. The sketch is copied when the session begins. All cells that the peer requests from that
+//!    sketch therefore describe the same point in time, even if records change between the
+//!    requests.
+//! 3. Half of the sessions are reserved for verified members, which are the peers that have
+//!    answered a call from this node.
+//! 4. To compute one answer, this node reads at most [`MAX_SCANNED`] items (digests of records), so
+//!    that the protocol core never stalls.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -27,12 +29,14 @@ use crate::model::time::Instant;
 use crate::store::Store;
 use crate::sync::records::Records;
 use crate::wire::{
-    self, CellsAnswer, CellsRequest, ItemsAnswer, ItemsRequest, RecordEntry, RecordsAnswer, SketchesAnswer, SketchesRequest,
+    self, CellsAnswer, CellsRequest, ItemsAnswer, ItemsRequest, RecordEntry, RecordsAnswer,
+    SketchesAnswer, SketchesRequest,
 };
 
 /// Most reconciliations served at once. Each keeps a sketch of 128 KiB.
 pub const MAX_SERVED: usize = 4;
-/// If a peer does not use its session for so long, another peer may take it. A call and its answer travel in less.
+/// If a peer does not use its session for so long, another peer may take it. A call and its answer
+/// travel in less.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Most items read for one answer: about 50 ms of a core's time.
 pub(super) const MAX_SCANNED: usize = 65_536;
@@ -59,13 +63,27 @@ pub struct Served {
 }
 
 impl Served {
-    /// A peer begins. If a session is free, a copy of the sketch is kept for the peer under that number. Returns
-    /// whether there was one.
-    pub fn open(&mut self, (peer, met): (NodeId, bool), number: u32, sketch: &Sketch, now: Instant) -> bool {
+    /// A peer begins. If a session is free, a copy of the sketch is kept for the peer under that
+    /// number. Returns whether there was one.
+    pub fn open(
+        &mut self,
+        (peer, met): (NodeId, bool),
+        number: u32,
+        sketch: &Sketch,
+        now: Instant,
+    ) -> bool {
         self.close(peer);
         let free = self.make_room(met, now);
         if free {
-            self.sessions.insert(peer, PeerSession { number, met, sketch: Some(sketch.clone()), used: now });
+            self.sessions.insert(
+                peer,
+                PeerSession {
+                    number,
+                    met,
+                    sketch: Some(sketch.clone()),
+                    used: now,
+                },
+            );
         }
         free
     }
@@ -79,16 +97,39 @@ impl Served {
         if !self.make_room(met, now) {
             return Err(BUSY);
         }
-        self.sessions.insert(peer, PeerSession { number: 0, met, sketch: None, used: now });
+        self.sessions.insert(
+            peer,
+            PeerSession {
+                number: 0,
+                met,
+                sketch: None,
+                used: now,
+            },
+        );
         Ok(())
     }
 
     /// Cells of the sketch kept under that number.
-    pub fn cells(&mut self, peer: NodeId, request: &CellsRequest, now: Instant) -> Result<CellsAnswer, Refusal> {
-        let session = self.sessions.get_mut(&peer).filter(|session| session.number == request.sketch).ok_or(BUSY)?;
+    pub fn cells(
+        &mut self,
+        peer: NodeId,
+        request: &CellsRequest,
+        now: Instant,
+    ) -> Result<CellsAnswer, Refusal> {
+        let session = self
+            .sessions
+            .get_mut(&peer)
+            .filter(|session| session.number == request.sketch)
+            .ok_or(BUSY)?;
         session.used = now;
-        let cells = session.sketch.as_ref().and_then(|sketch| sketch.cells().get(request.from..request.to)).ok_or(BUSY)?;
-        Ok(CellsAnswer { cells: cells.to_vec() })
+        let cells = session
+            .sketch
+            .as_ref()
+            .and_then(|sketch| sketch.cells().get(request.from..request.to))
+            .ok_or(BUSY)?;
+        Ok(CellsAnswer {
+            cells: cells.to_vec(),
+        })
     }
 
     /// A peer is done.
@@ -101,11 +142,22 @@ impl Served {
         let of_its_kind = |session: &PeerSession| met || !session.met;
         let most = if met { MAX_SERVED } else { MAX_SERVED / 2 };
         let is_full = |sessions: &BTreeMap<NodeId, PeerSession>| {
-            sessions.len() >= MAX_SERVED || sessions.values().filter(|session| of_its_kind(session)).count() >= most
+            sessions.len() >= MAX_SERVED
+                || sessions
+                    .values()
+                    .filter(|session| of_its_kind(session))
+                    .count()
+                    >= most
         };
         if is_full(&self.sessions) {
-            let longest = self.sessions.iter().filter(|(_, session)| of_its_kind(session)).min_by_key(|(_, session)| session.used);
-            let idle = longest.filter(|(_, session)| now.since(session.used) >= IDLE_TIMEOUT).map(|(peer, _)| *peer);
+            let longest = self
+                .sessions
+                .iter()
+                .filter(|(_, session)| of_its_kind(session))
+                .min_by_key(|(_, session)| session.used);
+            let idle = longest
+                .filter(|(_, session)| now.since(session.used) >= IDLE_TIMEOUT)
+                .map(|(peer, _)| *peer);
             idle.into_iter().for_each(|peer| self.close(peer));
         }
         !is_full(&self.sessions)
@@ -113,15 +165,22 @@ impl Served {
 
     /// Asserts what must hold at all times.
     pub fn check(&self) {
-        assert!(self.sessions.len() <= MAX_SERVED, "the number of reconciliation sessions must not exceed MAX_SERVED");
+        assert!(
+            self.sessions.len() <= MAX_SERVED,
+            "the number of reconciliation sessions must not exceed MAX_SERVED"
+        );
     }
 }
 
 /// Sketches of the first of the partitions asked for, as many as may be read at once.
-pub fn sketches_of<S: Store>(request: &SketchesRequest, records: &Records<S>) -> Result<SketchesAnswer, StoreError> {
+pub fn sketches_of<S: Store>(
+    request: &SketchesRequest,
+    records: &Records<S>,
+) -> Result<SketchesAnswer, StoreError> {
     let (mut cells, mut scanned): (Vec<Cell>, u64) = (Vec::new(), 0);
     for partition in &request.partitions {
-        scanned = scanned.saturating_add(records.summary().partitions()[usize::from(*partition)].count);
+        scanned =
+            scanned.saturating_add(records.summary().partitions()[usize::from(*partition)].count);
         if scanned > MAX_SCANNED as u64 {
             break;
         }
@@ -131,7 +190,11 @@ pub fn sketches_of<S: Store>(request: &SketchesRequest, records: &Records<S>) ->
 }
 
 /// A sketch of one partition as it is now.
-pub(super) fn sketch_of<S: Store>(partition: u8, length: usize, records: &Records<S>) -> Result<Sketch, StoreError> {
+pub(super) fn sketch_of<S: Store>(
+    partition: u8,
+    length: usize,
+    records: &Records<S>,
+) -> Result<Sketch, StoreError> {
     let mut sketch = Sketch::new(records.summary().sketch().hasher().clone(), length);
     for item in scan(KeyHash::first_of(partition), partition, usize::MAX, records)?.items {
         sketch.insert(item.bits());
@@ -140,55 +203,113 @@ pub(super) fn sketch_of<S: Store>(partition: u8, length: usize, records: &Record
 }
 
 /// A page of the items of those partitions.
-pub fn items_of<S: Store>(request: &ItemsRequest, records: &Records<S>) -> Result<ItemsAnswer, StoreError> {
-    let mut answer = scan_all(&request.partitions, KeyHash(request.from.unwrap_or(0)), records)?;
+pub fn items_of<S: Store>(
+    request: &ItemsRequest,
+    records: &Records<S>,
+) -> Result<ItemsAnswer, StoreError> {
+    let mut answer = scan_all(
+        &request.partitions,
+        KeyHash(request.from.unwrap_or(0)),
+        records,
+    )?;
     answer.items.sort_unstable();
     Ok(answer)
 }
 
 /// The items of those partitions from `from` on, as many as a message may carry.
-pub(super) fn scan_all<S: Store>(partitions: &[u8], from: KeyHash, records: &Records<S>) -> Result<ItemsAnswer, StoreError> {
+pub(super) fn scan_all<S: Store>(
+    partitions: &[u8],
+    from: KeyHash,
+    records: &Records<S>,
+) -> Result<ItemsAnswer, StoreError> {
     let mut items = Vec::new();
-    for partition in partitions.iter().filter(|partition| **partition >= from.partition()) {
+    for partition in partitions
+        .iter()
+        .filter(|partition| **partition >= from.partition())
+    {
         let limit = wire::MAX_ITEMS.saturating_sub(items.len());
-        let found = scan(KeyHash::first_of(*partition).max(from), *partition, limit, records)?;
+        let found = scan(
+            KeyHash::first_of(*partition).max(from),
+            *partition,
+            limit,
+            records,
+        )?;
         items.extend(found.items);
         if found.next.is_some() {
-            return Ok(ItemsAnswer { items, next: found.next, complete: None });
+            return Ok(ItemsAnswer {
+                items,
+                next: found.next,
+                complete: None,
+            });
         }
     }
-    Ok(ItemsAnswer { items, next: None, complete: None })
+    Ok(ItemsAnswer {
+        items,
+        next: None,
+        complete: None,
+    })
 }
 
 /// The items of one partition from `from` on, which lies in it; `limit` at most.
-fn scan<S: Store>(from: KeyHash, partition: u8, limit: usize, records: &Records<S>) -> Result<ItemsAnswer, StoreError> {
+fn scan<S: Store>(
+    from: KeyHash,
+    partition: u8,
+    limit: usize,
+    records: &Records<S>,
+) -> Result<ItemsAnswer, StoreError> {
     let mut items: Vec<Item> = Vec::new();
     let mut start = Some(first_key(from));
     while let Some(key) = start {
         let page = records.items(key, SCAN_PAGE)?;
-        start = if page.len() < SCAN_PAGE { None } else { page.last().and_then(|(key, _)| next_key(*key)) };
+        start = if page.len() < SCAN_PAGE {
+            None
+        } else {
+            page.last().and_then(|(key, _)| next_key(*key))
+        };
         for (_, item) in page {
             if item.key.partition() != partition {
-                return Ok(ItemsAnswer { items, next: None, complete: None });
+                return Ok(ItemsAnswer {
+                    items,
+                    next: None,
+                    complete: None,
+                });
             }
-            // Items of one key hash stay together. Otherwise the next page would begin in their middle.
+            // Items of one key hash stay together. Otherwise the next page would begin in their
+            // middle.
             if items.len() >= limit && items.last().is_none_or(|last| last.key != item.key) {
-                return Ok(ItemsAnswer { items, next: Some(item.key.0), complete: None });
+                return Ok(ItemsAnswer {
+                    items,
+                    next: Some(item.key.0),
+                    complete: None,
+                });
             }
             items.push(item);
         }
     }
-    Ok(ItemsAnswer { items, next: None, complete: None })
+    Ok(ItemsAnswer {
+        items,
+        next: None,
+        complete: None,
+    })
 }
 
-/// Takes records from the front of `keys` until a message is full. Skips those that may not leave yet.
-pub fn fill<S: Store>(keys: &mut VecDeque<RecordKey>, records: &Records<S>) -> Result<Vec<RecordEntry>, StoreError> {
+/// Takes records from the front of `keys` until a message is full. Skips those that may not leave
+/// yet.
+pub fn fill<S: Store>(
+    keys: &mut VecDeque<RecordKey>,
+    records: &Records<S>,
+) -> Result<Vec<RecordEntry>, StoreError> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
     while let Some(key) = keys.front() {
         if let Some(record) = records.shareable(*key)? {
-            let entry = RecordEntry { id: key.blob, versions: record };
+            let entry = RecordEntry {
+                id: key.blob,
+                versions: record,
+            };
             bytes += record_size(&entry.versions);
-            if entries.len() == wire::MAX_RECORDS || bytes > wire::RECORDS_BUDGET && !entries.is_empty() {
+            if entries.len() == wire::MAX_RECORDS
+                || bytes > wire::RECORDS_BUDGET && !entries.is_empty()
+            {
                 break;
             }
             entries.push(entry);
@@ -198,24 +319,43 @@ pub fn fill<S: Store>(keys: &mut VecDeque<RecordKey>, records: &Records<S>) -> R
     Ok(entries)
 }
 
-/// The records of those key hashes as they are now: as many as fit into a message, in the order asked.
-pub fn records_of<S: Store>(ask: &[KeyHash], records: &Records<S>) -> Result<RecordsAnswer, StoreError> {
+/// The records of those key hashes as they are now: as many as fit into a message, in the order
+/// asked.
+pub fn records_of<S: Store>(
+    ask: &[KeyHash],
+    records: &Records<S>,
+) -> Result<RecordsAnswer, StoreError> {
     let (mut give, mut bytes, mut seen) = (Vec::new(), 0, 0);
     for hash in ask.iter().take(wire::MAX_RECORDS) {
         let mut entries = Vec::new();
         for key in records.keys(*hash)? {
-            // A hot key always has a change that may not leave yet. A node that catches up needs the state before it.
-            let record = records.shareable(key)?.map_or_else(|| records.store().record(key), |record| Ok(Some(record)))?;
-            entries.extend(record.map(|versions| RecordEntry { id: key.blob, versions }));
+            // A hot key always has a change that may not leave yet. A node that catches up needs
+            // the state before it.
+            let record = records
+                .shareable(key)?
+                .map_or_else(|| records.store().record(key), |record| Ok(Some(record)))?;
+            entries.extend(record.map(|versions| RecordEntry {
+                id: key.blob,
+                versions,
+            }));
         }
-        bytes += entries.iter().map(|entry| record_size(&entry.versions)).sum::<usize>();
-        if give.len() + entries.len() > wire::MAX_RECORDS || bytes > wire::RECORDS_BUDGET && !give.is_empty() {
+        bytes += entries
+            .iter()
+            .map(|entry| record_size(&entry.versions))
+            .sum::<usize>();
+        if give.len() + entries.len() > wire::MAX_RECORDS
+            || bytes > wire::RECORDS_BUDGET && !give.is_empty()
+        {
             break;
         }
         give.extend(entries);
         seen += 1;
     }
-    Ok(RecordsAnswer { give, seen, complete: None })
+    Ok(RecordsAnswer {
+        give,
+        seen,
+        complete: None,
+    })
 }
 
 #[cfg(test)]
@@ -232,13 +372,45 @@ mod tests {
         assert!(served.open((node(1), true), 7, &kept, Instant(0)));
         let before = kept.clone();
         kept.insert(3);
-        let request = CellsRequest { sketch: 7, from: 8, to: 64 };
-        assert_eq!(served.cells(node(1), &request, Instant(0)), Ok(CellsAnswer { cells: before.cells()[8..].to_vec() }));
-        assert_eq!(served.cells(node(1), &CellsRequest { sketch: 8, ..request }, Instant(0)), Err(BUSY), "of another number");
-        assert_eq!(served.cells(node(2), &request, Instant(0)), Err(BUSY), "somebody else's");
-        assert_eq!(served.cells(node(1), &CellsRequest { to: 65, ..request }, Instant(0)), Err(BUSY), "beyond the end");
+        let request = CellsRequest {
+            sketch: 7,
+            from: 8,
+            to: 64,
+        };
+        assert_eq!(
+            served.cells(node(1), &request, Instant(0)),
+            Ok(CellsAnswer {
+                cells: before.cells()[8..].to_vec()
+            })
+        );
+        assert_eq!(
+            served.cells(
+                node(1),
+                &CellsRequest {
+                    sketch: 8,
+                    ..request
+                },
+                Instant(0)
+            ),
+            Err(BUSY),
+            "of another number"
+        );
+        assert_eq!(
+            served.cells(node(2), &request, Instant(0)),
+            Err(BUSY),
+            "somebody else's"
+        );
+        assert_eq!(
+            served.cells(node(1), &CellsRequest { to: 65, ..request }, Instant(0)),
+            Err(BUSY),
+            "beyond the end"
+        );
         assert!(served.open((node(1), true), 9, &kept, Instant(0)));
-        assert_eq!(served.cells(node(1), &request, Instant(0)), Err(BUSY), "it began anew");
+        assert_eq!(
+            served.cells(node(1), &request, Instant(0)),
+            Err(BUSY),
+            "it began anew"
+        );
     }
 
     #[test]
@@ -250,17 +422,37 @@ mod tests {
         served.close(node(2));
         assert!(served.open((node(5), true), 1, &kept, Instant(SECOND)));
         assert_eq!(served.enter((node(1), true), Instant(SECOND)), Ok(()));
-        assert!(served.open((node(6), true), 1, &kept, Instant(2 * SECOND)), "3 was idle for 2 s");
-        let request = CellsRequest { sketch: 1, from: 0, to: 1 };
-        assert_eq!(served.cells(node(3), &request, Instant(2 * SECOND)), Err(BUSY));
+        assert!(
+            served.open((node(6), true), 1, &kept, Instant(2 * SECOND)),
+            "3 was idle for 2 s"
+        );
+        let request = CellsRequest {
+            sketch: 1,
+            from: 0,
+            to: 1,
+        };
+        assert_eq!(
+            served.cells(node(3), &request, Instant(2 * SECOND)),
+            Err(BUSY)
+        );
     }
 
     #[test]
     fn half_of_the_sessions_are_reserved_for_verified_members() {
         let (mut served, now) = (Served::default(), Instant(0));
-        assert_eq!([1, 2, 3].map(|n| served.enter((node(n), false), now).is_ok()), [true, true, false]);
-        assert_eq!([4, 5, 6].map(|n| served.enter((node(n), true), now).is_ok()), [true, true, false]);
-        assert_eq!(served.enter((node(7), false), Instant(2 * SECOND)), Ok(()), "a stranger was idle");
+        assert_eq!(
+            [1, 2, 3].map(|n| served.enter((node(n), false), now).is_ok()),
+            [true, true, false]
+        );
+        assert_eq!(
+            [4, 5, 6].map(|n| served.enter((node(n), true), now).is_ok()),
+            [true, true, false]
+        );
+        assert_eq!(
+            served.enter((node(7), false), Instant(2 * SECOND)),
+            Ok(()),
+            "a stranger was idle"
+        );
         assert!(served.sessions.contains_key(&node(4)) && served.sessions.contains_key(&node(5)));
     }
 }

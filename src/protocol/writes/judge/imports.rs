@@ -1,9 +1,10 @@
 //! Keeps an import from undoing what clients have done (proposal 0066).
 //!
 //! 1. Every version that an import writes has a mark, also a tombstone. No other version has.
-//! 2. An import is rejected if the record of its key, or the archived record of its version, has a version without the
-//!    mark. A tombstone from an earlier bucket of the same name does not count.
-//! 3. While an import runs, a client's delete leaves a tombstone even if the key has not arrived yet.
+//! 2. An import is rejected if the record of its key, or the archived record of its version, has a
+//!    version without the mark. A tombstone from an earlier bucket of the same name does not count.
+//! 3. While an import runs, a client's delete leaves a tombstone even if the key has not arrived
+//!    yet.
 //! 4. No version id is imported twice, and nothing is imported after the import has ended.
 
 use std::collections::BTreeMap;
@@ -28,18 +29,28 @@ use crate::writes::Context;
 /// The identity of the version or the marker that a request imports, if it does.
 pub(super) fn imported_by(request: &WriteRequest) -> Option<Imported> {
     let action = request.edit.as_ref().map(|edit| &edit.action);
-    let imported = if let Some(Action::ImportMarker(marker)) = action { Some(*marker) } else { request.content.imported() };
+    let imported = if let Some(Action::ImportMarker(marker)) = action {
+        Some(*marker)
+    } else {
+        request.content.imported()
+    };
     imported.filter(|_| is_import(request))
 }
 
 /// Where a request inserts an earlier version, if it does.
 pub(super) fn insertion_of(request: &WriteRequest) -> Option<Insertion> {
-    if let Some(Cause::Import(insertion)) = request.cause { insertion } else { None }
+    if let Some(Cause::Import(insertion)) = request.cause {
+        insertion
+    } else {
+        None
+    }
 }
 
 pub(super) fn mark(request: &WriteRequest, made: &mut BTreeMap<BlobId, Version>) {
     for version in made.values_mut() {
-        version.set_by_import(is_import(request) || is_planted(Bug::ImportMarkKept) && version.is_by_import());
+        version.set_by_import(
+            is_import(request) || is_planted(Bug::ImportMarkKept) && version.is_by_import(),
+        );
     }
 }
 
@@ -70,15 +81,34 @@ impl Judge {
             return Ok(());
         }
         let rejection = Rejection::Unexpected(before.winning_hash());
-        let settings = settings.filter(|settings| settings.config.is_importing()).ok_or(rejection)?;
-        let new_id = imported_by(request).map(|imported| imported.id).filter(|id| *id != ObjectVersionId::Null);
-        if (new_id.is_some() || insertion_of(request).is_some()) && settings.config.versioning.is_none() {
+        let settings = settings
+            .filter(|settings| settings.config.is_importing())
+            .ok_or(rejection)?;
+        let new_id = imported_by(request)
+            .map(|imported| imported.id)
+            .filter(|id| *id != ObjectVersionId::Null);
+        if (new_id.is_some() || insertion_of(request).is_some())
+            && settings.config.versioning.is_none()
+        {
             return Err(Rejection::NoSuchVersion.into());
         }
-        let blob = BlobId::of_archived(owner, bucket, key, new_id.or(edited_by(request)).unwrap_or(ObjectVersionId::Null));
+        let blob = BlobId::of_archived(
+            owner,
+            bucket,
+            key,
+            new_id
+                .or(edited_by(request))
+                .unwrap_or(ObjectVersionId::Null),
+        );
         let archived = self.latest(request, blob, cx.records.record(cx.records.key(blob))?);
-        for version in before.versions().iter().chain(archived.versions().iter().filter(|_| !is_planted(Bug::ImportRevives))) {
-            let is_of_earlier_bucket = version.content.is_tombstone() && Some(version.stamp.wall()) < settings.created;
+        for version in before.versions().iter().chain(
+            archived
+                .versions()
+                .iter()
+                .filter(|_| !is_planted(Bug::ImportRevives)),
+        ) {
+            let is_of_earlier_bucket =
+                version.content.is_tombstone() && Some(version.stamp.wall()) < settings.created;
             let is_duplicate = new_id.is_some() && version.content.version_id() == new_id;
             if is_duplicate || !version.is_by_import() && !is_of_earlier_bucket {
                 return Err(rejection.into());
@@ -94,8 +124,16 @@ impl Judge {
         request: &WriteRequest,
         before: &Record,
     ) -> Result<bool, StoreError> {
-        let finds_nothing = request.content.is_tombstone() && !before.is_live() && !is_import(request);
-        let Some(bucket) = request.bucket.filter(|_| finds_nothing && !is_planted(Bug::EarlyDeleteForgotten)) else { return Ok(false) };
-        Ok(self.settings(cx, request, bucket)?.is_some_and(|settings| settings.config.is_importing()))
+        let finds_nothing =
+            request.content.is_tombstone() && !before.is_live() && !is_import(request);
+        let Some(bucket) = request
+            .bucket
+            .filter(|_| finds_nothing && !is_planted(Bug::EarlyDeleteForgotten))
+        else {
+            return Ok(false);
+        };
+        Ok(self
+            .settings(cx, request, bucket)?
+            .is_some_and(|settings| settings.config.is_importing()))
     }
 }

@@ -1,6 +1,7 @@
 //! Makes the bucket events of a slot. This is the transactional outbox pattern (proposal 0064).
 //!
-//! 1. The events of a slot are records in that same slot. So a write and its events are decided together or not at all.
+//! 1. The events of a slot are records in that same slot. So a write and its events are decided
+//!    together or not at all.
 //! 2. A write makes one event for each webhook, however many of its rules cover it.
 
 use std::collections::BTreeMap;
@@ -39,7 +40,8 @@ impl EventOutbox {
         self.by_webhook.len() + MAX_EVENT_RULES
     }
 
-    /// What they count towards the budget of the slot. The factor keeps each batch far below the limit of a record.
+    /// What they count towards the budget of the slot. The factor keeps each batch far below the
+    /// limit of a record.
     pub(super) fn weight(&self) -> usize {
         2 * self.bytes
     }
@@ -53,20 +55,34 @@ impl EventOutbox {
         made: &BTreeMap<BlobId, Version>,
         time: WallTime,
     ) {
-        let is_suspended = config.import.as_ref().is_some_and(|import| import.is_running && !import.had_events);
-        let Some(kind) = kind_of(request, config).filter(|_| !is_suspended && !matches!(request.cause, Some(Cause::Import(_)))) else {
+        let is_suspended = config
+            .import
+            .as_ref()
+            .is_some_and(|import| import.is_running && !import.had_events);
+        let Some(kind) = kind_of(request, config)
+            .filter(|_| !is_suspended && !matches!(request.cause, Some(Cause::Import(_))))
+        else {
             return;
         };
         let covering = config.events.iter().filter(|rule| rule.covers(kind, key));
-        for (webhook, rule) in BTreeMap::from_iter(covering.rev().map(|rule| (rule.webhook_name(), rule))) {
-            let (version, payload) = if let Some(Action::Destroy(id)) = request.edit.as_ref().map(|edit| &edit.action) {
-                (Some(*id), None)
-            } else {
-                // The other versions are those that the write has replaced.
-                let marker = made.values().find(|version| version.content.is_marker());
-                let subject = marker.or(made.get(&request.id.blob)).or(made.values().next()).map(|version| &version.content);
-                (subject.and_then(Content::version_id), subject.and_then(Content::payload))
-            };
+        for (webhook, rule) in
+            BTreeMap::from_iter(covering.rev().map(|rule| (rule.webhook_name(), rule)))
+        {
+            let (version, payload) =
+                if let Some(Action::Destroy(id)) = request.edit.as_ref().map(|edit| &edit.action) {
+                    (Some(*id), None)
+                } else {
+                    // The other versions are those that the write has replaced.
+                    let marker = made.values().find(|version| version.content.is_marker());
+                    let subject = marker
+                        .or(made.get(&request.id.blob))
+                        .or(made.values().next())
+                        .map(|version| &version.content);
+                    (
+                        subject.and_then(Content::version_id),
+                        subject.and_then(Content::payload),
+                    )
+                };
             let event = BucketEvent {
                 kind,
                 time,
@@ -75,10 +91,19 @@ impl EventOutbox {
                 bucket: bucket.to_owned(),
                 key: key.to_owned(),
                 version: config.versioning.and(version),
-                content: payload.map(|payload| (payload.size, payload.entity_tag(), payload.media_type.clone())),
+                content: payload.map(|payload| {
+                    (
+                        payload.size,
+                        payload.entity_tag(),
+                        payload.media_type.clone(),
+                    )
+                }),
             };
             self.bytes += json::size(&event);
-            let events = self.by_webhook.entry((owner, webhook.to_owned())).or_default();
+            let events = self
+                .by_webhook
+                .entry((owner, webhook.to_owned()))
+                .or_default();
             if is_planted(Bug::EventOverwritten) {
                 events.clear();
             }
@@ -89,20 +114,43 @@ impl EventOutbox {
 
 impl Judge {
     /// The outcomes that store the events of the slot; `None` if no version can be made.
-    pub(super) fn event_batches(&mut self, cx: &mut Context<'_, impl Store>) -> Option<Vec<Outcome>> {
-        let position = (self.log.timeline().unwrap_or_default(), cx.log.decided() + 1);
+    pub(super) fn event_batches(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+    ) -> Option<Vec<Outcome>> {
+        let position = (
+            self.log.timeline().unwrap_or_default(),
+            cx.log.decided() + 1,
+        );
         let mut outcomes = Vec::new();
         for ((owner, webhook), events) in std::mem::take(&mut self.events.by_webhook) {
-            let batch = EventBatch { webhook, position, id: Uuid::from_bytes(cx.rng.random()), events };
-            let request = RequestId { blob: batch.blob(owner), name: batch.id };
-            let mut version = self.new_version(cx, Content::System(SystemRecord::Events(batch).into()), &Record::default()).ok()?;
+            let batch = EventBatch {
+                webhook,
+                position,
+                id: Uuid::from_bytes(cx.rng.random()),
+                events,
+            };
+            let request = RequestId {
+                blob: batch.blob(owner),
+                name: batch.id,
+            };
+            let mut version = self
+                .new_version(
+                    cx,
+                    Content::System(SystemRecord::Events(batch).into()),
+                    &Record::default(),
+                )
+                .ok()?;
             if let Some(credentials) = cx.credentials {
                 credentials.sign_version(request.blob, &mut version);
             }
             outcomes.push(Outcome {
                 request,
                 requester: cx.me(),
-                verdict: Verdict::Written { version: Box::new(version), replaced: false },
+                verdict: Verdict::Written {
+                    version: Box::new(version),
+                    replaced: false,
+                },
             });
         }
         Some(outcomes)
@@ -130,9 +178,18 @@ fn kind_of(request: &WriteRequest, config: &BucketConfig) -> Option<EventKind> {
         Action::Mark | Action::ImportMarker(_) => Some(removal(true)),
         Action::Destroy(_) => Some(removal(false)),
         Action::Revert(_) => Some(EventKind::Copy),
-        Action::Annotate { annotation: Annotation::Tags(tags), .. } if tags.0.is_empty() => Some(EventKind::TagsDeleted),
-        Action::Annotate { annotation: Annotation::Tags(_), .. } => Some(EventKind::TagsPut),
-        Action::Annotate { annotation: Annotation::Acl(_), .. } => Some(EventKind::Acl),
+        Action::Annotate {
+            annotation: Annotation::Tags(tags),
+            ..
+        } if tags.0.is_empty() => Some(EventKind::TagsDeleted),
+        Action::Annotate {
+            annotation: Annotation::Tags(_),
+            ..
+        } => Some(EventKind::TagsPut),
+        Action::Annotate {
+            annotation: Annotation::Acl(_),
+            ..
+        } => Some(EventKind::Acl),
         Action::Annotate { .. } | Action::Resolve(_) => None,
     }
 }

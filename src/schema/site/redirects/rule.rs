@@ -6,18 +6,23 @@ use super::request::ParsedRequest;
 use super::with_query;
 use crate::keys::escaped;
 use crate::site::headers::check_proxy_rule_header;
-use crate::site::pattern::{Asked, MAX_PLACEHOLDERS, Pattern, SplitUrl, count_placeholders, fill, split_url};
+use crate::site::pattern::{
+    Asked, MAX_PLACEHOLDERS, Pattern, SplitUrl, count_placeholders, fill, split_url,
+};
 
 const REDIRECTS: [u16; 5] = [301, 302, 303, 307, 308];
 const REWRITES: [u16; 4] = [200, 404, 410, 451];
-/// Begins the word that adds a header to the request of a proxy rule. Netlify has that only in `netlify.toml`.
+/// Begins the word that adds a header to the request of a proxy rule. Netlify has that only in
+/// `netlify.toml`.
 const HEADER: &str = "Header.";
-const SHAPE: &str = "expected FROM TO [STATUS], such as /old/* /new/:splat 301; correct or remove the line";
+const SHAPE: &str =
+    "expected FROM TO [STATUS], such as /old/* /new/:splat 301; correct or remove the line";
 
 #[derive(Debug)]
 pub(super) struct Rule {
     pub(super) from: Pattern,
-    /// All parameters that a request must have, each with its value or a placeholder. Without any, the query is free.
+    /// All parameters that a request must have, each with its value or a placeholder. Without any,
+    /// the query is free.
     parameters: Vec<(String, String)>,
     pub(super) to: String,
     pub(super) action: Action,
@@ -41,14 +46,26 @@ pub(super) enum Action {
 
 /// The word at the end of a proxy rule that adds this header to its requests.
 pub fn header_word(name: &str, value: &str) -> String {
-    format!("{HEADER}{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC))
+    format!(
+        "{HEADER}{name}={}",
+        utf8_percent_encode(value, NON_ALPHANUMERIC)
+    )
 }
 
 impl Rule {
     pub(super) fn parse(line: &str) -> Result<Self, String> {
-        let words: Vec<&str> = line.split_whitespace().take_while(|word| !word.starts_with('#')).collect();
-        words.iter().skip(1).try_for_each(|word| refuse_other_hosts_features(word))?;
-        let is_parameter = |word: &&&str| word.split_once('=').is_some_and(|(name, _)| !name.contains(['/', '?', ':']));
+        let words: Vec<&str> = line
+            .split_whitespace()
+            .take_while(|word| !word.starts_with('#'))
+            .collect();
+        words
+            .iter()
+            .skip(1)
+            .try_for_each(|word| refuse_other_hosts_features(word))?;
+        let is_parameter = |word: &&&str| {
+            word.split_once('=')
+                .is_some_and(|(name, _)| !name.contains(['/', '?', ':']))
+        };
         let (from, rest) = words.split_first().ok_or(SHAPE)?;
         let (parameters, rest) = rest.split_at(rest.iter().take_while(is_parameter).count());
         let (to, status, conditions) = match rest {
@@ -56,14 +73,26 @@ impl Rule {
             [to, conditions @ ..] => (to, "301", conditions),
             [] => return Err(SHAPE.to_owned()),
         };
-        let has_scheme = split_url(to).is_some() || ["mailto:", "tel:"].iter().any(|scheme| to.starts_with(scheme));
-        let slash = if has_scheme || to.starts_with('/') { "" } else { "/" };
+        let has_scheme = split_url(to).is_some()
+            || ["mailto:", "tel:"]
+                .iter()
+                .any(|scheme| to.starts_with(scheme));
+        let slash = if has_scheme || to.starts_with('/') {
+            ""
+        } else {
+            "/"
+        };
         if !slash.is_empty() && to.contains("://") {
-            return Err(format!("{to:?} must be a path, or a URL with http, https, mailto or tel"));
+            return Err(format!(
+                "{to:?} must be a path, or a URL with http, https, mailto or tel"
+            ));
         }
         let action = Action::parse(status.strip_suffix('!').unwrap_or(status), to, has_scheme)?;
         let mut rule = Self {
-            from: Pattern::parse(&format!("{}{from}", if lacks_slash(from) { "/" } else { "" }))?,
+            from: Pattern::parse(&format!(
+                "{}{from}",
+                if lacks_slash(from) { "/" } else { "" }
+            ))?,
             parameters: parameters
                 .iter()
                 .filter_map(|word| word.split_once('='))
@@ -75,9 +104,15 @@ impl Rule {
             languages: Vec::new(),
             cookies: Vec::new(),
             headers: Vec::new(),
-            warning: warning(from, to, matches!(action, Action::Redirect(_)) && parameters.is_empty()),
+            warning: warning(
+                from,
+                to,
+                matches!(action, Action::Redirect(_)) && parameters.is_empty(),
+            ),
         };
-        conditions.iter().try_for_each(|word| rule.add_condition(word))?;
+        conditions
+            .iter()
+            .try_for_each(|word| rule.add_condition(word))?;
         rule.check_placeholders()?;
         Ok(rule)
     }
@@ -89,28 +124,59 @@ impl Rule {
             self.languages.extend(values);
         } else if name.eq_ignore_ascii_case("cookie") {
             self.cookies.extend(values);
-        } else if let Some(header) = name.strip_prefix(HEADER).filter(|_| self.action == Action::Proxy) {
+        } else if let Some(header) = name
+            .strip_prefix(HEADER)
+            .filter(|_| self.action == Action::Proxy)
+        {
             check_proxy_rule_header(header, &decode(value))?;
-            self.headers.push((header.to_ascii_lowercase(), decode(value)));
+            self.headers
+                .push((header.to_ascii_lowercase(), decode(value)));
         } else {
-            return Err(format!("{name} is no condition; use Language or Cookie, or remove the line"));
+            return Err(format!(
+                "{name} is no condition; use Language or Cookie, or remove the line"
+            ));
         }
         Ok(())
     }
 
     fn check_placeholders(&self) -> Result<(), String> {
-        let known = Vec::from_iter(self.from.names().chain(self.parameters.iter().filter_map(|(_, value)| value.strip_prefix(':'))));
-        if known.len() > MAX_PLACEHOLDERS || count_placeholders(&self.to, &known) > MAX_PLACEHOLDERS {
-            return Err(format!("a rule can have at most {MAX_PLACEHOLDERS} placeholders"));
+        let known = Vec::from_iter(
+            self.from.names().chain(
+                self.parameters
+                    .iter()
+                    .filter_map(|(_, value)| value.strip_prefix(':')),
+            ),
+        );
+        if known.len() > MAX_PLACEHOLDERS || count_placeholders(&self.to, &known) > MAX_PLACEHOLDERS
+        {
+            return Err(format!(
+                "a rule can have at most {MAX_PLACEHOLDERS} placeholders"
+            ));
         }
-        let rest = fill(&self.to, &Vec::from_iter(known.iter().map(|name| (*name, "x".to_owned()))));
+        let rest = fill(
+            &self.to,
+            &Vec::from_iter(known.iter().map(|name| (*name, "x".to_owned()))),
+        );
         // Any other colon is text, as in `/wiki/Special:Search`.
-        let unknown = ["/:", "=:"].iter().flat_map(|start| rest.split(start).skip(1)).find(|text| text.starts_with(char::is_alphabetic));
-        if let Some(name) = unknown.and_then(|text| text.split(|letter: char| !letter.is_alphanumeric()).next()) {
-            return Err(format!(":{name} is not a placeholder in the first path; correct or remove the line"));
+        let unknown = ["/:", "=:"]
+            .iter()
+            .flat_map(|start| rest.split(start).skip(1))
+            .find(|text| text.starts_with(char::is_alphabetic));
+        if let Some(name) =
+            unknown.and_then(|text| text.split(|letter: char| !letter.is_alphanumeric()).next())
+        {
+            return Err(format!(
+                ":{name} is not a placeholder in the first path; correct or remove the line"
+            ));
         }
-        if split_url(&self.to).is_some_and(|(base, _)| split_url(&rest).is_none_or(|(filled, _)| filled != base)) {
-            return Err("a host name cannot have a placeholder, because visitors could then be sent anywhere; add a slash".to_owned());
+        if split_url(&self.to)
+            .is_some_and(|(base, _)| split_url(&rest).is_none_or(|(filled, _)| filled != base))
+        {
+            return Err(
+                "a host name cannot have a placeholder, because visitors could then be sent \
+                 anywhere; add a slash"
+                    .to_owned(),
+            );
         }
         Ok(())
     }
@@ -119,7 +185,8 @@ impl Rule {
         !self.languages.is_empty() || !self.cookies.is_empty()
     }
 
-    /// Where it leads a request, if it matches. The request's query goes along, unless the rule has used it.
+    /// Where it leads a request, if it matches. The request's query goes along, unless the rule has
+    /// used it.
     pub(super) fn target(&self, request: &ParsedRequest<'_>) -> Option<String> {
         let captures = self.from.matches(request.url())?;
         if !self.matches_query(request) || !self.meets_conditions(request) {
@@ -127,22 +194,43 @@ impl Rule {
         }
         // Only from here on does the work depend on the size of the request.
         let asked = &request.asked;
-        let as_sent = if self.action == Action::Proxy { self.from.matches(&SplitUrl::new(asked, asked.encoded_path)) } else { None };
+        let as_sent = if self.action == Action::Proxy {
+            self.from.matches(&SplitUrl::new(asked, asked.encoded_path))
+        } else {
+            None
+        };
         let mut values = match as_sent {
-            Some(captures) => Vec::from_iter(captures.into_iter().map(|(name, text)| (name, text.to_owned()))),
-            None => Vec::from_iter(captures.into_iter().map(|(name, text)| (name, escaped(text)))),
+            Some(captures) => Vec::from_iter(
+                captures
+                    .into_iter()
+                    .map(|(name, text)| (name, text.to_owned())),
+            ),
+            None => Vec::from_iter(
+                captures
+                    .into_iter()
+                    .map(|(name, text)| (name, escaped(text))),
+            ),
         };
         for (name, wanted) in &self.parameters {
             if let Some(placeholder) = wanted.strip_prefix(':') {
-                values.push((placeholder, escaped(request.query().values.get(name.as_str())?).replace('&', "%26")));
+                values.push((
+                    placeholder,
+                    escaped(request.query().values.get(name.as_str())?).replace('&', "%26"),
+                ));
             }
         }
         let mut target = fill(&self.to, &values);
         if target.starts_with("//") && !self.to.starts_with("//") {
             target = format!("/{}", target.trim_start_matches('/'));
         }
-        let is_endless = matches!(self.action, Action::Redirect(_)) && self.parameters.is_empty() && leads_back(&target, asked);
-        let query = if self.parameters.is_empty() { asked.query } else { "" };
+        let is_endless = matches!(self.action, Action::Redirect(_))
+            && self.parameters.is_empty()
+            && leads_back(&target, asked);
+        let query = if self.parameters.is_empty() {
+            asked.query
+        } else {
+            ""
+        };
         (!is_endless).then(|| with_query(target, query))
     }
 
@@ -153,14 +241,22 @@ impl Rule {
         }
         let query = request.query();
         let is_sent = |(name, wanted): &(String, String)| {
-            query.values.get(name.as_str()).is_some_and(|value| wanted.starts_with(':') || wanted == value)
+            query
+                .values
+                .get(name.as_str())
+                .is_some_and(|value| wanted.starts_with(':') || wanted == value)
         };
         query.count == self.parameters.len() && self.parameters.iter().all(is_sent)
     }
 
     fn meets_conditions(&self, request: &ParsedRequest<'_>) -> bool {
-        let has_language = self.languages.is_empty() || self.languages.iter().any(|language| request.prefers(language));
-        has_language && (self.cookies.is_empty() || self.cookies.iter().any(|name| request.has_cookie(name)))
+        let has_language = self.languages.is_empty()
+            || self
+                .languages
+                .iter()
+                .any(|language| request.prefers(language));
+        has_language
+            && (self.cookies.is_empty() || self.cookies.iter().any(|name| request.has_cookie(name)))
     }
 }
 
@@ -170,26 +266,44 @@ impl Action {
             Ok(status) if REDIRECTS.contains(&status) => Ok(Self::Redirect(status)),
             Ok(status) if REWRITES.contains(&status) && !has_scheme => Ok(Self::Rewrite(status)),
             Ok(200) if split_url(to).is_some() => Ok(Self::Proxy),
-            Ok(status) if REWRITES.contains(&status) => Err(format!("the status {status} needs a file of the site; use 200 or a redirect")),
-            _ => Err(format!("{status:?} is not one of the statuses {REDIRECTS:?} and {REWRITES:?}; correct or remove the line")),
+            Ok(status) if REWRITES.contains(&status) => Err(format!(
+                "the status {status} needs a file of the site; use 200 or a redirect"
+            )),
+            _ => Err(format!(
+                "{status:?} is not one of the statuses {REDIRECTS:?} and {REWRITES:?}; correct or \
+                 remove the line"
+            )),
         }
     }
 }
 
-/// Whether a path lacks its first slash, which Netlify adds. A first segment with a dot is more likely a host name.
+/// Whether a path lacks its first slash, which Netlify adds. A first segment with a dot is more
+/// likely a host name.
 fn lacks_slash(from: &str) -> bool {
-    from.starts_with(char::is_alphanumeric) && from.split('/').next().is_some_and(|first| !first.contains(['.', ':']))
+    from.starts_with(char::is_alphanumeric)
+        && from
+            .split('/')
+            .next()
+            .is_some_and(|first| !first.contains(['.', ':']))
 }
 
 /// What looks wrong about a valid line. Only a redirect without parameters `may_loop`.
 fn warning(from: &str, to: &str, may_loop: bool) -> Option<&'static str> {
-    let has_text_after_splat = from.split_once('*').is_some_and(|(_, after)| !after.is_empty() && !after.starts_with('/'));
+    let has_text_after_splat = from
+        .split_once('*')
+        .is_some_and(|(_, after)| !after.is_empty() && !after.starts_with('/'));
     if lacks_slash(from) {
         Some("the first path is read as if it began with a slash; add one")
     } else if may_loop && from.trim_start_matches('=').replace('*', ":splat") == to {
-        Some("this redirect leads to its own path, and is skipped where it would loop; correct or remove the line")
+        Some(
+            "this redirect leads to its own path, and is skipped where it would loop; correct or \
+             remove the line",
+        )
     } else if has_text_after_splat && !from.starts_with('=') {
-        Some("Netlify ignores a rule with text after its * in one segment, but it applies here; remove it, or confirm it with a leading =")
+        Some(
+            "Netlify ignores a rule with text after its * in one segment, but it applies here; \
+             remove it, or confirm it with a leading =",
+        )
     } else {
         None
     }
@@ -197,13 +311,24 @@ fn warning(from: &str, to: &str, may_loop: bool) -> Option<&'static str> {
 
 /// Fails for a word that needs another host's accounts, functions or geographic data.
 fn refuse_other_hosts_features(word: &str) -> Result<(), &'static str> {
-    match word.to_ascii_lowercase().split_once('=').map(|(name, _)| name) {
-        Some("role") => Err("roles need Netlify's accounts; remove the line, and give the path a password with Basic-Auth in _headers"),
-        Some("country") => Err("a node does not know a visitor's country; use Language instead, or remove the line"),
-        Some("sign" | "signed") => Err("a signature needs Netlify's secret; let the rule send a secret header instead"),
-        _ if word.starts_with("/.netlify/") => {
-            Err("this needs Netlify's functions; run the function at a server of your own, and write its URL here with the status 200")
+    match word
+        .to_ascii_lowercase()
+        .split_once('=')
+        .map(|(name, _)| name)
+    {
+        Some("role") => Err(
+            "roles need Netlify's accounts; remove the line, and give the path a password with \
+             Basic-Auth in _headers",
+        ),
+        Some("country") => Err(
+            "a node does not know a visitor's country; use Language instead, or remove the line",
+        ),
+        Some("sign" | "signed") => {
+            Err("a signature needs Netlify's secret; let the rule send a secret header instead")
         }
+        _ if word.starts_with("/.netlify/") => Err("this needs Netlify's functions; run the \
+                                                    function at a server of your own, and write \
+                                                    its URL here with the status 200"),
         _ => Ok(()),
     }
 }
@@ -214,8 +339,17 @@ fn decode(text: &str) -> String {
 
 /// Whether a redirect would send the client to the URL that it has asked for.
 fn leads_back(target: &str, asked: &Asked<'_>) -> bool {
-    let own = format!("{}://{}", if asked.is_https { "https" } else { "http" }, asked.host);
-    let path = target.strip_prefix(&own).unwrap_or(target).split('#').next().unwrap_or_default();
+    let own = format!(
+        "{}://{}",
+        if asked.is_https { "https" } else { "http" },
+        asked.host
+    );
+    let path = target
+        .strip_prefix(&own)
+        .unwrap_or(target)
+        .split('#')
+        .next()
+        .unwrap_or_default();
     let (path, query) = path.split_once('?').unwrap_or((path, asked.query));
     query == asked.query && decode(path).strip_prefix('/') == Some(asked.path)
 }

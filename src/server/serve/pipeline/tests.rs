@@ -29,19 +29,33 @@ struct Wire {
 
 impl Wire {
     fn new(sent: &str, segment_size: usize) -> Self {
-        let segments = sent.as_bytes().chunks(segment_size).map(Vec::from).collect();
-        Self { pipeline: Pipeline::new(), segments, end: || Poll::Pending }
+        let segments = sent
+            .as_bytes()
+            .chunks(segment_size)
+            .map(Vec::from)
+            .collect();
+        Self {
+            pipeline: Pipeline::new(),
+            segments,
+            end: || Poll::Pending,
+        }
     }
 
     fn read(&mut self) -> Poll<io::Result<String>> {
         let mut bytes = [0; 1024];
         let mut buffer = ReadBuf::new(&mut bytes);
         let socket = |_: &mut Context<'_>, buffer: &mut ReadBuf<'_>| {
-            let Some(segment) = self.segments.pop_front() else { return (self.end)() };
+            let Some(segment) = self.segments.pop_front() else {
+                return (self.end)();
+            };
             buffer.put_slice(&segment);
             Poll::Ready(Ok(()))
         };
-        ready!(self.pipeline.poll_read(&mut Context::from_waker(Waker::noop()), &mut buffer, socket))?;
+        ready!(self.pipeline.poll_read(
+            &mut Context::from_waker(Waker::noop()),
+            &mut buffer,
+            socket
+        ))?;
         Poll::Ready(Ok(String::from_utf8(buffer.filled().to_vec()).unwrap()))
     }
 
@@ -60,13 +74,32 @@ fn no_request_is_read_while_another_is_answered_however_the_bytes_are_split() {
     let chunks = format!("{:X};a=b\r\n{TEXT}\r\n1\r\n0\r\n00\r\n", TEXT.len());
     let requests = [
         (GET, String::new(), Position::BeforeHead),
-        ("PUT /sized HTTP/1.1\r\nHost: a\r\n\r\n", TEXT.to_owned(), Position::Body(TEXT.len() as u64)),
-        ("\r\n\r\nGET /after-empty-lines HTTP/1.1\nHost: a\n\n", String::new(), Position::BeforeHead),
-        ("PUT /chunked HTTP/1.1\r\nHost: a\r\n\r\n", format!("{chunks}\r\n"), Position::ChunkSize(0)),
-        ("PUT /trailers HTTP/1.1\r\nHost: a\r\n\r\n", format!("{chunks}A: 1\r\nB: 2\r\n\r\n"), Position::ChunkSize(0)),
+        (
+            "PUT /sized HTTP/1.1\r\nHost: a\r\n\r\n",
+            TEXT.to_owned(),
+            Position::Body(TEXT.len() as u64),
+        ),
+        (
+            "\r\n\r\nGET /after-empty-lines HTTP/1.1\nHost: a\n\n",
+            String::new(),
+            Position::BeforeHead,
+        ),
+        (
+            "PUT /chunked HTTP/1.1\r\nHost: a\r\n\r\n",
+            format!("{chunks}\r\n"),
+            Position::ChunkSize(0),
+        ),
+        (
+            "PUT /trailers HTTP/1.1\r\nHost: a\r\n\r\n",
+            format!("{chunks}A: 1\r\nB: 2\r\n\r\n"),
+            Position::ChunkSize(0),
+        ),
         (GET, TEXT.repeat(2), Position::Upgraded),
     ];
-    let sent: String = requests.iter().map(|(head, body, _)| format!("{head}{body}")).collect();
+    let sent: String = requests
+        .iter()
+        .map(|(head, body, _)| format!("{head}{body}"))
+        .collect();
     for segment_size in 1..=sent.len() {
         let mut wire = Wire::new(&sent, segment_size);
         for (head, body, position) in &requests {
@@ -76,7 +109,11 @@ fn no_request_is_read_while_another_is_answered_however_the_bytes_are_split() {
             wire.pipeline.on_flushed();
             assert_eq!(wire.available(), "", "a part of the response is written");
             drop(turn);
-            assert_eq!(wire.available(), "", "the end of the response is not written yet");
+            assert_eq!(
+                wire.available(),
+                "",
+                "the end of the response is not written yet"
+            );
             wire.pipeline.on_flushed();
         }
     }
@@ -114,17 +151,38 @@ where
     let listener = listen(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
     let address = listener.local_addr().unwrap();
     let app = move || App::new().default_service(web::to(handler.clone()));
-    actix_rt::spawn(serve(listener, Settings { workers: Some(1), ..Settings::default() }, app, |_, _| ()).unwrap());
+    actix_rt::spawn(
+        serve(
+            listener,
+            Settings {
+                workers: Some(1),
+                ..Settings::default()
+            },
+            app,
+            |_, _| (),
+        )
+        .unwrap(),
+    );
     TcpStream::connect(address).await.unwrap()
 }
 
-/// Sends everything in one write, closes that side of the connection, and returns the responses without their headers.
+/// Sends everything in one write, closes that side of the connection, and returns the responses
+/// without their headers.
 async fn exchange(mut client: TcpStream, sent: &str) -> Vec<String> {
     client.write_all(sent.as_bytes()).await.unwrap();
     client.shutdown().await.unwrap();
     let mut received = String::new();
-    timeout(DEADLINE, client.read_to_string(&mut received)).await.unwrap().unwrap();
-    let summary = |response: &str| format!("{} {}", response.split_once(' ').unwrap().0, response.split_once("\r\n\r\n").unwrap().1);
+    timeout(DEADLINE, client.read_to_string(&mut received))
+        .await
+        .unwrap()
+        .unwrap();
+    let summary = |response: &str| {
+        format!(
+            "{} {}",
+            response.split_once(' ').unwrap().0,
+            response.split_once("\r\n\r\n").unwrap().1
+        )
+    };
     received.split("HTTP/1.1 ").skip(1).map(summary).collect()
 }
 
@@ -132,10 +190,18 @@ async fn exchange(mut client: TcpStream, sent: &str) -> Vec<String> {
 async fn a_server_holds_back_the_later_requests_of_a_segment() {
     let count_held = async |request: HttpRequest| {
         tokio::task::yield_now().await;
-        let held = request.conn_data::<Rc<Pipeline>>().unwrap().held.borrow().len();
+        let held = request
+            .conn_data::<Rc<Pipeline>>()
+            .unwrap()
+            .held
+            .borrow()
+            .len();
         HttpResponse::Ok().body((held / GET.len()).to_string())
     };
-    assert_eq!(exchange(connect(count_held).await, &GET.repeat(3)).await, ["200 2", "200 1", "200 0"]);
+    assert_eq!(
+        exchange(connect(count_held).await, &GET.repeat(3)).await,
+        ["200 2", "200 1", "200 0"]
+    );
 }
 
 #[actix_web::test]
@@ -144,27 +210,54 @@ async fn pipelined_requests_get_their_responses_in_order() {
         "/empty" => HttpResponse::NoContent().finish(),
         path => HttpResponse::Ok().body(format!("{path} {}", body.len())),
     };
-    let put = |path: &str, headers: &str, body: &str| format!("PUT {path} HTTP/1.1\r\nHost: a\r\n{headers}\r\n\r\n{body}");
+    let put = |path: &str, headers: &str, body: &str| {
+        format!("PUT {path} HTTP/1.1\r\nHost: a\r\n{headers}\r\n\r\n{body}")
+    };
     let length = format!("Content-Length: {}", TEXT.len());
     let sent = [
         GET.to_owned(),
         put("/sized", &length, TEXT),
         put("/empty", "Content-Length: 0", ""),
-        put("/chunked", "Transfer-Encoding: chunked", &format!("{:x}\r\n{TEXT}\r\n0\r\nA: 1\r\n\r\n", TEXT.len())),
-        put("/expecting", &format!("Expect: 100-continue\r\n{length}"), TEXT),
+        put(
+            "/chunked",
+            "Transfer-Encoding: chunked",
+            &format!("{:x}\r\n{TEXT}\r\n0\r\nA: 1\r\n\r\n", TEXT.len()),
+        ),
+        put(
+            "/expecting",
+            &format!("Expect: 100-continue\r\n{length}"),
+            TEXT,
+        ),
         put("/large", "Content-Length: 40000", &"x".repeat(40_000)),
         GET.repeat(40),
     ];
-    let mut expected = vec!["200 /get 0", "200 /sized 26", "204 ", "200 /chunked 26", "100 ", "200 /expecting 26", "200 /large 40000"];
+    let mut expected = vec![
+        "200 /get 0",
+        "200 /sized 26",
+        "204 ",
+        "200 /chunked 26",
+        "100 ",
+        "200 /expecting 26",
+        "200 /large 40000",
+    ];
     expected.extend(["200 /get 0"; 40]);
-    assert_eq!(exchange(connect(echo).await, &sent.concat()).await, expected);
+    assert_eq!(
+        exchange(connect(echo).await, &sent.concat()).await,
+        expected
+    );
 }
 
 #[actix_web::test]
 async fn after_an_upgrade_all_bytes_belong_to_the_new_protocol() {
-    let echo = async |body: web::Payload| HttpResponse::SwitchingProtocols().upgrade("websocket").streaming(body);
+    let echo = async |body: web::Payload| {
+        HttpResponse::SwitchingProtocols()
+            .upgrade("websocket")
+            .streaming(body)
+    };
     let mut client = connect(echo).await;
-    let sent = format!("GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n{TEXT}");
+    let sent = format!(
+        "GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n{TEXT}"
+    );
     client.write_all(sent.as_bytes()).await.unwrap();
     let mut received = Vec::new();
     while !String::from_utf8_lossy(&received).contains(TEXT) {
@@ -183,7 +276,10 @@ async fn a_server_drops_a_silent_response_when_its_client_leaves_with_a_request_
             let _open = &open;
             Poll::Pending
         });
-        std::future::ready(HttpResponse::Ok().streaming(stream::iter([Ok::<_, io::Error>(Bytes::from("first"))]).chain(silence)))
+        std::future::ready(
+            HttpResponse::Ok()
+                .streaming(stream::iter([Ok::<_, io::Error>(Bytes::from("first"))]).chain(silence)),
+        )
     };
     let mut client = connect(silent).await;
     client.write_all(GET.repeat(2).as_bytes()).await.unwrap();

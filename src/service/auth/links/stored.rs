@@ -1,6 +1,7 @@
 //! Creates, lists, verifies and revokes stored links (proposal 0072).
 //!
-//! 1. The log orders all writes of a link's record. So a link to a strong bucket ends with the barrier of the next read.
+//! 1. The log orders all writes of a link's record. So a link to a strong bucket ends with the
+//!    barrier of the next read.
 //! 2. A key sees and revokes its own links. An administrator sees and revokes all.
 //! 3. The number of links is limited. Each new link removes some that have ended, so no job has to.
 
@@ -25,7 +26,8 @@ use crate::barriers::Freshness;
 use crate::blobs::WriteOptions;
 use crate::{Error, Service};
 
-/// Most links of an owner: about 5 MB on each node. Requests at the same time can exceed it by their number.
+/// Most links of an owner: about 5 MB on each node. Requests at the same time can exceed it by
+/// their number.
 const MAX_LINKS: usize = 10_000;
 /// Most links of one key without the admin right.
 const MAX_LINKS_OF_KEY: usize = 1000;
@@ -50,9 +52,18 @@ impl LinkOptions {
     /// Fails if no link can have these options.
     pub fn check(&self) -> Result<(), Error> {
         let why = if !is_key_name(&self.name) {
-            format!("The name of a link must have at most {MAX_NAME} bytes and no control characters.")
-        } else if self.password.as_ref().is_some_and(|password| password.reveal().is_empty() || !password.is_well_formed()) {
-            format!("The password of a link must have 1 to {MAX_SECRET} bytes and no control characters.")
+            format!(
+                "The name of a link must have at most {MAX_NAME} bytes and no control characters."
+            )
+        } else if self
+            .password
+            .as_ref()
+            .is_some_and(|password| password.reveal().is_empty() || !password.is_well_formed())
+        {
+            format!(
+                "The password of a link must have 1 to {MAX_SECRET} bytes and no control \
+                 characters."
+            )
         } else if self.quota == Some(0) || self.quota.is_none() && !self.may_read {
             "A link for uploads needs a quota above zero.".to_owned()
         } else {
@@ -63,8 +74,8 @@ impl LinkOptions {
 }
 
 impl Service {
-    /// Creates a link whose URL has that path. The caller has checked the options, and that the principal may read what
-    /// the link lets others read.
+    /// Creates a link whose URL has that path. The caller has checked the options, and that the
+    /// principal may read what the link lets others read.
     pub async fn create_link(
         &self,
         principal: &Principal,
@@ -72,7 +83,13 @@ impl Service {
         path: String,
         options: LinkOptions,
     ) -> Result<(StoredLink, LinkSecret), Error> {
-        let LinkOptions { name, seconds, password, may_read, quota } = options;
+        let LinkOptions {
+            name,
+            seconds,
+            password,
+            may_read,
+            quota,
+        } = options;
         let until = self.end_of_link(principal, seconds)?;
         if may_read {
             self.authorize_sharing(principal, shared)?;
@@ -83,7 +100,10 @@ impl Service {
         self.make_room_for_link(principal).await?;
         self.prepare_link(shared).await?;
         let seed = ContentHash(clock::entropy().map_err(Error::internal)?);
-        let secret = self.derive_secret(seed).map_or_else(|| clock::random_bytes().map(LinkSecret), Ok).map_err(Error::internal)?;
+        let secret = self
+            .derive_secret(seed)
+            .map_or_else(|| clock::random_bytes().map(LinkSecret), Ok)
+            .map_err(Error::internal)?;
         let link = StoredLink {
             digest: secret.digest(),
             seed,
@@ -103,18 +123,27 @@ impl Service {
             quota,
             used: 0,
         };
-        self.write_link(link.clone(), Precondition::Absent).await.map(|()| (link, secret))
+        self.write_link(link.clone(), Precondition::Absent)
+            .await
+            .map(|()| (link, secret))
     }
 
-    /// The working links that the principal may see, the newest first. Each has its secret if this node can derive it.
-    pub async fn list_links(&self, principal: &Principal, freshness: &Freshness) -> Result<Vec<(StoredLink, Option<LinkSecret>)>, Error> {
+    /// The working links that the principal may see, the newest first. Each has its secret if this
+    /// node can derive it.
+    pub async fn list_links(
+        &self,
+        principal: &Principal,
+        freshness: &Freshness,
+    ) -> Result<Vec<(StoredLink, Option<LinkSecret>)>, Error> {
         let may_manage = self.manager_of_links(principal)?;
         self.barriers.list(freshness, None, || Ok(())).await?;
         let mut links = self.checked_links().await?;
         links.retain(|(link, validity)| validity.is_ok() && may_manage(link));
         links.sort_by_key(|(link, _)| Reverse(link.created));
         let with_secret = |(link, _): (StoredLink, _)| {
-            let secret = self.derive_secret(link.seed).filter(|secret| secret.digest() == link.digest);
+            let secret = self
+                .derive_secret(link.seed)
+                .filter(|secret| secret.digest() == link.digest);
             (link, secret)
         };
         Ok(links.into_iter().map(with_secret).collect())
@@ -128,13 +157,20 @@ impl Service {
             Ok(link) if may_manage(&link) => self.delete_link(id).await,
             Ok(_) => Err(principal.refusal(Right::Admin).into()),
             Err(Invalid::Revoked) => Ok(()),
-            Err(_) => Err(Error::NotFound("no-link", "There is no such link. `gossip-cdn share ls` lists them.".to_owned())),
+            Err(_) => Err(Error::NotFound(
+                "no-link",
+                "There is no such link. `gossip-cdn share ls` lists them.".to_owned(),
+            )),
         }
     }
 
     /// Fails if giving a bucket a site would stop a link that takes uploads into it.
     pub async fn check_no_upload_link(&self, bucket: &str) -> Result<(), Error> {
-        if self.buckets.bucket(bucket)?.is_none_or(|bucket| bucket.config.site.is_some()) {
+        if self
+            .buckets
+            .bucket(bucket)?
+            .is_none_or(|bucket| bucket.config.site.is_some())
+        {
             return Ok(());
         }
         let folder = path_of(bucket, "");
@@ -142,8 +178,8 @@ impl Service {
             if validity.is_ok() && link.quota.is_some() && link.path.starts_with(&folder) {
                 let id = link.id();
                 let why = format!(
-                    "A site would stop the link that takes uploads into {}. Give the site another name, or run \
-                     `gossip-cdn share revoke {id}` first.",
+                    "A site would stop the link that takes uploads into {}. Give the site another \
+                     name, or run `gossip-cdn share revoke {id}` first.",
                     link.path
                 );
                 return Err(Error::Conflict("upload-link", why));
@@ -152,10 +188,13 @@ impl Service {
         Ok(())
     }
 
-    /// The proof that stands in for a link's password; `None` if it has none. Only a client that has proved the password
-    /// may get it.
+    /// The proof that stands in for a link's password; `None` if it has none. Only a client that
+    /// has proved the password may get it.
     pub fn password_proof(&self, secret: LinkSecret) -> Option<Secret> {
-        Some(proof_of(secret, &self.stored_link(secret.id()).ok()?.ok()?.password?))
+        Some(proof_of(
+            secret,
+            &self.stored_link(secret.id()).ok()?.ok()?.password?,
+        ))
     }
 
     pub(super) async fn verify_stored_link(
@@ -168,7 +207,9 @@ impl Service {
         let id = secret.id();
         if self.stored_link(id)? == Err(Invalid::Unknown) {
             // Another node may have created it a moment ago.
-            self.barriers.after_refusal(freshness, Resource::Blob(id.blob(self.buckets.owner))).await?;
+            self.barriers
+                .after_refusal(freshness, Resource::Blob(id.blob(self.buckets.owner)))
+                .await?;
         }
         self.stored_link(id)?.map_err(Denial::Link)?;
         self.barriers.before_read(freshness, resource).await?;
@@ -196,7 +237,10 @@ impl Service {
     /// Fails if a link has expired, or has ended with its creator.
     pub(super) async fn check_stored_link(&self, link: &StoredLink) -> Result<(), Error> {
         let copy = link.clone();
-        self.driver.look(move |node, now| node.check_stored_link(&copy, now)).await?.map_err(Denial::Link)?;
+        self.driver
+            .look(move |node, now| node.check_stored_link(&copy, now))
+            .await?
+            .map_err(Denial::Link)?;
         if let Creator::Issued(key) = link.creator {
             self.check_key(key).await?.map_err(Denial::Link)?;
         }
@@ -205,36 +249,70 @@ impl Service {
 
     /// The link with that id, according to this node.
     pub(super) fn stored_link(&self, id: LinkId) -> Result<Result<StoredLink, Invalid>, Error> {
-        Ok(StoredLink::of(&self.store.blob(id.blob(self.buckets.owner))?.unwrap_or_default()).cloned())
+        Ok(StoredLink::of(
+            &self
+                .store
+                .blob(id.blob(self.buckets.owner))?
+                .unwrap_or_default(),
+        )
+        .cloned())
     }
 
-    pub(super) async fn write_link(&self, link: StoredLink, precondition: Precondition) -> Result<(), Error> {
+    pub(super) async fn write_link(
+        &self,
+        link: StoredLink,
+        precondition: Precondition,
+    ) -> Result<(), Error> {
         // Two equal charges are two uploads, so neither may count as a repeat of the other.
         let name = Some(ContentHash(clock::entropy().map_err(Error::internal)?).to_string());
-        let options = WriteOptions { condition: Condition(vec![precondition]), name, ..WriteOptions::default() };
-        let write = options.write(Some(link.id().blob(self.buckets.owner)), Change::System(SystemRecord::Link(link).into()));
-        Box::pin(self.blobs.write(&Principal::Admin, write, None)).await.map(drop)
+        let options = WriteOptions {
+            condition: Condition(vec![precondition]),
+            name,
+            ..WriteOptions::default()
+        };
+        let write = options.write(
+            Some(link.id().blob(self.buckets.owner)),
+            Change::System(SystemRecord::Link(link).into()),
+        );
+        Box::pin(self.blobs.write(&Principal::Admin, write, None))
+            .await
+            .map(drop)
     }
 
     async fn delete_link(&self, id: LinkId) -> Result<(), Error> {
-        match Box::pin(self.blobs.delete(&Principal::Admin, id.blob(self.buckets.owner), &WriteOptions::default())).await {
+        match Box::pin(self.blobs.delete(
+            &Principal::Admin,
+            id.blob(self.buckets.owner),
+            &WriteOptions::default(),
+        ))
+        .await
+        {
             Ok(_) | Err(Error::Deleted(_) | Error::UnknownBlob) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
     /// Rule 2, as a test for each link.
-    fn manager_of_links(&self, principal: &Principal) -> Result<impl Fn(&StoredLink) -> bool + use<>, Error> {
-        let (creator, is_admin) = (self.creator(principal)?, self.allows(principal, Right::Admin, Resource::Node));
+    fn manager_of_links(
+        &self,
+        principal: &Principal,
+    ) -> Result<impl Fn(&StoredLink) -> bool + use<>, Error> {
+        let (creator, is_admin) = (
+            self.creator(principal)?,
+            self.allows(principal, Right::Admin, Resource::Node),
+        );
         Ok(move |link: &StoredLink| is_admin || link.creator == creator)
     }
 
     /// All links, each with the result of checking it now.
     async fn checked_links(&self) -> Result<Vec<(StoredLink, Result<(), Invalid>)>, Error> {
         let (store, owner) = (self.store.clone(), self.buckets.owner);
-        let links = spawn_blocking(move || store.links(owner)).await.map_err(|_| Error::Stopped)??;
+        let links = spawn_blocking(move || store.links(owner))
+            .await
+            .map_err(|_| Error::Stopped)??;
         let checked = self.driver.look(move |node, now| {
-            let results = Vec::from_iter(links.iter().map(|link| node.check_stored_link(link, now)));
+            let results =
+                Vec::from_iter(links.iter().map(|link| node.check_stored_link(link, now)));
             links.into_iter().zip(results).collect()
         });
         Ok(checked.await?)
@@ -243,13 +321,31 @@ impl Service {
     /// Rule 3.
     async fn make_room_for_link(&self, principal: &Principal) -> Result<(), Error> {
         let (links, creator) = (self.checked_links().await?, self.creator(principal)?);
-        // Neither a wrong clock nor a node that lags behind a new network secret may remove a link that works.
-        let has_ended = |(link, validity): &&(StoredLink, _)| *validity == Err(Invalid::Revoked) || Some(link.until) <= self.reached_time();
-        join_all(links.iter().filter(has_ended).take(REMOVED_AT_ONCE).map(|(link, _)| self.delete_link(link.id()))).await;
+        // Neither a wrong clock nor a node that lags behind a new network secret may remove a link
+        // that works.
+        let has_ended = |(link, validity): &&(StoredLink, _)| {
+            *validity == Err(Invalid::Revoked) || Some(link.until) <= self.reached_time()
+        };
+        join_all(
+            links
+                .iter()
+                .filter(has_ended)
+                .take(REMOVED_AT_ONCE)
+                .map(|(link, _)| self.delete_link(link.id())),
+        )
+        .await;
         let working = || links.iter().filter(|(_, validity)| validity.is_ok());
-        let is_over_share = working().filter(|(link, _)| link.creator == creator).count() >= MAX_LINKS_OF_KEY;
-        if working().count() >= MAX_LINKS || is_over_share && !self.allows(principal, Right::Admin, Resource::Node) {
-            let why = format!("There can be {MAX_LINKS} links, and {MAX_LINKS_OF_KEY} of one key. Revoke some, or use a signed link.");
+        let is_over_share = working()
+            .filter(|(link, _)| link.creator == creator)
+            .count()
+            >= MAX_LINKS_OF_KEY;
+        if working().count() >= MAX_LINKS
+            || is_over_share && !self.allows(principal, Right::Admin, Resource::Node)
+        {
+            let why = format!(
+                "There can be {MAX_LINKS} links, and {MAX_LINKS_OF_KEY} of one key. Revoke some, \
+                 or use a signed link."
+            );
             return Err(Error::Conflict("too-many-links", why));
         }
         Ok(())
@@ -257,32 +353,66 @@ impl Service {
 
     /// `None` at a node without the network secret.
     fn derive_secret(&self, seed: ContentHash) -> Option<LinkSecret> {
-        let key = blake3::derive_key("gossip-cdn link secret 1", self.owner_key().ok()?.secret().reveal().as_bytes());
-        blake3::keyed_hash(&key, &seed.0).as_bytes().first_chunk().copied().map(LinkSecret)
+        let key = blake3::derive_key(
+            "gossip-cdn link secret 1",
+            self.owner_key().ok()?.secret().reveal().as_bytes(),
+        );
+        blake3::keyed_hash(&key, &seed.0)
+            .as_bytes()
+            .first_chunk()
+            .copied()
+            .map(LinkSecret)
     }
 
     async fn hash_password(&self, secret: LinkSecret, password: &Secret) -> Result<Secret, Error> {
-        self.auth.link_passwords.hash(with_secret(secret, password.reveal())).await.map(Secret::new).map_err(Error::internal)
+        self.auth
+            .link_passwords
+            .hash(with_secret(secret, password.reveal()))
+            .await
+            .map(Secret::new)
+            .map_err(Error::internal)
     }
 
-    async fn check_password(&self, secret: LinkSecret, hash: &Secret, visit: &LinkVisit<'_>) -> Result<(), Denial> {
-        if visit.proof.is_some_and(|proof| proof_of(secret, hash).matches(proof)) {
+    async fn check_password(
+        &self,
+        secret: LinkSecret,
+        hash: &Secret,
+        visit: &LinkVisit<'_>,
+    ) -> Result<(), Denial> {
+        if visit
+            .proof
+            .is_some_and(|proof| proof_of(secret, hash).matches(proof))
+        {
             return Ok(());
         }
         let given = with_secret(secret, visit.password.ok_or(Denial::LinkPassword)?);
-        match self.auth.link_passwords.check(&given, hash.reveal(), visit.sender.address).await {
+        match self
+            .auth
+            .link_passwords
+            .check(&given, hash.reveal(), visit.sender.address)
+            .await
+        {
             Ok(true) => Ok(()),
             Ok(false) => Err(Denial::LinkPassword),
-            Err(wait) => Err(Denial::TooManyGuesses(u32::try_from(wait.as_secs() + 1).unwrap_or(u32::MAX))),
+            Err(wait) => Err(Denial::TooManyGuesses(
+                u32::try_from(wait.as_secs() + 1).unwrap_or(u32::MAX),
+            )),
         }
     }
 }
 
-/// What is hashed for a password. With the secret in it, the record alone is of no use for guessing.
+/// What is hashed for a password. With the secret in it, the record alone is of no use for
+/// guessing.
 fn with_secret(secret: LinkSecret, password: &str) -> String {
     format!("{secret} {password}")
 }
 
 fn proof_of(secret: LinkSecret, hash: &Secret) -> Secret {
-    Secret::new(ContentHash(blake3::derive_key("gossip-cdn link proof 1", with_secret(secret, hash.reveal()).as_bytes())).to_string())
+    Secret::new(
+        ContentHash(blake3::derive_key(
+            "gossip-cdn link proof 1",
+            with_secret(secret, hash.reveal()).as_bytes(),
+        ))
+        .to_string(),
+    )
 }

@@ -5,8 +5,8 @@
 //! outcome    blob (16), name of the request (16), requester (16), kind of verdict (1), the fields of the verdict
 //! ```
 //!
-//! A version is encoded as in a record ([`crate::tables::encoding`]). The id of a version is its stamp (8) and its
-//! writer (16).
+//! A version is encoded as in a record ([`crate::tables::encoding`]). The id of a version is its
+//! stamp (8) and its writer (16).
 
 use gossip_cdn_protocol::log::outcome::{Outcome, Outcomes, RequestId, Verdict};
 use gossip_cdn_protocol::model::condition::Rejection;
@@ -40,18 +40,29 @@ const SOURCE_GONE: u8 = 17;
 pub(super) fn write(bytes: &mut Vec<u8>, outcomes: &Outcomes) {
     write_number(bytes, outcomes.period);
     match outcomes.floor {
-        Some(Floor { log, stamp }) => write_version_id(bytes, &[1], VersionId { stamp, writer: log }),
+        Some(Floor { log, stamp }) => {
+            write_version_id(bytes, &[1], VersionId { stamp, writer: log })
+        }
         None => bytes.push(0),
     }
     write_number(bytes, outcomes.list.len() as u64);
-    for Outcome { request, requester, verdict } in &outcomes.list {
-        [request.blob.0, request.name, requester.0].iter().for_each(|id| bytes.extend_from_slice(id.as_bytes()));
+    for Outcome {
+        request,
+        requester,
+        verdict,
+    } in &outcomes.list
+    {
+        [request.blob.0, request.name, requester.0]
+            .iter()
+            .for_each(|id| bytes.extend_from_slice(id.as_bytes()));
         match verdict {
             Verdict::Written { version, replaced } => {
                 bytes.extend([WRITTEN, u8::from(*replaced)]);
                 write_version(bytes, version);
             }
-            Verdict::Repeated { version, replaced } => write_version_id(bytes, &[REPEATED, u8::from(*replaced)], *version),
+            Verdict::Repeated { version, replaced } => {
+                write_version_id(bytes, &[REPEATED, u8::from(*replaced)], *version)
+            }
             Verdict::Rejected(rejection) => write_rejection(bytes, *rejection),
         }
     }
@@ -60,7 +71,9 @@ pub(super) fn write(bytes: &mut Vec<u8>, outcomes: &Outcomes) {
 fn write_rejection(bytes: &mut Vec<u8>, rejection: Rejection) {
     match rejection {
         Rejection::Unexpected(None) => bytes.push(UNEXPECTED_ABSENCE),
-        Rejection::Unexpected(Some(hash)) => bytes.extend([UNEXPECTED_PAYLOAD].into_iter().chain(hash.0)),
+        Rejection::Unexpected(Some(hash)) => {
+            bytes.extend([UNEXPECTED_PAYLOAD].into_iter().chain(hash.0))
+        }
         Rejection::Unknown => bytes.push(UNKNOWN),
         Rejection::Deleted(version) => write_version_id(bytes, &[DELETED], version),
         Rejection::NoSuchVersion => bytes.push(NO_SUCH_VERSION),
@@ -86,19 +99,47 @@ fn write_version_id(bytes: &mut Vec<u8>, head: &[u8], id: VersionId) {
 
 pub(super) fn read(rest: &mut Rest<'_>) -> Result<Outcomes, Error> {
     let period = rest.number()?;
-    let floor = if rest.array()? == [0] { None } else { Some(Floor { stamp: rest.stamp()?, log: rest.node()? }) };
+    let floor = if rest.array()? == [0] {
+        None
+    } else {
+        Some(Floor {
+            stamp: rest.stamp()?,
+            log: rest.node()?,
+        })
+    };
     let list = (0..rest.number()?).map(|_| {
-        let request = RequestId { blob: BlobId(Uuid::from_bytes(rest.array()?)), name: Uuid::from_bytes(rest.array()?) };
-        Ok(Outcome { request, requester: rest.node()?, verdict: read_verdict(rest)? })
+        let request = RequestId {
+            blob: BlobId(Uuid::from_bytes(rest.array()?)),
+            name: Uuid::from_bytes(rest.array()?),
+        };
+        Ok(Outcome {
+            request,
+            requester: rest.node()?,
+            verdict: read_verdict(rest)?,
+        })
     });
-    Ok(Outcomes { period, floor, list: list.collect::<Result<_, Error>>()? })
+    Ok(Outcomes {
+        period,
+        floor,
+        list: list.collect::<Result<_, Error>>()?,
+    })
 }
 
 fn read_verdict(rest: &mut Rest<'_>) -> Result<Verdict, Error> {
     let [kind] = rest.array()?;
     Ok(Verdict::Rejected(match kind {
-        WRITTEN => return Ok(Verdict::Written { replaced: rest.array()? != [0], version: Box::new(rest.version()?) }),
-        REPEATED => return Ok(Verdict::Repeated { replaced: rest.array()? != [0], version: read_version_id(rest)? }),
+        WRITTEN => {
+            return Ok(Verdict::Written {
+                replaced: rest.array()? != [0],
+                version: Box::new(rest.version()?),
+            });
+        }
+        REPEATED => {
+            return Ok(Verdict::Repeated {
+                replaced: rest.array()? != [0],
+                version: read_version_id(rest)?,
+            });
+        }
         UNEXPECTED_ABSENCE => Rejection::Unexpected(None),
         UNEXPECTED_PAYLOAD => Rejection::Unexpected(Some(ContentHash(rest.array()?))),
         UNKNOWN => Rejection::Unknown,
@@ -120,5 +161,8 @@ fn read_verdict(rest: &mut Rest<'_>) -> Result<Verdict, Error> {
 }
 
 fn read_version_id(rest: &mut Rest<'_>) -> Result<VersionId, Error> {
-    Ok(VersionId { stamp: rest.stamp()?, writer: rest.node()? })
+    Ok(VersionId {
+        stamp: rest.stamp()?,
+        writer: rest.node()?,
+    })
 }

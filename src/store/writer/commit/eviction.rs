@@ -1,9 +1,10 @@
 //! Cache eviction: chooses the cached payloads to delete when space is short.
 //!
-//! It uses the CLOCK (second chance) algorithm, an approximation of LRU. A cursor (the clock's hand) cycles through the
-//! cached payloads in hash order. It evicts each payload that it reaches, unless a client has read the payload since
-//! the cursor last passed it. The read that brought a payload into the cache does not count, so a one-time scan evicts
-//! few popular payloads (scan resistance).
+//! It uses the CLOCK (second chance) algorithm, an approximation of LRU. A cursor (the clock's
+//! hand) cycles through the cached payloads in hash order. It evicts each payload that it reaches,
+//! unless a client has read the payload since the cursor last passed it. The read that brought a
+//! payload into the cache does not count, so a one-time scan evicts few popular payloads (scan
+//! resistance).
 
 use std::ops::Bound;
 
@@ -24,7 +25,12 @@ impl Batch<'_> {
     /// Removes about as much cache as is in the way, and then spare files.
     pub(crate) fn evict(&mut self, excess: &Excess, shared: &Shared) -> Result<(), Error> {
         for &(disk, bytes) in excess {
-            let left = self.turn_hand((tables::CACHE, disk), bytes, &shared.space, Self::remove_cache)?;
+            let left = self.turn_hand(
+                (tables::CACHE, disk),
+                bytes,
+                &shared.space,
+                Self::remove_cache,
+            )?;
             if shared.may_shed() {
                 self.turn_hand((tables::SPARE, disk), left, &shared.space, Self::shed)?;
             }
@@ -33,12 +39,19 @@ impl Batch<'_> {
     }
 
     pub(super) fn remove_cache(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
-        self.remove_bytes(self.disk_of(hash)?, Removal { hash, size: Some(size), reason: Reason::HandedOff })?;
+        self.remove_bytes(
+            self.disk_of(hash)?,
+            Removal {
+                hash,
+                size: Some(size),
+                reason: Reason::HandedOff,
+            },
+        )?;
         self.lose(hash, size)
     }
 
-    /// Condemns and removes payloads of a table of sizes, on one disk or on any. Returns how many of the bytes it did
-    /// not find.
+    /// Condemns and removes payloads of a table of sizes, on one disk or on any. Returns how many
+    /// of the bytes it did not find.
     fn turn_hand(
         &mut self,
         (table, disk): (ByHash, Option<DiskId>),
@@ -51,8 +64,16 @@ impl Batch<'_> {
                 break;
             }
             let mut hand = space.hand.lock();
-            let ahead = self.rows.range(table, (Bound::Excluded(&*hand), Bound::Unbounded))?;
-            let Some((hash, size)) = ahead.chain(self.rows.range(table, ..)?).next().transpose()? else { break };
+            let ahead = self
+                .rows
+                .range(table, (Bound::Excluded(&*hand), Bound::Unbounded))?;
+            let Some((hash, size)) = ahead
+                .chain(self.rows.range(table, ..)?)
+                .next()
+                .transpose()?
+            else {
+                break;
+            };
             let (hash, size) = (ContentHash(*hash.value()), size.value());
             *hand = hash.0;
             if disk.is_some() && disk != Some(self.disk_of(hash)?) {

@@ -1,5 +1,6 @@
-//! Demotes a replica to a cached copy, or promotes a cached copy to a replica, when replica placement changes. Only
-//! cached copies can be evicted. This file also defers the collection of a payload. The rules are in [`retention`].
+//! Demotes a replica to a cached copy, or promotes a cached copy to a replica, when replica
+//! placement changes. Only cached copies can be evicted. This file also defers the collection of a
+//! payload. The rules are in [`retention`].
 
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::layout::code::Piece;
@@ -11,16 +12,24 @@ use crate::tables;
 use crate::writer::queue::PayloadRow;
 
 impl Batch<'_> {
-    pub(super) fn change_keeping(&mut self, hash: ContentHash, change: KeepingChange) -> Result<(), Error> {
+    pub(super) fn change_keeping(
+        &mut self,
+        hash: ContentHash,
+        change: KeepingChange,
+    ) -> Result<(), Error> {
         match change {
             KeepingChange::Keep => _ = self.unmark_cache(hash)?,
             KeepingChange::HandOff(piece, names) => {
-                let references = retention::References { is_in_use: self.pins.forbid_handoff(hash), ..self.references(hash)? };
+                let references = retention::References {
+                    is_in_use: self.pins.forbid_handoff(hash),
+                    ..self.references(hash)?
+                };
                 if references.allow_handoff(piece, names, self.rows.names(hash)?) {
                     match piece {
                         Piece::Whole => self.let_go(hash)?,
                         Piece::Shard(shard) => {
-                            self.handed_off.extend(self.rows.possible_pieces(hash)?.remove(&piece));
+                            self.handed_off
+                                .extend(self.rows.possible_pieces(hash)?.remove(&piece));
                             self.unlist_shard(hash, shard)?;
                         }
                     }
@@ -38,23 +47,33 @@ impl Batch<'_> {
             KeepingChange::Waive => {
                 self.forget_damage(hash)?;
                 self.stop_awaiting(hash)?;
-                self.claimants(hash)?.iter().try_for_each(|(key, _)| self.release(key, hash))?;
+                self.claimants(hash)?
+                    .iter()
+                    .try_for_each(|(key, _)| self.release(key, hash))?;
             }
         }
         Ok(())
     }
 
-    /// Makes a copy cache. The remote tier holds no cache, so a copy that is only there goes at once.
+    /// Makes a copy cache. The remote tier holds no cache, so a copy that is only there goes at
+    /// once.
     fn let_go(&mut self, hash: ContentHash) -> Result<(), Error> {
         if !self.is_only_offloaded(hash)? {
             return self.mark_cache(hash);
         }
-        let Some(copy) = self.rows.copy(hash)?.filter(|_| self.pins.condemn_files(hash)) else { return Ok(()) };
+        let Some(copy) = self
+            .rows
+            .copy(hash)?
+            .filter(|_| self.pins.condemn_files(hash))
+        else {
+            return Ok(());
+        };
         self.mark_cache(hash)?;
         self.remove_cache(hash, copy.size)
     }
 
-    /// Makes an unclaimed payload cache, if readers at other nodes may still need it. Returns whether it did.
+    /// Makes an unclaimed payload cache, if readers at other nodes may still need it. Returns
+    /// whether it did.
     pub(super) fn keep_covered(&mut self, hash: ContentHash) -> Result<bool, Error> {
         let stays = self.pins.stays_as_cache(hash) && !self.is_only_offloaded(hash)?;
         if stays {
@@ -63,13 +82,21 @@ impl Batch<'_> {
         Ok(stays)
     }
 
-    /// Adds a payload that only readers want. It is kept if it replaces a kept copy or suspect, or if it is pinned.
+    /// Adds a payload that only readers want. It is kept if it replaces a kept copy or suspect, or
+    /// if it is pinned.
     pub(crate) fn cached_payload(&mut self, row: &PayloadRow) -> Result<(), Error> {
         let hash = row.hash;
-        let suspect = self.suspect(hash)?.map(|suspect| LocalCopy { size: suspect.size, is_kept: !suspect.is_cache });
+        let suspect = self.suspect(hash)?.map(|suspect| LocalCopy {
+            size: suspect.size,
+            is_kept: !suspect.is_cache,
+        });
         let before = self.rows.copy(hash)?.or(suspect);
         self.payload(hash, row.size, row.inline.as_ref(), row.location)?;
-        if retention::arrives_as_cache(before, self.is_pinned(hash)?) { self.mark_cache(hash) } else { Ok(()) }
+        if retention::arrives_as_cache(before, self.is_pinned(hash)?) {
+            self.mark_cache(hash)
+        } else {
+            Ok(())
+        }
     }
 
     fn mark_cache(&mut self, hash: ContentHash) -> Result<(), Error> {
@@ -89,10 +116,19 @@ impl Batch<'_> {
         if usage.cached == 0 {
             return Ok(false);
         }
-        let Some(size) = self.rows.get(tables::CACHE, &hash.0)?.map(|row| row.value()) else { return Ok(false) };
+        let Some(size) = self
+            .rows
+            .get(tables::CACHE, &hash.0)?
+            .map(|row| row.value())
+        else {
+            return Ok(false);
+        };
         self.rows.remove(tables::CACHE, &hash.0);
-        (usage.cached, usage.cached_bytes) = (usage.cached - 1, usage.cached_bytes.saturating_sub(size));
-        self.count_on(self.disk_of(hash)?, |usage| usage.cached_bytes = usage.cached_bytes.saturating_sub(size));
+        (usage.cached, usage.cached_bytes) =
+            (usage.cached - 1, usage.cached_bytes.saturating_sub(size));
+        self.count_on(self.disk_of(hash)?, |usage| {
+            usage.cached_bytes = usage.cached_bytes.saturating_sub(size)
+        });
         self.newly_kept.push(hash);
         Ok(true)
     }
@@ -108,38 +144,81 @@ mod tests {
     const BYTES: &[u8] = b"bytes";
 
     async fn name(fixture: &Fixture, number: u128) {
-        fixture.persist(&[(blob(number), &write(&Record::default(), 1, 1, content(BYTES, None)))]).await;
+        fixture
+            .persist(&[(
+                blob(number),
+                &write(&Record::default(), 1, 1, content(BYTES, None)),
+            )])
+            .await;
     }
 
     fn letting_go(fixture: &Fixture) -> KeepingChange {
-        KeepingChange::HandOff(Piece::Whole, fixture.store.names(ContentHash::of(BYTES)).unwrap().unwrap())
+        KeepingChange::HandOff(
+            Piece::Whole,
+            fixture
+                .store
+                .names(ContentHash::of(BYTES))
+                .unwrap()
+                .unwrap(),
+        )
     }
 
     async fn change(fixture: &Fixture, change: KeepingChange) {
-        let persist = Persist { keeping: vec![(ContentHash::of(BYTES), change)], ..Persist::default() };
+        let persist = Persist {
+            keeping: vec![(ContentHash::of(BYTES), change)],
+            ..Persist::default()
+        };
         fixture.store.persist(persist).await.await.unwrap().unwrap();
     }
 
     fn is_kept(fixture: &Fixture) -> bool {
-        fixture.store.copy(ContentHash::of(BYTES)).unwrap().unwrap().is_kept
+        fixture
+            .store
+            .copy(ContentHash::of(BYTES))
+            .unwrap()
+            .unwrap()
+            .is_kept
     }
 
     #[tokio::test]
     async fn a_deferred_payload_outlives_its_claim_and_a_crash_until_it_is_collected() {
         let (fixture, hash) = (Fixture::new(), ContentHash::of(BYTES));
-        let (stored, live) = (fixture.upload(BYTES).await, write(&Record::default(), 1, 1, content(BYTES, None)));
+        let (stored, live) = (
+            fixture.upload(BYTES).await,
+            write(&Record::default(), 1, 1, content(BYTES, None)),
+        );
         fixture.persist(&[(blob(1), &live)]).await;
         drop(stored);
-        let keeping = [hash, ContentHash::of(b"absent")].map(|hash| (hash, KeepingChange::Defer)).to_vec();
+        let keeping = [hash, ContentHash::of(b"absent")]
+            .map(|hash| (hash, KeepingChange::Defer))
+            .to_vec();
         let deleted = write(&live, 1, 2, gossip_cdn_protocol::Content::Tombstone);
-        let deleting = Persist { keeping, ..crate::fixture::persist(&[(blob(1), &deleted)]) };
-        fixture.store.persist(deleting).await.await.unwrap().unwrap();
+        let deleting = Persist {
+            keeping,
+            ..crate::fixture::persist(&[(blob(1), &deleted)])
+        };
+        fixture
+            .store
+            .persist(deleting)
+            .await
+            .await
+            .unwrap()
+            .unwrap();
 
         let fixture = fixture.after_a_crash();
-        assert_eq!((is_kept(&fixture), fixture.store.deferred(None, 9).unwrap()), (true, vec![hash]));
+        assert_eq!(
+            (is_kept(&fixture), fixture.store.deferred(None, 9).unwrap()),
+            (true, vec![hash])
+        );
         assert_eq!(fixture.store.deferred(Some(hash), 9).unwrap(), []);
         change(&fixture, KeepingChange::Collect).await;
-        assert_eq!((fixture.store.usage().payloads, fixture.store.deferred(None, 9).unwrap()), (0, vec![]));
+        assert_eq!(
+            (
+                fixture.store.usage().payloads,
+                fixture.store.deferred(None, 9).unwrap()
+            ),
+            (0, vec![])
+        );
     }
 
     #[tokio::test]
@@ -157,9 +236,15 @@ mod tests {
 
         change(&fixture, letting_go(&fixture)).await;
         let fixture = fixture.after_a_crash();
-        assert_eq!((is_kept(&fixture), fixture.store.usage().cached_bytes), (false, 5));
+        assert_eq!(
+            (is_kept(&fixture), fixture.store.usage().cached_bytes),
+            (false, 5)
+        );
         name(&fixture, 3).await;
-        assert_eq!((is_kept(&fixture), fixture.store.usage().cached_bytes), (true, 0));
+        assert_eq!(
+            (is_kept(&fixture), fixture.store.usage().cached_bytes),
+            (true, 0)
+        );
     }
 
     #[tokio::test]
@@ -179,11 +264,21 @@ mod tests {
     #[tokio::test]
     async fn covered_bytes_go_when_the_covering_ones_are_waived() {
         let fixture = Fixture::new();
-        let (stored, old) = (fixture.upload(b"old").await, write(&Record::default(), 1, 1, content(b"old", None)));
+        let (stored, old) = (
+            fixture.upload(b"old").await,
+            write(&Record::default(), 1, 1, content(b"old", None)),
+        );
         fixture.persist(&[(blob(1), &old)]).await;
         drop(stored);
-        fixture.persist(&[(blob(1), &write(&old, 2, 2, content(BYTES, None)))]).await;
-        let state = || (fixture.store.awaits(ContentHash::of(BYTES)).unwrap(), fixture.store.usage().payloads);
+        fixture
+            .persist(&[(blob(1), &write(&old, 2, 2, content(BYTES, None)))])
+            .await;
+        let state = || {
+            (
+                fixture.store.awaits(ContentHash::of(BYTES)).unwrap(),
+                fixture.store.usage().payloads,
+            )
+        };
         assert_eq!(state(), (true, 1));
         change(&fixture, KeepingChange::Waive).await;
         assert_eq!(state(), (false, 0));

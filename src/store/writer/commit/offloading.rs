@@ -1,8 +1,9 @@
-//! Records in the database which payloads have been offloaded to the external object store (the [remote
-//! tier](crate::remote)). Without a remote tier, this module does nothing.
+//! Records in the database which payloads have been offloaded to the external object store (the
+//! [remote tier](crate::remote)). Without a remote tier, this module does nothing.
 //!
-//! 1. Every replica file is either queued for upload or already offloaded. Cached copies are not offloaded. Files that
-//!    existed before the remote tier was configured are queued gradually, by the background task `Offloader`.
+//! 1. Every replica file is either queued for upload or already offloaded. Cached copies are not
+//!    offloaded. Files that existed before the remote tier was configured are queued gradually, by
+//!    the background task `Offloader`.
 //! 2. The commit that removes a replica also queues its object in the remote tier for deletion.
 
 use gossip_cdn_protocol::ContentHash;
@@ -24,15 +25,25 @@ impl Batch<'_> {
         match change {
             RemoteChange::Attach(serial) => self.remote().serial = serial,
             RemoteChange::Adopt => {
-                let Some(from) = self.remote().unseen else { return Ok(()) };
-                let page = self.rows.range(tables::PAYLOADS, &from.0..)?.take(ADOPTED + 1);
-                let page: Vec<_> = page.map(|row| Ok(ContentHash(*row?.0.value()))).collect::<Result<_, Error>>()?;
+                let Some(from) = self.remote().unseen else {
+                    return Ok(());
+                };
+                let page = self
+                    .rows
+                    .range(tables::PAYLOADS, &from.0..)?
+                    .take(ADOPTED + 1);
+                let page: Vec<_> = page
+                    .map(|row| Ok(ContentHash(*row?.0.value())))
+                    .collect::<Result<_, Error>>()?;
                 self.remote().unseen = page.get(ADOPTED).copied();
                 self.newly_kept.extend(page);
             }
-            // If the copy has ended meanwhile, the object waits for its deletion already. The offloader deletes it after this.
+            // If the copy has ended meanwhile, the object waits for its deletion already. The
+            // offloader deletes it after this.
             RemoteChange::Sent(ObjectName { hash, serial }) => {
-                if let Some(size) = self.size_if_named(tables::UNSENT, ObjectName { hash, serial })? {
+                if let Some(size) =
+                    self.size_if_named(tables::UNSENT, ObjectName { hash, serial })?
+                {
                     self.rows.remove(tables::UNSENT, &hash.0);
                     self.rows.insert(tables::OFFLOADED, &hash.0, serial);
                     self.remote().unsent_bytes -= size;
@@ -56,8 +67,16 @@ impl Batch<'_> {
             return Ok(());
         }
         for hash in std::mem::take(&mut self.newly_kept) {
-            let Some(copy) = self.rows.copy(hash)?.filter(|copy| copy.is_kept && copy.size > INLINE_MAX as u64) else { continue };
-            if !self.rows.has(tables::UNSENT, &hash.0)? && !self.rows.has(tables::OFFLOADED, &hash.0)? {
+            let Some(copy) = self
+                .rows
+                .copy(hash)?
+                .filter(|copy| copy.is_kept && copy.size > INLINE_MAX as u64)
+            else {
+                continue;
+            };
+            if !self.rows.has(tables::UNSENT, &hash.0)?
+                && !self.rows.has(tables::OFFLOADED, &hash.0)?
+            {
                 let serial = self.remote().serial.wrapping_add(1);
                 self.remote().serial = serial;
                 self.queue_as(ObjectName { hash, serial }, copy.size);
@@ -66,9 +85,12 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Queues an offloaded payload again. Its object keeps its name, because backups of the data folder have that name.
+    /// Queues an offloaded payload again. Its object keeps its name, because backups of the data
+    /// folder have that name.
     pub(super) fn send_again(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
-        let Some(serial) = self.take(tables::OFFLOADED, hash)? else { return Ok(()) };
+        let Some(serial) = self.take(tables::OFFLOADED, hash)? else {
+            return Ok(());
+        };
         self.remote().bytes -= size;
         self.queue_as(ObjectName { hash, serial }, size);
         self.unmark_spare(hash)
@@ -81,11 +103,13 @@ impl Batch<'_> {
     }
 
     pub(super) fn queue_deletion(&mut self, name: ObjectName) {
-        self.rows.insert(tables::UNDELETED, &tables::undeleted_key(name), ());
+        self.rows
+            .insert(tables::UNDELETED, &tables::undeleted_key(name), ());
         self.remote().undeleted += 1;
     }
 
-    /// Schedules the deletion of a payload's object. An unsent one may exist too, if a crash came before its commit.
+    /// Schedules the deletion of a payload's object. An unsent one may exist too, if a crash came
+    /// before its commit.
     pub(super) fn withdraw(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         let serial = if let Some(serial) = self.take(tables::UNSENT, hash)? {
             self.remote().unsent_bytes -= size;
@@ -103,19 +127,35 @@ impl Batch<'_> {
 
     /// Removes the file of an offloaded payload. The caller has condemned it.
     pub(super) fn shed(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
-        self.remove_bytes(DiskId::FOLDER, Removal { hash, size: Some(size), reason: Reason::Offloaded })?;
+        self.remove_bytes(
+            DiskId::FOLDER,
+            Removal {
+                hash,
+                size: Some(size),
+                reason: Reason::Offloaded,
+            },
+        )?;
         self.unmark_spare(hash)
     }
 
     /// Whether the remote tier has a payload, and the disk does not.
     pub(super) fn is_only_offloaded(&self, hash: ContentHash) -> Result<bool, Error> {
-        Ok(self.value(tables::OFFLOADED, hash)?.is_some() && !self.rows.has(tables::SPARE, &hash.0)?)
+        Ok(self.value(tables::OFFLOADED, hash)?.is_some()
+            && !self.rows.has(tables::SPARE, &hash.0)?)
     }
 
-    /// Stops using the damaged one of file and object. Returns whether the payload is still here. `may_shed` says
-    /// whether the remote tier can be relied on.
-    pub(super) fn survives(&mut self, hash: ContentHash, size: u64, evidence: &Evidence, may_shed: bool) -> Result<bool, Error> {
-        let Some(serial) = self.value(tables::OFFLOADED, hash)? else { return Ok(false) };
+    /// Stops using the damaged one of file and object. Returns whether the payload is still here.
+    /// `may_shed` says whether the remote tier can be relied on.
+    pub(super) fn survives(
+        &mut self,
+        hash: ContentHash,
+        size: u64,
+        evidence: &Evidence,
+        may_shed: bool,
+    ) -> Result<bool, Error> {
+        let Some(serial) = self.value(tables::OFFLOADED, hash)? else {
+            return Ok(false);
+        };
         let name = ObjectName { hash, serial };
         let has_file = !self.is_only_offloaded(hash)?;
         let is_about_object = matches!(evidence, Evidence::Object(_));
@@ -136,13 +176,25 @@ impl Batch<'_> {
     }
 
     /// The size of a payload, if that table gives its object that name.
-    pub(super) fn size_if_named(&self, table: ByHash, name: ObjectName) -> Result<Option<u64>, Error> {
-        if self.value(table, name.hash)? == Some(name.serial) { self.value(tables::PAYLOADS, name.hash) } else { Ok(None) }
+    pub(super) fn size_if_named(
+        &self,
+        table: ByHash,
+        name: ObjectName,
+    ) -> Result<Option<u64>, Error> {
+        if self.value(table, name.hash)? == Some(name.serial) {
+            self.value(tables::PAYLOADS, name.hash)
+        } else {
+            Ok(None)
+        }
     }
 
     fn cancel_deletion(&mut self, name: ObjectName) -> Result<(), Error> {
-        if self.rows.has(tables::UNDELETED, &tables::undeleted_key(name))? {
-            self.rows.remove(tables::UNDELETED, &tables::undeleted_key(name));
+        if self
+            .rows
+            .has(tables::UNDELETED, &tables::undeleted_key(name))?
+        {
+            self.rows
+                .remove(tables::UNDELETED, &tables::undeleted_key(name));
             self.remote().undeleted -= 1;
         }
         Ok(())
@@ -164,15 +216,24 @@ impl Batch<'_> {
     }
 
     fn remote(&mut self) -> &mut RemoteUsage {
-        self.outcome.usage.remote.get_or_insert(RemoteUsage { unseen: Some(ContentHash([0; 32])), ..RemoteUsage::default() })
+        self.outcome.usage.remote.get_or_insert(RemoteUsage {
+            unseen: Some(ContentHash([0; 32])),
+            ..RemoteUsage::default()
+        })
     }
 
     fn value(&self, table: ByHash, hash: ContentHash) -> Result<Option<u64>, Error> {
-        if self.outcome.usage.remote.is_none() { Ok(None) } else { Ok(self.rows.get(table, &hash.0)?.map(|row| row.value())) }
+        if self.outcome.usage.remote.is_none() {
+            Ok(None)
+        } else {
+            Ok(self.rows.get(table, &hash.0)?.map(|row| row.value()))
+        }
     }
 
     fn take(&mut self, table: ByHash, hash: ContentHash) -> Result<Option<u64>, Error> {
-        Ok(self.value(table, hash)?.inspect(|_| self.rows.remove(table, &hash.0)))
+        Ok(self
+            .value(table, hash)?
+            .inspect(|_| self.rows.remove(table, &hash.0)))
     }
 }
 

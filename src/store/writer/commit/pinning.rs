@@ -2,7 +2,8 @@
 //! ([`crate::payloads::pins`]), these survive a restart.
 //!
 //! 1. A pinned payload is never collected and never cache, although no record may name it.
-//! 2. A pin may come before its payload. The transfer then continues, whatever happens to records with the same bytes.
+//! 2. A pin may come before its payload. The transfer then continues, whatever happens to records
+//!    with the same bytes.
 
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::log::outcome::{Pin, PinChange};
@@ -14,20 +15,36 @@ use crate::tables;
 impl Batch<'_> {
     pub(super) fn change_pin(&mut self, change: PinChange) -> Result<(), Error> {
         match change {
-            PinChange::Add(Pin { hash, request, log, period }) => {
-                self.rows.insert(tables::PINS, &tables::pin_bytes(hash, request), (log.as_bytes(), period));
+            PinChange::Add(Pin {
+                hash,
+                request,
+                log,
+                period,
+            }) => {
+                self.rows.insert(
+                    tables::PINS,
+                    &tables::pin_bytes(hash, request),
+                    (log.as_bytes(), period),
+                );
                 self.unmark_cache(hash).map(drop)
             }
             PinChange::Remove(hash, request) => {
-                self.rows.remove(tables::PINS, &tables::pin_bytes(hash, request));
+                self.rows
+                    .remove(tables::PINS, &tables::pin_bytes(hash, request));
                 self.candidates.insert(hash);
-                let is_abandoned = !self.is_here(hash)? && !self.rows.has(tables::MISSING, &hash.0)?;
-                if is_abandoned { self.stop_awaiting(hash) } else { Ok(()) }
+                let is_abandoned =
+                    !self.is_here(hash)? && !self.rows.has(tables::MISSING, &hash.0)?;
+                if is_abandoned {
+                    self.stop_awaiting(hash)
+                } else {
+                    Ok(())
+                }
             }
         }
     }
 
-    /// Ends the transfers of a payload, and discards what they brought, unless a pin still needs it.
+    /// Ends the transfers of a payload, and discards what they brought, unless a pin still needs
+    /// it.
     pub(super) fn stop_awaiting(&mut self, hash: ContentHash) -> Result<(), Error> {
         if !self.rows.is_pinned(hash)? {
             self.outcome.resolved.push(hash);
@@ -51,16 +68,30 @@ mod tests {
     const SIZES: [usize; 3] = [10, 300_000, 1_200_000];
 
     fn pin(bytes: &[u8], name: u128) -> Pin {
-        let request = RequestId { blob: blob(1), name: Uuid::from_u128(name) };
-        Pin { hash: ContentHash::of(bytes), request, log: Uuid::from_u128(7), period: 3 }
+        let request = RequestId {
+            blob: blob(1),
+            name: Uuid::from_u128(name),
+        };
+        Pin {
+            hash: ContentHash::of(bytes),
+            request,
+            log: Uuid::from_u128(7),
+            period: 3,
+        }
     }
 
     fn adding(pin: Pin) -> Persist {
-        Persist { pins: vec![PinChange::Add(pin)], ..Persist::default() }
+        Persist {
+            pins: vec![PinChange::Add(pin)],
+            ..Persist::default()
+        }
     }
 
     fn removing(pin: Pin) -> Persist {
-        Persist { pins: vec![PinChange::Remove(pin.hash, pin.request)], ..Persist::default() }
+        Persist {
+            pins: vec![PinChange::Remove(pin.hash, pin.request)],
+            ..Persist::default()
+        }
     }
 
     async fn commit(fixture: &Fixture, persist: Persist) {
@@ -72,7 +103,12 @@ mod tests {
     async fn receive(incoming: &Incoming, source: &Fixture, hash: ContentHash) {
         while let Next::Part(part) = incoming.next() {
             let mut encoded = Vec::new();
-            assert!(source.store.encode(hash, part.range(), &mut encoded).unwrap());
+            assert!(
+                source
+                    .store
+                    .encode(hash, part.range(), &mut encoded)
+                    .unwrap()
+            );
             part.receive(&encoded[..]).unwrap();
         }
     }
@@ -87,7 +123,11 @@ mod tests {
         source.drain().await;
         let _booking = fixture.store.book(hash, size, is_cache).await.unwrap();
         if bytes.len() <= INLINE_MAX {
-            return fixture.store.put_verified(hash, source.bytes(hash).unwrap().into()).await.unwrap();
+            return fixture
+                .store
+                .put_verified(hash, source.bytes(hash).unwrap().into())
+                .await
+                .unwrap();
         }
         let incoming = fixture.store.incoming(hash, size).unwrap();
         receive(&incoming, &source, hash).await;
@@ -96,7 +136,11 @@ mod tests {
 
     fn assert_kept_after_a_crash(fixture: &Fixture, bytes: &[u8]) {
         let (crashed, hash) = (fixture.after_a_crash(), ContentHash::of(bytes));
-        assert!(crashed.bytes(hash).as_deref() == Some(bytes), "{}", bytes.len());
+        assert!(
+            crashed.bytes(hash).as_deref() == Some(bytes),
+            "{}",
+            bytes.len()
+        );
         assert!(crashed.store.copy(hash).unwrap().unwrap().is_kept);
     }
 
@@ -105,7 +149,14 @@ mod tests {
         for bytes in SIZES.map(|size| noise(size, 1)) {
             let (fixture, pins) = (Fixture::new(), [pin(&bytes, 1), pin(&bytes, 2)]);
             let stored = fixture.upload(&bytes).await;
-            for pin in [Pin { period: 2, ..pins[0] }, pins[0], pins[1]] {
+            for pin in [
+                Pin {
+                    period: 2,
+                    ..pins[0]
+                },
+                pins[0],
+                pins[1],
+            ] {
                 commit(&fixture, adding(pin)).await;
             }
             drop(stored);
@@ -114,7 +165,14 @@ mod tests {
             commit(&fixture, removing(pins[0])).await;
             assert_kept_after_a_crash(&fixture, &bytes);
             commit(&fixture, removing(pins[1])).await;
-            assert_eq!((fixture.store.pins().unwrap(), fixture.store.usage().payloads, fixture.files("payloads")), (vec![], 0, vec![]));
+            assert_eq!(
+                (
+                    fixture.store.pins().unwrap(),
+                    fixture.store.usage().payloads,
+                    fixture.files("payloads")
+                ),
+                (vec![], 0, vec![])
+            );
         }
     }
 
@@ -124,13 +182,23 @@ mod tests {
         commit(&fixture, adding(pin(b"a", 1))).await;
         transfer(&fixture, b"a", false).await;
         let record = write(&Record::default(), 1, 5, content(b"a", None));
-        commit(&fixture, Persist { pins: removing(pin(b"a", 1)).pins, ..crate::fixture::persist(&[(blob(1), &record)]) }).await;
+        commit(
+            &fixture,
+            Persist {
+                pins: removing(pin(b"a", 1)).pins,
+                ..crate::fixture::persist(&[(blob(1), &record)])
+            },
+        )
+        .await;
         assert_kept_after_a_crash(&fixture, b"a");
     }
 
     #[tokio::test]
     async fn a_transfer_of_a_pinned_payload_is_kept_even_if_a_reader_asked_for_it() {
-        for (bytes, is_cache) in SIZES.into_iter().flat_map(|size| [(noise(size, 1), false), (noise(size, 1), true)]) {
+        for (bytes, is_cache) in SIZES
+            .into_iter()
+            .flat_map(|size| [(noise(size, 1), false), (noise(size, 1), true)])
+        {
             let fixture = Fixture::new();
             commit(&fixture, adding(pin(&bytes, 1))).await;
             transfer(&fixture, &bytes, is_cache).await;
@@ -161,10 +229,22 @@ mod tests {
             transfer(&fixture, &bytes, true).await;
             assert_eq!(fixture.store.usage().cached, 1);
             commit(&fixture, adding(pin(&bytes, 1))).await;
-            let keeping = vec![(hash, KeepingChange::HandOff(Piece::Whole, fixture.store.names(hash).unwrap().unwrap()))];
-            commit(&fixture, Persist { keeping, ..Persist::default() }).await;
+            let keeping = vec![(
+                hash,
+                KeepingChange::HandOff(Piece::Whole, fixture.store.names(hash).unwrap().unwrap()),
+            )];
+            commit(
+                &fixture,
+                Persist {
+                    keeping,
+                    ..Persist::default()
+                },
+            )
+            .await;
             assert_eq!(fixture.store.usage().cached, 0);
-            fixture.persist(&[(blob(2), &write(&record, 1, 6, Content::Tombstone))]).await;
+            fixture
+                .persist(&[(blob(2), &write(&record, 1, 6, Content::Tombstone))])
+                .await;
             assert_kept_after_a_crash(&fixture, &bytes);
         }
     }
@@ -178,8 +258,13 @@ mod tests {
         fixture.persist(&[(blob(2), &record)]).await;
         commit(&fixture, adding(pin(&bytes, 1))).await;
         let incoming = fixture.store.incoming(stored.hash, stored.size).unwrap();
-        fixture.persist(&[(blob(2), &write(&record, 1, 6, Content::Tombstone))]).await;
-        assert!(!incoming.is_over(), "the record needs the bytes no longer, but the pin does");
+        fixture
+            .persist(&[(blob(2), &write(&record, 1, 6, Content::Tombstone))])
+            .await;
+        assert!(
+            !incoming.is_over(),
+            "the record needs the bytes no longer, but the pin does"
+        );
         receive(&incoming, &source, stored.hash).await;
         drop(incoming);
         let fixture = fixture.after_a_crash();
@@ -196,6 +281,10 @@ mod tests {
         let kept = fixture.store.traffic().kept;
         assert!(fixture.store.shared.pins.condemn(ContentHash::of(b"a")));
         transfer(&fixture, b"a", false).await;
-        assert_eq!(fixture.store.traffic().kept, kept + 1, "it was written again");
+        assert_eq!(
+            fixture.store.traffic().kept,
+            kept + 1,
+            "it was written again"
+        );
     }
 }

@@ -17,16 +17,27 @@ use crate::suspects::SuspectRow;
 use crate::tables::{self, inline};
 
 impl Batch<'_> {
-    /// Acts on a report of damage, unless another copy has taken the place of the reported one. `may_shed` says
-    /// whether the remote tier can be relied on.
-    pub(crate) fn damaged(&mut self, hash: ContentHash, evidence: &Evidence, may_shed: bool) -> Result<(), Error> {
-        let Some(copy) = self.rows.copy(hash)? else { return self.update_suspect(hash, evidence) };
+    /// Acts on a report of damage, unless another copy has taken the place of the reported one.
+    /// `may_shed` says whether the remote tier can be relied on.
+    pub(crate) fn damaged(
+        &mut self,
+        hash: ContentHash,
+        evidence: &Evidence,
+        may_shed: bool,
+    ) -> Result<(), Error> {
+        let Some(copy) = self.rows.copy(hash)? else {
+            return self.update_suspect(hash, evidence);
+        };
         let location = self.rows.location(hash)?;
         let is_inline = self.rows.has(tables::INLINE, &hash.0)?;
         let is_current = match evidence {
-            Evidence::Inline => inline::get(&self.rows, hash)?.is_none_or(|bytes| ContentHash::of(&bytes) != hash),
+            Evidence::Inline => {
+                inline::get(&self.rows, hash)?.is_none_or(|bytes| ContentHash::of(&bytes) != hash)
+            }
             Evidence::Object(name) => self.size_if_named(tables::OFFLOADED, *name)?.is_some(),
-            Evidence::File(reported, _) | Evidence::NoFile(reported) => !is_inline && *reported == location,
+            Evidence::File(reported, _) | Evidence::NoFile(reported) => {
+                !is_inline && *reported == location
+            }
             Evidence::Unlisted(_) => false,
         };
         if !is_current || self.survives(hash, copy.size, evidence, may_shed)? {
@@ -35,8 +46,21 @@ impl Batch<'_> {
         let has_bytes = is_inline || copy.size > INLINE_MAX as u64;
         let cause = evidence.cause().filter(|_| has_bytes);
         if let Some(cause) = cause {
-            let object = if let Evidence::Object(name) = evidence { Some(name.serial) } else { None };
-            self.write_suspect(hash, SuspectRow { size: copy.size, location, object, cause, is_cache: !copy.is_kept })?;
+            let object = if let Evidence::Object(name) = evidence {
+                Some(name.serial)
+            } else {
+                None
+            };
+            self.write_suspect(
+                hash,
+                SuspectRow {
+                    size: copy.size,
+                    location,
+                    object,
+                    cause,
+                    is_cache: !copy.is_kept,
+                },
+            )?;
             self.outcome.usage.suspects += 1;
         } else if !has_bytes {
             // Slices without their rest would become part of the next copy.
@@ -58,23 +82,36 @@ impl Batch<'_> {
             return Ok(());
         };
         match *evidence {
-            Evidence::File(location, cause) if location == suspect.location && cause > suspect.cause => {
+            Evidence::File(location, cause)
+                if location == suspect.location && cause > suspect.cause =>
+            {
                 self.write_suspect(hash, SuspectRow { cause, ..suspect })
             }
             Evidence::NoFile(location) if location == suspect.location => {
                 self.forget_suspect(hash);
                 self.drop_empty_claims(hash)
             }
-            Evidence::File(..) | Evidence::NoFile(_) | Evidence::Inline | Evidence::Object(_) | Evidence::Unlisted(_) => Ok(()),
+            Evidence::File(..)
+            | Evidence::NoFile(_)
+            | Evidence::Inline
+            | Evidence::Object(_)
+            | Evidence::Unlisted(_) => Ok(()),
         }
     }
 
     /// Ends a suspect, because verified bytes of its payload are at that location now.
-    pub(super) fn replace_suspect(&mut self, hash: ContentHash, location: Location) -> Result<(), Error> {
-        let Some(suspect) = self.suspect(hash)? else { return Ok(()) };
+    pub(super) fn replace_suspect(
+        &mut self,
+        hash: ContentHash,
+        location: Location,
+    ) -> Result<(), Error> {
+        let Some(suspect) = self.suspect(hash)? else {
+            return Ok(());
+        };
         self.forget_suspect(hash);
         let block = self.block_of_shard(hash)?.unwrap_or(hash);
-        self.outcome.late_returns += u64::from(!suspect.is_cache && !self.rows.has(tables::DAMAGED, &block.0)?);
+        self.outcome.late_returns +=
+            u64::from(!suspect.is_cache && !self.rows.has(tables::DAMAGED, &block.0)?);
         if suspect.size <= INLINE_MAX as u64 {
             inline::remove(&mut self.rows, hash)?;
         } else if let Some(serial) = suspect.object {
@@ -87,13 +124,22 @@ impl Batch<'_> {
 
     /// Removes a suspect if nothing refers to it any more.
     pub(super) fn collect_suspect(&mut self, hash: ContentHash) -> Result<(), Error> {
-        let Some(suspect) = self.suspect(hash)? else { return Ok(()) };
+        let Some(suspect) = self.suspect(hash)? else {
+            return Ok(());
+        };
         if self.references(hash)?.are_durable() {
             return Ok(());
         }
         if self.pins.condemn(hash) {
             self.forget_suspect(hash);
-            self.remove_bytes(suspect.location.disk, Removal { hash, size: Some(suspect.size), reason: self.reason_to_collect(hash) })?;
+            self.remove_bytes(
+                suspect.location.disk,
+                Removal {
+                    hash,
+                    size: Some(suspect.size),
+                    reason: self.reason_to_collect(hash),
+                },
+            )?;
             if let Some(serial) = suspect.object {
                 self.queue_deletion(ObjectName { hash, serial });
             }
@@ -107,11 +153,19 @@ impl Batch<'_> {
     }
 
     pub(super) fn suspect(&self, hash: ContentHash) -> Result<Option<SuspectRow>, Error> {
-        if self.outcome.usage.suspects == 0 { Ok(None) } else { self.rows.suspect(hash) }
+        if self.outcome.usage.suspects == 0 {
+            Ok(None)
+        } else {
+            self.rows.suspect(hash)
+        }
     }
 
     fn write_suspect(&mut self, hash: ContentHash, suspect: SuspectRow) -> Result<(), Error> {
-        self.rows.insert(tables::SUSPECTS, &hash.0, tables::to_json(&[], &suspect)?.as_slice());
+        self.rows.insert(
+            tables::SUSPECTS,
+            &hash.0,
+            tables::to_json(&[], &suspect)?.as_slice(),
+        );
         Ok(())
     }
 

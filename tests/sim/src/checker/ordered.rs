@@ -1,19 +1,23 @@
-//! Checks ordered writes against a sequential model: one register for each blob, written in the order of the slots.
+//! Checks ordered writes against a sequential model: one register for each blob, written in the
+//! order of the slots.
 //!
-//! The checker learns a slot when a majority has it on disk, which is before any node knows ([`crate::quorum`]).
+//! The checker learns a slot when a majority has it on disk, which is before any node knows
+//! ([`crate::quorum`]).
 //!
 //! 1. Every outcome belongs to a client's request, and its version has that client's content.
-//! 2. Its verdict is the one that the model gives, and its version covers the previous one of the same log. The
-//!    sources of a write are live, and name all its blocks. So no object comes from an upload that was aborted.
+//! 2. Its verdict is the one that the model gives, and its version covers the previous one of the
+//!    same log. The sources of a write are live, and name all its blocks. So no object comes from
+//!    an upload that was aborted.
 //! 3. No version covers a version of a later timeline.
 //! 4. An attempt is judged at most once. A request is judged again only after two periods.
 //! 5. An answer is an outcome of the request. After a 503, the attempt never takes effect.
-//! 6. A version is in no record before its slot is decided, unless a recovery has merged it from a slot that its
-//!    node has not applied.
-//! 7. **No key vanishes**: every payload that is stored under an object's GUID carries that object's key.
+//! 6. A version is in no record before its slot is decided, unless a recovery has merged it from a
+//!    slot that its node has not applied.
+//! 7. **No key vanishes**: every payload that is stored under an object's GUID carries that
+//!    object's key.
 //!
-//! The model does not know a blob's value while a plain write or another log may have won there. It then checks
-//! only that a condition was true of the versions that the write has covered.
+//! The model does not know a blob's value while a plain write or another log may have won there. It
+//! then checks only that a condition was true of the versions that the write has covered.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,11 +82,18 @@ impl Log {
         value_of(&self.last(blob)?.content)
     }
 
-    /// Whether the sources of a request name all its blocks, if it has sources. A plain write could replace a source
-    /// outside strong buckets and uploads, so such a source does not count.
+    /// Whether the sources of a request name all its blocks, if it has sources. A plain write could
+    /// replace a source outside strong buckets and uploads, so such a source does not count.
     fn keeps_blocks_of(&self, request: &Request) -> bool {
-        let sources = request.sources.iter().filter(|source| source.is_hidden() || Bucket::of(**source).is_some());
-        let kept = BTreeSet::from_iter(sources.filter_map(|source| self.last(*source)).flat_map(|last| last.content.blocks()));
+        let sources = request
+            .sources
+            .iter()
+            .filter(|source| source.is_hidden() || Bucket::of(**source).is_some());
+        let kept = BTreeSet::from_iter(
+            sources
+                .filter_map(|source| self.last(*source))
+                .flat_map(|last| last.content.blocks()),
+        );
         request.sources.is_empty() || request.content.blocks().all(|block| kept.contains(&block))
     }
 }
@@ -97,7 +108,9 @@ impl Attempts {
 /// Whether the preconditions that simulated clients use hold for a blob with that payload.
 pub(crate) fn holds(condition: &Condition, value: Option<ContentHash>) -> bool {
     condition.0.iter().all(|precondition| {
-        let Precondition::HasTag(tags) = precondition else { return *precondition != Precondition::Absent || value.is_none() };
+        let Precondition::HasTag(tags) = precondition else {
+            return *precondition != Precondition::Absent || value.is_none();
+        };
         value.is_some_and(|hash| tags.contains(&Tag::Content(hash.tag())))
     })
 }
@@ -106,31 +119,58 @@ impl Checker {
     /// A node has made a request of a client's write.
     pub(crate) fn on_attempt(&mut self, id: RequestId, request: Request) {
         let disks = request.disks;
-        let attempts =
-            self.orders.requests.entry(id).or_insert(Attempts { request, made: 0, unavailable: 0, verdicts: vec![], last: None });
+        let attempts = self.orders.requests.entry(id).or_insert(Attempts {
+            request,
+            made: 0,
+            unavailable: 0,
+            verdicts: vec![],
+            last: None,
+        });
         attempts.made += 1;
         attempts.request.disks = attempts.request.disks.min(disks);
     }
 
     pub(crate) fn request(&self, id: RequestId) -> Option<&Request> {
-        self.orders.requests.get(&id).map(|attempts| &attempts.request)
+        self.orders
+            .requests
+            .get(&id)
+            .map(|attempts| &attempts.request)
     }
 
     /// The payload of a blob, `age` versions before the last one that the log has decided.
     pub(crate) fn value(&self, log_id: NodeId, blob: BlobId, age: usize) -> Option<ContentHash> {
-        let (_, version) = self.orders.logs.get(&log_id)?.versions.get(&blob)?.iter().rev().nth(age)?;
+        let (_, version) = self
+            .orders
+            .logs
+            .get(&log_id)?
+            .versions
+            .get(&blob)?
+            .iter()
+            .rev()
+            .nth(age)?;
         value_of(&version.content)
     }
 
     /// A log is founded, over these records.
-    pub(crate) fn on_founded(&mut self, log_id: NodeId, base: impl FnOnce() -> BTreeMap<BlobId, Record>) {
-        self.orders.logs.entry(log_id).or_insert_with(|| Log { base: base(), ..Log::default() });
+    pub(crate) fn on_founded(
+        &mut self,
+        log_id: NodeId,
+        base: impl FnOnce() -> BTreeMap<BlobId, Record>,
+    ) {
+        self.orders.logs.entry(log_id).or_insert_with(|| Log {
+            base: base(),
+            ..Log::default()
+        });
     }
 
     /// A node asks its disk to accept outcomes.
     pub(crate) fn on_proposed(&mut self, slot: u64, outcomes: &Outcomes) {
         for (outcome, version) in outcomes.versions() {
-            let proposed = self.orders.proposed.entry(outcome.request.blob).or_default();
+            let proposed = self
+                .orders
+                .proposed
+                .entry(outcome.request.blob)
+                .or_default();
             if proposed.get(version) != Some(&slot) {
                 proposed.insert(version.clone(), slot);
             }
@@ -140,64 +180,117 @@ impl Checker {
     /// An only voter asks its disk to decide outcomes. A crash may still lose them.
     pub(crate) fn on_decided_alone(&mut self, host: usize, outcomes: &Outcomes) {
         self.collection.on_decided(outcomes);
-        outcomes.versions().for_each(|(outcome, version)| self.add_ordered(host, outcome.request.blob, version));
+        outcomes
+            .versions()
+            .for_each(|(outcome, version)| self.add_ordered(host, outcome.request.blob, version));
     }
 
-    /// A recovery has merged a version whose slot is not decided. Another version of its log may have its stamp.
-    pub(super) fn on_salvaged(&mut self, host: usize, blob: BlobId, version: &Version, applied: Option<(NodeId, u64)>) {
-        let slot = self.orders.proposed.get(&blob).and_then(|proposed| proposed.get(version));
-        if slot.is_some_and(|slot| applied.is_none_or(|(log_id, applied)| log_id != version.writer || applied < *slot)) {
+    /// A recovery has merged a version whose slot is not decided. Another version of its log may
+    /// have its stamp.
+    pub(super) fn on_salvaged(
+        &mut self,
+        host: usize,
+        blob: BlobId,
+        version: &Version,
+        applied: Option<(NodeId, u64)>,
+    ) {
+        let slot = self
+            .orders
+            .proposed
+            .get(&blob)
+            .and_then(|proposed| proposed.get(version));
+        if slot.is_some_and(|slot| {
+            applied.is_none_or(|(log_id, applied)| log_id != version.writer || applied < *slot)
+        }) {
             self.on_doubt(version.writer, 0);
             self.add_ordered(host, blob, version);
         }
     }
 
-    /// The coordinator's record cannot be seen from outside, so the clock of an ordered version tells what it covers.
+    /// The coordinator's record cannot be seen from outside, so the clock of an ordered version
+    /// tells what it covers.
     fn add_ordered(&mut self, host: usize, blob: BlobId, version: &Version) {
         if is_wild(blob) || self.is_known(blob, version) {
             return;
         }
-        let covers: BTreeSet<VersionId> =
-            self.covered_by(blob, version).map(|made| made.version.id()).filter(|id| *id != version.id()).collect();
+        let covers: BTreeSet<VersionId> = self
+            .covered_by(blob, version)
+            .map(|made| made.version.id())
+            .filter(|id| *id != version.id())
+            .collect();
         if self.twin_of(blob, version) == Some(false) {
             return self.add_twin(blob, version.clone(), covers);
         }
-        self.add_made(blob, Made { version: version.clone(), covers, host, at: self.now, durable: false, acknowledged: false });
+        self.add_made(
+            blob,
+            Made {
+                version: version.clone(),
+                covers,
+                host,
+                at: self.now,
+                durable: false,
+                acknowledged: false,
+            },
+        );
     }
 
     fn versions_of(&self, blob: BlobId) -> impl Iterator<Item = &Made> {
         self.made.get(&blob).into_iter().flat_map(BTreeMap::values)
     }
 
-    pub(super) fn covered_by(&self, blob: BlobId, version: &Version) -> impl Iterator<Item = &Made> {
-        self.versions_of(blob).filter(|made| version.dominates(&made.version))
+    pub(super) fn covered_by(
+        &self,
+        blob: BlobId,
+        version: &Version,
+    ) -> impl Iterator<Item = &Made> {
+        self.versions_of(blob)
+            .filter(|made| version.dominates(&made.version))
     }
 
     /// Whether a majority has accepted that version, or a recovery has merged it.
     pub(super) fn is_decided(&self, blob: BlobId, version: &Version) -> bool {
-        let versions = self.orders.logs.get(&version.writer).and_then(|log| log.versions.get(&blob));
-        versions.is_some_and(|versions| versions.iter().rev().any(|(_, decided)| decided == version))
+        let versions = self
+            .orders
+            .logs
+            .get(&version.writer)
+            .and_then(|log| log.versions.get(&blob));
+        versions
+            .is_some_and(|versions| versions.iter().rev().any(|(_, decided)| decided == version))
             || version.writer.is_log() && self.is_doubted(version.writer)
     }
 
     /// Whether a recovery has merged that version, and its log has not decided it.
     pub(super) fn is_only_salvaged(&self, blob: BlobId, id: VersionId) -> bool {
-        let decided = self.orders.logs.get(&id.writer).and_then(|log| log.versions.get(&blob));
-        self.is_doubted(id.writer) && !decided.into_iter().flatten().any(|(_, version)| version.id() == id)
+        let decided = self
+            .orders
+            .logs
+            .get(&id.writer)
+            .and_then(|log| log.versions.get(&blob));
+        self.is_doubted(id.writer)
+            && !decided
+                .into_iter()
+                .flatten()
+                .any(|(_, version)| version.id() == id)
     }
 
     /// Whether a later write has replaced that version.
     pub(crate) fn is_overwritten(&self, blob: BlobId, version: &Version) -> bool {
-        self.versions_of(blob).any(|made| made.version.dominates(version))
+        self.versions_of(blob)
+            .any(|made| made.version.dominates(version))
     }
 
     /// Whether a version is durable and on some disk, and no later write has replaced it.
     pub(crate) fn is_standing(&self, blob: BlobId, version: &Version) -> bool {
-        let is_durable = self.made(blob, version.id()).is_some_and(|made| made.durable && made.version == *version);
-        is_durable && !self.memory.is_lost(blob, version.id()) && !self.is_overwritten(blob, version)
+        let is_durable = self
+            .made(blob, version.id())
+            .is_some_and(|made| made.durable && made.version == *version);
+        is_durable
+            && !self.memory.is_lost(blob, version.id())
+            && !self.is_overwritten(blob, version)
     }
 
-    /// Whether a node of that log must show `own`, the log's version, because no other version can win.
+    /// Whether a node of that log must show `own`, the log's version, because no other version can
+    /// win.
     pub(super) fn is_certain(&self, log_id: NodeId, blob: BlobId, own: Option<&Version>) -> bool {
         let loses = |other: &Version, own: &Version| {
             own.dominates(other)
@@ -205,7 +298,10 @@ impl Checker {
                     && other.writer.timeline() < log_id.timeline()
                     && other.clock.entry(log_id) < own.stamp
         };
-        let mut others = self.versions_of(blob).map(|made| &made.version).filter(|other| other.writer != log_id);
+        let mut others = self
+            .versions_of(blob)
+            .map(|made| &made.version)
+            .filter(|other| other.writer != log_id);
         !self.is_doubted(log_id)
             && !own.is_some_and(|own| self.may_be_undone(own))
             && others.all(|other| own.is_some_and(|own| loses(other, own)))
@@ -217,35 +313,69 @@ impl Checker {
             return self.collection.on_decided(outcomes);
         }
 
-        for outcome in outcomes.list.iter().filter(|outcome| !is_wild(outcome.request.blob)) {
+        for outcome in outcomes
+            .list
+            .iter()
+            .filter(|outcome| !is_wild(outcome.request.blob))
+        {
             let blob = outcome.request.blob;
             if let Err(what) = self.check_outcome(log_id, outcomes.period, outcome) {
-                let verdict =
-                    outcome.verdict.version().map_or_else(|| format!("{:?}", outcome.verdict), |version| version.id().to_string());
+                let verdict = outcome.verdict.version().map_or_else(
+                    || format!("{:?}", outcome.verdict),
+                    |version| version.id().to_string(),
+                );
                 return self.fail(format!("slot {slot} {what}: {verdict} of {blob}"));
             }
-            if let Some((version, request)) = outcome.verdict.version().zip(self.request(outcome.request)) {
+            if let Some((version, request)) =
+                outcome.verdict.version().zip(self.request(outcome.request))
+            {
                 self.add_ordered(request.host, blob, version);
-                self.orders.logs.entry(log_id).or_default().versions.entry(blob).or_default().push((slot, version.clone()));
+                self.orders
+                    .logs
+                    .entry(log_id)
+                    .or_default()
+                    .versions
+                    .entry(blob)
+                    .or_default()
+                    .push((slot, version.clone()));
             }
         }
         self.check_floor(log_id, slot, outcomes);
     }
 
-    fn check_outcome(&mut self, log_id: NodeId, period: u64, outcome: &Outcome) -> Result<(), &'static str> {
+    fn check_outcome(
+        &mut self,
+        log_id: NodeId,
+        period: u64,
+        outcome: &Outcome,
+    ) -> Result<(), &'static str> {
         let (blob, verdict) = (outcome.request.blob, &outcome.verdict);
         let Some(attempts) = self.orders.requests.get_mut(&outcome.request) else {
             // The hostile guest may ask for anything, as long as it is refused.
-            return if verdict.version().is_none() { Ok(()) } else { Err("has a version that no client asked for") };
+            return if verdict.version().is_none() {
+                Ok(())
+            } else {
+                Err("has a version that no client asked for")
+            };
         };
         let before = attempts.last.replace((log_id, period));
-        if attempts.verdicts.iter().any(|earlier| earlier.repeated() == *verdict) {
+        if attempts
+            .verdicts
+            .iter()
+            .any(|earlier| earlier.repeated() == *verdict)
+        {
             return Ok(());
         }
         // A lack of room passes, so it answers only the attempts of its own period.
-        let periods = if attempts.verdicts.last() == Some(&Verdict::Rejected(Rejection::NoRoom)) { 1 } else { 2 };
+        let periods = if attempts.verdicts.last() == Some(&Verdict::Rejected(Rejection::NoRoom)) {
+            1
+        } else {
+            2
+        };
         attempts.verdicts.push(verdict.clone());
-        if attempts.verdicts.len() > attempts.made || before.is_some_and(|(of, earlier)| of == log_id && period < earlier + periods) {
+        if attempts.verdicts.len() > attempts.made
+            || before.is_some_and(|(of, earlier)| of == log_id && period < earlier + periods)
+        {
             return Err("judges a request a second time");
         }
         if !attempts.is_accounted_for() {
@@ -258,44 +388,97 @@ impl Checker {
         self.check_verdict(log_id, blob, &request, verdict)
     }
 
-    fn check_version(&self, log_id: NodeId, blob: BlobId, request: &Request, version: &Version) -> Result<(), &'static str> {
+    fn check_version(
+        &self,
+        log_id: NodeId,
+        blob: BlobId,
+        request: &Request,
+        version: &Version,
+    ) -> Result<(), &'static str> {
         if version.writer != log_id || version.content != request.content {
             return Err("has a version that does not say what its client said");
         }
-        if self.orders.logs.get(&log_id).and_then(|log| log.last(blob)).is_some_and(|last| !version.dominates(last)) {
+        if self
+            .orders
+            .logs
+            .get(&log_id)
+            .and_then(|log| log.last(blob))
+            .is_some_and(|last| !version.dominates(last))
+        {
             return Err("has a version that does not cover the one before");
         }
-        if version.clock.iter().any(|(other, _)| other.succeeds(log_id)) {
+        if version
+            .clock
+            .iter()
+            .any(|(other, _)| other.succeeds(log_id))
+        {
             return Err("overwrites a version of a later timeline");
         }
         // The coordinator may or may not have seen a version of its own that never became durable.
         let winner = |all: bool| {
-            let covered = self.covered_by(blob, version).filter(|made| all || made.durable || self.is_decided(blob, &made.version));
+            let covered = self
+                .covered_by(blob, version)
+                .filter(|made| all || made.durable || self.is_decided(blob, &made.version));
             let winner = covered.map(|made| &made.version).collect::<Vec<_>>();
-            let live = winner.iter().rev().filter(|lower| !winner.iter().rev().any(|upper| upper.dominates(lower)));
-            live.max_by_key(|live| (live.writer.timeline(), live.id())).and_then(|live| value_of(&live.content))
+            let live = winner
+                .iter()
+                .rev()
+                .filter(|lower| !winner.iter().rev().any(|upper| upper.dominates(lower)));
+            live.max_by_key(|live| (live.writer.timeline(), live.id()))
+                .and_then(|live| value_of(&live.content))
         };
-        let is_modelled = self.is_certain(log_id, blob, self.orders.logs.get(&log_id).and_then(|log| log.last(blob)));
-        let held = is_modelled || self.has_doubts() || [true, false].into_iter().any(|all| holds(&request.condition, winner(all)));
-        if held { Ok(()) } else { Err("has a version against its condition") }
+        let is_modelled = self.is_certain(
+            log_id,
+            blob,
+            self.orders.logs.get(&log_id).and_then(|log| log.last(blob)),
+        );
+        let held = is_modelled
+            || self.has_doubts()
+            || [true, false]
+                .into_iter()
+                .any(|all| holds(&request.condition, winner(all)));
+        if held {
+            Ok(())
+        } else {
+            Err("has a version against its condition")
+        }
     }
 
-    fn check_verdict(&self, log_id: NodeId, blob: BlobId, request: &Request, verdict: &Verdict) -> Result<(), &'static str> {
-        let Some(log) = self.orders.logs.get(&log_id) else { return Ok(()) };
+    fn check_verdict(
+        &self,
+        log_id: NodeId,
+        blob: BlobId,
+        request: &Request,
+        verdict: &Verdict,
+    ) -> Result<(), &'static str> {
+        let Some(log) = self.orders.logs.get(&log_id) else {
+            return Ok(());
+        };
         let bucket = Bucket::of(blob);
-        let needed = bucket
-            .iter()
-            .flat_map(|bucket| if blob == bucket.settings { &bucket.keys[..] } else { std::slice::from_ref(&bucket.settings) });
+        let needed = bucket.iter().flat_map(|bucket| {
+            if blob == bucket.settings {
+                &bucket.keys[..]
+            } else {
+                std::slice::from_ref(&bucket.settings)
+            }
+        });
         let is_certain = |blob| self.is_certain(log_id, blob, log.last(blob));
-        let sources = request.sources.iter().flat_map(|source| [Some(*source), Bucket::of(*source).map(|its| its.settings)]);
+        let sources = request
+            .sources
+            .iter()
+            .flat_map(|source| [Some(*source), Bucket::of(*source).map(|its| its.settings)]);
         // Only a version of this log keeps blocks for a write, whatever other versions there are.
-        if verdict.version().is_some() && !self.is_doubted(log_id) && !log.keeps_blocks_of(request) {
+        if verdict.version().is_some() && !self.is_doubted(log_id) && !log.keeps_blocks_of(request)
+        {
             return Err("has a version with a block that none of its sources keeps");
         }
         if !sources.flatten().all(is_certain) {
             return Ok(());
         }
-        let has_ended = request.sources.iter().any(|source| log.value(*source).is_none());
+        let has_ended = request
+            .sources
+            .iter()
+            .any(|source| log.value(*source).is_none());
         if verdict.version().is_some() && has_ended {
             return Err("has a version although one of its sources was removed");
         }
@@ -305,43 +488,67 @@ impl Checker {
         let value = log.value(blob);
         let reasons = [
             (has_ended || !log.keeps_blocks_of(request)).then_some(Rejection::SourceGone),
-            bucket.filter(|bucket| blob != bucket.settings && log.value(bucket.settings).is_none()).map(|_| Rejection::NoBucket),
-            (request.content == Content::Tombstone && value.is_none())
-                .then(|| log.last(blob).map_or(Rejection::Unknown, |last| Rejection::Deleted(last.id()))),
-            (!holds(&request.condition, value)).then_some(Rejection::Unexpected(value.filter(|value| *value != EXISTS))),
+            bucket
+                .filter(|bucket| blob != bucket.settings && log.value(bucket.settings).is_none())
+                .map(|_| Rejection::NoBucket),
+            (request.content == Content::Tombstone && value.is_none()).then(|| {
+                log.last(blob)
+                    .map_or(Rejection::Unknown, |last| Rejection::Deleted(last.id()))
+            }),
+            (!holds(&request.condition, value)).then_some(Rejection::Unexpected(
+                value.filter(|value| *value != EXISTS),
+            )),
             (request.condition.empty_bucket().and(bucket))
                 .filter(|bucket| bucket.keys.iter().any(|key| log.value(*key).is_some()))
                 .map(|_| Rejection::BucketNotEmpty),
         ];
         // The bytes of another log's version may lie behind a tombstone, and a delete removes them.
-        let has_siblings = self.versions_of(blob).any(|made| made.version.writer != log_id);
+        let has_siblings = self
+            .versions_of(blob)
+            .any(|made| made.version.writer != log_id);
         let is_right = match verdict {
             Verdict::Written { replaced, .. } => {
-                let is_allowed = |reason: &Rejection| has_siblings && matches!(reason, Rejection::Deleted(_));
+                let is_allowed =
+                    |reason: &Rejection| has_siblings && matches!(reason, Rejection::Deleted(_));
                 *replaced == value.is_some() && reasons.iter().flatten().all(is_allowed)
             }
             Verdict::Rejected(Rejection::NoRoom) => self.was_short,
             Verdict::Rejected(Rejection::Unknown | Rejection::Deleted(_))
-                if log.last(blob).is_some_and(|last| self.collection.has_collected(last)) =>
+                if log
+                    .last(blob)
+                    .is_some_and(|last| self.collection.has_collected(last)) =>
             {
                 request.content.is_tombstone()
             }
             // Only the clients of other blobs restore versions.
             Verdict::Rejected(Rejection::NoSuchVersion) => bucket.is_none(),
-            // Without its settings, the coordinator cannot know that the bucket of other clients is eventual.
+            // Without its settings, the coordinator cannot know that the bucket of other clients is
+            // eventual.
             Verdict::Rejected(Rejection::NoBucket) if bucket.is_none() => blob.is_of_key(),
             Verdict::Rejected(rejection) => reasons.contains(&Some(*rejection)),
             Verdict::Repeated { .. } => false,
         };
-        if is_right { Ok(()) } else { Err("has a verdict that a register would not give") }
+        if is_right {
+            Ok(())
+        } else {
+            Err("has a verdict that a register would not give")
+        }
     }
 
     /// The client of an attempt gets its answer.
     pub(crate) fn on_answered(&mut self, id: RequestId, result: &Result<Written, WriteError>) {
-        let Some(attempts) = self.orders.requests.get_mut(&id).filter(|_| !self.is_subverted) else { return };
+        let Some(attempts) = self
+            .orders
+            .requests
+            .get_mut(&id)
+            .filter(|_| !self.is_subverted)
+        else {
+            return;
+        };
         let is_answer = |verdict: &Verdict| match (verdict, result) {
             (Verdict::Written { version, replaced }, Ok(written)) => {
-                (version.id(), version.content.payload(), *replaced) == (written.version, written.payload.as_ref(), written.replaced)
+                (version.id(), version.content.payload(), *replaced)
+                    == (written.version, written.payload.as_ref(), written.replaced)
             }
             (Verdict::Rejected(rejection), Err(error)) => WriteError::from(*rejection) == *error,
             (Verdict::Written { .. } | Verdict::Repeated { .. } | Verdict::Rejected(_), _) => false,
@@ -349,22 +556,43 @@ impl Checker {
         let is_right = match result {
             _ if attempts.verdicts.iter().any(is_answer) => true,
             Err(WriteError::Undecided | WriteError::Store(_)) => true,
-            Err(WriteError::Rejected(rejection)) if !matches!(rejection, Rejection::NoSuchVersion | Rejection::ClockTooLong) => false,
+            Err(WriteError::Rejected(rejection))
+                if !matches!(
+                    rejection,
+                    Rejection::NoSuchVersion | Rejection::ClockTooLong
+                ) =>
+            {
+                false
+            }
             Err(_) => {
                 attempts.unavailable += 1;
                 attempts.is_accounted_for()
             }
             Ok(_) => false,
         };
-        self.require(is_right, || format!("a client of {} gets an answer that the log does not give: {result:?}", id.blob));
+        self.require(is_right, || {
+            format!(
+                "a client of {} gets an answer that the log does not give: {result:?}",
+                id.blob
+            )
+        });
     }
 
-    /// Fails if no client has asked for the content of an ordered version. This holds even if a voter is hostile.
+    /// Fails if no client has asked for the content of an ordered version. This holds even if a
+    /// voter is hostile.
     pub(super) fn check_requested(&mut self, host: usize, blob: BlobId, version: &Version) {
-        let [first, last] = [uuid::Uuid::nil(), uuid::Uuid::max()].map(|name| RequestId { blob, name });
-        let is_requested = self.orders.requests.range(first..=last).any(|(_, attempts)| attempts.request.content == version.content);
+        let [first, last] =
+            [uuid::Uuid::nil(), uuid::Uuid::max()].map(|name| RequestId { blob, name });
+        let is_requested = self
+            .orders
+            .requests
+            .range(first..=last)
+            .any(|(_, attempts)| attempts.request.content == version.content);
         self.require(is_requested || self.has_derived_versions, || {
-            format!("n{host} has version {} of {blob}, which no client asked for", version.id())
+            format!(
+                "n{host} has version {} of {blob}, which no client asked for",
+                version.id()
+            )
         });
     }
 
@@ -373,8 +601,18 @@ impl Checker {
         if version.content.is_tombstone() || !blob.is_of_key() {
             return;
         }
-        let named = version.content.place().zip(blob.owner()).map(|((bucket, key), owner)| BlobId::of_key(owner, bucket, key));
-        let hidden = version.content.place_in_upload().zip(blob.owner()).map(|((upload, number), owner)| upload.part(owner, number));
-        self.require(named.or(hidden) == Some(blob), || format!("at n{host} the key of {blob} vanishes from its bucket"));
+        let named = version
+            .content
+            .place()
+            .zip(blob.owner())
+            .map(|((bucket, key), owner)| BlobId::of_key(owner, bucket, key));
+        let hidden = version
+            .content
+            .place_in_upload()
+            .zip(blob.owner())
+            .map(|((upload, number), owner)| upload.part(owner, number));
+        self.require(named.or(hidden) == Some(blob), || {
+            format!("at n{host} the key of {blob} vanishes from its bucket")
+        });
     }
 }

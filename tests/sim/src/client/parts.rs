@@ -15,21 +15,44 @@ impl ClientRequest {
     /// To begin a multipart upload. The core does not look at the object that it announces.
     pub fn begin(id: UploadId) -> Self {
         let object = Object::new(BUCKET, KEYS[0]);
-        let upload = Upload { id, object, media_type: String::new(), checksum: None, incarnation: Incarnation(1), charged_to: None };
-        Self::of(Some(id.record(OwnerId::FOUNDER)), Change::Begin(upload.into()), None)
+        let upload = Upload {
+            id,
+            object,
+            media_type: String::new(),
+            checksum: None,
+            incarnation: Incarnation(1),
+            charged_to: None,
+        };
+        Self::of(
+            Some(id.record(OwnerId::FOUNDER)),
+            Change::Begin(upload.into()),
+            None,
+        )
     }
 
     /// To store its bytes as the part with that number instead, for `target` to take over.
     pub fn into_part(mut self, upload: UploadId, number: u16, target: BlobId) -> Self {
         self.write.blob = Some(upload.part(OwnerId::FOUNDER, number));
         if let Change::Put(payload) = &mut self.write.change {
-            payload.kind = PayloadKind::Part(UploadPart { upload, number, target, multipart: None }.into());
+            payload.kind = PayloadKind::Part(
+                UploadPart {
+                    upload,
+                    number,
+                    target,
+                    multipart: None,
+                }
+                .into(),
+            );
         }
         self
     }
 
     /// To store these blocks instead of its bytes, by taking them over from `sources`.
-    pub fn taking_over(mut self, blocks: impl IntoIterator<Item = Block>, sources: Vec<BlobId>) -> Self {
+    pub fn taking_over(
+        mut self,
+        blocks: impl IntoIterator<Item = Block>,
+        sources: Vec<BlobId>,
+    ) -> Self {
         if let Change::Put(payload) = &mut self.write.change {
             let extent = Extent::join(blocks).expect("simulated files have few blocks");
             *payload = Payload::new(extent, payload.media_type.clone(), payload.kind.clone());
@@ -41,17 +64,30 @@ impl ClientRequest {
 
     /// The same for the blocks that these requests store.
     pub fn joining(self, parts: &[Self]) -> Self {
-        self.taking_over(parts.iter().flat_map(Self::blocks), parts.iter().filter_map(|part| part.write.blob).collect())
+        self.taking_over(
+            parts.iter().flat_map(Self::blocks),
+            parts.iter().filter_map(|part| part.write.blob).collect(),
+        )
     }
 
-    /// Names the target of a plain part as its heir, unless the node's `record` of that target is empty.
+    /// Names the target of a plain part as its heir, unless the node's `record` of that target is
+    /// empty.
     pub fn with_heir(mut self, blob: BlobId, record: &Record) -> Self {
-        self.write.heir = record.winner().map(|_| Box::new(Heir { blob, clock: record.join() }));
+        self.write.heir = record.winner().map(|_| {
+            Box::new(Heir {
+                blob,
+                clock: record.join(),
+            })
+        });
         self
     }
 
     /// The blocks that it stores.
     pub fn blocks(&self) -> Vec<Block> {
-        if let Change::Put(payload) = &self.write.change { payload.blocks().collect() } else { Vec::new() }
+        if let Change::Put(payload) = &self.write.change {
+            payload.blocks().collect()
+        } else {
+            Vec::new()
+        }
     }
 }

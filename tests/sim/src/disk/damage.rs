@@ -18,15 +18,19 @@ impl Platter {
         }
     }
 
-    /// The payload turned out to be lost. Live versions that name it lack it now, and covered versions that have no
-    /// other block are dropped.
+    /// The payload turned out to be lost. Live versions that name it lack it now, and covered
+    /// versions that have no other block are dropped.
     pub(super) fn lose(&mut self, hash: ContentHash) {
         if !self.cache.remove(&hash) {
             self.damaged.insert(hash);
         }
         self.files.remove(&hash);
         self.payload_bytes -= self.rows.remove(&hash).unwrap_or(0);
-        for retained in self.retained.values_mut().filter(|_| !self.shards.contains_key(&hash)) {
+        for retained in self
+            .retained
+            .values_mut()
+            .filter(|_| !self.shards.contains_key(&hash))
+        {
             retained.retain(|version| version.content.blocks().any(|block| block.hash != hash));
         }
         self.settle(hash);
@@ -34,17 +38,27 @@ impl Platter {
 
     /// Payloads that have a row and wrong bytes.
     fn rotten(&self) -> Vec<ContentHash> {
-        let rotten = self.files.iter().filter(|(hash, bytes)| self.has_row(**hash) && bytes.hash() != **hash);
+        let rotten = self
+            .files
+            .iter()
+            .filter(|(hash, bytes)| self.has_row(**hash) && bytes.hash() != **hash);
         rotten.map(|(hash, _)| *hash).collect()
     }
 }
 
 impl Disk {
-    /// Removes a damaged record, as the store does at a start. If it `is_noticed`, marks the records as incomplete.
+    /// Removes a damaged record, as the store does at a start. If it `is_noticed`, marks the
+    /// records as incomplete.
     pub(crate) fn remove_damaged(&self, key: RecordKey, is_noticed: bool) {
         let mut platter = self.platter.borrow_mut();
-        let Some((state, _)) = platter.records.get(&key).cloned() else { return };
-        platter.put_record(&RecordChange { key, state, record: Record::default() });
+        let Some((state, _)) = platter.records.get(&key).cloned() else {
+            return;
+        };
+        platter.put_record(&RecordChange {
+            key,
+            state,
+            record: Record::default(),
+        });
         let retained = platter.retained.remove(&key).unwrap_or_default();
         hashes(&retained).for_each(|hash| platter.settle(hash));
         if self.plant != Some(Plant::DamageIgnored) && is_noticed {
@@ -53,13 +67,19 @@ impl Disk {
         }
     }
 
-    /// Corrupts the bytes that are here of a payload, unless an upload pins them because it has just written them.
+    /// Corrupts the bytes that are here of a payload, unless an upload pins them because it has
+    /// just written them.
     pub(crate) fn rot(&mut self, hash: ContentHash) {
         let mut platter = self.platter.borrow_mut();
         if platter.is_sound(hash) && !platter.pins.contains_key(&hash) {
             platter.rot(hash);
         }
-        for file in platter.shards.get_mut(&hash).into_iter().flat_map(BTreeMap::values_mut) {
+        for file in platter
+            .shards
+            .get_mut(&hash)
+            .into_iter()
+            .flat_map(BTreeMap::values_mut)
+        {
             file.is_rotten = true;
         }
     }

@@ -10,15 +10,26 @@ use super::{Platter, hashes};
 impl Platter {
     /// Keeps the floors of a persist, and ends the waits for archived records that will never come.
     pub(super) fn follow_floors(&mut self, persist: &Persist) {
-        persist.floors.iter().for_each(|floors| self.floors.clone_from(floors));
-        if !persist.log.iter().any(|change| matches!(change, LogChange::CaughtUp(_))) {
+        persist
+            .floors
+            .iter()
+            .for_each(|floors| self.floors.clone_from(floors));
+        if !persist
+            .log
+            .iter()
+            .any(|change| matches!(change, LogChange::CaughtUp(_)))
+        {
             return;
         }
         for key in Vec::from_iter(self.retained.keys().copied()) {
             let (record, floors) = (self.record(key), self.floors.clone());
             self.stop_retaining(key, |covered| {
-                let Some(archived) = retention::awaited_until_caught_up(key.blob, covered, &floors) else { return false };
-                let wait = retention::wait::<()>(key.blob, covered, &record, |_| Ok(None), |_| Ok(true));
+                let Some(archived) = retention::awaited_until_caught_up(key.blob, covered, &floors)
+                else {
+                    return false;
+                };
+                let wait =
+                    retention::wait::<()>(key.blob, covered, &record, |_| Ok(None), |_| Ok(true));
                 record.winner().is_none() || wait == Ok(Some(Wait::Archive(archived)))
             });
         }
@@ -31,7 +42,9 @@ impl Platter {
     }
 
     fn stop_retaining(&mut self, key: RecordKey, is_released: impl Fn(&Version) -> bool) {
-        let Some(retained) = self.retained.get_mut(&key) else { return };
+        let Some(retained) = self.retained.get_mut(&key) else {
+            return;
+        };
         let released = Vec::from_iter(retained.extract_if(.., |version| is_released(version)));
         hashes(&released).for_each(|hash| self.settle(hash));
     }

@@ -1,5 +1,5 @@
-//! Tracks which payloads on a simulated disk are replicas and which are cache, following the rules in
-//! [`gossip_cdn_protocol::model::layout::retention`].
+//! Tracks which payloads on a simulated disk are replicas and which are cache, following the rules
+//! in [`gossip_cdn_protocol::model::layout::retention`].
 
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::model::layout::code::Piece;
@@ -13,15 +13,23 @@ use crate::plant::Plant;
 const PLENTY: u64 = 3 << 30;
 
 impl Platter {
-    /// Begins the deferrals of a persist. This disk collects a payload at once, so they come before its other changes.
+    /// Begins the deferrals of a persist. This disk collects a payload at once, so they come before
+    /// its other changes.
     pub(super) fn defer(&mut self, persist: &Persist) {
-        let deferred = persist.keeping.iter().filter(|(hash, change)| *change == KeepingChange::Defer && self.has_piece(*hash));
-        self.deferred.extend(Vec::from_iter(deferred.map(|(hash, _)| *hash)));
+        let deferred = persist
+            .keeping
+            .iter()
+            .filter(|(hash, change)| *change == KeepingChange::Defer && self.has_piece(*hash));
+        self.deferred
+            .extend(Vec::from_iter(deferred.map(|(hash, _)| *hash)));
     }
 
     /// Applies what a persist says about placement.
     pub(super) fn change_keeping(&mut self, persist: &Persist) -> Vec<HandedOff> {
-        persist.layout.iter().for_each(|layout| self.layout.clone_from(layout));
+        persist
+            .layout
+            .iter()
+            .for_each(|layout| self.layout.clone_from(layout));
         let mut handed_off = Vec::new();
         for &(hash, change) in &persist.keeping {
             match change {
@@ -29,8 +37,14 @@ impl Platter {
                 KeepingChange::HandOff(piece, names) => {
                     let mut references = self.references(hash);
                     references.is_pinned &= self.plant != Some(Plant::PinLetGo);
-                    if references.allow_handoff(piece, names, self.names(hash)) && self.let_go(hash, piece) {
-                        handed_off.push(HandedOff { hash, piece, naming: self.naming(hash) });
+                    if references.allow_handoff(piece, names, self.names(hash))
+                        && self.let_go(hash, piece)
+                    {
+                        handed_off.push(HandedOff {
+                            hash,
+                            piece,
+                            naming: self.naming(hash),
+                        });
                         self.released.push(hash);
                     }
                 }
@@ -56,41 +70,79 @@ impl Platter {
     fn waive(&mut self, hash: ContentHash) {
         self.damaged.remove(&hash);
         for (key, successor) in self.naming(hash) {
-            let Some(retained) = self.retained.get_mut(&key) else { continue };
-            let released: Vec<Version> = retained.extract_if(.., |covered| waits_for(covered, &successor, hash)).collect();
+            let Some(retained) = self.retained.get_mut(&key) else {
+                continue;
+            };
+            let released: Vec<Version> = retained
+                .extract_if(.., |covered| waits_for(covered, &successor, hash))
+                .collect();
             super::hashes(&released).for_each(|hash| self.settle(hash));
         }
     }
 
     fn keys_naming(&self, hash: ContentHash) -> impl Iterator<Item = RecordKey> {
-        self.owners.get(&hash).into_iter().flat_map(|(_, keys)| keys).copied()
+        self.owners
+            .get(&hash)
+            .into_iter()
+            .flat_map(|(_, keys)| keys)
+            .copied()
     }
 
     /// The live versions that name a payload.
     pub(super) fn naming(&self, hash: ContentHash) -> Vec<(RecordKey, Version)> {
-        let versions = self.keys_naming(hash).flat_map(|key| self.records[&key].1.versions().iter().map(move |version| (key, version)));
-        let naming = versions.filter(|(_, version)| version.content.blocks().any(|block| block.hash == hash));
-        naming.map(|(key, version)| (key, version.clone())).collect()
+        let versions = self.keys_naming(hash).flat_map(|key| {
+            self.records[&key]
+                .1
+                .versions()
+                .iter()
+                .map(move |version| (key, version))
+        });
+        let naming = versions
+            .filter(|(_, version)| version.content.blocks().any(|block| block.hash == hash));
+        naming
+            .map(|(key, version)| (key, version.clone()))
+            .collect()
     }
 
     pub(super) fn copy(&self, hash: ContentHash) -> Option<LocalCopy> {
-        self.rows.get(&hash).map(|size| LocalCopy { size: *size, is_kept: !self.cache.contains(&hash) })
+        self.rows.get(&hash).map(|size| LocalCopy {
+            size: *size,
+            is_kept: !self.cache.contains(&hash),
+        })
     }
 
     pub(super) fn names(&self, hash: ContentHash) -> Option<Names> {
-        self.keys_naming(hash).fold(None, |names, key| Some(Names::and(names, key, self.records[&key].0)))
+        self.keys_naming(hash).fold(None, |names, key| {
+            Some(Names::and(names, key, self.records[&key].0))
+        })
     }
 
     pub(super) fn awaits(&self, hash: ContentHash) -> bool {
         let retained = |key| self.retained.get(key).into_iter().flatten();
         let naming = self.naming(hash);
-        self.damaged.contains(&hash) || naming.iter().any(|(key, successor)| retained(key).any(|old| waits_for(old, successor, hash)))
+        self.damaged.contains(&hash)
+            || naming
+                .iter()
+                .any(|(key, successor)| retained(key).any(|old| waits_for(old, successor, hash)))
     }
 
     pub(super) fn space(&self) -> Space {
-        let (given, cached) = (self.space.unwrap_or(PLENTY), self.cache.iter().map(|hash| self.rows[hash]).sum::<u64>());
-        let room = if self.is_short { 0 } else { given.saturating_sub(self.payload_bytes - cached + self.shard_bytes()) };
-        Space { given, room, has_cache: !self.cache.is_empty(), has_shards: !self.shards.is_empty(), ..Space::default() }
+        let (given, cached) = (
+            self.space.unwrap_or(PLENTY),
+            self.cache.iter().map(|hash| self.rows[hash]).sum::<u64>(),
+        );
+        let room = if self.is_short {
+            0
+        } else {
+            given.saturating_sub(self.payload_bytes - cached + self.shard_bytes())
+        };
+        Space {
+            given,
+            room,
+            has_cache: !self.cache.is_empty(),
+            has_shards: !self.shards.is_empty(),
+            ..Space::default()
+        }
     }
 
     /// Whether a payload is here with the right bytes, and is not cache.
@@ -101,7 +153,8 @@ impl Platter {
 
 /// Whether `covered` is retained until that block of `successor` arrives.
 fn waits_for(covered: &Version, successor: &Version, hash: ContentHash) -> bool {
-    successor.dominates(covered) && retention::awaited_block(successor, covered).is_some_and(|block| block.hash == hash)
+    successor.dominates(covered)
+        && retention::awaited_block(successor, covered).is_some_and(|block| block.hash == hash)
 }
 
 impl Disk {
@@ -120,7 +173,10 @@ impl Disk {
     pub(crate) fn evict(&self) {
         let mut platter = self.platter.borrow_mut();
         for hash in platter.cache.clone() {
-            let is_coming = self.queue.iter().any(|queued| matches!(queued, Queued::Row { name, .. } if *name == hash));
+            let is_coming = self
+                .queue
+                .iter()
+                .any(|queued| matches!(queued, Queued::Row { name, .. } if *name == hash));
             if !is_coming && !platter.pins.contains_key(&hash) {
                 platter.lose(hash);
             }

@@ -34,7 +34,10 @@ impl Store for View {
 
     fn has_objects(&self, owner: OwnerId, bucket: &str) -> Result<bool, StoreError> {
         let platter = self.0.borrow();
-        let winners = platter.records().filter(|(key, _)| key.blob.owner() == Some(owner)).filter_map(|(_, record)| record.winner());
+        let winners = platter
+            .records()
+            .filter(|(key, _)| key.blob.owner() == Some(owner))
+            .filter_map(|(_, record)| record.winner());
         let mut places = winners.filter_map(|winner| winner.content.place());
         Ok(places.any(|(name, key)| name == bucket && !key.is_empty()))
     }
@@ -53,7 +56,11 @@ impl Store for View {
 
     fn keys(&self, hash: KeyHash) -> Result<Vec<RecordKey>, StoreError> {
         let platter = self.0.borrow();
-        Ok(platter.items(first_key(hash)).map(|(key, _)| key).take_while(|key| key.hash == hash).collect())
+        Ok(platter
+            .items(first_key(hash))
+            .map(|(key, _)| key)
+            .take_while(|key| key.hash == hash)
+            .collect())
     }
 
     fn items(&self, from: RecordKey, limit: usize) -> Result<Vec<(RecordKey, Item)>, StoreError> {
@@ -67,8 +74,12 @@ impl Store for View {
 
     fn collectable(&self, floor: Floor, limit: usize) -> Result<Vec<(Stamp, BlobId)>, StoreError> {
         let platter = self.0.borrow();
-        let all = platter.records().filter_map(|(key, record)| Some((record.collected_at()?, key.blob)));
-        let below = all.filter(|(at, _)| at.log == floor.log && at.stamp <= floor.stamp).map(|(at, blob)| (at.stamp, blob));
+        let all = platter
+            .records()
+            .filter_map(|(key, record)| Some((record.collected_at()?, key.blob)));
+        let below = all
+            .filter(|(at, _)| at.log == floor.log && at.stamp <= floor.stamp)
+            .map(|(at, blob)| (at.stamp, blob));
         Ok(BTreeSet::from_iter(below).into_iter().take(limit).collect())
     }
 
@@ -77,15 +88,37 @@ impl Store for View {
         Ok(platter.rows.contains_key(&hash) || platter.plant == Some(Plant::HoldsEverything))
     }
 
-    fn missing(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<Missing>, StoreError> {
+    fn missing(
+        &self,
+        after: Option<ContentHash>,
+        limit: usize,
+    ) -> Result<Vec<Missing>, StoreError> {
         let platter = self.0.borrow();
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        Ok(platter.missing.range((from, Bound::Unbounded)).take(limit).map(|(_, missing)| missing.clone()).collect())
+        Ok(platter
+            .missing
+            .range((from, Bound::Unbounded))
+            .take(limit)
+            .map(|(_, missing)| missing.clone())
+            .collect())
     }
 
-    fn claimants(&self, hash: ContentHash, from: KeyHash, limit: usize) -> Result<Vec<RecordKey>, StoreError> {
+    fn claimants(
+        &self,
+        hash: ContentHash,
+        from: KeyHash,
+        limit: usize,
+    ) -> Result<Vec<RecordKey>, StoreError> {
         let platter = self.0.borrow();
-        Ok(platter.owners.get(&hash).into_iter().flat_map(|(_, keys)| keys).filter(|key| key.hash >= from).take(limit).copied().collect())
+        Ok(platter
+            .owners
+            .get(&hash)
+            .into_iter()
+            .flat_map(|(_, keys)| keys)
+            .filter(|key| key.hash >= from)
+            .take(limit)
+            .copied()
+            .collect())
     }
 
     fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreError> {
@@ -105,18 +138,47 @@ impl Store for View {
         Ok(self.0.borrow().names(hash))
     }
 
-    fn claimed(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreError> {
+    fn claimed(
+        &self,
+        after: Option<ContentHash>,
+        limit: usize,
+    ) -> Result<Vec<ContentHash>, StoreError> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        Ok(self.0.borrow().owners.range((from, Bound::Unbounded)).take(limit).map(|(hash, _)| *hash).collect())
+        Ok(self
+            .0
+            .borrow()
+            .owners
+            .range((from, Bound::Unbounded))
+            .take(limit)
+            .map(|(hash, _)| *hash)
+            .collect())
     }
 
     fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreError> {
-        Ok(self.0.borrow().damaged.iter().take(limit).copied().collect())
+        Ok(self
+            .0
+            .borrow()
+            .damaged
+            .iter()
+            .take(limit)
+            .copied()
+            .collect())
     }
 
-    fn deferred(&self, after: Option<ContentHash>, limit: usize) -> Result<Vec<ContentHash>, StoreError> {
+    fn deferred(
+        &self,
+        after: Option<ContentHash>,
+        limit: usize,
+    ) -> Result<Vec<ContentHash>, StoreError> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        Ok(self.0.borrow().deferred.range((from, Bound::Unbounded)).take(limit).copied().collect())
+        Ok(self
+            .0
+            .borrow()
+            .deferred
+            .range((from, Bound::Unbounded))
+            .take(limit)
+            .copied()
+            .collect())
     }
 
     fn awaits(&self, hash: ContentHash) -> Result<bool, StoreError> {
@@ -125,8 +187,13 @@ impl Store for View {
 
     fn published(&self, guest: OwnerId) -> u64 {
         let platter = self.0.borrow();
-        let versions = platter.records().filter(|(key, _)| key.blob.owner() == Some(guest)).flat_map(|(_, record)| record.versions());
-        versions.filter_map(|version| version.content.payload()).fold(0, |sum, payload| sum.saturating_add(payload.size))
+        let versions = platter
+            .records()
+            .filter(|(key, _)| key.blob.owner() == Some(guest))
+            .flat_map(|(_, record)| record.versions());
+        versions
+            .filter_map(|version| version.content.payload())
+            .fold(0, |sum, payload| sum.saturating_add(payload.size))
     }
 
     fn space(&self) -> Space {

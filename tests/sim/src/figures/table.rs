@@ -15,7 +15,10 @@ pub struct Table {
 impl Table {
     /// A table without figures.
     pub fn new(name: &str) -> Self {
-        Self { text: format!("{name}\n"), missed: 0 }
+        Self {
+            text: format!("{name}\n"),
+            missed: 0,
+        }
     }
 
     /// All lines, and the number of missed goals.
@@ -35,10 +38,21 @@ impl Table {
     }
 
     /// A figure that must not exceed its goal.
-    pub(super) fn at_most(&mut self, what: &str, figure: u64, goal: u64, shown: fn(u64) -> String, unit: &str) {
+    pub(super) fn at_most(
+        &mut self,
+        what: &str,
+        figure: u64,
+        goal: u64,
+        shown: fn(u64) -> String,
+        unit: &str,
+    ) {
         let verdict = if figure <= goal { "met" } else { "MISSED" };
         self.missed += u64::from(figure > goal);
-        self.line(format_args!("{what}: {}{unit}, goal {}{unit}: {verdict}", shown(figure), shown(goal)));
+        self.line(format_args!(
+            "{what}: {}{unit}, goal {}{unit}: {verdict}",
+            shown(figure),
+            shown(goal)
+        ));
     }
 
     /// A time that must not exceed its goal.
@@ -62,7 +76,11 @@ impl Table {
     pub(super) fn calls(&mut self, report: &Report) {
         for (kind, traffic) in &report.calls {
             let (calls, bytes) = (traffic.calls, traffic.bytes());
-            self.line(format_args!("  {}: {calls} calls, {bytes} B, {} B a call", kind.name(), bytes / calls.max(1)));
+            self.line(format_args!(
+                "  {}: {calls} calls, {bytes} B, {} B a call",
+                kind.name(),
+                bytes / calls.max(1)
+            ));
         }
     }
 }

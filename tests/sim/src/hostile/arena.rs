@@ -8,7 +8,10 @@ use gossip_cdn_protocol::io::{Barrier, CallError, Fetch, FetchError, Refusal, Sa
 use gossip_cdn_protocol::log::message::{Body, Channel};
 use gossip_cdn_protocol::node::{Config, Identity};
 use gossip_cdn_protocol::wire::{Answer, Envelope, Introduction, Kind, Request};
-use gossip_cdn_protocol::{Command, Event, Input, Instant, Member, MemberState, Node, NodeId, Now, Output, PublicKey, WallTime};
+use gossip_cdn_protocol::{
+    Command, Event, Input, Instant, Member, MemberState, Node, NodeId, Now, Output, PublicKey,
+    WallTime,
+};
 use rand::rngs::ChaCha8Rng;
 use rand::{Rng, RngExt, SeedableRng};
 use rustix::time::{ClockId, clock_gettime};
@@ -71,14 +74,22 @@ fn id(key: &PublicKey) -> NodeId {
 /// The processor time that this thread has used.
 fn processor_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
-    Duration::new(u64::try_from(time.tv_sec).unwrap_or_default(), u32::try_from(time.tv_nsec).unwrap_or_default())
+    Duration::new(
+        u64::try_from(time.tv_sec).unwrap_or_default(),
+        u32::try_from(time.tv_nsec).unwrap_or_default(),
+    )
 }
 
 impl Arena {
     pub(super) fn new(seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let now = Now { instant: Instant(0), wall: WallTime(EPOCH) };
-        let hosts = (0..NODES).map(|number| Host::start(number, Disk::new(None), now, &mut rng)).collect();
+        let now = Now {
+            instant: Instant(0),
+            wall: WallTime(EPOCH),
+        };
+        let hosts = (0..NODES)
+            .map(|number| Host::start(number, Disk::new(None), now, &mut rng))
+            .collect();
         Self {
             rng,
             liar: Liar::default(),
@@ -102,7 +113,10 @@ impl Arena {
     }
 
     fn time(&self) -> Now {
-        Now { instant: Instant(self.now), wall: WallTime(EPOCH + self.now / 1000) }
+        Now {
+            instant: Instant(self.now),
+            wall: WallTime(EPOCH + self.now / 1000),
+        }
     }
 
     /// Lets the nodes talk until `lies` lies were told.
@@ -123,12 +137,23 @@ impl Arena {
             0 => {
                 let blob = self.clients.choose(&mut self.rng);
                 let records = self.hosts[host].core.records();
-                let record = blob.and_then(|blob| records.record(records.key(blob)).ok()).unwrap_or_default();
+                let record = blob
+                    .and_then(|blob| records.record(records.key(blob)).ok())
+                    .unwrap_or_default();
                 Command::Write(self.clients.request(blob, &record, &mut self.rng).write)
             }
             1 | 2 => {
-                let channel = if self.rng.random() { Channel::Causal } else { Channel::Ordered };
-                Command::Say(Say { channel, media_type: "a".into(), body: Body::Text("x".into()), wait: None })
+                let channel = if self.rng.random() {
+                    Channel::Causal
+                } else {
+                    Channel::Ordered
+                };
+                Command::Say(Say {
+                    channel,
+                    media_type: "a".into(),
+                    body: Body::Text("x".into()),
+                    wait: None,
+                })
             }
             3 => {
                 let core = &self.hosts[host].core;
@@ -136,8 +161,17 @@ impl Arena {
                 return (host, Input::Tick);
             }
             _ => {
-                let soonest = self.hosts.iter().filter_map(|host| host.core.deadline()).min().map_or(0, |at| at.0);
-                let later = if self.rng.random_ratio(1, 8) { self.rng.random_range(0..5_000_000) } else { 0 };
+                let soonest = self
+                    .hosts
+                    .iter()
+                    .filter_map(|host| host.core.deadline())
+                    .min()
+                    .map_or(0, |at| at.0);
+                let later = if self.rng.random_ratio(1, 8) {
+                    self.rng.random_range(0..5_000_000)
+                } else {
+                    0
+                };
                 self.now = soonest.max(self.now) + later;
                 (0..NODES).for_each(|host| self.queue.push_back((host, Input::Tick)));
                 return (host, Input::Tick);
@@ -169,23 +203,42 @@ impl Arena {
             self.survived.slowest_input = self.last.chars().take(200).collect();
         }
         self.hosts[number].core.check();
-        out.into_iter().for_each(|output| self.perform(number, output));
+        out.into_iter()
+            .for_each(|output| self.perform(number, output));
         self.sync(number);
     }
 
     fn perform(&mut self, number: usize, output: Output) {
         match output {
-            Output::Call(call, target, request) => self.call(number, call, &target.address, &request),
+            Output::Call(call, target, request) => {
+                self.call(number, call, &target.address, &request)
+            }
             Output::Answer(call, answer) => self.answer(number, call, answer),
             Output::Join(call, ..) => {
-                let members = self.hosts.iter().enumerate().map(|(host, one)| one.member(host)).collect();
-                let introduction = Introduction { members, founder: number == 0 };
-                let received = self.lie(&introduction).and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or(introduction);
-                self.queue.push_back((number, Input::Joined(call, Ok(received))));
+                let members = self
+                    .hosts
+                    .iter()
+                    .enumerate()
+                    .map(|(host, one)| one.member(host))
+                    .collect();
+                let introduction = Introduction {
+                    members,
+                    founder: number == 0,
+                };
+                let received = self
+                    .lie(&introduction)
+                    .and_then(|json| serde_json::from_slice(&json).ok())
+                    .unwrap_or(introduction);
+                self.queue
+                    .push_back((number, Input::Joined(call, Ok(received))));
             }
             Output::Persist(persist) => self.hosts[number].disk.queue(Queued::Persist(persist)),
-            Output::Inspect(call, hashes) => self.queue.push_back((number, Input::Inspected(call, hashes))),
-            Output::FetchShard(fetch) => self.queue.push_back((number, Input::Fetched(fetch.transfer, vec![]))),
+            Output::Inspect(call, hashes) => self
+                .queue
+                .push_back((number, Input::Inspected(call, hashes))),
+            Output::FetchShard(fetch) => self
+                .queue
+                .push_back((number, Input::Fetched(fetch.transfer, vec![]))),
             Output::Fetch(fetch) => self.fetch(number, fetch),
             Output::Event(Event::Delivered(_)) => self.survived.delivered += 1,
             Output::Stop(_) | Output::IdentityTaken(_) => self.restart(number),
@@ -198,7 +251,8 @@ impl Arena {
         self.hosts[number].disk.begin();
         for committed in self.hosts[number].disk.finish() {
             if let Queued::Persist(persist) = committed.queued {
-                self.queue.push_back((number, Input::Persisted(persist.id, Ok(()))));
+                self.queue
+                    .push_back((number, Input::Persisted(persist.id, Ok(()))));
             }
         }
     }
@@ -206,7 +260,9 @@ impl Arena {
     fn call(&mut self, from: usize, call: OwnCall, address: &str, request: &Envelope<Request>) {
         let kind = request.body.kind();
         let Some(mut to) = (0..NODES).find(|host| self::address(*host) == address) else {
-            return self.queue.push_back((from, Input::Answered(call, Err(CallError::Unreachable))));
+            return self
+                .queue
+                .push_back((from, Input::Answered(call, Err(CallError::Unreachable))));
         };
         if self.rng.random_ratio(1, 16) {
             to = self.rng.random_range(0..NODES);
@@ -220,18 +276,31 @@ impl Arena {
                     self.next_call += 1;
                     let peer_call = PeerCall(self.next_call);
                     if host == to {
-                        self.hosts[to].asked.insert(peer_call, Asker { host: from, call, kind });
+                        self.hosts[to].asked.insert(
+                            peer_call,
+                            Asker {
+                                host: from,
+                                call,
+                                kind,
+                            },
+                        );
                     }
                     self.survived.lies += u64::from(is_lie);
-                    self.queue.push_back((host, Input::Request(peer_call, request.clone())));
+                    self.queue
+                        .push_back((host, Input::Request(peer_call, request.clone())));
                 }
             }
-            Err(fault) => self.queue.push_back((from, Input::Answered(call, Err(CallError::Malformed(fault.to_string()))))),
+            Err(fault) => self.queue.push_back((
+                from,
+                Input::Answered(call, Err(CallError::Malformed(fault.to_string()))),
+            )),
         }
     }
 
     fn answer(&mut self, from: usize, call: PeerCall, answer: Result<Envelope<Answer>, Refusal>) {
-        let Some(Asker { host, call, kind }) = self.hosts[from].asked.remove(&call) else { return };
+        let Some(Asker { host, call, kind }) = self.hosts[from].asked.remove(&call) else {
+            return;
+        };
         let received = match answer {
             Ok(answer) => {
                 self.survived.believed += 1;
@@ -243,7 +312,8 @@ impl Arena {
             Err(Refusal::Busy { .. }) => Err(CallError::Busy),
             Err(refusal) => Err(CallError::Refused(refusal.to_string())),
         };
-        self.queue.push_back((host, Input::Answered(call, received)));
+        self.queue
+            .push_back((host, Input::Answered(call, received)));
     }
 
     /// Changes every other message on its way. `None` leaves the message as it is.
@@ -262,12 +332,27 @@ impl Arena {
         for want in fetch.wants {
             let comes = self.rng.random_ratio(1, 2);
             if comes {
-                self.hosts[number].disk.queue_payload(want.hash, Bytes { seed: 0, size: want.size }, None);
+                self.hosts[number].disk.queue_payload(
+                    want.hash,
+                    Bytes {
+                        seed: 0,
+                        size: want.size,
+                    },
+                    None,
+                );
             }
-            results.push((want.hash, if comes { Ok(()) } else { Err(FetchError::Absent) }));
+            results.push((
+                want.hash,
+                if comes {
+                    Ok(())
+                } else {
+                    Err(FetchError::Absent)
+                },
+            ));
         }
         self.sync(number);
-        self.queue.push_back((number, Input::Fetched(fetch.transfer, results)));
+        self.queue
+            .push_back((number, Input::Fetched(fetch.transfer, results)));
     }
 
     /// The core of a host has ended. Starts another one with another key, from what is on disk.
@@ -291,14 +376,40 @@ impl Host {
         rng.fill_bytes(&mut seed);
         let (incarnation, members, contacts) = disk.open();
         let bootstraps = vec!["http://127.0.0.1:7700".to_owned()];
-        let config = Config { bootstraps, retention: BRIEF, ..Config::new(CLUSTER, address(number)) };
-        match Node::new(config, Identity { key, incarnation }, members, contacts, disk.view(), seed, now) {
-            Ok(core) => Self { key, disk, core, asked: BTreeMap::new() },
-            Err(fault) => panic!("a node cannot start from what lies have put on its disk: {fault}"),
+        let config = Config {
+            bootstraps,
+            retention: BRIEF,
+            ..Config::new(CLUSTER, address(number))
+        };
+        match Node::new(
+            config,
+            Identity { key, incarnation },
+            members,
+            contacts,
+            disk.view(),
+            seed,
+            now,
+        ) {
+            Ok(core) => Self {
+                key,
+                disk,
+                core,
+                asked: BTreeMap::new(),
+            },
+            Err(fault) => {
+                panic!("a node cannot start from what lies have put on its disk: {fault}")
+            }
         }
     }
 
     fn member(&self, number: usize) -> Member {
-        Member { id: id(&self.key), address: address(number), incarnation: 1, state: MemberState::Alive, key: self.key, proof: None }
+        Member {
+            id: id(&self.key),
+            address: address(number),
+            incarnation: 1,
+            state: MemberState::Alive,
+            key: self.key,
+            proof: None,
+        }
     }
 }

@@ -1,7 +1,8 @@
 //! Mutates a valid message so that it is wrong but still looks plausible (structure-aware fuzzing).
 //!
-//! Half of the mutations copy a value from the same field of an earlier message. The others insert values that no
-//! honest node sends: maximum numbers, identifiers of the wrong kind, and empty or duplicated lists.
+//! Half of the mutations copy a value from the same field of an earlier message. The others insert
+//! values that no honest node sends: maximum numbers, identifiers of the wrong kind, and empty or
+//! duplicated lists.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +16,24 @@ const REMEMBERED: usize = 16;
 /// Larger lists and texts are not remembered.
 const LARGE: usize = 64;
 
-/// Numbers that have broken programs before. The one in the middle is 1 January 2026, in microseconds since 1970.
-const NUMBERS: [u64; 14] =
-    [0, 1, 2, 3, 7, 100, 1 << 16, 1 << 32, 1_767_225_600_000_000, 1 << 53, (1 << 63) - 1, 1 << 63, u64::MAX - 1, u64::MAX];
+/// Numbers that have broken programs before. The one in the middle is 1 January 2026, in
+/// microseconds since 1970.
+const NUMBERS: [u64; 14] = [
+    0,
+    1,
+    2,
+    3,
+    7,
+    100,
+    1 << 16,
+    1 << 32,
+    1_767_225_600_000_000,
+    1 << 53,
+    (1 << 63) - 1,
+    1 << 63,
+    u64::MAX - 1,
+    u64::MAX,
+];
 
 /// Changes messages, with the help of values from earlier ones.
 #[derive(Debug, Default)]
@@ -50,7 +66,12 @@ impl Liar {
                 let chosen = rng.random_range(0..list.len());
                 self.change_somewhere(place, &mut list[chosen], rng);
             }
-            Value::Object(_) | Value::Array(_) | Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
+            Value::Object(_)
+            | Value::Array(_)
+            | Value::Null
+            | Value::Bool(_)
+            | Value::Number(_)
+            | Value::String(_) => {
                 self.replace(place, value, rng);
             }
         }
@@ -92,8 +113,13 @@ impl Liar {
                 _ => list.extend_from_within(..),
             },
             Value::Object(fields) => {
-                let chosen = fields.keys().nth(rng.random_range(0..fields.len().max(1))).cloned();
-                let Some(field) = chosen.as_ref().and_then(|name| fields.remove(name)) else { return };
+                let chosen = fields
+                    .keys()
+                    .nth(rng.random_range(0..fields.len().max(1)))
+                    .cloned();
+                let Some(field) = chosen.as_ref().and_then(|name| fields.remove(name)) else {
+                    return;
+                };
                 // The keys of some objects are numbers or names, so they can lie too.
                 fields.insert(change_text(&chosen.unwrap_or_default(), rng), field);
             }
@@ -107,15 +133,22 @@ fn number(rng: &mut ChaCha8Rng) -> u64 {
 
 /// Changes the numbers and letters in a name, and usually keeps its form.
 fn change_text(text: &str, rng: &mut ChaCha8Rng) -> String {
-    let (head, tail) = text.split_once('.').map_or((text, None), |(head, tail)| (head, Some(tail)));
-    let with_tail = |head: String| tail.map_or_else(|| head.clone(), |tail| format!("{head}.{tail}"));
+    let (head, tail) = text
+        .split_once('.')
+        .map_or((text, None), |(head, tail)| (head, Some(tail)));
+    let with_tail =
+        |head: String| tail.map_or_else(|| head.clone(), |tail| format!("{head}.{tail}"));
     let is_hex = !head.is_empty() && head.bytes().all(|byte| byte.is_ascii_hexdigit());
     match (head.strip_prefix(['c', 'o']), rng.random_range(0..8)) {
         (_, 0) => String::new(),
         // The name of a message gets the other channel, or another number.
         (Some(_), 1..4) if head.starts_with('c') => with_tail(head.replacen('c', "o", 1)),
         (Some(_), 1..4) => with_tail(head.replacen('o', "c", 1)),
-        (Some(_), _) => with_tail(format!("{}{}", head.get(..1).unwrap_or_default(), number(rng))),
+        (Some(_), _) => with_tail(format!(
+            "{}{}",
+            head.get(..1).unwrap_or_default(),
+            number(rng)
+        )),
         (None, 1..4) if head.parse::<u64>().is_ok() => with_tail(number(rng).to_string()),
         // A stamp, a hash or a sum.
         (None, 1) if is_hex => with_tail("0".repeat(head.len())),

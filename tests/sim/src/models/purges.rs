@@ -1,9 +1,11 @@
 //! Simulates the purges of the HTTP cache, with the rules of [`gossip_cdn_protocol::model::purge`].
 //!
-//! Four nodes cache three URLs. Messages take any time, overtake each other and get lost. Nodes disagree about homes,
-//! miss more purges than a list holds, and lose their disks. The origin changes a URL just before each purge of it.
+//! Four nodes cache three URLs. Messages take any time, overtake each other and get lost. Nodes
+//! disagree about homes, miss more purges than a list holds, and lose their disks. The origin
+//! changes a URL just before each purge of it.
 //!
-//! The invariant: a request that reaches a node after that node has learned of a purge gets nothing older.
+//! The invariant: a request that reaches a node after that node has learned of a purge gets nothing
+//! older.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +20,12 @@ const URLS: usize = 3;
 const STEPS: u64 = 400;
 
 /// The bugs that this simulation reveals.
-pub const BUGS: [Bug; 4] = [Bug::PurgeDatedByEnd, Bug::PurgedFetchJoined, Bug::HomeNotNotified, Bug::PurgeGapIgnored];
+pub const BUGS: [Bug; 4] = [
+    Bug::PurgeDatedByEnd,
+    Bug::PurgedFetchJoined,
+    Bug::HomeNotNotified,
+    Bug::PurgeGapIgnored,
+];
 
 /// Who waits for a response.
 enum Waiter {
@@ -68,12 +75,25 @@ struct Run {
     responses: u64,
 }
 
-/// Runs one seed, perhaps with a bug. Returns how many responses clients got, or how the invariant was broken.
+/// Runs one seed, perhaps with a bug. Returns how many responses clients got, or how the invariant
+/// was broken.
 pub fn simulate(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
     planted::plant(bug);
     let (caches, origin, fetches, pending, issued) = Default::default();
-    let mut run = Run { rng: ChaCha8Rng::seed_from_u64(seed), caches, origin, fetches, serial: 0, pending, issued, responses: 0 };
-    let result = (1..=STEPS).try_for_each(|step| run.step(step).map_err(|why| format!("seed {seed}, step {step}: {why}")));
+    let mut run = Run {
+        rng: ChaCha8Rng::seed_from_u64(seed),
+        caches,
+        origin,
+        fetches,
+        serial: 0,
+        pending,
+        issued,
+        responses: 0,
+    };
+    let result = (1..=STEPS).try_for_each(|step| {
+        run.step(step)
+            .map_err(|why| format!("seed {seed}, step {step}: {why}"))
+    });
     planted::plant(None);
     result.map(|()| run.responses)
 }
@@ -88,9 +108,14 @@ fn target(url: usize) -> PurgeTarget {
 
 impl Run {
     fn step(&mut self, step: u64) -> Result<(), String> {
-        let (node, url) = (self.rng.random_range(0..NODES), self.rng.random_range(0..URLS));
+        let (node, url) = (
+            self.rng.random_range(0..NODES),
+            self.rng.random_range(0..URLS),
+        );
         match self.rng.random_range(0..200) {
-            0..50 => return self.request(node, url, Waiter::Client(self.oldest_allowed(node, url))),
+            0..50 => {
+                return self.request(node, url, Waiter::Client(self.oldest_allowed(node, url)));
+            }
             50..64 => {
                 self.origin[url] += 1;
                 let stamp = self.purge(node, step, &[target(url)]);
@@ -99,12 +124,15 @@ impl Run {
             64..67 => drop(self.purge(node, step, &[target(URLS); WINDOW])),
             67..90 => {
                 let to = self.rng.random_range(0..NODES);
-                self.pending.push(Event::Purges(to, self.exchange(node, to)));
+                self.pending
+                    .push(Event::Purges(to, self.exchange(node, to)));
             }
             90 => self.lose_disk(node),
             _ if self.pending.is_empty() => {}
             _ => {
-                let event = self.pending.swap_remove(self.rng.random_range(0..self.pending.len()));
+                let event = self
+                    .pending
+                    .swap_remove(self.rng.random_range(0..self.pending.len()));
                 return self.deliver(event);
             }
         }
@@ -113,7 +141,10 @@ impl Run {
 
     fn oldest_allowed(&self, node: usize, url: usize) -> u64 {
         let known = self.caches[node].purges.message(|_, _| false).stamps;
-        let learned = self.issued.iter().filter(|(author, stamp, of, _)| *of == url && known.get(author) >= Some(stamp));
+        let learned = self
+            .issued
+            .iter()
+            .filter(|(author, stamp, of, _)| *of == url && known.get(author) >= Some(stamp));
         learned.map(|(.., version)| *version).max().unwrap_or(0)
     }
 
@@ -125,10 +156,13 @@ impl Run {
 
     /// What the node `from` answers to the node `to`.
     fn exchange(&self, from: usize, to: usize) -> PurgeMessage {
-        self.caches[from].purges.answer(&self.caches[to].purges.message(|_, _| false).stamps)
+        self.caches[from]
+            .purges
+            .answer(&self.caches[to].purges.message(|_, _| false).stamps)
     }
 
-    /// The purges that the node had not passed on are lost with it, so no node is held to its old ones any more.
+    /// The purges that the node had not passed on are lost with it, so no node is held to its old
+    /// ones any more.
     fn lose_disk(&mut self, node: usize) {
         self.caches[node] = Cache::default();
         self.fetches.retain(|_, fetch| fetch.node != node);
@@ -136,27 +170,55 @@ impl Run {
     }
 
     fn request(&mut self, node: usize, url: usize, waiter: Waiter) -> Result<(), String> {
-        let (Cache { purges, entries }, is_of_home) = (&self.caches[node], matches!(waiter, Waiter::Fetch(_)));
-        if let Some((version, _)) = entries.get(&url).filter(|(_, number)| !purges.cover(*number, &[target(url)])) {
+        let (Cache { purges, entries }, is_of_home) =
+            (&self.caches[node], matches!(waiter, Waiter::Fetch(_)));
+        if let Some((version, _)) = entries
+            .get(&url)
+            .filter(|(_, number)| !purges.cover(*number, &[target(url)]))
+        {
             return self.respond(waiter, *version);
         }
-        let is_same = |fetch: &Fetch| (fetch.node, fetch.url, fetch.is_of_home) == (node, url, is_of_home);
-        if let Some(fetch) = self.fetches.values_mut().find(|fetch| is_same(fetch) && purges.allow_sharing(fetch.begun, &[target(url)])) {
+        let is_same =
+            |fetch: &Fetch| (fetch.node, fetch.url, fetch.is_of_home) == (node, url, is_of_home);
+        if let Some(fetch) = self
+            .fetches
+            .values_mut()
+            .find(|fetch| is_same(fetch) && purges.allow_sharing(fetch.begun, &[target(url)]))
+        {
             fetch.waiters.push(waiter);
             return Ok(());
         }
         self.serial += 1;
-        self.fetches.insert(self.serial, Fetch { node, url, begun: purges.number(), is_of_home, waiters: vec![waiter] });
-        let home = if self.rng.random_bool(0.8) { url } else { self.rng.random_range(0..NODES) };
+        self.fetches.insert(
+            self.serial,
+            Fetch {
+                node,
+                url,
+                begun: purges.number(),
+                is_of_home,
+                waiters: vec![waiter],
+            },
+        );
+        let home = if self.rng.random_bool(0.8) {
+            url
+        } else {
+            self.rng.random_range(0..NODES)
+        };
         let is_direct = is_of_home || home == node;
-        self.pending.push(if is_direct { Event::AtOrigin(self.serial) } else { Event::AtHome(self.serial, home, purges.fingerprint()) });
+        self.pending.push(if is_direct {
+            Event::AtOrigin(self.serial)
+        } else {
+            Event::AtHome(self.serial, home, purges.fingerprint())
+        });
         Ok(())
     }
 
     fn respond(&mut self, waiter: Waiter, version: u64) -> Result<(), String> {
         match waiter {
             Waiter::Client(oldest) if version < oldest => {
-                return Err(format!("a client got version {version} after the purge for {oldest}"));
+                return Err(format!(
+                    "a client got version {version} after the purge for {oldest}"
+                ));
             }
             Waiter::Client(_) => self.responses += 1,
             Waiter::Fetch(serial) => self.pending.push(Event::Response(serial, version)),
@@ -166,15 +228,22 @@ impl Run {
 
     fn deliver(&mut self, event: Event) -> Result<(), String> {
         match event {
-            Event::AtOrigin(serial) => {
-                self.pending.extend(self.fetches.get(&serial).map(|fetch| Event::Response(serial, self.origin[fetch.url])))
-            }
+            Event::AtOrigin(serial) => self.pending.extend(
+                self.fetches
+                    .get(&serial)
+                    .map(|fetch| Event::Response(serial, self.origin[fetch.url])),
+            ),
             Event::AtHome(serial, home, fingerprint) => {
-                let Some(&Fetch { node, url, .. }) = self.fetches.get(&serial) else { return Ok(()) };
+                let Some(&Fetch { node, url, .. }) = self.fetches.get(&serial) else {
+                    return Ok(());
+                };
                 if self.caches[home].purges.may_be_behind(fingerprint) {
                     // If the exchange fails, the node asks the origin itself.
-                    let next =
-                        if self.rng.random_bool(0.3) { Event::AtOrigin(serial) } else { Event::Purges(home, self.exchange(node, home)) };
+                    let next = if self.rng.random_bool(0.3) {
+                        Event::AtOrigin(serial)
+                    } else {
+                        Event::Purges(home, self.exchange(node, home))
+                    };
                     let has_failed = matches!(next, Event::AtOrigin(_));
                     self.deliver(next)?;
                     if has_failed {
@@ -184,14 +253,28 @@ impl Run {
                 self.request(home, url, Waiter::Fetch(serial))?;
             }
             Event::Response(serial, version) => {
-                let Some(Fetch { node, url, begun, waiters, .. }) = self.fetches.remove(&serial) else { return Ok(()) };
+                let Some(Fetch {
+                    node,
+                    url,
+                    begun,
+                    waiters,
+                    ..
+                }) = self.fetches.remove(&serial)
+                else {
+                    return Ok(());
+                };
                 let cache = &mut self.caches[node];
-                cache.entries.insert(url, (version, cache.purges.number_of_response(begun)));
-                waiters.into_iter().try_for_each(|waiter| self.respond(waiter, version))?;
+                cache
+                    .entries
+                    .insert(url, (version, cache.purges.number_of_response(begun)));
+                waiters
+                    .into_iter()
+                    .try_for_each(|waiter| self.respond(waiter, version))?;
             }
-            Event::Purges(to, message) => {
-                message.lists.into_iter().for_each(|(author, list)| drop(self.caches[to].purges.take(author, list)))
-            }
+            Event::Purges(to, message) => message
+                .lists
+                .into_iter()
+                .for_each(|(author, list)| drop(self.caches[to].purges.take(author, list))),
         }
         Ok(())
     }

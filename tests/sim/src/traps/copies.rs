@@ -21,7 +21,9 @@ pub fn two_keepers(world: &mut World) {
 /// The request that copies the first key to the second.
 pub fn copy(world: &World) -> ClientRequest {
     let source = STRONG[0].keys[0];
-    STRONG[0].copy(1, source, &world.record(0, source)).expect("the first key has bytes")
+    STRONG[0]
+        .copy(1, source, &world.record(0, source))
+        .expect("the first key has bytes")
 }
 
 /// Renames the first key to the second. Gossip brings all hosts the delete.
@@ -61,7 +63,8 @@ pub(super) fn a_rename_overtakes_its_upload(world: &mut World) {
     world.run_for(10 * SECOND);
 }
 
-/// The bytes move on from the second key to the third. Host 2 hears of the end of the second before any slot.
+/// The bytes move on from the second key to the third. Host 2 hears of the end of the second before
+/// any slot.
 pub(super) fn a_renamed_key_is_written_again_in_the_same_slot(world: &mut World) {
     two_keepers(world);
     put(world, 0, 0, 1);
@@ -75,7 +78,9 @@ pub(super) fn a_renamed_key_is_written_again_in_the_same_slot(world: &mut World)
         world.write(0, request);
     }
     world.run_for(SECOND / 4);
-    STRONG[0].copy(2, second, &world.record(0, second)).and_then(|request| world.write_and_wait(0, request));
+    STRONG[0]
+        .copy(2, second, &world.record(0, second))
+        .and_then(|request| world.write_and_wait(0, request));
     world.write_and_wait(0, STRONG[0].delete(1));
     world.ask(0, Command::MakeVisible(second));
     world.run_for(SECOND / 4);
@@ -121,5 +126,8 @@ pub(super) fn only_the_lost_coordinator_has_applied_a_copy(world: &mut World) {
     let recovery = world.recover(1);
     world.wait_for(|world| world.reply(recovery?));
     world.run_for(SECOND);
-    world.require(world.record(1, STRONG[0].keys[1]).is_live(), "a recovery has lost a copy that was acknowledged");
+    world.require(
+        world.record(1, STRONG[0].keys[1]).is_live(),
+        "a recovery has lost a copy that was acknowledged",
+    );
 }

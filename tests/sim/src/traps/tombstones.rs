@@ -1,4 +1,5 @@
-//! The traps for the collection of tombstones. In each, one host is away while a key is deleted and the floor passes.
+//! The traps for the collection of tombstones. In each, one host is away while a key is deleted and
+//! the floor passes.
 
 use std::time::Duration;
 
@@ -10,7 +11,10 @@ use crate::client::{ClientRequest, STRONG};
 use crate::world::{Unsynced, World};
 
 /// A [`BRIEF`] tail, and a floor that passes tombstones at once.
-pub const FORGETFUL: Retention = Retention { tombstones: Duration::ZERO, ..BRIEF };
+pub const FORGETFUL: Retention = Retention {
+    tombstones: Duration::ZERO,
+    ..BRIEF
+};
 /// The numbers of the key that stays, and of the one that is deleted.
 const LIVE: usize = 0;
 const DELETED: usize = 1;
@@ -19,7 +23,10 @@ const DELETED: usize = 1;
 pub fn outlast_the_floor(world: &mut World) {
     world.run_for(3 * SECOND);
     outlast_the_tail(world, 0);
-    world.require(world.coverage().collected > 0, "invalid: no tombstone was collected");
+    world.require(
+        world.coverage().collected > 0,
+        "invalid: no tombstone was collected",
+    );
 }
 
 /// That host gets both keys, and is cut off before one is deleted. Returns the cut.
@@ -39,8 +46,14 @@ fn has(world: &World, host: usize, key: usize) -> bool {
 
 fn expect_only_the_live_key(world: &mut World, hosts: &[usize]) {
     world.run_for(30 * SECOND);
-    world.require(hosts.iter().all(|host| has(world, *host, LIVE)), "a live key is lost");
-    world.require(!hosts.iter().any(|host| has(world, *host, DELETED)), "a deleted key has a record");
+    world.require(
+        hosts.iter().all(|host| has(world, *host, LIVE)),
+        "a live key is lost",
+    );
+    world.require(
+        !hosts.iter().any(|host| has(world, *host, DELETED)),
+        "a deleted key has a record",
+    );
 }
 
 /// The host also brings a plain blob that no other one gets.
@@ -57,10 +70,14 @@ pub(super) fn a_node_returns_after_the_floor(world: &mut World) {
 pub(super) fn a_catch_up_is_slow(world: &mut World) {
     three_voters(world, FORGETFUL);
     let cut = miss_a_delete(world, 2);
-    [0, 1].into_iter().for_each(|host| world.hold(host, Kind::Items));
+    [0, 1]
+        .into_iter()
+        .for_each(|host| world.hold(host, Kind::Items));
     world.mend(cut);
     world.run_for(25 * SECOND);
-    [0, 1].into_iter().for_each(|host| world.release(host, Kind::Items));
+    [0, 1]
+        .into_iter()
+        .for_each(|host| world.release(host, Kind::Items));
     expect_only_the_live_key(world, &[0, 1, 2]);
 }
 
@@ -77,7 +94,8 @@ pub(super) fn a_source_has_lost_a_key_that_was_overwritten(world: &mut World) {
     });
 }
 
-/// Host 1 has lost the live key, and gossip does not repair that. It is the only source that answers host 2.
+/// Host 1 has lost the live key, and gossip does not repair that. It is the only source that
+/// answers host 2.
 fn return_to_a_faulty_source(world: &mut World, meanwhile: fn(&mut World)) {
     // The model of registers would notice the loss at once.
     world.expect_derived_versions();
@@ -93,7 +111,10 @@ fn return_to_a_faulty_source(world: &mut World, meanwhile: fn(&mut World)) {
     world.run_for(30 * SECOND);
     world.release(2, Kind::Log);
     world.run_for(120 * SECOND);
-    world.require(world.coverage().dropped == 1, "a live key was dropped, or a deleted one was not");
+    world.require(
+        world.coverage().dropped == 1,
+        "a live key was dropped, or a deleted one was not",
+    );
 }
 
 /// The only voter goes on without the live key, because the other host is away.
@@ -114,7 +135,10 @@ pub(super) fn an_only_voter_has_lost_a_record(world: &mut World) {
     world.run_for(30 * SECOND);
     world.mend(cut);
     world.run_for(60 * SECOND);
-    world.require(has(world, 0, LIVE) && has(world, learner, LIVE), "the last copy of a live key is lost");
+    world.require(
+        has(world, 0, LIVE) && has(world, learner, LIVE),
+        "the last copy of a live key is lost",
+    );
 }
 
 /// The operator recovers at the host that was away, before it has heard of the floor.

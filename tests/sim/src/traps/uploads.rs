@@ -9,9 +9,12 @@ use super::{SECOND, three_voters};
 use crate::client::{ClientRequest, STRONG};
 use crate::world::World;
 
-/// Writes two parts at host 0, and gives all hosts time to fetch them. They differ for every `seed`.
+/// Writes two parts at host 0, and gives all hosts time to fetch them. They differ for every
+/// `seed`.
 fn two_parts(world: &mut World, upload: UploadId, target: BlobId, seed: u64) -> [ClientRequest; 2] {
-    let parts = [1, 2].map(|number| ClientRequest::put(None, seed + u64::from(number), 1000).into_part(upload, number, target));
+    let parts = [1, 2].map(|number| {
+        ClientRequest::put(None, seed + u64::from(number), 1000).into_part(upload, number, target)
+    });
     for part in &parts {
         write(world, part.clone());
     }
@@ -26,7 +29,9 @@ fn write(world: &mut World, wish: ClientRequest) {
 /// Shows all hosts what has become of a part.
 fn show(world: &mut World, part: &ClientRequest) {
     world.run_for(SECOND);
-    part.write.blob.and_then(|blob| world.ask(0, Command::MakeVisible(blob)));
+    part.write
+        .blob
+        .and_then(|blob| world.ask(0, Command::MakeVisible(blob)));
     world.run_for(3 * SECOND);
 }
 
@@ -35,26 +40,39 @@ fn loose_file() -> (BlobId, ClientRequest) {
     (blob, ClientRequest::put(Some(blob), 0, 0))
 }
 
-/// Begins an ordered multipart upload with two parts, and returns it with the write that would complete it.
+/// Begins an ordered multipart upload with two parts, and returns it with the write that would
+/// complete it.
 fn ready_to_complete(world: &mut World) -> (UploadId, ClientRequest) {
     three_voters(world, Retention::default());
     let upload = world.new_upload(0, true);
     write(world, ClientRequest::begin(upload));
-    let mut completion = STRONG[0].put(0, 0).joining(&two_parts(world, upload, STRONG[0].keys[0], 10));
-    completion.write.sources.push(upload.record(OwnerId::FOUNDER));
+    let mut completion =
+        STRONG[0]
+            .put(0, 0)
+            .joining(&two_parts(world, upload, STRONG[0].keys[0], 10));
+    completion
+        .write
+        .sources
+        .push(upload.record(OwnerId::FOUNDER));
     (upload, completion)
 }
 
 pub(super) fn the_second_part_is_replaced_during_a_completion(world: &mut World) {
     let (upload, completion) = ready_to_complete(world);
-    write(world, ClientRequest::put(None, 20, 1000).into_part(upload, 2, STRONG[0].keys[0]));
+    write(
+        world,
+        ClientRequest::put(None, 20, 1000).into_part(upload, 2, STRONG[0].keys[0]),
+    );
     world.write_and_wait(1, completion);
 }
 
 /// The parts are still there when the completion is judged.
 pub(super) fn an_abort_overtakes_a_completion(world: &mut World) {
     let (upload, completion) = ready_to_complete(world);
-    write(world, ClientRequest::delete(upload.record(OwnerId::FOUNDER)));
+    write(
+        world,
+        ClientRequest::delete(upload.record(OwnerId::FOUNDER)),
+    );
     world.write_and_wait(1, completion);
 }
 
@@ -69,13 +87,20 @@ pub(super) fn gossip_brings_the_end_of_a_part_first(world: &mut World) {
     show(world, &parts[0]);
 }
 
-/// A part was staged from smaller ones, which are all that host 2 has. It hears of both removals, but not of the file.
+/// A part was staged from smaller ones, which are all that host 2 has. It hears of both removals,
+/// but not of the file.
 pub(super) fn gossip_brings_the_ends_of_two_parts_first(world: &mut World) {
     three_voters(world, Retention::default());
-    let (upload, staging, (target, file)) = (world.new_upload(0, false), world.new_upload(0, false), loose_file());
+    let (upload, staging, (target, file)) = (
+        world.new_upload(0, false),
+        world.new_upload(0, false),
+        loose_file(),
+    );
     let staged = two_parts(world, staging, upload.part(OwnerId::FOUNDER, 1), 10);
     world.deafen(2);
-    let part = ClientRequest::put(None, 0, 0).into_part(upload, 1, target).joining(&staged);
+    let part = ClientRequest::put(None, 0, 0)
+        .into_part(upload, 1, target)
+        .joining(&staged);
     write(world, part.clone());
     world.remove_parts(0, staging);
     write(world, file.joining(std::slice::from_ref(&part)));
@@ -84,13 +109,18 @@ pub(super) fn gossip_brings_the_ends_of_two_parts_first(world: &mut World) {
     show(world, &staged[0]);
 }
 
-/// A plain upload is completed but not closed, as after a crash. Host 2 hears only that a part was uploaded again.
+/// A plain upload is completed but not closed, as after a crash. Host 2 hears only that a part was
+/// uploaded again.
 pub(super) fn a_part_is_replaced_after_its_completion(world: &mut World) {
     three_voters(world, Retention::default());
     let (upload, (target, file)) = (world.new_upload(0, false), loose_file());
     let parts = two_parts(world, upload, target, 10);
     world.deafen(2);
     write(world, file.joining(&parts));
-    world.add_plain_part(0, ClientRequest::put(None, 20, 1000).into_part(upload, 1, target), target);
+    world.add_plain_part(
+        0,
+        ClientRequest::put(None, 20, 1000).into_part(upload, 1, target),
+        target,
+    );
     show(world, &parts[0]);
 }

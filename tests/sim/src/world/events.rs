@@ -1,7 +1,8 @@
 //! Defines the simulator's events and dispatches them in order.
 //!
 //! 1. Events run one at a time, ordered by their time and then by when they were scheduled.
-//! 2. While a process is paused or busy, its events wait in its inbox. Events from before its last restart are dropped.
+//! 2. While a process is paused or busy, its events wait in its inbox. Events from before its last
+//!    restart are dropped.
 //! 3. The simulation stops at the first invariant violation.
 
 use std::time::Duration;
@@ -30,7 +31,12 @@ pub(super) enum Event {
         request: Envelope<Request>,
         bytes: u64,
     },
-    Answered(Generation, OwnCall, Result<Envelope<Answer>, CallError>, u64),
+    Answered(
+        Generation,
+        OwnCall,
+        Result<Envelope<Answer>, CallError>,
+        u64,
+    ),
     Join {
         from: Generation,
         call: OwnCall,
@@ -143,7 +149,11 @@ pub(super) enum Arrived {
 impl World {
     /// Lets one event happen; `false` if there is none.
     pub fn step(&mut self) -> bool {
-        let next = self.queue.first_key_value().map(|((at, _), _)| *at).filter(|_| self.checker.failure().is_none());
+        let next = self
+            .queue
+            .first_key_value()
+            .map(|((at, _), _)| *at)
+            .filter(|_| self.checker.failure().is_none());
         next.inspect(|_| self.happen_next()).is_some()
     }
 
@@ -155,7 +165,11 @@ impl World {
 
     pub(super) fn run_until(&mut self, end: u64) {
         while self.checker.failure().is_none() {
-            if self.queue.first_key_value().is_none_or(|((at, _), _)| *at > end) {
+            if self
+                .queue
+                .first_key_value()
+                .is_none_or(|((at, _), _)| *at > end)
+            {
                 break;
             }
             self.happen_next();
@@ -164,11 +178,15 @@ impl World {
     }
 
     fn happen_next(&mut self) {
-        let Some(((at, _), event)) = self.queue.pop_first() else { return };
+        let Some(((at, _), event)) = self.queue.pop_first() else {
+            return;
+        };
         self.now = at;
         self.checker.set_now(at);
         self.handled += 1;
-        self.unless_held(event).into_iter().for_each(|event| self.come_about(event));
+        self.unless_held(event)
+            .into_iter()
+            .for_each(|event| self.come_about(event));
     }
 
     pub(super) fn at(&mut self, at: u64, event: Event) -> (u64, u64) {
@@ -179,12 +197,16 @@ impl World {
     }
 
     pub(super) fn lives(&self, (host, generation): Generation) -> bool {
-        self.hosts.get(host).is_some_and(|host| host.generation == generation && host.core.is_some())
+        self.hosts
+            .get(host)
+            .is_some_and(|host| host.generation == generation && host.core.is_some())
     }
 
     /// Lets an event happen now, or when the process that handles it is free.
     pub(super) fn come_about(&mut self, event: Event) {
-        let Some(number) = event.handled_by() else { return self.happen(event) };
+        let Some(number) = event.handled_by() else {
+            return self.happen(event);
+        };
         let (now, host) = (self.now, &mut self.hosts[number]);
         if host.core.is_none() || host.held_until() <= now && host.inbox.is_empty() {
             return self.happen(event);
@@ -220,7 +242,11 @@ impl World {
 
     /// Keeps the process of a host busy for the time that a message of this size takes.
     pub(super) fn occupy(&mut self, number: usize, bytes: u64) {
-        if let Some(Cpu { per_message, bytes_per_micro }) = self.plan.cpu {
+        if let Some(Cpu {
+            per_message,
+            bytes_per_micro,
+        }) = self.plan.cpu
+        {
             self.hosts[number].busy_until = self.now + per_message + bytes / bytes_per_micro;
         }
     }
@@ -234,21 +260,38 @@ impl World {
                 }
                 self.input(generation.0, Input::Tick);
             }
-            Event::Request { to, back, request, bytes } => self.deliver(to, back, request, bytes),
-            Event::Answered(generation, call, result, bytes) => self.answered(generation, call, result, bytes),
+            Event::Request {
+                to,
+                back,
+                request,
+                bytes,
+            } => self.deliver(to, back, request, bytes),
+            Event::Answered(generation, call, result, bytes) => {
+                self.answered(generation, call, result, bytes)
+            }
             Event::Join { from, call, join } => self.register(from, call, &join),
             Event::Joined(generation, call, result) => self.joined(generation, call, result),
             Event::Serve { from, to, fetch } => self.serve(from, to, &fetch),
             Event::FetchShard(generation, fetch) => self.fetch_shard(generation, &fetch),
-            Event::Arrive { to, transfer, results } => self.arrive(to, transfer, results),
+            Event::Arrive {
+                to,
+                transfer,
+                results,
+            } => self.arrive(to, transfer, results),
             Event::Synced(generation) if self.lives(generation) => self.synced(generation.0),
-            Event::Input(generation, input) if self.lives(generation) => self.input(generation.0, *input),
+            Event::Input(generation, input) if self.lives(generation) => {
+                self.input(generation.0, *input)
+            }
             Event::Start(host) => self.start_process(host),
-            Event::Stop(generation) if self.lives(generation) => self.kill(generation.0, usize::MAX),
+            Event::Stop(generation) if self.lives(generation) => {
+                self.kill(generation.0, usize::MAX)
+            }
             Event::Doom(generation) if self.lives(generation) => self.crash_losing(generation.0),
             Event::NewKey(generation) if self.lives(generation) => self.take_key(generation.0),
             Event::Wake(generation) if self.lives(generation) => self.wake(generation),
-            Event::Look(generation, read) if self.lives(generation) => self.look(generation.0, read),
+            Event::Look(generation, read) if self.lives(generation) => {
+                self.look(generation.0, read)
+            }
             Event::Look(..)
             | Event::Tick(_)
             | Event::Synced(_)
@@ -261,7 +304,9 @@ impl World {
             Event::Scrub(host) => self.scrub(host),
             Event::Write => self.write_by_dice(),
             Event::Say => self.say_by_dice(),
-            Event::Visit if self.settings.scenario == Some(Scenario::Uploads) => self.visit_with_upload(),
+            Event::Visit if self.settings.scenario == Some(Scenario::Uploads) => {
+                self.visit_with_upload()
+            }
             Event::Visit => self.visit(),
             Event::Proceed(call) => self.proceed(call),
             Event::Repeat(wish) => self.repeat(*wish),
@@ -276,7 +321,13 @@ impl World {
             Event::Relief(host) => {
                 self.network.slow_down(host, None);
                 let host = &mut self.hosts[host];
-                (host.lies, host.slowdown, host.full, host.doomed, host.slanders) = (false, 1, false, false, false);
+                (
+                    host.lies,
+                    host.slowdown,
+                    host.full,
+                    host.doomed,
+                    host.slanders,
+                ) = (false, 1, false, false, false);
                 host.disk.fill(false);
             }
             Event::BootstrapUp => self.registry.down = false,

@@ -36,7 +36,11 @@ impl World {
         let host = &mut self.hosts[number];
         if host.generation > 0 && host.kept.is_none() {
             self.chronicle.on_copy(&host.disk.log(), may_leave);
-            host.kept = Some(Kept { platter: host.disk.image(), key: host.key.clone(), horizon: self.checker.horizon(host.id) });
+            host.kept = Some(Kept {
+                platter: host.disk.image(),
+                key: host.key.clone(),
+                horizon: self.checker.horizon(host.id),
+            });
         }
     }
 
@@ -51,20 +55,40 @@ impl World {
         self.at(at, Event::PutBack(number));
     }
 
-    /// Puts a disk back, unless that breaks a promise: the log needs the disks of a majority of its voters.
+    /// Puts a disk back, unless that breaks a promise: the log needs the disks of a majority of its
+    /// voters.
     pub(super) fn put_back_by_dice(&mut self, number: usize) {
-        let again = if self.careless { Again::Unawares } else { Again::Restored };
+        let again = if self.careless {
+            Again::Unawares
+        } else {
+            Again::Restored
+        };
         if again == Again::Unawares || self.spend_voter_loss(number) {
             self.put_back(number, again);
         }
     }
 
     pub(super) fn spend_voter_loss(&mut self, number: usize) -> bool {
-        let (id, founding) = (self.hosts[number].id, self.hosts[number].disk.log().founding());
+        let (id, founding) = (
+            self.hosts[number].id,
+            self.hosts[number].disk.log().founding(),
+        );
         let disks = self.hosts.iter().map(|host| host.disk.log());
-        let epochs = disks.filter(|disk| disk.founding() == founding).filter_map(|disk| disk.epoch());
-        let Some(epoch) = epochs.max_by_key(|epoch| epoch.number).filter(|epoch| epoch.voters.contains(&id)) else { return true };
-        let others = self.hosts.iter().map(|host| host.id).filter(|other| *other != id).collect();
+        let epochs = disks
+            .filter(|disk| disk.founding() == founding)
+            .filter_map(|disk| disk.epoch());
+        let Some(epoch) = epochs
+            .max_by_key(|epoch| epoch.number)
+            .filter(|epoch| epoch.voters.contains(&id))
+        else {
+            return true;
+        };
+        let others = self
+            .hosts
+            .iter()
+            .map(|host| host.id)
+            .filter(|other| *other != id)
+            .collect();
         let may = !self.voter_lost && epoch.is_majority(&others);
         self.voter_lost |= may;
         may
@@ -72,7 +96,14 @@ impl World {
 
     /// Kills a host's process, if it runs, and puts its disk back to the state that was kept.
     pub fn put_back(&mut self, number: usize, again: Again) {
-        let Some(Kept { platter, key, horizon }) = self.hosts[number].kept.take() else { return };
+        let Some(Kept {
+            platter,
+            key,
+            horizon,
+        }) = self.hosts[number].kept.take()
+        else {
+            return;
+        };
         let was_running = self.hosts[number].core.is_some();
         self.placed.on_loss(self.now, None);
         self.kill(number, usize::MAX);
@@ -83,7 +114,9 @@ impl World {
         let id = host.id;
         self.transcript.name(id, number);
         self.note(Some(number), format_args!("has its disk put back"));
-        let has_lost_bytes = !before.held().is_subset(&self.hosts[number].disk.platter().held());
+        let has_lost_bytes = !before
+            .held()
+            .is_subset(&self.hosts[number].disk.platter().held());
         if other_key || has_lost_bytes || before.differs(&self.hosts[number].disk.platter()) {
             if again == Again::Unawares {
                 self.checker.on_doubt(id, horizon);
@@ -109,7 +142,11 @@ impl World {
     /// Adds a host on a copy of another's disk without starting it, and returns its number.
     pub fn copy_disk(&mut self, number: usize, again: Again) -> usize {
         let copy = self.add();
-        let (of, key, id) = (&self.hosts[number], self.hosts[number].key.clone(), self.hosts[number].id);
+        let (of, key, id) = (
+            &self.hosts[number],
+            self.hosts[number].key.clone(),
+            self.hosts[number].id,
+        );
         let (image, horizon) = (of.disk.image(), self.checker.horizon(id));
         self.chronicle.on_copy(image.log(), self.may_leave_log());
         let host = &mut self.hosts[copy];
@@ -119,14 +156,21 @@ impl World {
             Again::Restored => self.change_key(copy),
             Again::Unawares => self.checker.on_doubt(id, horizon),
         }
-        self.note(Some(copy), format_args!("has a copy of the disk of n{number}"));
+        self.note(
+            Some(copy),
+            format_args!("has a copy of the disk of n{number}"),
+        );
         self.acted(FaultKind::CopiedDisk);
         copy
     }
 
     /// Copies the disk of a host, and starts a node on the copy.
     pub(super) fn copy_by_dice(&mut self, number: usize) {
-        let again = if self.careless { Again::Unawares } else { Again::Restored };
+        let again = if self.careless {
+            Again::Unawares
+        } else {
+            Again::Restored
+        };
         if self.hosts[number].generation > 0 && self.has_room() {
             let copy = self.copy_disk(number, again);
             self.skew(copy);
@@ -143,11 +187,13 @@ impl World {
         self.at(self.now, Event::NewKey(generation));
     }
 
-    /// Some of the steps that wait for the disk get there. Then the host takes a new key, and a new core starts. (No
-    /// persist waits any more when a core ends this way, only payloads do.)
+    /// Some of the steps that wait for the disk get there. Then the host takes a new key, and a new
+    /// core starts. (No persist waits any more when a core ends this way, only payloads do.)
     pub(super) fn take_key(&mut self, number: usize) {
         let persists = self.hosts[number].disk.next_persist();
-        self.checker.require(persists.is_none(), || format!("n{number} takes another key before the disk has what it was asked for"));
+        self.checker.require(persists.is_none(), || {
+            format!("n{number} takes another key before the disk has what it was asked for")
+        });
         let waiting = self.hosts[number].disk.queued();
         let handed_over = self.rng.random_range(0..=waiting);
         let counters = self.hosts[number].core.as_ref().map(Node::counters);

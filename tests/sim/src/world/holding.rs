@@ -1,8 +1,11 @@
-//! Lets a scripted scenario delay chosen calls, so that it reaches an order of events that random seeds rarely do.
+//! Lets a scripted scenario delay chosen calls, so that it reaches an order of events that random
+//! seeds rarely do.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gossip_cdn_protocol::wire::{Answer, Compared, Envelope, Kind, RecordsRequest, Request, Rumors};
+use gossip_cdn_protocol::wire::{
+    Answer, Compared, Envelope, Kind, RecordsRequest, Request, Rumors,
+};
 
 use super::{Event, World};
 
@@ -22,7 +25,12 @@ impl World {
 
     /// They arrive now, in their order.
     pub fn release(&mut self, host: usize, kind: Kind) {
-        self.held.events.remove(&(host, kind)).into_iter().flatten().for_each(|event| _ = self.at(self.now, event));
+        self.held
+            .events
+            .remove(&(host, kind))
+            .into_iter()
+            .flatten()
+            .for_each(|event| _ = self.at(self.now, event));
     }
 
     /// From now on, neither rumors nor reconciliations bring records to the host.
@@ -39,20 +47,36 @@ impl World {
         if let Event::Request { to, request, .. } = &mut event {
             call = Some((*to, request.body.kind()));
             let is_deaf = self.held.deaf.contains(to);
-            if let (true, Request::Rumors(Rumors { records, .. }) | Request::Records(RecordsRequest { give: records, .. })) =
-                (is_deaf, &mut request.body)
+            if let (
+                true,
+                Request::Rumors(Rumors { records, .. })
+                | Request::Records(RecordsRequest { give: records, .. }),
+            ) = (is_deaf, &mut request.body)
             {
                 records.clear();
             }
         } else if let Event::Answered((to, _), own, result, _) = &mut event {
-            call = self.hosts[*to].calls.get(own).and_then(|kind| Some((*to, (*kind)?)));
-            if let Ok(Envelope { body: Answer::Exchange(compared), .. }) = result
+            call = self.hosts[*to]
+                .calls
+                .get(own)
+                .and_then(|kind| Some((*to, (*kind)?)));
+            if let Ok(Envelope {
+                body: Answer::Exchange(compared),
+                ..
+            }) = result
                 && self.held.deaf.contains(to)
             {
-                *compared = Compared { root: None, sketch: None, cells: vec![], ..compared.clone() };
+                *compared = Compared {
+                    root: None,
+                    sketch: None,
+                    cells: vec![],
+                    ..compared.clone()
+                };
             }
         }
-        let Some(held) = call.and_then(|call| self.held.events.get_mut(&call)) else { return Some(event) };
+        let Some(held) = call.and_then(|call| self.held.events.get_mut(&call)) else {
+            return Some(event);
+        };
         held.push(event);
         None
     }

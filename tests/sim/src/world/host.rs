@@ -10,7 +10,10 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::placement::transfer::Lane;
 use gossip_cdn_protocol::wire::{Kind, SnapshotRequest};
-use gossip_cdn_protocol::{Config, ContentHash, Identity, Instant, Member, MemberState, NetworkId, Node, NodeId, Now, Record, WallTime};
+use gossip_cdn_protocol::{
+    Config, ContentHash, Identity, Instant, Member, MemberState, NetworkId, Node, NodeId, Now,
+    Record, WallTime,
+};
 use rand::rngs::ChaCha8Rng;
 use rand::{Rng, RngExt};
 
@@ -23,8 +26,8 @@ use crate::plant::Plant;
 
 /// Microseconds.
 const SECOND: i64 = 1_000_000;
-/// A core with much to do may want a tick at once this many times in a row. If it wants more, it keeps its shell
-/// spinning.
+/// A core with much to do may want a tick at once this many times in a row. If it wants more, it
+/// keeps its shell spinning.
 const MOST_HURRIES: u32 = 1000;
 
 /// A transfer whose payloads are on their way to the disk.
@@ -195,12 +198,16 @@ impl Host {
     pub(super) fn now(&self, world: u64) -> Now {
         let instant = self.instant(world);
         let wall = (EPOCH + (self.born + instant) / 1000).saturating_add_signed(self.skew);
-        Now { instant: Instant(instant), wall: WallTime(wall) }
+        Now {
+            instant: Instant(instant),
+            wall: WallTime(wall),
+        }
     }
 
     fn instant(&self, world: u64) -> u64 {
         let elapsed = i128::from(world - self.born);
-        u64::try_from(elapsed * i128::from(SECOND + self.drift) / i128::from(SECOND)).unwrap_or(u64::MAX)
+        u64::try_from(elapsed * i128::from(SECOND + self.drift) / i128::from(SECOND))
+            .unwrap_or(u64::MAX)
     }
 
     /// By how much the clocks of this process are wrong because of their rate.
@@ -210,8 +217,12 @@ impl Host {
 
     /// A deadline of the core, in the world's time.
     pub(super) fn world_time(&self, instant: Instant) -> u64 {
-        let (scaled, rate) = (i128::from(instant.0) * i128::from(SECOND), i128::from(SECOND + self.drift));
-        self.born.saturating_add(u64::try_from((scaled + rate - 1) / rate).unwrap_or(u64::MAX))
+        let (scaled, rate) = (
+            i128::from(instant.0) * i128::from(SECOND),
+            i128::from(SECOND + self.drift),
+        );
+        self.born
+            .saturating_add(u64::try_from((scaled + rate - 1) / rate).unwrap_or(u64::MAX))
     }
 
     /// The time until which the process handles nothing.
@@ -227,11 +238,20 @@ impl Host {
     /// Its claim about itself at its first start.
     pub(super) fn member(&self) -> Member {
         let (id, address, key) = (self.id, self.address.clone(), self.key.public());
-        Member { id, address, incarnation: 1, state: MemberState::Alive, key, proof: None }
+        Member {
+            id,
+            address,
+            incarnation: 1,
+            state: MemberState::Alive,
+            key,
+            proof: None,
+        }
     }
 
     pub(super) fn owner(&self) -> OwnerId {
-        self.invitation.as_ref().map_or(OwnerId::FOUNDER, Invitation::owner)
+        self.invitation
+            .as_ref()
+            .map_or(OwnerId::FOUNDER, Invitation::owner)
     }
 
     pub(super) fn is_hostile(&self) -> bool {
@@ -240,11 +260,23 @@ impl Host {
 
     /// What it has on its disk after it came with that invitation.
     fn credentials(&self, invitation: Invitation) -> Credentials {
-        let node = Enrolment::Invited(invitation).node_credentials(&self.key).expect("an invitation names its network");
-        let first = Credentials { node, key: self.key.clone(), name: None };
+        let node = Enrolment::Invited(invitation)
+            .node_credentials(&self.key)
+            .expect("an invitation names its network");
+        let first = Credentials {
+            node,
+            key: self.key.clone(),
+            name: None,
+        };
         (0..self.rotations).fold(first, |old, _| {
             let key = old.key.derive("the next key of a simulated host");
-            old.node.rotated(&old.key, key.public()).map_or(old, |node_credentials| Credentials { node: node_credentials, key, name: None })
+            old.node
+                .rotated(&old.key, key.public())
+                .map_or(old, |node_credentials| Credentials {
+                    node: node_credentials,
+                    key,
+                    name: None,
+                })
         })
     }
 
@@ -261,7 +293,12 @@ impl Host {
         self.clients.clear();
         self.shadow.clear();
         self.inbox.clear();
-        (self.paused_until, self.busy_until, self.leaving, self.recoveries) = (0, 0, false, 0);
+        (
+            self.paused_until,
+            self.busy_until,
+            self.leaving,
+            self.recoveries,
+        ) = (0, 0, false, 0);
     }
 }
 
@@ -270,7 +307,11 @@ impl World {
         let mut seed = [0; 32];
         self.rng.fill_bytes(&mut seed);
         let now = self.now;
-        if self.hosts.get(number).is_none_or(|host| host.core.is_some()) {
+        if self
+            .hosts
+            .get(number)
+            .is_none_or(|host| host.core.is_some())
+        {
             return;
         }
         if std::mem::take(&mut self.hosts[number].moves) {
@@ -279,13 +320,20 @@ impl World {
         let host = &mut self.hosts[number];
         let (incarnation, members, contacts) = host.disk.open();
         let unfounded = host.disk.platter().unfounded();
-        self.checker.require(unfounded.is_none(), || format!("n{number} starts with a row and without the file of a payload"));
+        self.checker.require(unfounded.is_none(), || {
+            format!("n{number} starts with a row and without the file of a payload")
+        });
         let host = &mut self.hosts[number];
         host.generation += 1;
         host.born = now;
         let (address, bootstraps) = (host.address.clone(), self.bootstraps.clone());
         let (found, voters) = (self.founders.contains(&number), self.max_voters);
-        let invitation = host.invitation.as_ref().or(self.invitation.as_ref()).cloned().filter(|_| !self.uninvited.contains(&number));
+        let invitation = host
+            .invitation
+            .as_ref()
+            .or(self.invitation.as_ref())
+            .cloned()
+            .filter(|_| !self.uninvited.contains(&number));
         let node_credentials = invitation.map(|invitation| host.credentials(invitation));
         let placement = self.placed.config(number);
         let config = Config {
@@ -302,22 +350,46 @@ impl World {
             is_newcomer: false,
             credentials: node_credentials,
         };
-        let identity = Identity { key: host.key.public(), incarnation };
-        let (announced, again, id, generation) = (host.announced, host.generation > 1, host.id, host.generation);
+        let identity = Identity {
+            key: host.key.public(),
+            incarnation,
+        };
+        let (announced, again, id, generation) = (
+            host.announced,
+            host.generation > 1,
+            host.id,
+            host.generation,
+        );
         let (long_away, follows) = (std::mem::take(&mut host.long_away), host.follows.take());
-        match Node::new(config, identity, members, contacts, host.disk.view(), seed, host.now(now)) {
+        match Node::new(
+            config,
+            identity,
+            members,
+            contacts,
+            host.disk.view(),
+            seed,
+            host.now(now),
+        ) {
             Ok(mut core) => {
                 if let Some(counters) = follows {
                     core.follow(counters);
                 }
-                (host.key_id, host.network) = (core.membership().me().key_id(), core.network().map(|network| network.id));
+                (host.key_id, host.network) = (
+                    core.membership().me().key_id(),
+                    core.network().map(|network| network.id),
+                );
                 host.core = Some(core);
             }
-            Err(fault) => self.checker.fail(format!("n{number} cannot start: {fault}")),
+            Err(fault) => self
+                .checker
+                .fail(format!("n{number} cannot start: {fault}")),
         }
-        self.checker
-            .require(incarnation > announced, || format!("n{number} starts again as incarnation {incarnation}, which it was before"));
-        let verdict = self.chronicle.on_start(number, &self.hosts[number].disk.log());
+        self.checker.require(incarnation > announced, || {
+            format!("n{number} starts again as incarnation {incarnation}, which it was before")
+        });
+        let verdict = self
+            .chronicle
+            .on_start(number, &self.hosts[number].disk.log());
         self.require_of_log(verdict);
         self.quorums.on_start(id, &self.hosts[number].disk.log());
         self.check_applied(number);
@@ -329,24 +401,48 @@ impl World {
         if long_away {
             self.acted(FaultKind::YearsAway);
         }
-        self.note(Some(number), format_args!("starts, incarnation {incarnation}"));
+        self.note(
+            Some(number),
+            format_args!("starts, incarnation {incarnation}"),
+        );
         self.arm(number);
     }
 
-    /// Kills the process of a host. The first `keep` of the steps that wait for the disk still get there.
+    /// Kills the process of a host. The first `keep` of the steps that wait for the disk still get
+    /// there.
     pub(super) fn kill(&mut self, number: usize, keep: usize) {
-        let Some((kept, lost)) = self.end_process(number, keep) else { return };
-        self.note(Some(number), format_args!("is killed; {kept} of what waited reached the disk, {lost} did not"));
-        self.acted(if lost > 0 { FaultKind::CrashLosing } else { FaultKind::CrashKeeping });
+        let Some((kept, lost)) = self.end_process(number, keep) else {
+            return;
+        };
+        self.note(
+            Some(number),
+            format_args!("is killed; {kept} of what waited reached the disk, {lost} did not"),
+        );
+        self.acted(if lost > 0 {
+            FaultKind::CrashLosing
+        } else {
+            FaultKind::CrashKeeping
+        });
     }
 
-    /// Ends the process of a host at once, if it runs. Returns how many of the waiting steps reached the disk, and how
-    /// many did not.
+    /// Ends the process of a host at once, if it runs. Returns how many of the waiting steps
+    /// reached the disk, and how many did not.
     pub(super) fn end_process(&mut self, number: usize, keep: usize) -> Option<(usize, usize)> {
-        let host = self.hosts.get_mut(number).filter(|host| host.core.is_some())?;
+        let host = self
+            .hosts
+            .get_mut(number)
+            .filter(|host| host.core.is_some())?;
         let (kept, lost) = host.disk.crash(keep);
-        let confused = host.core.as_ref().map_or(0, |core| core.counters().decode_failures);
-        let (tick, id, leaving, ran) = (host.tick.take(), host.id, host.leaving, host.ran(self.counted_from, self.now));
+        let confused = host
+            .core
+            .as_ref()
+            .map_or(0, |core| core.counters().decode_failures);
+        let (tick, id, leaving, ran) = (
+            host.tick.take(),
+            host.id,
+            host.leaving,
+            host.ran(self.counted_from, self.now),
+        );
         host.forget_process();
         self.watch.on_end(id, !leaving, self.now);
         self.report.node_seconds += ran;
@@ -364,7 +460,9 @@ impl World {
     /// Fails if a host subtracted cells that are not those of two sets.
     pub(super) fn check_decoding(&mut self, number: usize, failures: u64) {
         let sound = failures == 0 || self.has_liars();
-        self.checker.require(sound, || format!("n{number} met {failures} sketches that are not those of two sets"));
+        self.checker.require(sound, || {
+            format!("n{number} met {failures} sketches that are not those of two sets")
+        });
     }
 
     /// Gives a host another address: a new one, or one that another host left.
@@ -381,9 +479,15 @@ impl World {
     /// Schedules the next tick for the core's deadline.
     pub(super) fn arm(&mut self, number: usize) {
         let now = self.now;
-        let Some(host) = self.hosts.get_mut(number) else { return };
+        let Some(host) = self.hosts.get_mut(number) else {
+            return;
+        };
         let generation = host.this_generation();
-        let wanted = host.core.as_ref().and_then(Node::deadline).map(|deadline| host.world_time(deadline));
+        let wanted = host
+            .core
+            .as_ref()
+            .and_then(Node::deadline)
+            .map(|deadline| host.world_time(deadline));
         if host.tick.map(|(at, _)| at) == wanted {
             return;
         }
@@ -394,7 +498,11 @@ impl World {
             let host = &mut self.hosts[number];
             host.hurries = if at > now { 0 } else { host.hurries + 1 };
             let spins = host.hurries > MOST_HURRIES;
-            self.checker.require(!spins, || format!("n{number} wants a tick at {at}, it is {now} already, and nothing comes of it"));
+            self.checker.require(!spins, || {
+                format!(
+                    "n{number} wants a tick at {at}, it is {now} already, and nothing comes of it"
+                )
+            });
             let tick = self.at(at.max(now), Event::Tick(generation));
             self.hosts[number].tick = Some(tick);
         }

@@ -1,6 +1,7 @@
 //! Simulates clients that compete for a lock by sending conditional writes to random hosts.
 //!
-//! The clients lose responses, time out, retry on other hosts, and send each release twice. Two invariants are checked:
+//! The clients lose responses, time out, retry on other hosts, and send each release twice. Two
+//! invariants are checked:
 //!
 //! 1. Two clients never hold the lock at the same time.
 //! 2. The lock is never stuck: after all faults have healed, clients can acquire it again.
@@ -54,11 +55,16 @@ pub(super) struct Contenders {
 
 impl Contender {
     fn take(self) -> ClientRequest {
-        ClientRequest::put_key("lock", FIRST_PAYLOAD + self.number, 10).over(None).named(&self.number.to_string())
+        ClientRequest::put_key("lock", FIRST_PAYLOAD + self.number, 10)
+            .over(None)
+            .named(&self.number.to_string())
     }
 
     fn release(self) -> ClientRequest {
-        ClientRequest::delete(key("lock")).in_bucket().over(self.take().hash()).named(&self.number.to_string())
+        ClientRequest::delete(key("lock"))
+            .in_bucket()
+            .over(self.take().hash())
+            .named(&self.number.to_string())
     }
 }
 
@@ -80,14 +86,23 @@ impl World {
         while contenders.taken < goal && self.now < end && self.failure().is_none() {
             self.contend_until(contenders, self.now + 1);
         }
-        self.checker.require(contenders.taken >= goal, || "no client gets the lock any more".into());
+        self.checker.require(contenders.taken >= goal, || {
+            "no client gets the lock any more".into()
+        });
     }
 
     fn take_answer(&mut self, contenders: &mut Contenders, client: usize) {
-        let is_held = contenders.all.iter().any(|other| other.phase == Phase::Holding);
+        let is_held = contenders
+            .all
+            .iter()
+            .any(|other| other.phase == Phase::Holding);
         let contender = &mut contenders.all[client];
-        let Some((host, call)) = contender.attempt else { return };
-        let Some(Reply::Write(result)) = self.reply(call) else { return };
+        let Some((host, call)) = contender.attempt else {
+            return;
+        };
+        let Some(Reply::Write(result)) = self.reply(call) else {
+            return;
+        };
         contender.until = self.now + self.rng.random_range(0..SECOND / 2);
         if !self.healing && self.rng.random_ratio(1, 4) {
             // The answer is lost.
@@ -95,7 +110,8 @@ impl World {
         }
         match result {
             Ok(written) if contender.phase == Phase::Taking => {
-                self.checker.require(!is_held, || "two clients hold the lock".into());
+                self.checker
+                    .require(!is_held, || "two clients hold the lock".into());
                 self.make_visible(host, written.blob);
                 contender.phase = Phase::Holding;
                 contenders.taken += 1;
@@ -104,9 +120,10 @@ impl World {
                 contender.phase = Phase::Idle;
                 self.write(host, ClientRequest::make_bucket());
             }
-            Ok(_) | Err(WriteError::Rejected(Rejection::Unexpected(_) | Rejection::Deleted(_) | Rejection::Unknown)) => {
-                contender.phase = Phase::Idle
-            }
+            Ok(_)
+            | Err(WriteError::Rejected(
+                Rejection::Unexpected(_) | Rejection::Deleted(_) | Rejection::Unknown,
+            )) => contender.phase = Phase::Idle,
             Err(_) => {}
         }
     }
@@ -123,20 +140,48 @@ impl World {
             contender.phase = Phase::Releasing;
             self.release_elsewhere(*contender);
         }
-        let wish = if contender.phase == Phase::Taking { contender.take() } else { contender.release() };
-        contender.attempt = self.any_honest_host().and_then(|host| Some((host, self.write(host, wish)?)));
-        contender.until = self.now + self.rng.random_range(0..if self.healing { 20 * SECOND } else { 3 * SECOND });
+        let wish = if contender.phase == Phase::Taking {
+            contender.take()
+        } else {
+            contender.release()
+        };
+        contender.attempt = self
+            .any_honest_host()
+            .and_then(|host| Some((host, self.write(host, wish)?)));
+        contender.until = self.now
+            + self.rng.random_range(
+                0..if self.healing {
+                    20 * SECOND
+                } else {
+                    3 * SECOND
+                },
+            );
     }
 
-    /// Sends the other copy of a release. If its host shows the client's lock, the copy may lack a condition.
+    /// Sends the other copy of a release. If its host shows the client's lock, the copy may lack a
+    /// condition.
     fn release_elsewhere(&mut self, contender: Contender) {
-        let Some(host) = self.any_honest_host() else { return };
-        let is_plain =
-            self.has_bucket(host) && self.pending(host, key("lock")).winning_hash() == contender.take().hash() && self.rng.random();
-        self.write(host, if is_plain { ClientRequest::delete(key("lock")).in_bucket() } else { contender.release() });
+        let Some(host) = self.any_honest_host() else {
+            return;
+        };
+        let is_plain = self.has_bucket(host)
+            && self.pending(host, key("lock")).winning_hash() == contender.take().hash()
+            && self.rng.random();
+        self.write(
+            host,
+            if is_plain {
+                ClientRequest::delete(key("lock")).in_bucket()
+            } else {
+                contender.release()
+            },
+        );
     }
 
     fn any_honest_host(&mut self) -> Option<usize> {
-        self.hosts.iter().filter(|host| host.core.is_some() && !host.is_hostile()).map(|host| host.number).choose(&mut self.rng)
+        self.hosts
+            .iter()
+            .filter(|host| host.core.is_some() && !host.is_hostile())
+            .map(|host| host.number)
+            .choose(&mut self.rng)
     }
 }

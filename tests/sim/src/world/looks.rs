@@ -11,7 +11,10 @@ use super::host::Host;
 impl World {
     /// Whether a running host knows that its record of a blob may grant too much access.
     pub fn has_missed_restriction(&self, host: usize, blob: BlobId) -> bool {
-        self.hosts[host].core.as_ref().is_some_and(|core| core.missed_restrictions().affects(blob))
+        self.hosts[host]
+            .core
+            .as_ref()
+            .is_some_and(|core| core.missed_restrictions().affects(blob))
     }
 
     /// Why the network is not yet at rest with everything everywhere; `None` when it is.
@@ -21,32 +24,67 @@ impl World {
             return Some(format!("n{} does not run", host.number));
         }
         let mut keys = BTreeMap::new();
-        if let Some((one, other)) = running.iter().find_map(|host| keys.insert(host.id, host.number).map(|other| (other, host.number))) {
+        if let Some((one, other)) = running.iter().find_map(|host| {
+            keys.insert(host.id, host.number)
+                .map(|other| (other, host.number))
+        }) {
             return Some(format!("n{one} and n{other} have one key"));
         }
-        let root = |host: &&Host| host.core.as_ref().map(|core| core.records().summary().root());
-        if let Some(pair) = running.windows(2).find(|pair| root(&pair[0]) != root(&pair[1])) {
-            return Some(format!("n{} and n{} have different roots", pair[0].number, pair[1].number));
+        let root = |host: &&Host| {
+            host.core
+                .as_ref()
+                .map(|core| core.records().summary().root())
+        };
+        if let Some(pair) = running
+            .windows(2)
+            .find(|pair| root(&pair[0]) != root(&pair[1]))
+        {
+            return Some(format!(
+                "n{} and n{} have different roots",
+                pair[0].number, pair[1].number
+            ));
         }
         if let Some(doubt) = self.doubt(&running) {
             return Some(doubt);
         }
         let expected = self.checker.expected();
         let platters: Vec<_> = running.iter().map(|host| host.disk.platter()).collect();
-        let here = self.checker.claimed(platters.iter().map(|platter| &**platter));
-        let gap = running.iter().find_map(|host| self.checker.gap(host.number, &host.disk, &expected, &here, self.placed.is_on()));
+        let here = self
+            .checker
+            .claimed(platters.iter().map(|platter| &**platter));
+        let gap = running.iter().find_map(|host| {
+            self.checker.gap(
+                host.number,
+                &host.disk,
+                &expected,
+                &here,
+                self.placed.is_on(),
+            )
+        });
         gap.or_else(|| self.placement_gap(&running, &here))
     }
 
     /// A running node that another node does not believe to be alive.
     fn doubt(&self, running: &[&Host]) -> Option<String> {
         let believed = |host: &Host, other: &Host| {
-            let member = host.core.as_ref().and_then(|core| core.membership().member(other.id));
+            let member = host
+                .core
+                .as_ref()
+                .and_then(|core| core.membership().member(other.id));
             member.is_some_and(|member| member.state == MemberState::Alive)
         };
-        let pairs = running.iter().flat_map(|host| running.iter().map(move |other| (*host, *other)));
-        let doubted = pairs.into_iter().find(|(host, other)| !believed(host, other));
-        doubted.map(|(host, other)| format!("n{} does not believe that n{} is alive", host.number, other.number))
+        let pairs = running
+            .iter()
+            .flat_map(|host| running.iter().map(move |other| (*host, *other)));
+        let doubted = pairs
+            .into_iter()
+            .find(|(host, other)| !believed(host, other));
+        doubted.map(|(host, other)| {
+            format!(
+                "n{} does not believe that n{} is alive",
+                host.number, other.number
+            )
+        })
     }
 
     /// The first rule that was broken, if one was.
@@ -66,20 +104,30 @@ impl World {
 
     /// The durable record of a blob at a host.
     pub fn record(&self, host: usize, blob: BlobId) -> Record {
-        let records = self.hosts[host].core.as_ref().map(|core| core.records().key(blob));
-        records.map(|key| self.hosts[host].disk.record(key)).unwrap_or_default()
+        let records = self.hosts[host]
+            .core
+            .as_ref()
+            .map(|core| core.records().key(blob));
+        records
+            .map(|key| self.hosts[host].disk.record(key))
+            .unwrap_or_default()
     }
 
     /// The record of a blob as a host's core sees it, durable or not.
     pub fn pending(&self, host: usize, blob: BlobId) -> Record {
         let records = self.hosts[host].core.as_ref().map(|core| core.records());
-        records.and_then(|records| records.record(records.key(blob)).ok()).unwrap_or_default()
+        records
+            .and_then(|records| records.record(records.key(blob)).ok())
+            .unwrap_or_default()
     }
 
     /// Whether a host holds the bytes of a blob's winner.
     pub fn holds_winner(&self, host: usize, blob: BlobId) -> bool {
         let record = self.record(host, blob);
-        let hash = record.winner().and_then(|winner| winner.content.payload()).map(|payload| payload.hash);
+        let hash = record
+            .winner()
+            .and_then(|winner| winner.content.payload())
+            .map(|payload| payload.hash);
         hash.is_some_and(|hash| self.hosts[host].disk.bytes(hash).is_some())
     }
 
@@ -96,20 +144,31 @@ impl World {
     /// Bytes of JSON of all records that a host got in addition to its shared base.
     pub(crate) fn weight_of_records(&self, host: usize) -> u64 {
         let platter = self.hosts[host].disk.platter();
-        let entries = platter.records().map(|(key, record)| RecordEntry { id: key.blob, versions: record.clone() });
+        let entries = platter.records().map(|(key, record)| RecordEntry {
+            id: key.blob,
+            versions: record.clone(),
+        });
         entries.map(|entry| crate::wire::weight(&entry)).sum()
     }
 
     /// Whether all running hosts have the same set of records.
     pub fn roots_agree(&self) -> bool {
-        let mut roots = self.hosts.iter().filter_map(|host| host.core.as_ref()).map(|core| core.records().summary().root());
+        let mut roots = self
+            .hosts
+            .iter()
+            .filter_map(|host| host.core.as_ref())
+            .map(|core| core.records().summary().root());
         let first = roots.next();
         roots.all(|root| Some(root) == first)
     }
 
-    /// When the first exchange between a host of `side` and another was answered since costs are counted.
+    /// When the first exchange between a host of `side` and another was answered since costs are
+    /// counted.
     pub fn met_across(&self, side: &BTreeSet<usize>) -> Option<u64> {
-        let across = self.meetings.iter().filter(|((one, other), _)| side.contains(one) != side.contains(other));
+        let across = self
+            .meetings
+            .iter()
+            .filter(|((one, other), _)| side.contains(one) != side.contains(other));
         across.map(|(_, at)| *at).min()
     }
 }

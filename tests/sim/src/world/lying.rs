@@ -1,11 +1,13 @@
-//! Simulates a trusted host that sends false information about other members and about the data that it has.
+//! Simulates a trusted host that sends false information about other members and about the data
+//! that it has.
 //!
-//! 1. The host reports all members as failed and invents new ones. It sends records and log pages late,
-//!    incompletely or not at all.
-//! 2. It forges nothing that only a signature check could detect: it does not write or vote as another node, or change
-//!    another node's address or incarnation number. [`super::forging`] covers those attacks.
-//! 3. Once the host stops lying, the network must converge as usual: no acknowledged write is lost, all records and
-//!    histories are equal, and all nodes see each other as alive.
+//! 1. The host reports all members as failed and invents new ones. It sends records and log pages
+//!    late, incompletely or not at all.
+//! 2. It forges nothing that only a signature check could detect: it does not write or vote as
+//!    another node, or change another node's address or incarnation number. [`super::forging`]
+//!    covers those attacks.
+//! 3. Once the host stops lying, the network must converge as usual: no acknowledged write is lost,
+//!    all records and histories are equal, and all nodes see each other as alive.
 
 use gossip_cdn_protocol::log::rpc::{Known, LogAnswer};
 use gossip_cdn_protocol::model::item::Item;
@@ -34,13 +36,18 @@ impl World {
             return;
         }
         match request {
-            Request::Exchange(digest) => (digest.root, digest.members) = (self.any_root(), self.rng.random()),
+            Request::Exchange(digest) => {
+                (digest.root, digest.members) = (self.any_root(), self.rng.random())
+            }
             Request::Members(list) => self.slander(&mut list.members),
             Request::Rumors(rumors) => {
                 self.slander(&mut rumors.members);
                 rumors.members.truncate(MAX_FRESH_MEMBERS);
-                let accused =
-                    self.hosts.iter().map(|host| Suspicion { id: host.id, incarnation: host.announced, by: self.hosts[number].id });
+                let accused = self.hosts.iter().map(|host| Suspicion {
+                    id: host.id,
+                    incarnation: host.announced,
+                    by: self.hosts[number].id,
+                });
                 rumors.suspicions = accused.collect();
             }
             Request::Records(records) => records.give.clear(),
@@ -81,9 +88,13 @@ impl World {
             }
             Answer::Cells(cells) => cells.cells = self.any_cells(cells.cells.len()),
             Answer::Sketches(cells) => cells.cells = self.any_cells(cells.cells.len()),
-            Answer::Partitions(partitions) => partitions.roots = partitions.roots.iter().map(|_| self.any_root()).collect(),
+            Answer::Partitions(partitions) => {
+                partitions.roots = partitions.roots.iter().map(|_| self.any_root()).collect()
+            }
             Answer::Items(items) => {
-                items.items = (0..items.items.len()).map(|_| Item::from_bits(self.rng.random())).collect();
+                items.items = (0..items.items.len())
+                    .map(|_| Item::from_bits(self.rng.random()))
+                    .collect();
                 items.items.sort_unstable();
             }
             Answer::Records(records) => (records.give, records.seen) = (vec![], usize::MAX),
@@ -117,21 +128,47 @@ impl World {
 
     /// Calls all members suspect, dead, gone or forgotten, and adds members that do not exist.
     fn slander(&mut self, members: &mut Vec<Member>) {
-        let states = [MemberState::Suspect, MemberState::Dead, MemberState::Left, MemberState::Forgotten];
-        members.iter_mut().for_each(|member| member.state = states[self.rng.random_range(0..states.len())]);
+        let states = [
+            MemberState::Suspect,
+            MemberState::Dead,
+            MemberState::Left,
+            MemberState::Forgotten,
+        ];
+        members
+            .iter_mut()
+            .for_each(|member| member.state = states[self.rng.random_range(0..states.len())]);
         for _ in 0..INVENTED {
             let mut key = PublicKey([0; 32]);
             self.rng.fill_bytes(&mut key.0);
-            let (id, address) = (NodeId::from_public_key(&key.0), format!("http://invented-{}:7700", self.rng.random_range(0..1000)));
-            members.push(Member { id, address, incarnation: 1, state: MemberState::Alive, key, proof: None });
+            let (id, address) = (
+                NodeId::from_public_key(&key.0),
+                format!("http://invented-{}:7700", self.rng.random_range(0..1000)),
+            );
+            members.push(Member {
+                id,
+                address,
+                incarnation: 1,
+                state: MemberState::Alive,
+                key,
+                proof: None,
+            });
         }
     }
 
     fn any_root(&mut self) -> Root {
-        Root { sum: self.rng.random(), count: self.rng.random_range(0..1000) }
+        Root {
+            sum: self.rng.random(),
+            count: self.rng.random_range(0..1000),
+        }
     }
 
     fn any_cells(&mut self, count: usize) -> Vec<Cell> {
-        (0..count).map(|_| Cell { items: self.rng.random(), checks: self.rng.random(), count: self.rng.random() }).collect()
+        (0..count)
+            .map(|_| Cell {
+                items: self.rng.random(),
+                checks: self.rng.random(),
+                count: self.rng.random(),
+            })
+            .collect()
     }
 }

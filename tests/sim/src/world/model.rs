@@ -1,4 +1,5 @@
-//! Defines the settings of a simulation run, such as the number of hosts and writes and the duration of faults.
+//! Defines the settings of a simulation run, such as the number of hosts and writes and the
+//! duration of faults.
 
 use crate::faults::Cpu;
 use crate::network::Latency;
@@ -36,7 +37,8 @@ pub struct Settings {
     pub strong: bool,
     /// Whether each payload is kept by only some nodes. Every kind of fault is on then.
     pub placement: bool,
-    /// Whether operators also set erasure codes, and one host has a faulty encoder. It needs [`Self::placement`].
+    /// Whether operators also set erasure codes, and one host has a faulty encoder. It needs
+    /// [`Self::placement`].
     pub shards: bool,
     /// A scenario with faults of its own, which runs instead of a random plan.
     pub scenario: Option<Scenario>,
@@ -70,17 +72,32 @@ impl Default for Settings {
 impl Settings {
     /// Short seeds of three or four hosts, in which clients compete for a lock.
     pub fn of_locks() -> Self {
-        Self { seconds: 12, writes: 16, locks: true, ..Self::default() }
+        Self {
+            seconds: 12,
+            writes: 16,
+            locks: true,
+            ..Self::default()
+        }
     }
 
     /// Short seeds of one to five hosts, in which clients use strong buckets.
     pub fn of_strong() -> Self {
-        Self { seconds: 12, writes: 90, strong: true, ..Self::default() }
+        Self {
+            seconds: 12,
+            writes: 90,
+            strong: true,
+            ..Self::default()
+        }
     }
 
     /// Shorter seeds of as many hosts, in which clients upload files in parts.
     pub fn of_uploads() -> Self {
-        Self { seconds: 6, writes: 24, scenario: Some(Scenario::Uploads), ..Self::default() }
+        Self {
+            seconds: 6,
+            writes: 24,
+            scenario: Some(Scenario::Uploads),
+            ..Self::default()
+        }
     }
 }
 
@@ -103,6 +120,13 @@ pub struct Model {
 
 impl Default for Model {
     fn default() -> Self {
-        Self { latency: Latency::Constant(1000), loss: 0, bandwidth: None, cpu: None, fsync: 2000, bootstrap: true }
+        Self {
+            latency: Latency::Constant(1000),
+            loss: 0,
+            bandwidth: None,
+            cpu: None,
+            fsync: 2000,
+            bootstrap: true,
+        }
     }
 }

@@ -1,9 +1,12 @@
-//! Tells the checker what the disks accept and apply of the log of writes, and checks what must be on them.
+//! Tells the checker what the disks accept and apply of the log of writes, and checks what must be
+//! on them.
 //!
-//! 1. The newest decided version of each blob has each block on two disks, less those that were lost since its request
-//!    began. One disk is enough where there was one voter or `copies` was 1, unless the answer has promised two.
-//!    A block that was taken over has the disks that it had in its source.
-//! 2. That holds only while no node has left the version's log, because a node drops its pins when it does.
+//! 1. The newest decided version of each blob has each block on two disks, less those that were
+//!    lost since its request began. One disk is enough where there was one voter or `copies` was 1,
+//!    unless the answer has promised two. A block that was taken over has the disks that it had in
+//!    its source.
+//! 2. That holds only while no node has left the version's log, because a node drops its pins when
+//!    it does.
 //! 3. When the network is at rest, no pin is left and every tail is within its bound.
 
 use std::collections::BTreeMap;
@@ -50,7 +53,11 @@ pub(super) struct Ordering {
 
 impl Default for Ordering {
     fn default() -> Self {
-        Self { newest: BTreeMap::new(), hasher: ItemHasher::new(CLUSTER), epoch: 1 }
+        Self {
+            newest: BTreeMap::new(),
+            hasher: ItemHasher::new(CLUSTER),
+            epoch: 1,
+        }
     }
 }
 
@@ -66,27 +73,51 @@ impl World {
         for change in &persist.log {
             if let LogChange::Join(founding) = change {
                 let platter = host.disk.platter();
-                let strong = platter.records().filter(|(key, _)| Bucket::of(key.blob).is_some());
+                let strong = platter
+                    .records()
+                    .filter(|(key, _)| Bucket::of(key.blob).is_some());
                 self.checker
-                    .on_founded(founding.writer_id(host.network), || strong.map(|(key, record)| (key.blob, record.clone())).collect());
+                    .on_founded(founding.writer_id(host.network), || {
+                        strong
+                            .map(|(key, record)| (key.blob, record.clone()))
+                            .collect()
+                    });
                 // The log that the host leaves may still decide these writes.
-                platter.pinned().for_each(|hash| self.checker.endanger(hash));
+                platter
+                    .pinned()
+                    .for_each(|hash| self.checker.endanger(hash));
                 // Its new log may delete the source of a copy that it has never heard of.
-                let copies =
-                    self.ordering.newest.values().filter(|newest| !newest.sources.is_empty() && platter.log().founding().is_some());
-                copies.flat_map(|newest| newest.blocks.keys()).for_each(|hash| self.checker.endanger(*hash));
+                let copies = self.ordering.newest.values().filter(|newest| {
+                    !newest.sources.is_empty() && platter.log().founding().is_some()
+                });
+                copies
+                    .flat_map(|newest| newest.blocks.keys())
+                    .for_each(|hash| self.checker.endanger(*hash));
             } else if let LogChange::Accept(slot, accepted) = change {
-                accepted.batch.outcomes().into_iter().for_each(|outcomes| self.checker.on_proposed(*slot, outcomes));
+                accepted
+                    .batch
+                    .outcomes()
+                    .into_iter()
+                    .for_each(|outcomes| self.checker.on_proposed(*slot, outcomes));
             } else if let LogChange::Decide(_, batch, epoch) = change
                 && let Some(outcomes) = batch.outcomes().filter(|_| epoch.is_only(host.id))
             {
                 self.checker.on_decided_alone(number, outcomes);
             }
         }
-        persist.floors.iter().for_each(|floors| self.checker.on_floors(number, floors));
+        persist
+            .floors
+            .iter()
+            .for_each(|floors| self.checker.on_floors(number, floors));
         match persist.dropped_at {
             Some(_) => self.coverage.dropped += persist.records.len() as u64,
-            None => self.coverage.collected += persist.records.iter().filter(|change| change.record.winner().is_none()).count() as u64,
+            None => {
+                self.coverage.collected += persist
+                    .records
+                    .iter()
+                    .filter(|change| change.record.winner().is_none())
+                    .count() as u64
+            }
         }
     }
 
@@ -94,7 +125,10 @@ impl World {
     pub(super) fn watch_log(&mut self, number: usize, changes: &[LogChange]) {
         let sound = self.quorums.on_durable(self.hosts[number].id, changes);
         self.require_of_log(sound.map_err(|what| format!("n{number} has {what}")));
-        self.quorums.take_chosen().into_iter().for_each(|chosen| self.on_chosen(number, chosen));
+        self.quorums
+            .take_chosen()
+            .into_iter()
+            .for_each(|chosen| self.on_chosen(number, chosen));
         for change in changes {
             self.coverage.skips += u64::from(matches!(change, LogChange::Skip(_)));
             self.coverage.catch_ups += u64::from(matches!(change, LogChange::CaughtUp(_)));
@@ -105,27 +139,82 @@ impl World {
                 self.on_new_voters();
             }
         }
-        if changes.iter().any(|change| matches!(change, LogChange::Decide(..) | LogChange::Skip(_) | LogChange::CaughtUp(_))) {
+        if changes.iter().any(|change| {
+            matches!(
+                change,
+                LogChange::Decide(..) | LogChange::Skip(_) | LogChange::CaughtUp(_)
+            )
+        }) {
             self.check_applied(number);
         }
     }
 
-    fn on_chosen(&mut self, number: usize, Chosen { founding, slot, voters, outcomes }: Chosen) {
-        self.note(None, format_args!("slot {slot} of period {} is chosen, with {} outcomes", outcomes.period, outcomes.list.len()));
+    fn on_chosen(
+        &mut self,
+        number: usize,
+        Chosen {
+            founding,
+            slot,
+            voters,
+            outcomes,
+        }: Chosen,
+    ) {
+        self.note(
+            None,
+            format_args!(
+                "slot {slot} of period {} is chosen, with {} outcomes",
+                outcomes.period,
+                outcomes.list.len()
+            ),
+        );
         self.coverage.slots += 1;
-        self.checker.on_chosen(founding.writer_id(self.hosts[number].network), slot, &outcomes);
-        let refused = outcomes.list.iter().filter(|outcome| outcome.verdict == Verdict::Rejected(Rejection::SourceGone));
+        self.checker.on_chosen(
+            founding.writer_id(self.hosts[number].network),
+            slot,
+            &outcomes,
+        );
+        let refused = outcomes
+            .list
+            .iter()
+            .filter(|outcome| outcome.verdict == Verdict::Rejected(Rejection::SourceGone));
         self.coverage.sources_gone += refused.count() as u64;
         for (outcome, version) in outcomes.versions() {
-            let Some(request) = self.checker.request(outcome.request) else { continue };
-            let pinned = Durability { since: request.began, disks: request.disks.min(voters) };
-            let in_this_log = |source| self.ordering.newest.get(source).filter(|newest| newest.founding == founding);
-            let inherited = |hash| request.sources.iter().find_map(|source| in_this_log(source)?.blocks.get(&hash).copied());
-            let blocks = version.content.blocks().map(|block| (block.hash, inherited(block.hash).unwrap_or(pinned))).collect();
-            let newest = Newest { founding, version: version.clone(), sources: request.sources.clone(), blocks };
+            let Some(request) = self.checker.request(outcome.request) else {
+                continue;
+            };
+            let pinned = Durability {
+                since: request.began,
+                disks: request.disks.min(voters),
+            };
+            let in_this_log = |source| {
+                self.ordering
+                    .newest
+                    .get(source)
+                    .filter(|newest| newest.founding == founding)
+            };
+            let inherited = |hash| {
+                request
+                    .sources
+                    .iter()
+                    .find_map(|source| in_this_log(source)?.blocks.get(&hash).copied())
+            };
+            let blocks = version
+                .content
+                .blocks()
+                .map(|block| (block.hash, inherited(block.hash).unwrap_or(pinned)))
+                .collect();
+            let newest = Newest {
+                founding,
+                version: version.clone(),
+                sources: request.sources.clone(),
+                blocks,
+            };
             self.count_take_over(&newest.sources);
             if !newest.sources.is_empty() && self.quorums.was_left(founding) {
-                newest.blocks.keys().for_each(|hash| self.checker.endanger(*hash));
+                newest
+                    .blocks
+                    .keys()
+                    .for_each(|hash| self.checker.endanger(*hash));
             }
             self.ordering.newest.insert(outcome.request.blob, newest);
             self.check_bytes(outcome.request.blob);
@@ -133,47 +222,69 @@ impl World {
     }
 
     fn count_take_over(&mut self, sources: &[BlobId]) {
-        let is_upload = |source| self.ordering.newest.get(source).is_some_and(|newest| newest.version.content.upload().is_some());
+        let is_upload = |source| {
+            self.ordering
+                .newest
+                .get(source)
+                .is_some_and(|newest| newest.version.content.upload().is_some())
+        };
         self.coverage.completions += u64::from(sources.iter().any(is_upload));
         self.coverage.take_overs += u64::from(sources.iter().any(|source| source.is_hidden()));
         self.coverage.copies += u64::from(sources.iter().any(|source| !source.is_hidden()));
     }
 
-    /// The log of a host's disk and the last slot that it has applied; `None` if its records are incomplete.
+    /// The log of a host's disk and the last slot that it has applied; `None` if its records are
+    /// incomplete.
     pub(super) fn applied(&self, number: usize) -> Option<(NodeId, u64)> {
         let log = self.hosts[number].disk.log();
         let founding = log.founding().filter(|_| !log.is_incomplete())?;
-        Some((founding.writer_id(self.hosts[number].network), log.decided()))
+        Some((
+            founding.writer_id(self.hosts[number].network),
+            log.decided(),
+        ))
     }
 
     /// Fails if a host's disk lacks a version of a slot that it has applied.
     pub(super) fn check_applied(&mut self, number: usize) {
         let (host, hasher) = (&self.hosts[number], &self.ordering.hasher);
         let platter = host.disk.platter();
-        let Some(founding) = platter.log().founding().filter(|_| !host.is_hostile()) else { return };
+        let Some(founding) = platter.log().founding().filter(|_| !host.is_hostile()) else {
+            return;
+        };
         let (log, slot) = (founding.writer_id(host.network), platter.log().decided());
         self.checker.on_visible(log, slot);
         if !platter.log().is_incomplete() {
             let none = Record::default();
-            self.checker.on_applied(number, log, slot, |blob| platter.own_record(hasher.key(blob)).unwrap_or(&none));
+            self.checker.on_applied(number, log, slot, |blob| {
+                platter.own_record(hasher.key(blob)).unwrap_or(&none)
+            });
         }
     }
 
     /// The number of disks that a write at that host has to reach before it is ordered.
     pub(super) fn disks_promised(&self, number: usize) -> usize {
-        let voters = self.hosts[number].core.as_ref().map_or(0, |core| core.log().voters().voters.len());
+        let voters = self.hosts[number]
+            .core
+            .as_ref()
+            .map_or(0, |core| core.log().voters().voters.len());
         if voters > 1 { self.honest_copies(2) } else { 1 }
     }
 
-    /// A client is told that an ordered write is on that many disks. The answer to a repeat adds no promise, nor
-    /// does that to a write whose blocks were acknowledged as parts.
+    /// A client is told that an ordered write is on that many disks. The answer to a repeat adds no
+    /// promise, nor does that to a write whose blocks were acknowledged as parts.
     pub(super) fn on_promised(&mut self, written: &Written) {
         let disks = self.honest_copies(written.copies.min(2));
-        if let Some(newest) =
-            self.ordering.newest.get_mut(&written.blob).filter(|newest| newest.version.id() == written.version && !written.is_repeat)
+        if let Some(newest) = self
+            .ordering
+            .newest
+            .get_mut(&written.blob)
+            .filter(|newest| newest.version.id() == written.version && !written.is_repeat)
             && !newest.sources.iter().any(|source| source.is_hidden())
         {
-            newest.blocks.values_mut().for_each(|durability| durability.disks = durability.disks.max(disks));
+            newest
+                .blocks
+                .values_mut()
+                .for_each(|durability| durability.disks = durability.disks.max(disks));
             self.check_bytes(written.blob);
         }
     }
@@ -181,50 +292,95 @@ impl World {
     /// Checks rule 1, and the rules of plain uploads, for the copies that a host has let go.
     pub(super) fn check_released(&mut self, number: usize) {
         for hash in self.hosts[number].disk.take_released() {
-            let named = self.ordering.newest.iter().filter(|(_, newest)| newest.blocks.contains_key(&hash));
-            named.map(|(blob, _)| *blob).collect::<Vec<_>>().into_iter().for_each(|blob| self.check_bytes(blob));
+            let named = self
+                .ordering
+                .newest
+                .iter()
+                .filter(|(_, newest)| newest.blocks.contains_key(&hash));
+            named
+                .map(|(blob, _)| *blob)
+                .collect::<Vec<_>>()
+                .into_iter()
+                .for_each(|blob| self.check_bytes(blob));
             self.check_plain_release(number, hash);
         }
     }
 
     fn check_bytes(&mut self, blob: BlobId) {
-        let Some(newest) = self.ordering.newest.get(&blob) else { return };
-        let is_void =
-            || self.checker.is_subverted || self.quorums.was_left(newest.founding) || self.checker.is_overwritten(blob, &newest.version);
+        let Some(newest) = self.ordering.newest.get(&blob) else {
+            return;
+        };
+        let is_void = || {
+            self.checker.is_subverted
+                || self.quorums.was_left(newest.founding)
+                || self.checker.is_overwritten(blob, &newest.version)
+        };
         if let Some(shortfall) = self.shortfall(&newest.blocks).filter(|_| !is_void()) {
-            self.checker.fail(format!("the newest version of {blob} has {shortfall}"));
+            self.checker
+                .fail(format!("the newest version of {blob} has {shortfall}"));
         }
     }
 
     /// Describes the first of these blocks that is on too few disks.
     pub(super) fn shortfall(&self, blocks: &BTreeMap<ContentHash, Durability>) -> Option<String> {
-        blocks.iter().find_map(|(&hash, &Durability { since, disks })| {
-            let kept = self.disks_keeping(hash);
-            let due = self.honest_copies(disks).saturating_sub(self.placed.losses_of(hash, since));
-            (kept < due).then(|| format!("its bytes {} on {kept} of {due} disks", transcript::hash(hash)))
-        })
+        blocks
+            .iter()
+            .find_map(|(&hash, &Durability { since, disks })| {
+                let kept = self.disks_keeping(hash);
+                let due = self
+                    .honest_copies(disks)
+                    .saturating_sub(self.placed.losses_of(hash, since));
+                (kept < due).then(|| {
+                    format!(
+                        "its bytes {} on {kept} of {due} disks",
+                        transcript::hash(hash)
+                    )
+                })
+            })
     }
 
     /// Shards count as the whole copies that would survive as many losses.
     pub(super) fn disks_keeping(&self, hash: ContentHash) -> usize {
-        fatal_losses(self.hosts.iter().map(|host| host.disk.platter().kept_pieces(hash)))
+        fatal_losses(
+            self.hosts
+                .iter()
+                .map(|host| host.disk.platter().kept_pieces(hash)),
+        )
     }
 
     /// Why rule 3 does not hold yet.
     pub fn log_gap(&self) -> Option<String> {
-        self.honest().filter(|host| host.core.is_some()).find_map(|host| {
-            let platter = host.disk.platter();
-            let pin = platter.pinned().next().map(|hash| format!("n{} still pins {}", host.number, transcript::hash(hash)));
-            pin.or_else(|| self.is_overdue(platter.log()).then(|| format!("the tail of n{} exceeds its bound", host.number)))
-        })
+        self.honest()
+            .filter(|host| host.core.is_some())
+            .find_map(|host| {
+                let platter = host.disk.platter();
+                let pin = platter
+                    .pinned()
+                    .next()
+                    .map(|hash| format!("n{} still pins {}", host.number, transcript::hash(hash)));
+                pin.or_else(|| {
+                    self.is_overdue(platter.log())
+                        .then(|| format!("the tail of n{} exceeds its bound", host.number))
+                })
+            })
     }
 
     /// Whether a tail is too large although its first slot is no longer needed.
     fn is_overdue(&self, log: &impl LogStore) -> bool {
         let slots = log.slots(0, usize::MAX).unwrap_or_default();
-        let tail: Vec<(u64, &Outcomes)> = slots.iter().filter_map(|(slot, batch)| Some((*slot, batch.outcomes()?))).collect();
-        let (Some((first, oldest)), Some((last, newest))) = (tail.first(), tail.last()) else { return false };
+        let tail: Vec<(u64, &Outcomes)> = slots
+            .iter()
+            .filter_map(|(slot, batch)| Some((*slot, batch.outcomes()?)))
+            .collect();
+        let (Some((first, oldest)), Some((last, newest))) = (tail.first(), tail.last()) else {
+            return false;
+        };
         let is_needed = oldest.period + 1 >= newest.period || first + self.retention.slots > *last;
-        !is_needed && tail.iter().map(|(_, outcomes)| outcomes.weight()).sum::<usize>() > self.retention.tail_bytes
+        !is_needed
+            && tail
+                .iter()
+                .map(|(_, outcomes)| outcomes.weight())
+                .sum::<usize>()
+                > self.retention.tail_bytes
     }
 }

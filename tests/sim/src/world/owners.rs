@@ -1,17 +1,18 @@
 //! Simulates closed networks with several owners. One owner, the hostile guest, attacks the others
 //! ([`super::forging`]).
 //!
-//! The attacks never stop. The honest hosts must still converge, and must satisfy all invariants for blobs and for the
-//! message history. In addition, an honest node:
+//! The attacks never stop. The honest hosts must still converge, and must satisfy all invariants
+//! for blobs and for the message history. In addition, an honest node:
 //!
-//! 1. lists only admitted nodes, and accepts no forged claim about an honest node: no false owner, address or
-//!    incarnation number, and no false removal or expulsion;
+//! 1. lists only admitted nodes, and accepts no forged claim about an honest node: no false owner,
+//!    address or incarnation number, and no false removal or expulsion;
 //! 2. never lets a node of the hostile guest vote;
-//! 3. treats all nodes of the hostile guest as one peer when it counts copies and when it fetches payloads;
+//! 3. treats all nodes of the hostile guest as one peer when it counts copies and when it fetches
+//!    payloads;
 //! 4. stops responding to those nodes once it knows that the guest has been expelled.
 //!
-//! A hostile guest that may vote can break the log, and make honest nodes give up their keys. The only rule left is
-//! that it cannot invent a write of another owner.
+//! A hostile guest that may vote can break the log, and make honest nodes give up their keys. The
+//! only rule left is that it cannot invent a write of another owner.
 
 use gossip_cdn_protocol::model::admission::{Enrolment, OwnerKey, Scope};
 use gossip_cdn_protocol::model::fixture::NETWORK;
@@ -34,7 +35,8 @@ impl World {
         OwnerKey::of_founder([1; 32], NETWORK)
     }
 
-    /// Closes the network: every host that starts from now on is invited, unless [`Self::leave_out`] says otherwise.
+    /// Closes the network: every host that starts from now on is invited, unless
+    /// [`Self::leave_out`] says otherwise.
     pub fn close(&mut self) {
         self.invitation = Some(Self::founder().invite([2; 32], NEVER, u32::MAX, Vec::new()));
     }
@@ -45,18 +47,34 @@ impl World {
     }
 
     /// These hosts, which have not started yet, belong to a new guest. Returns its key.
-    pub fn give_to_guest(&mut self, hosts: impl IntoIterator<Item = usize>, id: OwnerId, votes: bool) -> OwnerKey {
-        let guest = Guest { id, name: format!("guest-{}", id.0), votes };
-        let invitation = Self::founder().invite_guest(self.rng.random(), NEVER, guest, Vec::new()).expect("the founder invites guests");
-        let node_credentials = Enrolment::Invited(invitation).node_credentials(&self.rng.random::<[u8; 32]>().into());
-        let key = node_credentials.and_then(|credentials| credentials.owner_key()).expect("a guest's first node has its key");
+    pub fn give_to_guest(
+        &mut self,
+        hosts: impl IntoIterator<Item = usize>,
+        id: OwnerId,
+        votes: bool,
+    ) -> OwnerKey {
+        let guest = Guest {
+            id,
+            name: format!("guest-{}", id.0),
+            votes,
+        };
+        let invitation = Self::founder()
+            .invite_guest(self.rng.random(), NEVER, guest, Vec::new())
+            .expect("the founder invites guests");
+        let node_credentials =
+            Enrolment::Invited(invitation).node_credentials(&self.rng.random::<[u8; 32]>().into());
+        let key = node_credentials
+            .and_then(|credentials| credentials.owner_key())
+            .expect("a guest's first node has its key");
         for host in hosts {
-            self.hosts[host].invitation = Some(key.invite(self.rng.random(), NEVER, u32::MAX, Vec::new()));
+            self.hosts[host].invitation =
+                Some(key.invite(self.rng.random(), NEVER, u32::MAX, Vec::new()));
         }
         key
     }
 
-    /// These hosts, which have not started yet, belong to the hostile guest. It may vote only if the world expects that.
+    /// These hosts, which have not started yet, belong to the hostile guest. It may vote only if
+    /// the world expects that.
     pub fn give_to_hostile_guest(&mut self, hosts: impl IntoIterator<Item = usize>) {
         let key = self.give_to_guest(hosts, HOSTILE, self.checker.is_subverted);
         self.forger = Some(Forger::new(key, &mut self.rng));
@@ -68,8 +86,8 @@ impl World {
         self.hosts[host].rotations += 1;
     }
 
-    /// Divides the hosts of a seed: up to a third are hostile, and now and then one belongs to an honest guest. In
-    /// every fourth seed the founder expels the hostile guest before `end`.
+    /// Divides the hosts of a seed: up to a third are hostile, and now and then one belongs to an
+    /// honest guest. In every fourth seed the founder expels the hostile guest before `end`.
     pub(super) fn divide_by_dice(&mut self, end: u64) {
         let count = self.hosts.len();
         let hostile = self.rng.random_range(1..=(count / 3).max(1));
@@ -87,8 +105,16 @@ impl World {
 
     /// The first host expels the hostile guest, if it runs and knows a node of it.
     pub fn expel_hostile_guest(&mut self) {
-        if let Some(member) = self.members(0).into_iter().map(|view| view.member).find(|member| member.owner() == HOSTILE) {
-            self.ask(0, Command::Expel(member.id, Self::founder().expel(&member, Scope::Owner)));
+        if let Some(member) = self
+            .members(0)
+            .into_iter()
+            .map(|view| view.member)
+            .find(|member| member.owner() == HOSTILE)
+        {
+            self.ask(
+                0,
+                Command::Expel(member.id, Self::founder().expel(&member, Scope::Owner)),
+            );
         }
     }
 
@@ -99,33 +125,61 @@ impl World {
 
     /// Whether an id is or was that of a node of the hostile guest.
     pub(super) fn is_hostile(&self, id: NodeId) -> bool {
-        let runs = || self.hosts.iter().any(|host| host.is_hostile() && (host.id == id || host.former_ids.contains(&id)));
-        self.forger.as_ref().is_some_and(|forger| forger.adversary.id == id || runs())
+        let runs = || {
+            self.hosts
+                .iter()
+                .any(|host| host.is_hostile() && (host.id == id || host.former_ids.contains(&id)))
+        };
+        self.forger
+            .as_ref()
+            .is_some_and(|forger| forger.adversary.id == id || runs())
     }
 
     /// Checks rules 1 to 3 for a host that asks its disk for something.
     pub(super) fn check_among_owners(&mut self, number: usize, claims: &[Member]) {
         let host = &self.hosts[number];
-        let Some(core) = host.core.as_ref().filter(|_| self.forger.is_some() && !host.is_hostile() && !self.checker.is_subverted) else {
+        let Some(core) = host
+            .core
+            .as_ref()
+            .filter(|_| self.forger.is_some() && !host.is_hostile() && !self.checker.is_subverted)
+        else {
             return;
         };
-        let votes = core.log().epoch().voters.iter().any(|voter| self.is_hostile(*voter));
-        self.checker.require(!votes, || format!("n{number} lets a node of the hostile guest vote"));
+        let votes = core
+            .log()
+            .epoch()
+            .voters
+            .iter()
+            .any(|voter| self.is_hostile(*voter));
+        self.checker.require(!votes, || {
+            format!("n{number} lets a node of the hostile guest vote")
+        });
         for claim in claims {
             let holds = if self.is_hostile(claim.id) {
                 claim.owner() == HOSTILE && !claim.may_vote()
             } else {
                 self.checker.on_claims(number, std::slice::from_ref(claim));
-                let is_real = self.honest().any(|host| host.id == claim.id && host.owner() == claim.owner());
+                let is_real = self
+                    .honest()
+                    .any(|host| host.id == claim.id && host.owner() == claim.owner());
                 is_real && claim.address != FORGED_ADDRESS && claim.state != MemberState::Forgotten
             };
-            self.checker.require(holds, || format!("n{number} believes a forged claim: {claim:?}"));
+            self.checker.require(holds, || {
+                format!("n{number} believes a forged claim: {claim:?}")
+            });
         }
     }
 
     /// Whether a host knows that the hostile guest is expelled.
     pub(super) fn has_expelled(&self, number: usize) -> bool {
-        let is_out = |member: &Member| member.expulsion().is_some_and(|expulsion| expulsion.scope == Scope::Owner);
-        self.hosts[number].core.as_ref().is_some_and(|core| core.membership().others().any(|(member, _)| is_out(member)))
+        let is_out = |member: &Member| {
+            member
+                .expulsion()
+                .is_some_and(|expulsion| expulsion.scope == Scope::Owner)
+        };
+        self.hosts[number]
+            .core
+            .as_ref()
+            .is_some_and(|core| core.membership().others().any(|(member, _)| is_out(member)))
     }
 }

@@ -1,7 +1,8 @@
-//! Checks the replies to ordered writes, to barriers, and to requests that wait until a write is visible on all nodes.
+//! Checks the replies to ordered writes, to barriers, and to requests that wait until a write is
+//! visible on all nodes.
 //!
-//! When a node reports a record as visible, the record must be on the disk of every member that the node trusts and
-//! considers alive.
+//! When a node reports a record as visible, the record must be on the disk of every member that the
+//! node trusts and considers alive.
 
 use gossip_cdn_protocol::calls::ClientCall;
 use gossip_cdn_protocol::io::Reply;
@@ -26,8 +27,14 @@ impl World {
     pub fn make_visible(&mut self, host: usize, blob: BlobId) -> Option<ClientCall> {
         let call = self.client_call();
         let core = self.hosts[host].core.as_ref()?;
-        let members = self.hosts.iter().filter(|other| core.membership().is_live(other.id) && core.membership().trusts(other.id));
-        let promise = Promise::Visible(core.records().key(blob), self.record(host, blob), members.map(|other| other.number).collect());
+        let members = self.hosts.iter().filter(|other| {
+            core.membership().is_live(other.id) && core.membership().trusts(other.id)
+        });
+        let promise = Promise::Visible(
+            core.records().key(blob),
+            self.record(host, blob),
+            members.map(|other| other.number).collect(),
+        );
         self.promises.insert(call, promise);
         self.hosts[host].clients.insert(call, None);
         self.input(host, Input::Command(call, Command::MakeVisible(blob)));
@@ -40,12 +47,22 @@ impl World {
                 self.checker.on_answered(request, result);
                 self.read_back(result);
             }
-            (Some(Promise::Read(read)), Reply::Barrier(result)) => self.on_barrier(number, read, *result),
+            (Some(Promise::Read(read)), Reply::Barrier(result)) => {
+                self.on_barrier(number, read, *result)
+            }
             (Some(Promise::Visible(key, record, hosts)), Reply::Visible(true)) => {
                 for host in hosts {
                     let served = self.hosts[host].disk.record(key);
-                    let is_fresh = record.versions().iter().all(|version| served.covers(version));
-                    self.checker.require(is_fresh, || format!("n{host} serves a stale record of {}, which was made visible", key.blob));
+                    let is_fresh = record
+                        .versions()
+                        .iter()
+                        .all(|version| served.covers(version));
+                    self.checker.require(is_fresh, || {
+                        format!(
+                            "n{host} serves a stale record of {}, which was made visible",
+                            key.blob
+                        )
+                    });
                 }
             }
             _ => {}

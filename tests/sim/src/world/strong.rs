@@ -1,7 +1,8 @@
-//! Runs one randomized simulation of strong buckets: a short life of a small network, with tiny periods and tails.
+//! Runs one randomized simulation of strong buckets: a short life of a small network, with tiny
+//! periods and tails.
 //!
-//! After the faults every node of the founder must write and list again. An operator helps only where a majority is
-//! lost or two logs stay apart ([`super::disasters`]).
+//! After the faults every node of the founder must write and list again. An operator helps only
+//! where a majority is lost or two logs stay apart ([`super::disasters`]).
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ use crate::faults::FaultKind;
 const OTHERS: u32 = 4;
 /// After this many microseconds a voter that is gone has lost its seat.
 const SLEEP: u64 = 75 * SECOND;
-/// The microseconds after which an operator looks at a network that does not work, and between two looks.
+/// The microseconds after which an operator looks at a network that does not work, and between two
+/// looks.
 const OPERATOR: u64 = 20 * SECOND;
 /// Time between two looks of the last clients at their answers.
 const STEP: Duration = Duration::from_millis(100);
@@ -32,7 +34,8 @@ impl World {
         self.retention = retention;
     }
 
-    /// From now on hosts start without a bootstrap node that anybody has named, so they may found a log unasked.
+    /// From now on hosts start without a bootstrap node that anybody has named, so they may found a
+    /// log unasked.
     pub fn stand_alone(&mut self) {
         self.is_standalone = true;
     }
@@ -56,7 +59,10 @@ impl World {
             self.run_until(self.now + SLEEP - seconds * SECOND);
             self.keep_busy(2 * seconds);
         }
-        if self.retention.tombstones < Retention::default().tombstones && self.hosts.len() > 2 && self.rng.random() {
+        if self.retention.tombstones < Retention::default().tombstones
+            && self.hosts.len() > 2
+            && self.rng.random()
+        {
             self.miss_deletes();
             self.keep_busy(seconds / 2);
         }
@@ -69,14 +75,19 @@ impl World {
         self.come_to_rest(self.hosts.len());
     }
 
-    /// One host is away while keys are deleted, the floor passes and the tail is cut. It returns among further faults.
+    /// One host is away while keys are deleted, the floor passes and the tail is cut. It returns
+    /// among further faults.
     fn miss_deletes(&mut self) {
         self.run_for(Duration::from_secs(5));
         let away = self.rng.random_range(0..self.hosts.len());
         let cut = self.split([away]);
         for step in 0..24 {
             // Only the first of these deletes find their keys.
-            self.repeat(if step < 8 { STRONG[0].delete(step % 2) } else { STRONG[1].delete(0) });
+            self.repeat(if step < 8 {
+                STRONG[0].delete(step % 2)
+            } else {
+                STRONG[1].delete(0)
+            });
             self.run_for(4 * STEP);
         }
         let at = self.now + self.rng.random_range(0..2 * SECOND);
@@ -93,7 +104,10 @@ impl World {
             period_bytes: 4000 << self.rng.random_range(0..6),
             tail: Duration::from_millis(100 << self.rng.random_range(0..8)),
             tail_bytes: 1000 << self.rng.random_range(0..7),
-            slots: [2, 2, 3, 4, 4, 8, 16, usual.slots].choose(&mut self.rng).copied().unwrap_or(usual.slots),
+            slots: [2, 2, 3, 4, 4, 8, 16, usual.slots]
+                .choose(&mut self.rng)
+                .copied()
+                .unwrap_or(usual.slots),
             tombstones: if self.rng.random_ratio(1, 4) {
                 usual.tombstones
             } else {
@@ -107,16 +121,27 @@ impl World {
     }
 
     pub(super) fn draw_hosts(&mut self) {
-        let sizes: &[usize] =
-            if self.settings.owners || self.settings.placement { &[3, 4, 4, 5] } else { &[1, 2, 3, 3, 3, 3, 3, 4, 4, 5, 5] };
-        let count = self.settings.nodes.or(sizes.choose(&mut self.rng).copied()).unwrap_or(3);
+        let sizes: &[usize] = if self.settings.owners || self.settings.placement {
+            &[3, 4, 4, 5]
+        } else {
+            &[1, 2, 3, 3, 3, 3, 3, 4, 4, 5, 5]
+        };
+        let count = self
+            .settings
+            .nodes
+            .or(sizes.choose(&mut self.rng).copied())
+            .unwrap_or(3);
         self.settings.nodes = Some(count);
         self.max_voters = [3, 3, 5][self.rng.random_range(0..3_usize)];
         for _ in 0..count {
             let host = self.add();
             self.skew(host);
             self.hosts[host].votes = host < 2 || self.rng.random_ratio(7, 8);
-            let at = if host == 0 { 0 } else { self.rng.random_range(0..SECOND) };
+            let at = if host == 0 {
+                0
+            } else {
+                self.rng.random_range(0..SECOND)
+            };
             self.at(at, Event::Start(host));
         }
         if self.settings.owners {
@@ -141,7 +166,10 @@ impl World {
             self.acted(FaultKind::LoneNodes);
             self.stand_alone();
             for host in 0..count {
-                let (cut, at) = (self.split([host]), self.rng.random_range(3 * SECOND..6 * SECOND));
+                let (cut, at) = (
+                    self.split([host]),
+                    self.rng.random_range(3 * SECOND..6 * SECOND),
+                );
                 self.at(at, Event::Mend(cut));
             }
             return;
@@ -163,13 +191,23 @@ impl World {
         let (mut at, bursts) = (begin, self.rng.random_range(1..6));
         for _ in 0..self.settings.writes {
             let is_burst = self.rng.random_ratio(bursts, 8);
-            at = if is_burst { at + ((SECOND / 8) >> self.rng.random_range(0..8)) } else { self.rng.random_range(begin..end) };
+            at = if is_burst {
+                at + ((SECOND / 8) >> self.rng.random_range(0..8))
+            } else {
+                self.rng.random_range(begin..end)
+            };
             self.at(at, Event::Visit);
         }
         for _ in 0..if self.checker.is_subverted { 0 } else { OTHERS } {
             for event in [Event::Write, Event::Say] {
                 // A log that holds a message does not yield to another one.
-                let at = self.rng.random_range(if self.plan.has(FaultKind::LoneNodes) { end - SECOND } else { begin }..end);
+                let at = self.rng.random_range(
+                    if self.plan.has(FaultKind::LoneNodes) {
+                        end - SECOND
+                    } else {
+                        begin
+                    }..end,
+                );
                 self.at(at, event);
             }
         }
@@ -181,10 +219,22 @@ impl World {
     /// Fails unless every host of the founder writes and lists again within so many microseconds.
     pub(super) fn serve_at_last(&mut self, patience: u64) {
         let (end, mut look) = (self.now + patience, self.now + OPERATOR);
-        let mut waiting: Vec<usize> = self.hosts.iter().filter(|host| host.owner() == OwnerId::FOUNDER).map(|host| host.number).collect();
+        let mut waiting: Vec<usize> = self
+            .hosts
+            .iter()
+            .filter(|host| host.owner() == OwnerId::FOUNDER)
+            .map(|host| host.number)
+            .collect();
         let mut last = String::new();
-        while let Some(&host) = waiting.last().filter(|_| self.now < end && self.failure().is_none()) {
-            match if self.is_divided() { Err("there are several logs".into()) } else { self.serve_once(host) } {
+        while let Some(&host) = waiting
+            .last()
+            .filter(|_| self.now < end && self.failure().is_none())
+        {
+            match if self.is_divided() {
+                Err("there are several logs".into())
+            } else {
+                self.serve_once(host)
+            } {
                 Ok(()) => _ = waiting.pop(),
                 Err(why) => {
                     last = format!("n{host} does not serve after the faults: {why}");
@@ -203,18 +253,33 @@ impl World {
     fn serve_once(&mut self, host: usize) -> Result<(), String> {
         let (bucket, payload) = (&STRONG[0], self.fresh_payload());
         let listed = self.list_and_wait(host, bucket);
-        let Some(Ok(found)) = &listed else { return Err(format!("a list ends with {listed:?}")) };
-        let wish = if found.last().is_some_and(Option::is_some) { bucket.put(0, payload) } else { bucket.make() };
+        let Some(Ok(found)) = &listed else {
+            return Err(format!("a list ends with {listed:?}"));
+        };
+        let wish = if found.last().is_some_and(Option::is_some) {
+            bucket.put(0, payload)
+        } else {
+            bucket.make()
+        };
         match self.write_and_wait(host, wish) {
             Some(Ok(_)) => Ok(()),
             other => Err(format!("a write ends with {other:?}")),
         }
     }
 
-    /// A client writes, and waits for the answer. `None` if the host does not run or does not answer.
-    pub fn write_and_wait(&mut self, host: usize, wish: ClientRequest) -> Option<Result<Written, WriteError>> {
+    /// A client writes, and waits for the answer. `None` if the host does not run or does not
+    /// answer.
+    pub fn write_and_wait(
+        &mut self,
+        host: usize,
+        wish: ClientRequest,
+    ) -> Option<Result<Written, WriteError>> {
         let call = self.write(host, wish)?;
-        if let Reply::Write(result) = self.wait_for(|world| world.reply(call))? { Some(result) } else { None }
+        if let Reply::Write(result) = self.wait_for(|world| world.reply(call))? {
+            Some(result)
+        } else {
+            None
+        }
     }
 
     /// The same for a list.

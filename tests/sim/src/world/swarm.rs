@@ -1,5 +1,5 @@
-//! Runs one randomized simulation: clients write while faults are injected, then all faults heal and the network must
-//! converge.
+//! Runs one randomized simulation: clients write while faults are injected, then all faults heal
+//! and the network must converge.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -19,9 +19,11 @@ use crate::network::Cut;
 
 /// Milliseconds.
 const YEAR: i64 = 365 * 86_400_000;
-/// A healed network must be at rest after this many microseconds. That is several of the core's longest pauses.
+/// A healed network must be at rest after this many microseconds. That is several of the core's
+/// longest pauses.
 pub(super) const HEALING: u64 = 120 * SECOND;
-/// Microseconds in which a healed network has a coordinator again, and a slow disk has finished its queue.
+/// Microseconds in which a healed network has a coordinator again, and a slow disk has finished its
+/// queue.
 const RECOVERY: u64 = 10 * SECOND;
 /// The most hosts that join later.
 const NEWCOMERS: usize = 2;
@@ -67,7 +69,10 @@ const TROUBLES: [FaultKind; 26] = [
 impl World {
     /// Runs a seed from its beginning to its end.
     pub(crate) fn swarm(&mut self) {
-        let count = self.settings.nodes.unwrap_or_else(|| self.rng.random_range(if self.settings.locks { 3..5 } else { 5..10 }));
+        let count = self.settings.nodes.unwrap_or_else(|| {
+            self.rng
+                .random_range(if self.settings.locks { 3..5 } else { 5..10 })
+        });
         let end = self.settings.seconds * SECOND;
         if self.rng.random() {
             self.founds(0);
@@ -75,7 +80,10 @@ impl World {
             self.names_a_founder();
         }
         // Signatures would take most of the time of short seeds.
-        if self.rng.random_ratio(1, if self.settings.locks { 16 } else { 4 }) {
+        if self
+            .rng
+            .random_ratio(1, if self.settings.locks { 16 } else { 4 })
+        {
             self.close();
         }
         for _ in 0..count {
@@ -103,7 +111,8 @@ impl World {
         if self.plan.has(FaultKind::TwoFounders) && self.rng.random() {
             self.found_twice();
         }
-        let forgetful = self.plan.has(FaultKind::RestoredDisk) || self.plan.has(FaultKind::CopiedDisk);
+        let forgetful =
+            self.plan.has(FaultKind::RestoredDisk) || self.plan.has(FaultKind::CopiedDisk);
         self.careless = forgetful && self.rng.random_ratio(1, 4);
         self.at(3 * SECOND, Event::Trouble);
         let mut contenders = Contenders::default();
@@ -132,9 +141,14 @@ impl World {
     }
 
     pub(super) fn write_by_dice(&mut self) {
-        let live: Vec<usize> = self.honest().filter(|host| host.core.is_some()).map(|host| host.number).collect();
+        let live: Vec<usize> = self
+            .honest()
+            .filter(|host| host.core.is_some())
+            .map(|host| host.number)
+            .collect();
         if live.is_empty() {
-            // Only hostile hosts may be left for most of a seed, so an operator starts an honest one.
+            // Only hostile hosts may be left for most of a seed, so an operator starts an honest
+            // one.
             if self.settings.owners {
                 self.start_process(0);
             }
@@ -147,13 +161,22 @@ impl World {
 
     fn write_at(&mut self, host: usize) {
         // A log that may fork decides nothing reliably.
-        let has_log = !(self.careless || self.settings.placement && !self.settings.strong && self.founders.is_empty());
-        let blob = self.client.choose(&mut self.rng).filter(|blob| has_log || !blob.is_of_key());
+        let has_log = !(self.careless
+            || self.settings.placement && !self.settings.strong && self.founders.is_empty());
+        let blob = self
+            .client
+            .choose(&mut self.rng)
+            .filter(|blob| has_log || !blob.is_of_key());
         if blob.is_some_and(BlobId::is_of_key) && !self.has_bucket(host) {
             self.ask_for_write(host, ClientRequest::make_bucket());
             return;
         }
-        let record = blob.and_then(|blob| self.hosts[host].core.as_ref().map(|core| core.records().record(core.records().key(blob))));
+        let record = blob.and_then(|blob| {
+            self.hosts[host]
+                .core
+                .as_ref()
+                .map(|core| core.records().record(core.records().key(blob)))
+        });
         let record = record.and_then(Result::ok).unwrap_or_default();
         let mut wish = self.client.request(blob, &record, &mut self.rng);
         wish.write.condition.0.retain(|_| has_log);
@@ -173,7 +196,10 @@ impl World {
         let call: ClientCall = self.client_call();
         let mut middle = [0; 32];
         self.rng.fill_bytes(&mut middle);
-        let missing = self.hosts[host].disk.lacks(ContentHash(middle)).or_else(|| self.hosts[host].disk.lacks(ContentHash([0; 32])));
+        let missing = self.hosts[host]
+            .disk
+            .lacks(ContentHash(middle))
+            .or_else(|| self.hosts[host].disk.lacks(ContentHash([0; 32])));
         let command = match (self.rng.random_range(0..5), missing) {
             (0 | 1, _) => return self.read_core(host),
             (2, _) => Command::Introduce(self.some_address()),
@@ -188,7 +214,10 @@ impl World {
     fn read_core(&self, host: usize) {
         let host = &self.hosts[host];
         if let Some(core) = &host.core {
-            drop((core.status(host.now(self.now)), core.members(host.now(self.now))));
+            drop((
+                core.status(host.now(self.now)),
+                core.members(host.now(self.now)),
+            ));
         }
     }
 
@@ -204,7 +233,10 @@ impl World {
         if next < self.settings.seconds * SECOND {
             self.at(next, Event::Trouble);
         }
-        let on: Vec<FaultKind> = TROUBLES.into_iter().filter(|kind| self.plan.has(*kind)).collect();
+        let on: Vec<FaultKind> = TROUBLES
+            .into_iter()
+            .filter(|kind| self.plan.has(*kind))
+            .collect();
         if on.is_empty() || self.healing {
             return;
         }
@@ -217,14 +249,22 @@ impl World {
     fn begin(&mut self, kind: FaultKind, host: usize) {
         match kind {
             FaultKind::OneWayCut => {
-                let others: BTreeSet<usize> = (0..self.hosts.len()).filter(|other| *other != host && self.rng.random_bool(0.5)).collect();
+                let others: BTreeSet<usize> = (0..self.hosts.len())
+                    .filter(|other| *other != host && self.rng.random_bool(0.5))
+                    .collect();
                 let one = BTreeSet::from([host]);
-                let cut = if self.rng.random_bool(0.5) { Cut::OneWay(one, others) } else { Cut::OneWay(others, one) };
+                let cut = if self.rng.random_bool(0.5) {
+                    Cut::OneWay(one, others)
+                } else {
+                    Cut::OneWay(others, one)
+                };
                 self.cut_for_a_while(cut, 15);
             }
             FaultKind::Firewall => self.hide_by_dice(host),
             FaultKind::Partition => {
-                let side: BTreeSet<usize> = (0..self.hosts.len()).filter(|_| self.rng.random_bool(0.5)).collect();
+                let side: BTreeSet<usize> = (0..self.hosts.len())
+                    .filter(|_| self.rng.random_bool(0.5))
+                    .collect();
                 self.cut_for_a_while(Cut::Split(side), 25);
             }
             FaultKind::CrashKeeping => {
@@ -316,7 +356,8 @@ impl World {
     fn crash_for_a_while(&mut self, host: usize, kept: usize) {
         if self.hosts[host].core.is_some() {
             self.kill(host, kept);
-            if self.settings.owners && !self.hosts[host].is_hostile() && self.rng.random_ratio(1, 4) {
+            if self.settings.owners && !self.hosts[host].is_hostile() && self.rng.random_ratio(1, 4)
+            {
                 self.rotate(host);
             }
             self.start_later(host);
@@ -333,20 +374,39 @@ impl World {
         self.now + self.rng.random_range(range) / self.plan.haste
     }
 
-    /// Kills a host, and loses everything that waits for its disk or everything after the first steps.
+    /// Kills a host, and loses everything that waits for its disk or everything after the first
+    /// steps.
     pub(super) fn crash_losing(&mut self, host: usize) {
         let waiting = self.hosts[host].disk.queued();
-        let kept = if waiting > 1 && self.rng.random_bool(0.5) { self.rng.random_range(0..waiting) } else { 0 };
+        let kept = if waiting > 1 && self.rng.random_bool(0.5) {
+            self.rng.random_range(0..waiting)
+        } else {
+            0
+        };
         self.crash_for_a_while(host, kept);
     }
 
     /// The disk refuses a persist. The core must end, and a new one is built.
     fn refuse_persist(&mut self, host: usize) {
-        let Some(persist_id) = self.hosts[host].disk.next_persist().filter(|_| self.hosts[host].core.is_some()) else { return };
+        let Some(persist_id) = self.hosts[host]
+            .disk
+            .next_persist()
+            .filter(|_| self.hosts[host].core.is_some())
+        else {
+            return;
+        };
         self.acted(FaultKind::DiskFault);
-        self.input(host, Input::Persisted(persist_id, Err(StoreError("simulated".into()))));
-        let stopped = self.hosts[host].core.as_ref().is_some_and(|core| Node::deadline(core).is_none());
-        self.checker.require(stopped, || format!("n{host} goes on after a persist failed"));
+        self.input(
+            host,
+            Input::Persisted(persist_id, Err(StoreError("simulated".into()))),
+        );
+        let stopped = self.hosts[host]
+            .core
+            .as_ref()
+            .is_some_and(|core| Node::deadline(core).is_none());
+        self.checker.require(stopped, || {
+            format!("n{host} goes on after a persist failed")
+        });
         // The steps that waited for the disk are lost with the core.
         self.kill(host, 0);
     }
@@ -403,7 +463,9 @@ impl World {
         self.input(host, Input::Command(call, Command::Leave));
         let generation = self.hosts[host].this_generation();
         self.at(self.now + SECOND / 2, Event::Stop(generation));
-        let at = self.after_a_while(SECOND..15 * SECOND).max(self.now + SECOND);
+        let at = self
+            .after_a_while(SECOND..15 * SECOND)
+            .max(self.now + SECOND);
         self.at(at, Event::Start(host));
     }
 
@@ -414,8 +476,15 @@ impl World {
         self.network.heal();
         self.registry.down = false;
         let is_trouble = |event: &Event| {
-            matches!(event, Event::Write | Event::Say | Event::Trouble | Event::Stop(_) | Event::Doom(_) | Event::PutBack(_))
-                || matches!(event, Event::Visit | Event::Recover)
+            matches!(
+                event,
+                Event::Write
+                    | Event::Say
+                    | Event::Trouble
+                    | Event::Stop(_)
+                    | Event::Doom(_)
+                    | Event::PutBack(_)
+            ) || matches!(event, Event::Visit | Event::Recover)
         };
         self.queue.retain(|_, event| !is_trouble(event));
         for host in 0..self.hosts.len() {
@@ -427,7 +496,10 @@ impl World {
             self.resume(host);
             self.start_process(host);
             // A host that was about to stop has told all others, so it starts again.
-            let leaving = self.hosts[host].core.as_ref().is_some_and(|core| Node::deadline(core).is_none());
+            let leaving = self.hosts[host]
+                .core
+                .as_ref()
+                .is_some_and(|core| Node::deadline(core).is_none());
             if leaving {
                 self.kill(host, usize::MAX);
                 self.start_process(host);
@@ -445,13 +517,25 @@ impl World {
     }
 
     pub(super) fn come_to_rest(&mut self, most_hosts: usize) {
-        self.checker.require(self.hosts.len() <= most_hosts.max(11), || "too many hosts".into());
-        // A pin keeps its bytes until the second period after its own. In an idle log a period ends only with an empty
-        // slot, for which the pin's node asks every half period. So each of the two takes up to one and a half.
-        let (healed, last_pin) = (self.now, self.now + RECOVERY + 3 * micros(self.retention.period));
+        self.checker
+            .require(self.hosts.len() <= most_hosts.max(11), || {
+                "too many hosts".into()
+            });
+        // A pin keeps its bytes until the second period after its own. In an idle log a period ends
+        // only with an empty slot, for which the pin's node asks every half period. So each of the
+        // two takes up to one and a half.
+        let (healed, last_pin) = (
+            self.now,
+            self.now + RECOVERY + 3 * micros(self.retention.period),
+        );
         let mut end = healed + HEALING;
         while self.now < end && self.checker.failure().is_none() && self.any_gap().is_some() {
-            if self.now < last_pin && self.hosts.iter().any(|host| host.disk.platter().pinned().next().is_some()) {
+            if self.now < last_pin
+                && self
+                    .hosts
+                    .iter()
+                    .any(|host| host.disk.platter().pinned().next().is_some())
+            {
                 end = end.max(self.now + RECOVERY);
             }
             self.run_for(Duration::from_millis(500));
@@ -460,19 +544,30 @@ impl World {
             }
         }
         if let Some(gap) = self.any_gap() {
-            self.checker.fail(format!("{gap}, {} s after the network healed", (self.now - healed) / SECOND));
+            self.checker.fail(format!(
+                "{gap}, {} s after the network healed",
+                (self.now - healed) / SECOND
+            ));
         }
         for host in &self.hosts {
             if let Some(core) = &host.core {
                 let mut counted = Summary::new(core.records().summary().sketch().hasher().clone());
                 let items = core.records().items(first_key(KeyHash(0)), usize::MAX);
-                items.iter().flatten().for_each(|(_, item)| counted.add(*item));
+                items
+                    .iter()
+                    .flatten()
+                    .for_each(|(_, item)| counted.add(*item));
                 let equal = items.is_ok() && counted == *core.records().summary();
-                self.checker.require(equal, || format!("the summary of n{} is not that of its records", host.number));
+                self.checker.require(equal, || {
+                    format!("the summary of n{} is not that of its records", host.number)
+                });
             }
         }
         for number in 0..self.hosts.len() {
-            let confused = self.hosts[number].core.as_ref().map_or(0, |core| core.counters().decode_failures);
+            let confused = self.hosts[number]
+                .core
+                .as_ref()
+                .map_or(0, |core| core.counters().decode_failures);
             self.check_decoding(number, confused);
         }
         // Clients wait for a reply at most until the timeout of a write or of a call.
@@ -482,22 +577,30 @@ impl World {
         }
         for host in &self.hosts {
             let waits = host.clients.keys().next();
-            self.checker.require(waits.is_none(), || format!("n{} never answered its client {waits:?}", host.number));
+            self.checker.require(waits.is_none(), || {
+                format!("n{} never answered its client {waits:?}", host.number)
+            });
         }
     }
 
     /// Fails a seed in which too little happened, because it proves nothing.
     fn check_validity(&mut self) {
         let kinds = self.tally.kinds();
-        self.checker.require(kinds >= FEWEST_ACTED, || format!("invalid seed: only {kinds} kinds of fault acted"));
+        self.checker.require(kinds >= FEWEST_ACTED, || {
+            format!("invalid seed: only {kinds} kinds of fault acted")
+        });
         if self.settings.locks {
             // The clients have shown enough by taking the lock.
             return;
         }
         let delivered = self.chronicle.delivered();
         let few = delivered < FEWEST_DELIVERED && self.has_majority() && !self.careless;
-        self.checker.require(!few, || format!("invalid seed: only {delivered} messages were delivered"));
+        self.checker.require(!few, || {
+            format!("invalid seed: only {delivered} messages were delivered")
+        });
         let tried = self.tried.saturating_sub(self.flood);
-        self.checker.require(tried >= FEWEST_WRITES, || format!("invalid seed: only {tried} writes were tried"));
+        self.checker.require(tried >= FEWEST_WRITES, || {
+            format!("invalid seed: only {tried} writes were tried")
+        });
     }
 }

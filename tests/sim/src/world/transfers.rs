@@ -19,23 +19,43 @@ impl World {
     pub(super) fn fetch(&mut self, number: usize, fetch: Fetch) {
         let to = self.addresses.get(&fetch.from.address).copied();
         if self.transcript.is_on() {
-            let wants: Vec<String> = fetch.wants.iter().map(|missing| transcript::hash(missing.hash)).collect();
+            let wants: Vec<String> = fetch
+                .wants
+                .iter()
+                .map(|missing| transcript::hash(missing.hash))
+                .collect();
             let whom = to.map_or_else(|| "nowhere".into(), |to| format!("n{to}"));
-            self.note(Some(number), format_args!("-> {whom}  fetch [{}]", wants.join(" ")));
+            self.note(
+                Some(number),
+                format_args!("-> {whom}  fetch [{}]", wants.join(" ")),
+            );
         }
         let host = &mut self.hosts[number];
-        let is_for_pins = host.core.as_ref().is_some_and(|core| core.is_pinning(fetch.transfer));
+        let is_for_pins = host
+            .core
+            .as_ref()
+            .is_some_and(|core| core.is_pinning(fetch.transfer));
         for wanted in &fetch.wants {
             let twice = host
                 .landings
                 .values()
                 .filter(|landing| landing.is_for_pins == is_for_pins)
                 .any(|landing| landing.results.iter().any(|(hash, _)| *hash == wanted.hash));
-            self.checker.require(!twice, || format!("n{number} fetches {} twice at once", wanted.hash));
+            self.checker.require(!twice, || {
+                format!("n{number} fetches {} twice at once", wanted.hash)
+            });
         }
         let generation = host.this_generation();
-        let silence = fetch.wants.iter().map(|missing| (missing.hash, Arrived::Unreachable)).collect();
-        let results = fetch.wants.iter().map(|missing| (missing.hash, Err(FetchError::Unreachable))).collect();
+        let silence = fetch
+            .wants
+            .iter()
+            .map(|missing| (missing.hash, Arrived::Unreachable))
+            .collect();
+        let results = fetch
+            .wants
+            .iter()
+            .map(|missing| (missing.hash, Err(FetchError::Unreachable)))
+            .collect();
         host.fetches.insert(fetch.transfer);
         let size = fetch.wants[0].size;
         let lane = Lane::of(size, fetch.rate.is_some(), !fetch.cache.is_empty());
@@ -53,20 +73,56 @@ impl World {
             self.check_in_flight(number, &fetch, lane);
         }
         if let Some(enclosed) = &fetch.enclosed {
-            let results = fetch.wants.iter().zip(enclosed).map(|(missing, enclosure)| (missing.hash, opened(enclosure, missing.size)));
-            self.at(self.now, Event::Arrive { to: generation, transfer: fetch.transfer, results: results.collect() });
+            let results = fetch
+                .wants
+                .iter()
+                .zip(enclosed)
+                .map(|(missing, enclosure)| (missing.hash, opened(enclosure, missing.size)));
+            self.at(
+                self.now,
+                Event::Arrive {
+                    to: generation,
+                    transfer: fetch.transfer,
+                    results: results.collect(),
+                },
+            );
             return;
         }
-        self.at(self.now + FETCH_TIMEOUT, Event::Arrive { to: generation, transfer: fetch.transfer, results: silence });
-        let Some(to) = to.filter(|to| self.connects(number, *to, &fetch.from, true)) else { return };
-        if let Some(at) =
-            self.network.carry(Parcel { from: number, to, half: Half::Request, bytes: 0 }, self.now, &mut self.rng, &mut self.tally)
-        {
-            self.at(at, Event::Serve { from: to, to: generation, fetch });
+        self.at(
+            self.now + FETCH_TIMEOUT,
+            Event::Arrive {
+                to: generation,
+                transfer: fetch.transfer,
+                results: silence,
+            },
+        );
+        let Some(to) = to.filter(|to| self.connects(number, *to, &fetch.from, true)) else {
+            return;
+        };
+        if let Some(at) = self.network.carry(
+            Parcel {
+                from: number,
+                to,
+                half: Half::Request,
+                bytes: 0,
+            },
+            self.now,
+            &mut self.rng,
+            &mut self.tally,
+        ) {
+            self.at(
+                at,
+                Event::Serve {
+                    from: to,
+                    to: generation,
+                    fetch,
+                },
+            );
         }
     }
 
-    /// Adds the small payloads to a call for their pins, as a node's runtime does. A payload is its seed.
+    /// Adds the small payloads to a call for their pins, as a node's runtime does. A payload is its
+    /// seed.
     pub(super) fn enclose(&mut self, number: usize, attacks: bool, pins: &mut PinRequest) {
         let lies = self.hosts[number].lies || attacks;
         pins.enclose(|hash| {
@@ -79,16 +135,35 @@ impl World {
         });
     }
 
-    /// Fails if a transfer has started although its lane had no room. All nodes of the hostile guest count as one peer.
+    /// Fails if a transfer has started although its lane had no room. All nodes of the hostile
+    /// guest count as one peer.
     fn check_in_flight(&mut self, number: usize, fetch: &Fetch, lane: Lane) {
         let host = &self.hosts[number];
-        let is_guest = |from: Option<NodeId>| !host.is_hostile() && from.is_some_and(|from| self.is_hostile(from));
-        let is_same_peer = |landing: &&Landing| landing.from == fetch.from.id || is_guest(landing.from) && is_guest(fetch.from.id);
-        let running = || host.landings.iter().filter(|(_, landing)| !landing.is_for_pins);
-        let others = || running().filter(|(id, other)| **id != fetch.transfer && other.lane == lane).map(|(_, other)| other);
-        let from_peer = others().filter(is_same_peer).map(|other| other.in_flight).sum();
-        let fits = running().count() <= MAX_RUNNING && Lane::has_room(from_peer, others().map(|other| other.in_flight).sum());
-        self.checker.require(fits, || format!("n{number} has more bytes in flight than its limits allow"));
+        let is_guest = |from: Option<NodeId>| {
+            !host.is_hostile() && from.is_some_and(|from| self.is_hostile(from))
+        };
+        let is_same_peer = |landing: &&Landing| {
+            landing.from == fetch.from.id || is_guest(landing.from) && is_guest(fetch.from.id)
+        };
+        let running = || {
+            host.landings
+                .iter()
+                .filter(|(_, landing)| !landing.is_for_pins)
+        };
+        let others = || {
+            running()
+                .filter(|(id, other)| **id != fetch.transfer && other.lane == lane)
+                .map(|(_, other)| other)
+        };
+        let from_peer = others()
+            .filter(is_same_peer)
+            .map(|other| other.in_flight)
+            .sum();
+        let fits = running().count() <= MAX_RUNNING
+            && Lane::has_room(from_peer, others().map(|other| other.in_flight).sum());
+        self.checker.require(fits, || {
+            format!("n{number} has more bytes in flight than its limits allow")
+        });
     }
 
     /// A holder reads the payloads that it was asked for.
@@ -97,8 +172,14 @@ impl World {
             return;
         }
         let lies = self.hosts[from].lies || self.attacks(from, to.0);
-        let breaks = self.plan.has(FaultKind::BrokenTransfer) && !self.healing && self.rng.random_ratio(1, 8);
-        let whole = if breaks { self.rng.random_range(0..fetch.wants.len()) } else { fetch.wants.len() };
+        let breaks = self.plan.has(FaultKind::BrokenTransfer)
+            && !self.healing
+            && self.rng.random_ratio(1, 8);
+        let whole = if breaks {
+            self.rng.random_range(0..fetch.wants.len())
+        } else {
+            fetch.wants.len()
+        };
         let short = breaks && self.rng.random_bool(0.5);
         let mut results = Vec::with_capacity(fetch.wants.len());
         let mut total = 0;
@@ -109,54 +190,102 @@ impl World {
                 let holders = self.answering(to.0, &fetch.shard_holders);
                 found = self.join_shards(missing.hash, &holders);
             }
-            let arrived = match found.filter(|bytes| self.forger.is_none() || bytes.size == missing.size) {
-                Some(bytes) if n == whole && short => Arrived::Short(bytes),
-                _ if n >= whole => Arrived::Unreachable,
-                None => Arrived::Absent,
-                Some(bytes) if lies => {
-                    self.acted(FaultKind::WrongBytes);
-                    Arrived::Bytes(Bytes { seed: bytes.seed ^ 1 << 60, ..bytes })
-                }
-                Some(bytes) => Arrived::Bytes(bytes),
-            };
+            let arrived =
+                match found.filter(|bytes| self.forger.is_none() || bytes.size == missing.size) {
+                    Some(bytes) if n == whole && short => Arrived::Short(bytes),
+                    _ if n >= whole => Arrived::Unreachable,
+                    None => Arrived::Absent,
+                    Some(bytes) if lies => {
+                        self.acted(FaultKind::WrongBytes);
+                        Arrived::Bytes(Bytes {
+                            seed: bytes.seed ^ 1 << 60,
+                            ..bytes
+                        })
+                    }
+                    Some(bytes) => Arrived::Bytes(bytes),
+                };
             total += missing.size;
             results.push((missing.hash, arrived));
         }
         if breaks {
             self.acted(FaultKind::BrokenTransfer);
         }
-        if let Some(at) =
-            self.network.carry(Parcel { from, to: to.0, half: Half::Answer, bytes: total }, self.now, &mut self.rng, &mut self.tally)
-        {
+        if let Some(at) = self.network.carry(
+            Parcel {
+                from,
+                to: to.0,
+                half: Half::Answer,
+                bytes: total,
+            },
+            self.now,
+            &mut self.rng,
+            &mut self.tally,
+        ) {
             // If the network has no bandwidth set, ten bytes take a microsecond.
-            let took = if self.plan.weather.bandwidth.is_some() { 0 } else { total / 10 };
+            let took = if self.plan.weather.bandwidth.is_some() {
+                0
+            } else {
+                total / 10
+            };
             // A throttled transfer pauses for a random time, because others share its rate.
-            let paused = fetch.rate.map_or(0, |_| self.rng.random_range(0..FETCH_TIMEOUT / 5));
-            self.at(at + took + paused, Event::Arrive { to, transfer: fetch.transfer, results });
+            let paused = fetch
+                .rate
+                .map_or(0, |_| self.rng.random_range(0..FETCH_TIMEOUT / 5));
+            self.at(
+                at + took + paused,
+                Event::Arrive {
+                    to,
+                    transfer: fetch.transfer,
+                    results,
+                },
+            );
         }
     }
 
-    pub(super) fn arrive(&mut self, to: Generation, transfer: TransferId, results: Vec<(ContentHash, Arrived)>) {
+    pub(super) fn arrive(
+        &mut self,
+        to: Generation,
+        transfer: TransferId,
+        results: Vec<(ContentHash, Arrived)>,
+    ) {
         if !self.lives(to) || !self.hosts[to.0].fetches.remove(&transfer) {
             return;
         }
         let plant = self.settings.plant;
-        let Some(mut landing) = self.hosts[to.0].landings.remove(&transfer) else { return };
+        let Some(mut landing) = self.hosts[to.0].landings.remove(&transfer) else {
+            return;
+        };
         landing.results.clear();
         for (hash, arrived) in results {
             let full = self.hosts[to.0].full;
             self.meter_payload(to.0, hash, arrived);
             let result = match arrived {
-                Arrived::Bytes(bytes) if full || !self.hosts[to.0].disk.fits(bytes.size) => Err(FetchError::Local),
+                Arrived::Bytes(bytes) if full || !self.hosts[to.0].disk.fits(bytes.size) => {
+                    Err(FetchError::Local)
+                }
                 Arrived::Bytes(_) if plant == Some(Plant::FetchedWithoutBytes) => Ok(()),
-                Arrived::Bytes(bytes) if bytes.hash() == hash || plant == Some(Plant::UnverifiedBytes) => {
+                Arrived::Bytes(bytes)
+                    if bytes.hash() == hash || plant == Some(Plant::UnverifiedBytes) =>
+                {
                     landing.open += 1;
-                    self.hosts[to.0].disk.queue_copy(hash, bytes, Some(transfer), landing.cache.contains(&hash));
+                    self.hosts[to.0].disk.queue_copy(
+                        hash,
+                        bytes,
+                        Some(transfer),
+                        landing.cache.contains(&hash),
+                    );
                     Ok(())
                 }
                 Arrived::Short(bytes) if plant == Some(Plant::PartTakenForWhole) => {
                     landing.open += 1;
-                    self.hosts[to.0].disk.queue_payload(hash, Bytes { size: bytes.size / 2, ..bytes }, Some(transfer));
+                    self.hosts[to.0].disk.queue_payload(
+                        hash,
+                        Bytes {
+                            size: bytes.size / 2,
+                            ..bytes
+                        },
+                        Some(transfer),
+                    );
                     Ok(())
                 }
                 Arrived::Bytes(_) => Err(FetchError::WrongBytes),
@@ -175,7 +304,9 @@ impl World {
 
     /// Counts the bytes of a payload that arrived whole.
     fn meter_payload(&mut self, number: usize, hash: ContentHash, arrived: Arrived) {
-        let Arrived::Bytes(bytes) = arrived else { return };
+        let Arrived::Bytes(bytes) = arrived else {
+            return;
+        };
         self.report.payload_received += bytes.size;
         if bytes.hash() == hash && !self.hosts[number].disk.expects(hash) {
             self.report.payload_stored += bytes.size;
@@ -184,12 +315,16 @@ impl World {
 
     /// A payload of a transfer is durable. When all are, the core gets the result.
     pub(super) fn landed(&mut self, number: usize, transfer: TransferId) {
-        let Some(landing) = self.hosts[number].landings.get_mut(&transfer) else { return };
+        let Some(landing) = self.hosts[number].landings.get_mut(&transfer) else {
+            return;
+        };
         landing.open -= 1;
         if landing.open > 0 {
             return;
         }
-        let Some(landing) = self.hosts[number].landings.remove(&transfer) else { return };
+        let Some(landing) = self.hosts[number].landings.remove(&transfer) else {
+            return;
+        };
         if self.transcript.is_on() {
             let each = landing.results.iter().map(|(hash, result)| match result {
                 Ok(()) => transcript::hash(*hash),
@@ -203,5 +338,10 @@ impl World {
 }
 
 fn opened(Enclosure(seed): &Enclosure, size: u64) -> Arrived {
-    seed[..].try_into().map_or(Arrived::Absent, |seed| Arrived::Bytes(Bytes { seed: u64::from_le_bytes(seed), size }))
+    seed[..].try_into().map_or(Arrived::Absent, |seed| {
+        Arrived::Bytes(Bytes {
+            seed: u64::from_le_bytes(seed),
+            size,
+        })
+    })
 }

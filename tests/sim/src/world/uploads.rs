@@ -1,12 +1,15 @@
-//! Runs one randomized simulation of uploads in parts, with the hosts and the faults of [`super::strong`].
+//! Runs one randomized simulation of uploads in parts, with the hosts and the faults of
+//! [`super::strong`].
 //!
-//! Clients upload files of several blocks, in one request or as multipart uploads, both ordered and plain. They upload
-//! parts again, abort, complete twice, copy, overwrite and delete. Files and parts often share a block. Some seeds
-//! write and restore such files in a bucket with versioning instead ([`super::versions`]).
+//! Clients upload files of several blocks, in one request or as multipart uploads, both ordered and
+//! plain. They upload parts again, abort, complete twice, copy, overwrite and delete. Files and
+//! parts often share a block. Some seeds write and restore such files in a bucket with versioning
+//! instead ([`super::versions`]).
 //!
-//! 1. The rules for ordered writes hold for each block ([`super::ordering`]), and [`plain`] adds those without a log.
-//! 2. After the faults, sweeping removes every upload and every part. The disks then have exactly the blocks of live
-//!    files.
+//! 1. The rules for ordered writes hold for each block ([`super::ordering`]), and [`plain`] adds
+//!    those without a log.
+//! 2. After the faults, sweeping removes every upload and every part. The disks then have exactly
+//!    the blocks of live files.
 
 mod plain;
 mod service;
@@ -32,9 +35,11 @@ use crate::network::{Cut, Network};
 const VERSIONED: u32 = 16;
 /// No call arrives later than so many microseconds after it was sent.
 const LATEST_CALL: u64 = 10 * SECOND;
-/// A node of another log keeps a node from serving for so many microseconds after they last met, even if it is gone.
+/// A node of another log keeps a node from serving for so many microseconds after they last met,
+/// even if it is gone.
 const RIVALRY: u64 = 120 * SECOND;
-/// Other clients interfere with so many of the latest multipart uploads, whether these are still open or not.
+/// Other clients interfere with so many of the latest multipart uploads, whether these are still
+/// open or not.
 const RECENT: usize = 3;
 
 /// What the world knows about uploads.
@@ -59,7 +64,8 @@ impl World {
         self.draw_retention();
         self.draw_hosts();
         if self.settings.placement && self.invitation.is_some() {
-            // New nodes of the founder take no layout from a guest, so placement would never come to rest.
+            // New nodes of the founder take no layout from a guest, so placement would never come
+            // to rest.
             self.plan.on.remove(&FaultKind::LostMajority);
         }
         self.keep_busy(self.settings.seconds);
@@ -80,7 +86,9 @@ impl World {
     /// A new client arrives, or a host sweeps.
     pub(super) fn visit_with_upload(&mut self) {
         self.resume_stranded_clients();
-        let Some(host) = self.any_own_host() else { return };
+        let Some(host) = self.any_own_host() else {
+            return;
+        };
         let is_ordered = self.rng.random_ratio(3, 5);
         if let Some(make) = self.missing_bucket(host).filter(|_| is_ordered) {
             self.write(host, make);
@@ -95,7 +103,11 @@ impl World {
             (7, Some(upload)) => vec![Request::Abort(upload.id)],
             (8..11, _) => vec![Request::Copy(self.file_by_dice(host, true))],
             (11, _) => vec![Request::Single(file)],
-            (12, _) => Vec::from_iter(file.write.blob.map(|blob| Request::Single(ClientRequest::delete(blob)))),
+            (12, _) => Vec::from_iter(
+                file.write
+                    .blob
+                    .map(|blob| Request::Single(ClientRequest::delete(blob))),
+            ),
             (13 | 14, _) => return self.sweep(host),
             (15, _) if self.plan.has(FaultKind::Partition) => {
                 self.cut_for_a_while(Cut::Split([host].into()), 8);
@@ -112,13 +124,18 @@ impl World {
         strong.or_else(|| (!self.has_bucket(host)).then(ClientRequest::make_bucket))
     }
 
-    /// A put of one block under one of a few names. An ordered one goes to a strong bucket, or has a condition.
+    /// A put of one block under one of a few names. An ordered one goes to a strong bucket, or has
+    /// a condition.
     fn file_by_dice(&mut self, host: usize, is_ordered: bool) -> ClientRequest {
         let (seed, size) = self.bytes_by_dice();
-        let (key, roll) = (self.rng.random_range(0..KEYS.len()), self.rng.random_range(0..6));
+        let (key, roll) = (
+            self.rng.random_range(0..KEYS.len()),
+            self.rng.random_range(0..6),
+        );
         let loose = BlobId::random(OwnerId::FOUNDER, [[1, 2, 3][key]; 16]);
         match (is_ordered, roll) {
-            (true, 0) => ClientRequest::put(Some(loose), seed, size).over(self.record(host, loose).winning_hash()),
+            (true, 0) => ClientRequest::put(Some(loose), seed, size)
+                .over(self.record(host, loose).winning_hash()),
             (true, _) => STRONG[0].put_sized(key, seed, size),
             (false, 0..3) if self.has_bucket(host) => ClientRequest::put_key(KEYS[key], seed, size),
             (false, _) => ClientRequest::put(Some(loose), seed, size),
@@ -127,41 +144,79 @@ impl World {
 
     /// The number and the size of a block. Every fourth is one of three that come again and again.
     fn bytes_by_dice(&mut self) -> (u64, u64) {
-        let seed = if self.rng.random_ratio(1, 4) { u64::MAX - self.rng.random_range(0..3) } else { self.fresh_payload() };
-        (seed, if seed.is_multiple_of(8) { 1 << 20 } else { 1000 })
+        let seed = if self.rng.random_ratio(1, 4) {
+            u64::MAX - self.rng.random_range(0..3)
+        } else {
+            self.fresh_payload()
+        };
+        (
+            seed,
+            if seed.is_multiple_of(8) {
+                1 << 20
+            } else {
+                1000
+            },
+        )
     }
 
-    fn multipart_by_dice(&mut self, host: usize, is_ordered: bool, file: ClientRequest) -> Vec<Request> {
-        let upload = Multipart { id: self.new_upload(host, is_ordered), file };
+    fn multipart_by_dice(
+        &mut self,
+        host: usize,
+        is_ordered: bool,
+        file: ClientRequest,
+    ) -> Vec<Request> {
+        let upload = Multipart {
+            id: self.new_upload(host, is_ordered),
+            file,
+        };
         self.uploads.begun.push(upload.clone());
         let mut requests = vec![Request::Single(ClientRequest::begin(upload.id))];
         for _ in 0..self.rng.random_range(1..4) {
             requests.push(Request::Part(upload.clone(), self.rng.random_range(1..4)));
         }
-        requests.push(if self.rng.random_ratio(1, 8) { Request::Abort(upload.id) } else { Request::Complete(upload) });
+        requests.push(if self.rng.random_ratio(1, 8) {
+            Request::Abort(upload.id)
+        } else {
+            Request::Complete(upload)
+        });
         requests
     }
 
     /// The name of an upload that begins at that host now.
     pub fn new_upload(&mut self, host: usize, is_ordered: bool) -> UploadId {
-        UploadId::new(self.hosts[host].id, is_ordered, self.hosts[host].now(self.now).wall, self.rng.random())
+        UploadId::new(
+            self.hosts[host].id,
+            is_ordered,
+            self.hosts[host].now(self.now).wall,
+            self.rng.random(),
+        )
     }
 
     /// The uploads of which a host's disk has a live record.
     fn unfinished(&self, host: usize) -> BTreeSet<UploadId> {
         let platter = self.hosts[host].disk.platter();
         let versions = platter.records().flat_map(|(_, record)| record.versions());
-        versions.filter_map(|version| version.content.place_in_upload()).map(|(upload, _)| upload).collect()
+        versions
+            .filter_map(|version| version.content.place_in_upload())
+            .map(|(upload, _)| upload)
+            .collect()
     }
 
     fn leftover(&self) -> Option<String> {
-        (0..self.hosts.len()).find_map(|host| Some(format!("n{host} still has a record of the upload {}", self.unfinished(host).first()?)))
+        (0..self.hosts.len()).find_map(|host| {
+            Some(format!(
+                "n{host} still has a record of the upload {}",
+                self.unfinished(host).first()?
+            ))
+        })
     }
 
-    /// A host removes the parts that have no upload record. An ordered upload may still be running at another host.
+    /// A host removes the parts that have no upload record. An ordered upload may still be running
+    /// at another host.
     fn sweep(&mut self, host: usize) {
         for upload in self.unfinished(host) {
-            let may_remove = upload.is_ordered() || upload.node == self.hosts[host].id && !self.is_in_use(upload);
+            let may_remove = upload.is_ordered()
+                || upload.node == self.hosts[host].id && !self.is_in_use(upload);
             if may_remove && !self.record(host, upload.record(OwnerId::FOUNDER)).is_live() {
                 self.coverage.sweeps += 1;
                 self.remove_parts(host, upload);
@@ -169,20 +224,30 @@ impl World {
         }
     }
 
-    /// Lets all uploads expire. If the node of a plain upload is gone, each other node removes its own records of it.
+    /// Lets all uploads expire. If the node of a plain upload is gone, each other node removes its
+    /// own records of it.
     fn sweep_at_last(&mut self, healed: u64) {
         let end = self.now + HEALING;
         while let Some(leftover) = self.leftover().filter(|_| self.failure().is_none()) {
             self.checker.require(self.now < end, || leftover);
-            // The service waits for a week, in which every file that has survived reaches all nodes.
+            // The service waits for a week, in which every file that has survived reaches all
+            // nodes.
             let has_week_passed = self.now > healed + LATEST_CALL && self.files_agree();
             if has_week_passed {
                 self.uploads.plain.forget_parts();
             }
-            for host in Vec::from_iter(self.hosts.iter().filter(|host| host.owner() == OwnerId::FOUNDER).map(|host| host.number)) {
+            for host in Vec::from_iter(
+                self.hosts
+                    .iter()
+                    .filter(|host| host.owner() == OwnerId::FOUNDER)
+                    .map(|host| host.number),
+            ) {
                 for upload in self.unfinished(host) {
                     let is_orphan = self.hosts.iter().all(|host| host.id != upload.node);
-                    if upload.is_ordered() || upload.node == self.hosts[host].id || is_orphan && has_week_passed {
+                    if upload.is_ordered()
+                        || upload.node == self.hosts[host].id
+                        || is_orphan && has_week_passed
+                    {
                         self.expire(host, upload);
                     }
                 }
@@ -194,7 +259,13 @@ impl World {
     /// Whether all disks have the same records, apart from the hidden ones.
     fn files_agree(&self) -> bool {
         let files = |host: usize| -> Vec<Record> {
-            self.hosts[host].disk.platter().records().filter(|(key, _)| !key.blob.is_hidden()).map(|(_, record)| record.clone()).collect()
+            self.hosts[host]
+                .disk
+                .platter()
+                .records()
+                .filter(|(key, _)| !key.blob.is_hidden())
+                .map(|(_, record)| record.clone())
+                .collect()
         };
         (1..self.hosts.len()).all(|host| files(host) == files(0))
     }

@@ -7,6 +7,9 @@ fn no_needed_file_is_deleted_and_each_rule_is_needed_for_that() {
     let releases: u64 = (1..=5000).map(|seed| simulate(seed, None).unwrap()).sum();
     assert!(releases > 5000 * 10, "only {releases} releases");
     for rule in [Rule::ListBeforeSwap, Rule::CompareAndSwap, Rule::FreshNames] {
-        assert!((1..=500).any(|seed| simulate(seed, Some(rule)).is_err()), "{rule:?}");
+        assert!(
+            (1..=500).any(|seed| simulate(seed, Some(rule)).is_err()),
+            "{rule:?}"
+        );
     }
 }

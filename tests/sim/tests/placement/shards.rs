@@ -1,4 +1,5 @@
-//! Tests that blocks get, change and rebuild their shards. The simulator checks that every handoff leaves enough.
+//! Tests that blocks get, change and rebuild their shards. The simulator checks that every handoff
+//! leaves enough.
 
 use gossip_cdn_protocol::model::layout::capacity::Misfit;
 use gossip_cdn_protocol::model::layout::code::{Code, Piece};
@@ -37,14 +38,22 @@ fn filled(mut world: World) -> World {
 #[track_caller]
 fn assert_kept_as(world: &World, code: Option<Code>) {
     assert_eq!(world.failure(), None);
-    let expected = code.map_or(vec![Piece::Whole; 3], |code| code.shards().map(Piece::Shard).collect());
+    let expected = code.map_or(vec![Piece::Whole; 3], |code| {
+        code.shards().map(Piece::Shard).collect()
+    });
     for blob in blobs() {
-        assert_eq!(Vec::from_iter(world.pieces(blob).into_iter().map(|(piece, _)| piece)), expected);
+        assert_eq!(
+            Vec::from_iter(world.pieces(blob).into_iter().map(|(piece, _)| piece)),
+            expected
+        );
     }
 }
 
 fn kept_at(world: &World, host: usize) -> u64 {
-    blobs().flat_map(|blob| world.pieces(blob)).filter(|(_, holder)| *holder == host).count() as u64
+    blobs()
+        .flat_map(|blob| world.pieces(blob))
+        .filter(|(_, holder)| *holder == host)
+        .count() as u64
 }
 
 #[test]
@@ -68,7 +77,10 @@ fn an_upload_gets_no_further_whole_copy_and_a_newcomer_copies_only_its_own_shard
     world.run_for(seconds(30));
     assert_kept_as(&world, Code::new(4, 2));
     assert!(kept_at(&world, newcomer) > 0);
-    assert_eq!((world.take_shard_counts(), world.report().payload_received), ([kept_at(&world, newcomer), 0], 0));
+    assert_eq!(
+        (world.take_shard_counts(), world.report().payload_received),
+        ([kept_at(&world, newcomer), 0], 0)
+    );
 }
 
 #[test]
@@ -121,9 +133,21 @@ fn a_code_or_a_drain_that_leaves_too_few_nodes_is_refused_and_changes_nothing() 
     let [held, wider] = [2, 3].map(|data| Code::new(data, 2).unwrap());
     let mut world = network(4, Some(held));
     let set = world.set_code(0, Some(wider)).unwrap();
-    assert_eq!(world.reply(set), Some(Reply::Layout(Err(LayoutError::Code(Misfit::TooFewNodes(wider, 4))))));
-    let drain = world.ask(1, Command::Layout(LayoutChange::Drain(true))).unwrap();
-    assert_eq!(world.reply(drain), Some(Reply::Layout(Err(LayoutError::Needed(Misfit::TooFewNodes(held, 3))))));
+    assert_eq!(
+        world.reply(set),
+        Some(Reply::Layout(Err(LayoutError::Code(Misfit::TooFewNodes(
+            wider, 4
+        )))))
+    );
+    let drain = world
+        .ask(1, Command::Layout(LayoutChange::Drain(true)))
+        .unwrap();
+    assert_eq!(
+        world.reply(drain),
+        Some(Reply::Layout(Err(LayoutError::Needed(
+            Misfit::TooFewNodes(held, 3)
+        ))))
+    );
     assert_kept_as(&filled(world), Some(held));
 }
 

@@ -1,14 +1,17 @@
-//! Resolves conflicts in buckets with versioning, so that no version is lost in a merge (proposal 0048).
+//! Resolves conflicts in buckets with versioning, so that no version is lost in a merge (proposal
+//! 0048).
 //!
-//! A recovery, two logs that meet, and a late write from the eventual mode can each give a record a losing sibling that
-//! the coordinator has never judged. The next write would supersede it.
+//! A recovery, two logs that meet, and a late write from the eventual mode can each give a record a
+//! losing sibling that the coordinator has never judged. The next write would supersede it.
 //!
-//! 1. Only a resolution supersedes such a loser. Every other write waits for that ([`Stop::Conflict`]).
-//! 2. A resolution handles one loser, and archives it in the same slot. A null version gets its stamp as id, unless
-//!    the other side has archived it as the null version.
+//! 1. Only a resolution supersedes such a loser. Every other write waits for that
+//!    ([`Stop::Conflict`]).
+//! 2. A resolution handles one loser, and archives it in the same slot. A null version gets its
+//!    stamp as id, unless the other side has archived it as the null version.
 //! 3. Siblings of one upload are one version, with the strictest of their locks.
 //! 4. A locked version outlives a concurrent removal.
-//! 5. The winner keeps its key. If another version is newer, the winner's state is added again as the newest version.
+//! 5. The winner keeps its key. If another version is newer, the winner's state is added again as
+//!    the newest version.
 
 use std::collections::BTreeMap;
 
@@ -24,10 +27,17 @@ use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 
 impl<S: Store> Versions<'_, '_, S> {
-    /// Makes the versions that resolve one conflict in the record of `blob`, which is the key's or an archived one.
-    pub(in crate::writes::judge) fn resolve(mut self, blob: BlobId) -> Result<BTreeMap<BlobId, Version>, Stop> {
+    /// Makes the versions that resolve one conflict in the record of `blob`, which is the key's or
+    /// an archived one.
+    pub(in crate::writes::judge) fn resolve(
+        mut self,
+        blob: BlobId,
+    ) -> Result<BTreeMap<BlobId, Version>, Stop> {
         let record = self.record(blob)?;
-        let (winner, loser) = record.winner().zip(archive::loser(&record)).ok_or(Rejection::Unknown)?;
+        let (winner, loser) = record
+            .winner()
+            .zip(archive::loser(&record))
+            .ok_or(Rejection::Unknown)?;
         let pair = Record::from(vec![winner.clone(), loser.clone()]);
         if blob == self.request.id.blob {
             self.before = pair.clone();
@@ -46,8 +56,14 @@ impl<S: Store> Versions<'_, '_, S> {
 
     /// Fails if a write of `blob` would supersede a loser that it does not resolve.
     pub(super) fn check_resolved(&self, blob: BlobId, record: &Record) -> Result<(), Stop> {
-        let is_open = self.config.versioning.is_some() && archive::loser(record).is_some() && !is_planted(Bug::LoserSuperseded);
-        if is_open { Err(Stop::Conflict(blob)) } else { Ok(()) }
+        let is_open = self.config.versioning.is_some()
+            && archive::loser(record).is_some()
+            && !is_planted(Bug::LoserSuperseded);
+        if is_open {
+            Err(Stop::Conflict(blob))
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns whether the loser exists afterwards.
@@ -59,30 +75,54 @@ impl<S: Store> Versions<'_, '_, S> {
             object.is_archived = true;
         });
         let blob = self.archive_of(&content);
-        let clearance = Clearance { now: self.cx.time.reached(self.cx.now).unwrap_or_default(), bypasses_governance: false };
-        let is_locked = loser.object().is_some_and(|object| object.is_locked(clearance)) && !is_planted(Bug::LoserLockDropped);
+        let clearance = Clearance {
+            now: self.cx.time.reached(self.cx.now).unwrap_or_default(),
+            bypasses_governance: false,
+        };
+        let is_locked = loser
+            .object()
+            .is_some_and(|object| object.is_locked(clearance))
+            && !is_planted(Bug::LoserLockDropped);
         match self.record(blob)?.winner() {
-            Some(held) if held.object().is_some() => self.rewrite(blob, held, with_locks_of(held, loser))?,
+            Some(held) if held.object().is_some() => {
+                self.rewrite(blob, held, with_locks_of(held, loser))?
+            }
             // This write tells the stores that they need not wait for the archived record.
-            Some(removal) if !is_locked => return self.rewrite(blob, removal, removal.content.clone()).map(|()| false),
+            Some(removal) if !is_locked => {
+                return self
+                    .rewrite(blob, removal, removal.content.clone())
+                    .map(|()| false);
+            }
             Some(_) | None => self.rewrite(blob, loser, content)?,
         }
         Ok(true)
     }
 
-    /// Adds the key's present state again, unless its current version or delete marker is newer than all archived
-    /// versions, and than the loser that was written at `loser`.
+    /// Adds the key's present state again, unless its current version or delete marker is newer
+    /// than all archived versions, and than the loser that was written at `loser`.
     fn stay_newest(&mut self, loser: Option<Stamp>) -> Result<(), Stop> {
         // That conflict has a resolution of its own.
-        if self.resolving.as_ref().is_some_and(|(blob, _)| *blob != self.request.id.blob) && archive::loser(&self.before).is_some() {
+        if self
+            .resolving
+            .as_ref()
+            .is_some_and(|(blob, _)| *blob != self.request.id.blob)
+            && archive::loser(&self.before).is_some()
+        {
             return Ok(());
         }
         let current = self.current()?;
         let archived = self.newest_archived()?;
-        let shown = current.as_ref().or(archived.as_ref().filter(|archived| archived.content.is_marker()));
+        let shown = current.as_ref().or(archived
+            .as_ref()
+            .filter(|archived| archived.content.is_marker()));
         if shown.map(Version::written) >= archived.as_ref().map(Version::written).max(loser) {
             return Ok(());
         }
-        self.add(current.as_ref().and_then(|current| current.content.payload()).map(Payload::as_new_version))
+        self.add(
+            current
+                .as_ref()
+                .and_then(|current| current.content.payload())
+                .map(Payload::as_new_version),
+        )
     }
 }

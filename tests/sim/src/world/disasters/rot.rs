@@ -1,7 +1,8 @@
 //! Simulates bit rot in stored payloads.
 //!
 //! 1. Corruption is detected when the payload is read, either for a peer or by a scrub.
-//! 2. The reader never receives the corrupt bytes. The host treats the payload as missing and fetches it again.
+//! 2. The reader never receives the corrupt bytes. The host treats the payload as missing and
+//!    fetches it again.
 
 use gossip_cdn_protocol::ContentHash;
 use rand::RngExt;
@@ -40,13 +41,23 @@ impl World {
 
     /// Checks the bytes of a payload that are about to be read.
     pub(in crate::world) fn look_at(&mut self, number: usize, hash: ContentHash) {
-        if self.hosts[number].disk.bytes(hash).is_some_and(|bytes| bytes.hash() != hash) {
+        if self.hosts[number]
+            .disk
+            .bytes(hash)
+            .is_some_and(|bytes| bytes.hash() != hash)
+        {
             self.find_rotten(number, hash);
         }
     }
 
     fn find_rotten(&mut self, number: usize, hash: ContentHash) {
-        self.note(Some(number), format_args!("finds the bytes of {} rotten", crate::transcript::hash(hash)));
+        self.note(
+            Some(number),
+            format_args!(
+                "finds the bytes of {} rotten",
+                crate::transcript::hash(hash)
+            ),
+        );
         self.acted(FaultKind::RottenByte);
         self.checker.on_rotten(number, hash);
         self.spoil(number, |disk| disk.lose(hash));

@@ -1,9 +1,10 @@
 //! Turns the requests of clients into commands for a core, step by step, as a node's service does.
 //!
-//! 1. A request ends with its first failed step, or with its process. Its client then sends the next one.
+//! 1. A request ends with its first failed step, or with its process. Its client then sends the
+//!    next one.
 //! 2. A request of several blocks stages them as parts, and removes these when it ends.
-//! 3. Only the node where a plain upload began changes its records, one write at a time. Whatever replaces a plain
-//!    part names its heir.
+//! 3. Only the node where a plain upload began changes its records, one write at a time. Whatever
+//!    replaces a plain part names its heir.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -53,7 +54,8 @@ enum Step {
     Write(ClientRequest),
     /// Waits for the second copy of a plain write.
     Replicate(Ack),
-    /// Writes a part of a multipart upload. A plain upload must be open. An ordered one may have been closed.
+    /// Writes a part of a multipart upload. A plain upload must be open. An ordered one may have
+    /// been closed.
     AddPart {
         upload: UploadId,
         target: BlobId,
@@ -81,7 +83,10 @@ pub(super) struct Client {
 
 impl Multipart {
     fn target(&self) -> BlobId {
-        self.file.write.blob.expect("the file of an upload has a GUID")
+        self.file
+            .write
+            .blob
+            .expect("the file of an upload has a GUID")
     }
 }
 
@@ -101,7 +106,9 @@ impl World {
     /// A client sends its first request to that host, unless it concerns a multipart upload.
     pub(super) fn start_client(&mut self, host: usize, requests: Vec<Request>) {
         let mut later = VecDeque::from(requests);
-        let Some(request) = later.pop_front() else { return };
+        let Some(request) = later.pop_front() else {
+            return;
+        };
         let upload = match &request {
             Request::Part(upload, _) | Request::Complete(upload) => Some(upload.id),
             Request::Abort(id) => Some(*id),
@@ -109,12 +116,22 @@ impl World {
         };
         let host = match upload {
             Some(upload) if upload.is_ordered() => self.any_own_host(),
-            Some(upload) => self.hosts.iter().position(|host| host.id == upload.node && host.core.is_some()),
+            Some(upload) => self
+                .hosts
+                .iter()
+                .position(|host| host.id == upload.node && host.core.is_some()),
             None => Some(host),
         };
         let Some(host) = host else { return };
         let process = self.hosts[host].this_generation();
-        let mut client = Client { process, steps: VecDeque::new(), staged: None, lock: None, replicating: None, later };
+        let mut client = Client {
+            process,
+            steps: VecDeque::new(),
+            staged: None,
+            lock: None,
+            replicating: None,
+            later,
+        };
         self.plan_steps(&mut client, request);
         self.take_steps(client);
     }
@@ -126,22 +143,39 @@ impl World {
                 let file = self.stage(client, file, is_ordered);
                 client.steps.push_back(Step::Write(file));
             }
-            Request::Copy(file) => client.steps.extend(self.copy_by_dice_at(client.process.0, file).map(Step::Write)),
+            Request::Copy(file) => client.steps.extend(
+                self.copy_by_dice_at(client.process.0, file)
+                    .map(Step::Write),
+            ),
             Request::Part(upload, number) => {
                 let part = self.part_by_dice(upload.id, number, upload.target());
                 let part = match self.rng.random_range(0..4) {
-                    0 if upload.id.is_ordered() => self.copy_by_dice_at(client.process.0, part.clone()).unwrap_or(part),
+                    0 if upload.id.is_ordered() => self
+                        .copy_by_dice_at(client.process.0, part.clone())
+                        .unwrap_or(part),
                     0 | 1 => self.stage(client, part, upload.id.is_ordered()),
                     _ => part,
                 };
-                client.steps.push_back(Step::AddPart { upload: upload.id, target: upload.target(), part });
+                client.steps.push_back(Step::AddPart {
+                    upload: upload.id,
+                    target: upload.target(),
+                    part,
+                });
             }
             Request::Complete(upload) => {
                 let id = upload.id;
-                client.steps.extend(id.is_ordered().then_some(Step::Barrier));
-                client.steps.extend([Step::Complete(upload), Step::Close(id), Step::RemoveParts(id)]);
+                client
+                    .steps
+                    .extend(id.is_ordered().then_some(Step::Barrier));
+                client.steps.extend([
+                    Step::Complete(upload),
+                    Step::Close(id),
+                    Step::RemoveParts(id),
+                ]);
             }
-            Request::Abort(id) => client.steps.extend([Step::Close(id), Step::RemoveParts(id)]),
+            Request::Abort(id) => client
+                .steps
+                .extend([Step::Close(id), Step::RemoveParts(id)]),
         }
     }
 
@@ -151,12 +185,20 @@ impl World {
     }
 
     /// Plans the writes of several parts, and returns the write that takes them over.
-    fn stage(&mut self, client: &mut Client, file: ClientRequest, is_ordered: bool) -> ClientRequest {
+    fn stage(
+        &mut self,
+        client: &mut Client,
+        file: ClientRequest,
+        is_ordered: bool,
+    ) -> ClientRequest {
         let upload = self.new_upload(client.process.0, is_ordered);
         let target = file.write.blob.expect("the file of an upload has a GUID");
         let copies = if self.rng.random_ratio(1, 4) { 2 } else { 1 };
         let numbers = 1..=self.rng.random_range(2..=MOST_PARTS);
-        let parts = Vec::from_iter(numbers.map(|number| self.part_by_dice(upload, number, target).copies(copies, Duration::from_secs(1))));
+        let parts = Vec::from_iter(numbers.map(|number| {
+            self.part_by_dice(upload, number, target)
+                .copies(copies, Duration::from_secs(1))
+        }));
         let file = file.joining(&parts);
         client.staged = Some(upload);
         client.steps.extend(parts.into_iter().map(Step::Write));
@@ -167,8 +209,19 @@ impl World {
     fn copy_by_dice_at(&mut self, host: usize, file: ClientRequest) -> Option<ClientRequest> {
         let source = STRONG[0].keys[self.rng.random_range(0..KEYS.len())];
         let record = self.record(host, source);
-        let blocks = Vec::from_iter(record.winner()?.content.payload().filter(|_| self.is_safe_to_copy(&record))?.blocks());
-        let first = if self.rng.random_ratio(1, 4) { self.rng.random_range(0..blocks.len()) } else { 0 };
+        let blocks = Vec::from_iter(
+            record
+                .winner()?
+                .content
+                .payload()
+                .filter(|_| self.is_safe_to_copy(&record))?
+                .blocks(),
+        );
+        let first = if self.rng.random_ratio(1, 4) {
+            self.rng.random_range(0..blocks.len())
+        } else {
+            0
+        };
         if self.rng.random_ratio(1, 3) {
             let at = self.now + (SECOND >> self.rng.random_range(0..12));
             self.at(at, Event::Repeat(Box::new(ClientRequest::delete(source))));
@@ -210,7 +263,11 @@ impl World {
                 self.ask(host, Command::Replicate(ack))
             }
             Step::AddPart { upload, part, .. } if upload.is_ordered() => self.write(host, part),
-            Step::AddPart { upload, target, part } => {
+            Step::AddPart {
+                upload,
+                target,
+                part,
+            } => {
                 let is_open = self.record(host, upload.record(OwnerId::FOUNDER)).is_live();
                 is_open.then(|| self.add_plain_part(host, part, target))?
             }
@@ -223,22 +280,42 @@ impl World {
         }
     }
 
-    /// Writes a part of a plain multipart upload. A completion may have taken over the part that it replaces.
-    pub(crate) fn add_plain_part(&mut self, host: usize, part: ClientRequest, target: BlobId) -> Option<ClientCall> {
-        let is_again = self.record(host, part.write.blob?).is_live() && self.settings.plant != Some(Plant::PartWithoutHeir);
-        let part = if is_again { part.with_heir(target, &self.record(host, target)) } else { part };
+    /// Writes a part of a plain multipart upload. A completion may have taken over the part that it
+    /// replaces.
+    pub(crate) fn add_plain_part(
+        &mut self,
+        host: usize,
+        part: ClientRequest,
+        target: BlobId,
+    ) -> Option<ClientCall> {
+        let is_again = self.record(host, part.write.blob?).is_live()
+            && self.settings.plant != Some(Plant::PartWithoutHeir);
+        let part = if is_again {
+            part.with_heir(target, &self.record(host, target))
+        } else {
+            part
+        };
         self.write_in_upload(host, part)
     }
 
-    /// Joins the parts that the host has. The same write may arrive at other hosts too, now or much later.
+    /// Joins the parts that the host has. The same write may arrive at other hosts too, now or much
+    /// later.
     fn complete(&mut self, host: usize, Multipart { id, file }: Multipart) -> Option<ClientCall> {
         let (record, parts) = (id.record(OwnerId::FOUNDER), self.parts(host, id));
         if parts.is_empty() || !self.record(host, record).is_live() {
             return None;
         }
-        let sources = Vec::from_iter(parts.iter().map(|(blob, _)| *blob).chain(id.is_ordered().then_some(record)));
+        let sources = Vec::from_iter(
+            parts
+                .iter()
+                .map(|(blob, _)| *blob)
+                .chain(id.is_ordered().then_some(record)),
+        );
         let name = format!("{sources:?}");
-        let mut file = file.taking_over(parts.iter().flat_map(|(_, payload)| payload.blocks()), sources);
+        let mut file = file.taking_over(
+            parts.iter().flat_map(|(_, payload)| payload.blocks()),
+            sources,
+        );
         if id.is_ordered() {
             file = file.named(&name);
             for _ in 0..self.rng.random_range(0..3) {
@@ -252,14 +329,17 @@ impl World {
     /// The parts of an upload on a host's disk.
     fn parts(&self, host: usize, upload: UploadId) -> Vec<(BlobId, Payload)> {
         let blobs = (1..=MOST_PARTS).map(|number| upload.part(OwnerId::FOUNDER, number));
-        blobs.filter_map(|blob| Some((blob, self.record(host, blob).payloads().next()?.clone()))).collect()
+        blobs
+            .filter_map(|blob| Some((blob, self.record(host, blob).payloads().next()?.clone())))
+            .collect()
     }
 
     /// Deletes the parts of an upload that a host has, without waiting for the answers.
     pub fn remove_parts(&mut self, host: usize, upload: UploadId) {
         for (blob, payload) in self.parts(host, upload) {
             let removal = match payload.part().filter(|_| !upload.is_ordered()) {
-                Some(part) => ClientRequest::delete(blob).with_heir(part.target, &self.record(host, part.target)),
+                Some(part) => ClientRequest::delete(blob)
+                    .with_heir(part.target, &self.record(host, part.target)),
                 None => ClientRequest::delete(blob),
             };
             self.write(host, removal);
@@ -272,7 +352,12 @@ impl World {
         if self.is_in_use(upload) {
             return;
         }
-        if self.record(host, record).versions().iter().any(|version| version.content.upload().is_some()) {
+        if self
+            .record(host, record)
+            .versions()
+            .iter()
+            .any(|version| version.content.upload().is_some())
+        {
             self.write(host, ClientRequest::delete(record));
         } else {
             self.remove_parts(host, upload);
@@ -281,7 +366,9 @@ impl World {
 
     /// Whether a running request has staged the parts of that upload, or is changing it.
     pub(super) fn is_in_use(&self, upload: UploadId) -> bool {
-        self.uploads.clients.values().any(|client| [client.staged, client.lock].contains(&Some(upload)) && self.lives(client.process))
+        self.uploads.clients.values().any(|client| {
+            [client.staged, client.lock].contains(&Some(upload)) && self.lives(client.process)
+        })
     }
 
     /// A call was answered. If a client waits for it, it goes on in an event of its own.
@@ -293,15 +380,22 @@ impl World {
 
     /// Lets the clients go on whose processes have ended.
     pub(super) fn resume_stranded_clients(&mut self) {
-        let stranded = self.uploads.clients.iter().filter(|(_, client)| !self.lives(client.process));
+        let stranded = self
+            .uploads
+            .clients
+            .iter()
+            .filter(|(_, client)| !self.lives(client.process));
         for call in Vec::from_iter(stranded.map(|(call, _)| *call)) {
             self.proceed(call);
         }
     }
 
-    /// A client has got its answer, has ended a pause, or has lost its connection. It gives up when the faults end.
+    /// A client has got its answer, has ended a pause, or has lost its connection. It gives up when
+    /// the faults end.
     pub(in crate::world) fn proceed(&mut self, call: ClientCall) {
-        let Some(mut client) = self.uploads.clients.remove(&call).filter(|_| !self.healing) else { return };
+        let Some(mut client) = self.uploads.clients.remove(&call).filter(|_| !self.healing) else {
+            return;
+        };
         if !self.lives(client.process) {
             return self.start_client(client.process.0, client.later.into());
         }
@@ -315,7 +409,14 @@ impl World {
                 }
             }
             (Some(Reply::Replicated(Some(copies))), Some(ack)) => self.on_plain_copies(ack, copies),
-            (None | Some(Reply::Barrier(Ok(_)) | Reply::Write(Ok(_) | Err(WriteError::Rejected(Rejection::Deleted(_))))), _) => {}
+            (
+                None
+                | Some(
+                    Reply::Barrier(Ok(_))
+                    | Reply::Write(Ok(_) | Err(WriteError::Rejected(Rejection::Deleted(_)))),
+                ),
+                _,
+            ) => {}
             (Some(_), _) => client.steps.clear(),
         }
         self.take_steps(client);
