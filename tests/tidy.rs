@@ -431,7 +431,8 @@ fn dependencies(manifest: &str) -> impl Iterator<Item = &str> {
 /// The first segment of the path at the start of `code`, or of each path in a group:
 /// `{a::{b, c}, d}` gives `a`, `d`.
 fn first_segments(code: &str) -> Vec<&str> {
-    let (mut segments, mut depth) = (Vec::new(), 0);
+    let mut segments = Vec::new();
+    let mut depth = 0;
     for piece in code.split_inclusive(['{', '}', ',']) {
         if depth <= 1 {
             segments.extend(words(piece).first());
@@ -620,10 +621,8 @@ mod tests {
 
     #[test]
     fn actix_in_the_service_is_found() {
-        let (source, manifest) = (
-            "use actix_web::HttpRequest;",
-            "[dependencies]\nactix-web.workspace = true",
-        );
+        let source = "use actix_web::HttpRequest;";
+        let manifest = "[dependencies]\nactix-web.workspace = true";
         assert_eq!(
             count(
                 service_is_free_of_actix,
@@ -759,7 +758,8 @@ mod tests {
 
     #[test]
     fn a_long_file_is_found_and_tests_do_not_count() {
-        let (full, long) = ("//\n".repeat(MAX_LINES), "//\n".repeat(MAX_LINES + 1));
+        let full = "//\n".repeat(MAX_LINES);
+        let long = "//\n".repeat(MAX_LINES + 1);
         assert_eq!(count(files_are_short, &[("src/s3/a.rs", &long)]), 1);
         assert_eq!(
             count(

@@ -59,7 +59,8 @@ fn sketch(items: impl Iterator<Item = u128>) -> Sketch {
 fn records(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("record");
     for siblings in [1, 4] {
-        let (known, mut news) = (record(siblings), Record::default());
+        let known = record(siblings);
+        let mut news = Record::default();
         news.insert(version(9, 2000, &known.join()));
         group.bench_function(format!("merge a write over {siblings}"), |bench| {
             bench.iter_batched(
@@ -102,10 +103,8 @@ fn sketches(criterion: &mut Criterion) {
         );
     });
     for differences in [1_usize, 12, 100, 2000] {
-        let (theirs, ours) = (
-            sketch(items(0, 10_000 + differences)),
-            sketch(items(0, 10_000)),
-        );
+        let theirs = sketch(items(0, 10_000 + differences));
+        let ours = sketch(items(0, 10_000));
         let cells = gossip_cdn_protocol::model::summary::sketch::cells_for(differences).min(4096);
         group.throughput(Throughput::Elements(differences as u64));
         group.bench_function(format!("decode {differences}"), |bench| {

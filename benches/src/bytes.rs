@@ -29,7 +29,8 @@ use crate::{Bytes, plain};
 /// Measures the requested rows.
 pub(crate) fn measure(how: &Bytes) -> Result<Table, Failed> {
     let asked = how.rows.as_deref().unwrap_or_default().to_lowercase();
-    let (mut table, mut folders) = (Table::default(), Vec::new());
+    let mut table = Table::default();
+    let mut folders = Vec::new();
     let installed = garage::installed();
     match &installed {
         Some(version) => remark(&format!("uploads are measured beside {version} too")),
@@ -250,10 +251,8 @@ struct GetLarge {
 
 impl GetLarge {
     fn new(folder: &Path, how: &Bytes, size: u64) -> Result<Self, Failed> {
-        let (node, nginx) = (
-            Served::start(&folder.join("node"), how.node, None)?,
-            Nginx::start(&folder.join("nginx"), None)?,
-        );
+        let node = Served::start(&folder.join("node"), how.node, None)?;
+        let nginx = Nginx::start(&folder.join("nginx"), None)?;
         let file = nginx.files.join("large");
         fill(&file, size)?;
         // The test chooses the path, so that it does not have to read the answer.
@@ -273,7 +272,8 @@ impl GetLarge {
         ours()?;
         theirs()?;
         self.node.forget_peak()?;
-        let (file, mut limits) = (self.nginx.files.join("large"), Vec::new());
+        let file = self.nginx.files.join("large");
+        let mut limits = Vec::new();
         let turns = in_turn(
             how.pairs,
             |_| ours(),
@@ -343,7 +343,8 @@ fn puts(folder: &Path, how: &Bytes, size: u64, garage: bool) -> Result<Measured,
     };
     let of_garage = |turn| {
         let folder = Turn::new(folder, size)?;
-        let (garage, signed) = (Garage::start(&folder.path)?, folder.path.join("signed"));
+        let garage = Garage::start(&folder.path)?;
+        let signed = folder.path.join("signed");
         garage.sign(&signed, how.seconds)?;
         put(&garage.authority, turn, None, Some(&signed))
     };

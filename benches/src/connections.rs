@@ -95,7 +95,8 @@ pub(crate) fn measure(how: &Connections) -> Result<(), Failed> {
     fs::File::create(&large)?.set_len(LARGE)?;
     plain::put(&node, SLOWLY, &large)?;
     let others = Others::new(&node)?;
-    let (files, memory) = (node.open_files()?, node.resident()?);
+    let files = node.open_files()?;
+    let memory = node.resident()?;
     let mut rounds = Vec::new();
     for number in 1..=how.rounds.max(1) {
         let round = round(how, &node, &others, files)?;
@@ -121,7 +122,8 @@ fn round(
     let mut held = Held::start(authority, how.idle)?;
     let mut slow = Slow::start(node, SLOWLY, how.slow)?;
     let waits = others.wait(Duration::from_secs(how.seconds), || slow.go_on())?;
-    let (files, memory) = (node.open_files()?, node.resident()?);
+    let files = node.open_files()?;
+    let memory = node.resident()?;
     while !slow.are_cut() {
         go_on()?;
         if slow.begin.elapsed() > PATIENCE {
@@ -183,7 +185,8 @@ fn print(how: &Connections, (files, memory): (usize, u64), rounds: &[Round]) -> 
                 .iter()
                 .all(|round| of(&round.waits) <= of(&round.before) * 2),
         );
-        let (before, during) = (told(|round| &round.before), told(|round| &round.waits));
+        let before = told(|round| &round.before);
+        let during = told(|round| &round.waits);
         writeln!(
             out,
             "| others' GET of 1 KiB, {what} | {before} us | {during} us | at most doubled | {is} |"
@@ -195,25 +198,19 @@ fn print(how: &Connections, (files, memory): (usize, u64), rounds: &[Round]) -> 
             .filter_map(|round| round.cut.get(place))
             .collect();
         let all = told.iter().all(|(_, (all, _))| *all);
-        let (who, said) = (
-            told.first().map_or("", |(who, _)| who),
-            joined(told.iter().map(|(_, (_, told))| told.clone())),
-        );
+        let who = told.first().map_or("", |(who, _)| who);
+        let said = joined(told.iter().map(|(_, (_, told))| told.clone()));
         writeln!(out, "| slow {who} cut | | {said} | all | {} |", held(all))?;
     }
-    let (open, left) = (
-        joined(rounds.iter().map(|round| round.files)),
-        joined(rounds.iter().map(|round| round.files_after)),
-    );
+    let open = joined(rounds.iter().map(|round| round.files));
+    let left = joined(rounds.iter().map(|round| round.files_after));
     writeln!(
         out,
         "| open files; afterwards | {files} | {open}; {left} | as before | yes |"
     )?;
     let mib = |bytes: u64| bytes >> 20;
-    let (open, left) = (
-        joined(rounds.iter().map(|round| mib(round.memory))),
-        joined(rounds.iter().map(|round| mib(round.memory_after))),
-    );
+    let open = joined(rounds.iter().map(|round| mib(round.memory)));
+    let left = joined(rounds.iter().map(|round| mib(round.memory_after)));
     // The first round needs new memory. If later rounds need more, memory is lost.
     let grown = match rounds {
         [first, .., last] => last.memory_after.saturating_sub(first.memory_after),
@@ -408,7 +405,8 @@ impl Others {
     }
 
     fn ask_until(&self, over: &AtomicBool) -> Result<Vec<Duration>, Failed> {
-        let (mut client, mut waits) = (Client::new(&self.authority)?, Vec::new());
+        let mut client = Client::new(&self.authority)?;
+        let mut waits = Vec::new();
         while !over.load(Ordering::Relaxed) {
             let begin = Instant::now();
             client.get(Self::PATH)?;
@@ -444,7 +442,8 @@ struct Slow {
 
 impl Slow {
     fn start(node: &Served, path: &str, count: usize) -> Result<Self, Failed> {
-        let (authority, begin) = (node.server.authority(), Instant::now());
+        let authority = node.server.authority();
+        let begin = Instant::now();
         let laggard = |reads| {
             let mut stream = TcpStream::connect(authority)?;
             if reads {
@@ -510,7 +509,8 @@ impl Slow {
             .collect();
         let cut: Vec<Duration> = of_kind.iter().filter_map(|laggard| laggard.cut).collect();
         let seconds = |time: Option<&Duration>| time.map_or(0, Duration::as_secs);
-        let (count, of) = (cut.len(), of_kind.len());
+        let count = cut.len();
+        let of = of_kind.len();
         (
             count == of,
             format!(
@@ -529,7 +529,9 @@ fn open_at_servers() -> Result<HashSet<(u16, u16)>, Failed> {
     let table = fs::read_to_string("/proc/net/tcp")?;
     let ends = table.lines().filter_map(|line| {
         let mut fields = line.split_whitespace().skip(1);
-        let (own, other, state) = (fields.next()?, fields.next()?, fields.next()?);
+        let own = fields.next()?;
+        let other = fields.next()?;
+        let state = fields.next()?;
         (state == ESTABLISHED).then_some((port(own)?, port(other)?))
     });
     Ok(ends.collect())

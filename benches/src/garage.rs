@@ -54,7 +54,8 @@ impl Garage {
     /// Starts it in that folder.
     pub(crate) fn start(folder: &Path) -> Result<Self, Failed> {
         let authority = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
-        let (configuration, log) = (folder.join("garage.toml"), folder.join("log"));
+        let configuration = folder.join("garage.toml");
+        let log = folder.join("log");
         fs::write(
             &configuration,
             configured(&folder.canonicalize()?, &authority),

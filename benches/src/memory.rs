@@ -57,7 +57,8 @@ pub(crate) fn measure(how: &Memory) -> Result<(), Failed> {
     let disk = rustix::fs::statvfs(&how.data)?;
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     if free < needed {
-        let (free, needed) = (free / GIB, needed / GIB);
+        let free = free / GIB;
+        let needed = needed / GIB;
         return Err(Failed(format!(
             "{} has {free} GiB free, {needed} are needed: name another folder with --data",
             how.data.display()
@@ -72,7 +73,9 @@ pub(crate) fn measure(how: &Memory) -> Result<(), Failed> {
     )?;
     writeln!(out, "| a node that nobody asks | {} MiB | | |", mib(idle))?;
     let goal = format!("at most {} MiB", mib(MOST));
-    let (many, each, long) = (how.many, how.each, how.long);
+    let many = how.many;
+    let each = how.each;
+    let long = how.long;
     writeln!(
         out,
         "| {many} uploads and {many} downloads of {each} GiB at once | {} MiB | {goal} | {} |",
@@ -108,7 +111,9 @@ fn at_once(how: &Memory) -> Result<(u64, u64), Failed> {
     let folder = TempDir::new_in(&how.data)?;
     let node = Served::start(folder.path(), how.node, None)?;
     let idle = node.resident()?;
-    let (node, authority, size) = (&node, node.server.authority(), how.each * GIB);
+    let node = &node;
+    let authority = node.server.authority();
+    let size = how.each * GIB;
     plain::put_made(node, &path(0), size, 0)?;
     node.forget_peak()?;
     remark(&format!("{} uploads and as many downloads begin", how.many));

@@ -96,7 +96,8 @@ fn configured(
     // By default nginx closes a connection after 1000 requests, and would pay for handshakes that
     // the node does not.
     let tls = certificate.map_or_else(String::new, |Certificate { chain, key }| {
-        let (chain, key) = (chain.display(), key.display());
+        let chain = chain.display();
+        let key = key.display();
         format!(
             " ssl; ssl_protocols TLSv1.3; ssl_certificate {chain}; ssl_certificate_key {key}; \
              keepalive_requests 1000000000"

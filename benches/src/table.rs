@@ -60,10 +60,8 @@ pub(crate) struct Row {
 
 impl Row {
     fn line(&self) -> String {
-        let (ours, peer) = (
-            median(self.turns.iter().map(|turn| turn.0)),
-            median(self.turns.iter().map(|turn| turn.1)),
-        );
+        let ours = median(self.turns.iter().map(|turn| turn.0));
+        let peer = median(self.turns.iter().map(|turn| turn.1));
         let ratio = median(self.turns.iter().map(|(ours, peer)| ours / peer));
         let (held, goal) = match self.goal {
             Goal::OfPeer(factor) => (ratio >= factor, format!("{factor} x {}", self.peer)),
@@ -88,7 +86,9 @@ impl Row {
                 )
             }
         };
-        let (what, ours, theirs) = (&self.what, self.unit.show(ours), self.unit.show(peer));
+        let what = &self.what;
+        let ours = self.unit.show(ours);
+        let theirs = self.unit.show(peer);
         let held = if held { "yes" } else { "**no**" };
         format!(
             "| {what} | {ours} | {} {theirs} | {ratio:.2} | {goal} | {held} | {} MiB |",
@@ -148,7 +148,8 @@ mod tests {
     use super::*;
 
     fn row(turns: &[(f64, f64)], garage: &[f64], goal: Goal) -> String {
-        let (turns, garage) = (turns.to_vec(), garage.to_vec());
+        let turns = turns.to_vec();
+        let garage = garage.to_vec();
         Row {
             what: "GET".into(),
             unit: Unit::Requests,

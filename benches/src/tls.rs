@@ -33,7 +33,8 @@ impl Certificate {
 /// Fails unless both servers agree on the same protocol and cipher with OpenSSL, which wrk uses
 /// too.
 pub(crate) fn check_alike(node: &str, nginx: &str) -> Result<(), Failed> {
-    let (ours, theirs) = (agreed(node)?, agreed(nginx)?);
+    let ours = agreed(node)?;
+    let theirs = agreed(nginx)?;
     if ours != theirs {
         return Err(Failed(format!(
             "the node speaks {ours}, but nginx {theirs}: check this machine's configuration of \

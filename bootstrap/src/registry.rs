@@ -447,8 +447,10 @@ mod tests {
     }
 
     fn claim(member: &Member) -> Join {
-        let (root, exchanged) = (Root::default(), BTreeSet::new());
-        let (member, program) = (member.clone(), None);
+        let root = Root::default();
+        let exchanged = BTreeSet::new();
+        let member = member.clone();
+        let program = None;
         Join {
             member,
             records: 1,
@@ -493,7 +495,8 @@ mod tests {
 
     #[test]
     fn who_is_silent_is_dead_and_then_forgotten() {
-        let (mut registry, node) = (registry(), member(1));
+        let mut registry = registry();
+        let node = member(1);
         registry.join(at(0), claim(&node));
         assert_eq!(state(&registry, node.id, 14), Some(MemberState::Alive));
         assert_eq!(state(&registry, node.id, 15), Some(MemberState::Dead));
@@ -600,7 +603,8 @@ mod tests {
 
     #[test]
     fn a_renewal_keeps_alive_and_costs_no_write() {
-        let (mut registry, node) = (registry(), member(1));
+        let mut registry = registry();
+        let node = member(1);
         assert_eq!(registry.join(at(0), claim(&node)), Taken::New);
         assert_eq!(saved(&mut registry).len(), 1);
         for seconds in (5..100).step_by(5) {
@@ -613,7 +617,8 @@ mod tests {
 
     #[test]
     fn a_death_a_return_and_an_oblivion_are_written_once_each() {
-        let (mut registry, node) = (registry(), member(1));
+        let mut registry = registry();
+        let node = member(1);
         registry.join(at(0), claim(&node));
         saved(&mut registry);
         registry.expire(at(20).instant);
@@ -635,7 +640,8 @@ mod tests {
 
     #[test]
     fn what_could_not_be_written_is_still_unsaved() {
-        let (mut registry, node) = (registry(), member(1));
+        let mut registry = registry();
+        let node = member(1);
         registry.join(at(0), claim(&node));
         let unsaved = registry.take_unsaved();
         assert_eq!(unsaved.members.len(), 1);
@@ -646,7 +652,8 @@ mod tests {
 
     #[test]
     fn a_new_incarnation_replaces_and_an_older_one_does_not() {
-        let (mut registry, node) = (registry(), member(1));
+        let mut registry = registry();
+        let node = member(1);
         let moved = Member {
             incarnation: 2,
             address: "http://10.0.0.1:80".to_owned(),
@@ -665,7 +672,8 @@ mod tests {
 
     #[test]
     fn of_two_that_claim_one_life_the_second_learns_of_the_first() {
-        let (mut registry, node) = (registry(), member(1));
+        let mut registry = registry();
+        let node = member(1);
         let copy = Member {
             address: "http://10.0.0.1:80".to_owned(),
             ..node.clone()
@@ -687,7 +695,8 @@ mod tests {
 
     #[test]
     fn who_left_stays_so_until_a_new_life() {
-        let (mut registry, node) = (registry(), member(1));
+        let mut registry = registry();
+        let node = member(1);
         let left = Member {
             state: MemberState::Left,
             ..node.clone()
@@ -710,7 +719,9 @@ mod tests {
 
     #[test]
     fn the_judgement_of_the_bootstrap_is_never_told_to_nodes() {
-        let (mut registry, silent, newcomer) = (registry(), member(1), member(2));
+        let mut registry = registry();
+        let silent = member(1);
+        let newcomer = member(2);
         registry.join(at(0), claim(&silent));
         registry.expire(at(60).instant);
         let taken = registry.join(at(60), claim(&newcomer));
@@ -773,7 +784,8 @@ mod tests {
 
     #[test]
     fn exchanges_are_shown_for_a_minute_and_bounded() {
-        let (mut registry, node) = (registry(), member(1));
+        let mut registry = registry();
+        let node = member(1);
         let peers: BTreeSet<NodeId> = (10..500).map(|number| member(number).id).collect();
         registry.join(
             at(0),
@@ -801,7 +813,8 @@ mod tests {
 
     #[test]
     fn after_a_restart_everybody_has_the_full_time_again() {
-        let (mut registry, node) = (registry(), member(1));
+        let mut registry = registry();
+        let node = member(1);
         registry.join(at(0), claim(&node));
         let rows = saved(&mut registry)
             .into_iter()

@@ -116,11 +116,9 @@ pub async fn join(
     } else {
         join
     };
-    let (id, address, incarnation) = (
-        join.member.id,
-        join.member.address.clone(),
-        join.member.incarnation,
-    );
+    let id = join.member.id;
+    let address = join.member.address.clone();
+    let incarnation = join.member.incarnation;
     let (taken, mut answer) = context.network.join(join);
     context.metrics.joined(taken);
     if taken != Taken::Renewed {

@@ -62,10 +62,8 @@ impl Blocks {
     }
 
     pub(crate) fn part_writer(&self, target: Target) -> Result<PartWriter, Error> {
-        let (id, owner) = (
-            self.new_upload_id(target.is_ordered)?,
-            self.store.identity().owner(),
-        );
+        let id = self.new_upload_id(target.is_ordered)?;
+        let owner = self.store.identity().owner();
         let blob = target
             .blob
             .map_or_else(|| random().map(|random| BlobId::random(owner, random)), Ok)?;
@@ -240,7 +238,8 @@ impl PartWriter {
 
 impl Drop for Parts {
     fn drop(&mut self) {
-        let (blocks, upload) = (self.blocks.clone(), self.id);
+        let blocks = self.blocks.clone();
+        let upload = self.id;
         drop(self.blocks.tasks.spawn(async move {
             if let Err(error) = blocks.remove_parts(upload).await {
                 tracing::debug!(%upload, ?error, "cannot remove the parts of an upload yet");

@@ -45,10 +45,8 @@ impl Request {
         payload: Payload,
     ) -> Result<HttpResponse, CacheError> {
         let mut body = Body::new(client, payload, self.worker.service.settings.client_timeout);
-        let (length, is_http2) = (
-            forwarding::stated_length(client.headers()),
-            client.version() == Version::HTTP_2,
-        );
+        let length = forwarding::stated_length(client.headers());
+        let is_http2 = client.version() == Version::HTTP_2;
         // In HTTP/2, only the frames show whether a request without a length has a body.
         let first = if is_http2 && length.is_none() {
             body.next()
@@ -59,10 +57,8 @@ impl Request {
         };
         let upload = (first.is_some() || has_body(client))
             .then(|| stream::iter(first).chain(body.clone()).boxed_local());
-        let (is_pending, exchange) = (
-            upload.is_some() && !is_http2,
-            Rc::clone(self).exchange(upload, length),
-        );
+        let is_pending = upload.is_some() && !is_http2;
+        let exchange = Rc::clone(self).exchange(upload, length);
         // A write takes effect even if its client leaves, so it has a task of its own.
         let response = if self.method.is_safe() {
             exchange.await
@@ -140,10 +136,8 @@ impl Request {
                 .set_connection_type(ConnectionType::Close);
             return Ok(refusal);
         };
-        let ((from_origin, mut to_origin), mut from_client) = (
-            tokio::io::split(TokioIo::new(upgraded)),
-            Body::new(client, payload, WEBSOCKET),
-        );
+        let (from_origin, mut to_origin) = tokio::io::split(TokioIo::new(upgraded));
+        let mut from_client = Body::new(client, payload, WEBSOCKET);
         actix_rt::spawn(async move {
             while let Some(Ok(bytes)) = from_client.next().await {
                 to_origin.write_all(&bytes).await?;

@@ -144,7 +144,8 @@ impl Worker {
         let BodySize::Sized(length) = body.size() else {
             return body;
         };
-        let (mut job, node) = (Some(job), self.id());
+        let mut job = Some(job);
+        let node = self.id();
         let chunks = stream::poll_fn(move |context| body.as_pin_mut().poll_next(context))
             .inspect_ok(move |chunk| {
                 job.iter_mut()
@@ -166,8 +167,8 @@ impl Coding {
     fn encode(self, plain: &[u8]) -> std::io::Result<Vec<u8>> {
         match self {
             Self::Brotli => {
-                let (quality, mut encoded) =
-                    (if plain.len() <= MAX_FOR_BEST { 11 } else { 5 }, Vec::new());
+                let quality = if plain.len() <= MAX_FOR_BEST { 11 } else { 5 };
+                let mut encoded = Vec::new();
                 // The encoder's memory grows with its window, which need not be larger than the
                 // text.
                 let lgwin = (plain.len() + 16)
@@ -193,7 +194,8 @@ impl Coding {
 }
 
 fn encoded(mut response: HttpResponse, coding: Coding, body: BoxBody) -> HttpResponse {
-    let (has_body, headers) = (response.status() == StatusCode::OK, response.headers_mut());
+    let has_body = response.status() == StatusCode::OK;
+    let headers = response.headers_mut();
     let tag = coding
         .tag(headers)
         .and_then(|tag| HeaderValue::try_from(tag).ok());
@@ -220,7 +222,8 @@ fn encoded(mut response: HttpResponse, coding: Coding, body: BoxBody) -> HttpRes
 
 impl Cache {
     async fn compressed(self: &Arc<Self>, id: Id) -> Option<Bytes> {
-        let (is_on_disk, hot) = (self.entries.disk.touch(id), self.compression.hot.get(&id));
+        let is_on_disk = self.entries.disk.touch(id);
+        let hot = self.compression.hot.get(&id);
         if hot.is_some() || !is_on_disk {
             return hot;
         }
@@ -282,7 +285,8 @@ impl Job {
             purges.keep_folder(node);
             // gzip is ready in a moment.
             for coding in Coding::ALL.into_iter().rev() {
-                let (id, bytes) = (self.id.part(coding.number()), self.result(coding));
+                let id = self.id.part(coding.number());
+                let bytes = self.result(coding);
                 entries.disk.put(id, &bytes, entries.allowance());
                 // A result that is kept nowhere would be made again for every request.
                 compression.hot.insert(id, bytes);

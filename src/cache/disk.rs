@@ -69,8 +69,9 @@ struct Queue {
 impl Disk {
     /// Reads the indexes in a folder, which need not exist.
     pub(crate) fn open(folder: PathBuf) -> Self {
-        let (folder, mut index, mut queues) =
-            (Folder::new(folder), HashMap::new(), Queues::default());
+        let folder = Folder::new(folder);
+        let mut index = HashMap::new();
+        let mut queues = Queues::default();
         for (number, bytes) in folder.segments().unwrap_or_default() {
             // An item is there twice if the node stopped while it was being moved.
             folder
@@ -165,7 +166,8 @@ impl Disk {
     /// Stores an item in place of the one with that id, and keeps all files within `allowance`
     /// bytes. If it does not fit or cannot be written, the id has no item afterwards.
     pub(crate) fn put(&self, id: Id, bytes: &[u8], allowance: u64) {
-        let (item, size) = (segment::encode(id, bytes), (allowance / 16).min(64 << 20));
+        let item = segment::encode(id, bytes);
+        let size = (allowance / 16).min(64 << 20);
         let mut queues = self.queues.lock();
         // While a segment's items move, they are on the disk twice.
         let room = allowance
@@ -314,10 +316,8 @@ mod tests {
     #[test]
     fn a_restart_keeps_the_last_of_each_item_and_none_that_was_removed() {
         let folder = tempfile::tempdir().unwrap();
-        let (disk, large) = (
-            Disk::open(folder.path().into()),
-            [vec![1; BLOCK], vec![2; 5]].concat(),
-        );
+        let disk = Disk::open(folder.path().into());
+        let large = [vec![1; BLOCK], vec![2; 5]].concat();
         fill(&disk, 0..3);
         disk.put(id(1), &large, 8 * ROOM);
         disk.remove(id(2));

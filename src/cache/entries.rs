@@ -372,10 +372,8 @@ impl Entries {
         position: u64,
         is_hit: bool,
     ) -> Option<Bytes> {
-        let (slice, offset) = (
-            body.part(position / SLICE),
-            usize::try_from(position % SLICE).ok()?,
-        );
+        let slice = body.part(position / SLICE);
+        let offset = usize::try_from(position % SLICE).ok()?;
         if !if is_hit {
             self.disk.touch(slice)
         } else {

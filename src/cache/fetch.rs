@@ -253,7 +253,8 @@ impl Fetch {
                 Ok(Fetched::NotStored(response.into()))
             };
         };
-        let (cache, is_resumable) = (self.request.cache(), slices.validator.is_some());
+        let cache = self.request.cache();
+        let is_resumable = slices.validator.is_some();
         cache.flights.on_stored(self.request.kind());
         if slices.length == Some(0) {
             let entry = Arc::new(self.entry(head, Body::inline(Default::default())));
@@ -262,10 +263,8 @@ impl Fetch {
             return Ok(Fetched::Entry(entry, None, Status::STORED));
         }
         let feeder = cache.fills.begin(slices.id, range, self.request.payer());
-        let (follower, entry) = (
-            feeder.fill.follow(),
-            Arc::new(self.entry(head, Body::Sliced(slices))),
-        );
+        let follower = feeder.fill.follow();
+        let entry = Arc::new(self.entry(head, Body::Sliced(slices)));
         if is_resumable {
             self.save(&entry).await;
         }
@@ -293,12 +292,10 @@ impl Fetch {
     /// The head of the whole response, the bytes of it that are coming, and how they are stored.
     /// `None` if they are not.
     fn plan(&self, Response { head, length, .. }: &Response) -> Option<(Head, Range<u64>, Slices)> {
-        let (request, mut head, mut length, mut range) = (
-            &self.request,
-            head.clone(),
-            *length,
-            0..length.unwrap_or(u64::MAX),
-        );
+        let request = &self.request;
+        let mut head = head.clone();
+        let mut length = *length;
+        let mut range = 0..length.unwrap_or(u64::MAX);
         if head.status == StatusCode::PARTIAL_CONTENT {
             (range, length) =
                 conditions::content_range(&head).map(|(range, length)| (range, Some(length)))?;
@@ -317,10 +314,8 @@ impl Fetch {
             .filter(|_| is_large)
             .map(str::to_owned)
         else {
-            let (is_whole, room) = (
-                range == (0..length.unwrap_or(u64::MAX)),
-                request.cache().entries.allowance(),
-            );
+            let is_whole = range == (0..length.unwrap_or(u64::MAX));
+            let room = request.cache().entries.allowance();
             let fits = length.is_some_and(|length| length <= MAX_INLINE)
                 || room >= MIN_ROOM && length.unwrap_or(0) <= room / 4;
             let slices = Slices {
@@ -392,10 +387,8 @@ impl Fetch {
     }
 
     fn entry(&self, head: Head, body: Body) -> Entry {
-        let (request, groups) = (
-            &self.request,
-            storing::groups(&head.headers).unwrap_or_default(),
-        );
+        let request = &self.request;
+        let groups = storing::groups(&head.headers).unwrap_or_default();
         let targets = request.targets().into_iter().chain(
             groups
                 .iter()

@@ -155,13 +155,11 @@ impl Fills {
     ) -> Feeder {
         let most = usize::try_from((range.end - range.start).min(SLICE + READ_AHEAD))
             .unwrap_or(usize::MAX);
-        let (start, progress) = (
-            range.start,
-            Progress {
-                available: range.start,
-                ..Progress::default()
-            },
-        );
+        let start = range.start;
+        let progress = Progress {
+            available: range.start,
+            ..Progress::default()
+        };
         let fill = Arc::new(Fill {
             range,
             demand: start.into(),
@@ -292,7 +290,8 @@ impl Feeder {
         self.fill
             .progress
             .send_modify(|progress| progress.is_open = true);
-        let (end, mut limit) = (self.fill.range.end, None);
+        let end = self.fill.range.end;
+        let mut limit = None;
         while self.received < end {
             self.publish();
             self.wait_for_readers(position, &mut limit).await?;
@@ -342,10 +341,8 @@ impl Feeder {
 
     /// What has arrived of the next slice.
     pub(crate) fn next_slice(&self) -> Vec<u8> {
-        let (progress, end) = (
-            self.fill.progress.borrow(),
-            self.received.min(self.unstored + SLICE),
-        );
+        let progress = self.fill.progress.borrow();
+        let end = self.received.min(self.unstored + SLICE);
         let length = usize::try_from(end.saturating_sub(self.unstored)).unwrap_or_default();
         let mut slice = Vec::with_capacity(length);
         while let Some(chunk) = progress

@@ -143,10 +143,8 @@ impl Request {
                 Id::of([key.bytes(), id.0.into_bytes()]),
             )
         };
-        let (own, members) = (
-            score(self.worker.id()),
-            service.own_members().await.unwrap_or_default(),
-        );
+        let own = score(self.worker.id());
+        let members = service.own_members().await.unwrap_or_default();
         let live = members
             .into_iter()
             .filter(|(id, state, _)| *state == MemberState::Alive && score(*id) > own);

@@ -172,7 +172,8 @@ impl Request {
             Role::Lead(lead) => lead,
             Role::Follow(flight) => return self.follow(&flight).await,
         };
-        let (fetch, (sender, fetched)) = (self.fetch(lead, mode, found), oneshot::channel());
+        let fetch = self.fetch(lead, mode, found);
+        let (sender, fetched) = oneshot::channel();
         actix_rt::spawn(Box::pin(fetch.run_while_awaited(sender)));
         match fetched.await.unwrap_or(Err(CacheError::Truncated))? {
             Fetched::Entry(entry, follower, status) => {
@@ -197,7 +198,8 @@ impl Request {
             &variant.unwrap_or_default().bytes(),
             range.as_bytes(),
         ]);
-        let (targets, begun) = (self.targets(), self.cache().purges.read().number());
+        let targets = self.targets();
+        let begun = self.cache().purges.read().number();
         self.cache()
             .flights
             .join(self.key, Some(kind), begun, |flight| {

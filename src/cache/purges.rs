@@ -41,14 +41,16 @@ impl Worker {
     /// Purges at all nodes of the owner. It takes at most
     /// [`gossip_cdn_protocol::model::purge::WINDOW`] targets.
     pub async fn purge(&self, targets: Vec<PurgeTarget>) -> PurgeResponse {
-        let (me, now, (sender, stamp)) =
-            (self.id(), self.service.now().0 * 1000, oneshot::channel());
+        let me = self.id();
+        let now = self.service.now().0 * 1000;
+        let (sender, stamp) = oneshot::channel();
         let saving = self.take(move |purges| {
             let list = purges.next(me, now, &targets);
             sender.send(list.last()).ok();
             vec![(me, list)]
         });
-        let (is_saved, stamp) = (saving.await, stamp.await.unwrap_or(u64::MAX));
+        let is_saved = saving.await;
+        let stamp = stamp.await.unwrap_or(u64::MAX);
         let push = |(_, state, target): (NodeId, MemberState, Target)| async move {
             let answer = if state.is_live() {
                 self.exchange_purges(&target, true).await
@@ -178,7 +180,8 @@ impl Worker {
         &self,
         lists: impl FnOnce(&Purges) -> Vec<(NodeId, PurgeList)> + Send + 'static,
     ) -> bool {
-        let (cache, me) = (Arc::clone(&self.cache), self.id());
+        let cache = Arc::clone(&self.cache);
+        let me = self.id();
         matches!(
             spawn_blocking(move || cache.purges.take(me, lists)).await,
             Ok(Ok(()))

@@ -142,7 +142,8 @@ impl Reader {
     }
 
     async fn read(&mut self) -> Result<Option<Bytes>, CacheError> {
-        let (entries, position) = (Arc::clone(&self.request.cache().entries), self.range.start);
+        let entries = Arc::clone(&self.request.cache().entries);
+        let position = self.range.start;
         let mut fetches = 0..MAX_FETCHES;
         loop {
             let next = if let Some(follower) = &mut self.follower {
@@ -198,10 +199,8 @@ impl Reader {
             .length
             .filter(|_| self.slices.validator.is_some())
             .ok_or(CacheError::Truncated)?;
-        let (range, except) = (
-            gap.start..gap.end.min(length),
-            self.follower.as_ref().map(|follower| &follower.fill),
-        );
+        let range = gap.start..gap.end.min(length);
+        let except = self.follower.as_ref().map(|follower| &follower.fill);
         let is_stored = || {
             self.request
                 .cache()
@@ -272,10 +271,8 @@ impl Gap {
 
     /// A body with the bytes from `first` on, and the position at which it begins.
     async fn fetch(&self, first: u64) -> Result<(Chunks, u64), CacheError> {
-        let (request, headers) = (
-            &self.request,
-            self.headers(first).ok_or(CacheError::Changed)?,
-        );
+        let request = &self.request;
+        let headers = self.headers(first).ok_or(CacheError::Changed)?;
         // The home may have an older version than this node. Only the origin can say that this one
         // is outdated.
         if let Some(Ok(found)) = request
@@ -331,7 +328,8 @@ impl Gap {
                 is_same && *start <= first && self.slices.length == Some(*length)
             })
             .ok_or(CacheError::Changed)?;
-        let (whole, asked) = (conditions::whole(&head), &self.request.headers);
+        let whole = conditions::whole(&head);
+        let asked = &self.request.headers;
         // A 206 need not repeat `Content-Encoding`, which the variant may depend on.
         let is_same_variant =
             [Id::default(), self.variant].contains(&storing::variant(&whole.headers, asked));

@@ -52,7 +52,9 @@ impl Request {
         follower: Option<Follower>,
         mut status: Status,
     ) -> Result<Answer, CacheError> {
-        let (head, length, mut headers) = (&entry.head, entry.length(), entry.head.headers.clone());
+        let head = &entry.head;
+        let length = entry.length();
+        let mut headers = entry.head.headers.clone();
         headers.insert(header::AGE, (head.age(self.now()) / 1000).into());
         if conditions::is_not_modified(head, &self.headers) {
             return Ok((

@@ -128,7 +128,8 @@ async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
     );
     let may = scope(may, &buckets);
     KeyScope::parse(&may).map_err(|bad| CommandError::Usage(bad.to_string()))?;
-    let (seconds, bytes) = (span.map(|span| span.0.as_secs()), bytes.map(|size| size.0));
+    let seconds = span.map(|span| span.0.as_secs());
+    let bytes = bytes.map(|size| size.0);
     let client = connection.admin().await?;
     let (id, secret) = given
         .then(read_key)

@@ -180,7 +180,9 @@ fn report(screen: &Screen, place: &Path, manifest: &Manifest, copied: u64) -> Ou
         "skipped": skipped, "unreadable": unreadable, "is_current": is_current,
     });
     screen.show(&result, "")?;
-    let (name, time, copied) = (printable(name), printable(time), HumanBytes(copied));
+    let name = printable(name);
+    let time = printable(time);
+    let copied = HumanBytes(copied);
     screen.note(&format!(
         "{} holds {name} (node {node}) as of {time}, with {files} files and buckets; {copied} \
          were copied",
@@ -211,7 +213,8 @@ async fn receive(
     mut response: ClientResponse,
     mut take: impl AsyncFnMut(Frame) -> Result<(), CommandError>,
 ) -> Result<Manifest, CommandError> {
-    let (bar, mut buffer) = (screen.bar("backup", None), BytesMut::new());
+    let bar = screen.bar("backup", None);
+    let mut buffer = BytesMut::new();
     while let Some(bytes) = chunk(&mut response).await? {
         bar.inc(bytes.len() as u64);
         buffer.extend_from_slice(&bytes);

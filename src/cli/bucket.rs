@@ -570,10 +570,8 @@ async fn list(screen: &Screen, client: &Client) -> Result<(), CommandError> {
 
 /// All buckets that the client may see.
 pub(super) async fn all(client: &Client) -> Result<Vec<BucketResponse>, CommandError> {
-    let (mut pages, mut buckets) = (
-        Pages::<BucketsResponse>::of("/-/buckets", String::new(), true),
-        Vec::new(),
-    );
+    let mut pages = Pages::<BucketsResponse>::of("/-/buckets", String::new(), true);
+    let mut buckets = Vec::new();
     while let Some(page) = pages.next(client).await? {
         buckets.extend(page.read.buckets);
     }
@@ -623,14 +621,12 @@ pub(crate) fn links(
     preview: Option<&str>,
 ) -> Vec<String> {
     let node: Uri = bucket.url.parse().unwrap_or_default();
-    let (scheme, port) = (
-        node.scheme_str().unwrap_or(if client.node.is_https() {
-            "https"
-        } else {
-            "http"
-        }),
-        node.port_u16(),
-    );
+    let scheme = node.scheme_str().unwrap_or(if client.node.is_https() {
+        "https"
+    } else {
+        "http"
+    });
+    let port = node.port_u16();
     let names =
         bucket
             .site_names

@@ -135,10 +135,8 @@ async fn add(
     disk: &DiskArgument,
     force: bool,
 ) -> Result<(), CommandError> {
-    let (path, DisksResponse(before)) = (
-        disk.path.display().to_string(),
-        client.json("/-/disks").await?,
-    );
+    let path = disk.path.display().to_string();
+    let DisksResponse(before) = client.json("/-/disks").await?;
     let after = change(client, Method::PUT, disk, force).await?;
     screen.show(&json!(after), &rows(&after))?;
     if after
@@ -175,7 +173,8 @@ async fn remove(
     disk: &DiskArgument,
     force: bool,
 ) -> Result<(), CommandError> {
-    let (path, mut asked) = (disk.path.display().to_string(), 0);
+    let path = disk.path.display().to_string();
+    let mut asked = 0;
     while let Some(left) = change(client, Method::DELETE, disk, force)
         .await?
         .0

@@ -67,7 +67,8 @@ impl FromStr for Operand {
 /// every network. So the node in such a link must have the same version there as the client's node.
 async fn resolve_here(client: &Client, name: &BlobName) -> Result<BlobRef, CommandError> {
     let blob = client.resolve(name).await?;
-    let (linked, by_id) = (client.of(&blob), format!("/blobs/{}", blob.id));
+    let linked = client.of(&blob);
+    let by_id = format!("/blobs/{}", blob.id);
     let path = match name {
         _ if linked.node == client.node => return Ok(blob),
         BlobName::Id(_) if !blob.id.is_of_key() => return Ok(blob),
@@ -111,7 +112,8 @@ async fn for_each_version(
     prefix: &str,
     mut visit: impl FnMut(ObjectVersionResponse),
 ) -> Result<(), CommandError> {
-    let (mut after, mut after_version) = (Some(String::new()), None);
+    let mut after = Some(String::new());
+    let mut after_version = None;
     while after.is_some() {
         let query = [
             ("prefix", Some(prefix.to_owned())),

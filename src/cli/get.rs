@@ -69,7 +69,9 @@ pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
         staleness,
         connection,
     } = arguments;
-    let (mut blobs, mut files, mut folders) = (Vec::new(), Vec::new(), Vec::new());
+    let mut blobs = Vec::new();
+    let mut files = Vec::new();
+    let mut folders = Vec::new();
     for source in sources {
         match source {
             Operand::Blob(name) => blobs.push(name),
@@ -83,7 +85,8 @@ pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
     } else {
         connection.client().await?
     };
-    let (client, mut tally) = (client.reading(staleness.stale), Tally::default());
+    let client = client.reading(staleness.stale);
+    let mut tally = Tally::default();
     blobs.extend(files.into_iter().map(|path| BlobName::Key {
         node: client.node.clone(),
         path,
@@ -317,14 +320,12 @@ mod tests {
     const ID: &str = "67e55044-10b1-426f-9247-bb680e5fe0c8";
 
     fn wanted() -> WantedBlob {
-        let (id, extent) = (
-            ID.parse().unwrap(),
-            gossip_cdn_model::Block {
-                hash: gossip_cdn_model::ContentHash::of(b"abc"),
-                size: 3,
-            }
-            .into(),
-        );
+        let id = ID.parse().unwrap();
+        let extent = gossip_cdn_model::Block {
+            hash: gossip_cdn_model::ContentHash::of(b"abc"),
+            size: 3,
+        }
+        .into();
         WantedBlob {
             id,
             version: None,

@@ -85,7 +85,8 @@ impl<'a> FilePages<'a> {
 /// Asks for a fresh count. If the answer has `counting` set, the count has found files without a
 /// copy before its end, or has taken too long.
 pub(crate) async fn ask(screen: &Screen, client: &Client) -> Result<HealthResponse, CommandError> {
-    let (began, mut has_announced) = (Instant::now(), false);
+    let began = Instant::now();
+    let mut has_announced = false;
     let mut health: HealthResponse = client.json("/-/health?fresh").await?;
     while health.counting && began.elapsed() < MAX_WAIT {
         if began.elapsed() >= BRIEF_WAIT {
@@ -122,8 +123,10 @@ pub(crate) async fn print(
     client: &Client,
     listing: Listing,
 ) -> Result<usize, CommandError> {
-    let (mut pages, mut count, mut absent, mut recoverable) =
-        (FilePages::new(client, listing), 0, Vec::new(), false);
+    let mut pages = FilePages::new(client, listing);
+    let mut count = 0;
+    let mut absent = Vec::new();
+    let mut recoverable = false;
     while let Some(page) = pages.next_page().await? {
         screen.show(
             &json!({"blobs": page.blobs, "absent": page.absent}),

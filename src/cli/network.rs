@@ -405,7 +405,8 @@ mod tests {
             name: Some(name.into()),
             ..Default::default()
         };
-        let (gone, dead) = (MemberStatus::Forgotten, MemberStatus::Dead);
+        let gone = MemberStatus::Forgotten;
+        let dead = MemberStatus::Dead;
         let known = [
             ("aaaa1", "box", gone),
             ("aaaa2", "box", dead),

@@ -203,7 +203,8 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
     let hidden_ones = Cell::new(0);
     let skipped = RefCell::new(BTreeSet::new());
     let wanted = |entry: &DirEntry| {
-        let (kind, is_hidden) = (entry.file_type(), !hidden && is_hidden(entry));
+        let kind = entry.file_type();
+        let is_hidden = !hidden && is_hidden(entry);
         hidden_ones.set(hidden_ones.get() + u64::from(is_hidden));
         // Links are not followed: they may lead out of the folder, or in circles.
         let is_special = !kind.is_file() && !kind.is_dir();
@@ -227,10 +228,8 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
     let tally = match &order.to {
         None => upload_each(screen, &client, &order, sources).await?,
         Some(to) => {
-            let (sources, is_one_file) = (
-                sources.collect::<Result<_, _>>()?,
-                paths.len() == 1 && !paths[0].is_dir(),
-            );
+            let sources = sources.collect::<Result<_, _>>()?;
+            let is_one_file = paths.len() == 1 && !paths[0].is_dir();
             let consent = Consent::of_flags(dry_run, yes);
             let upload = FolderUpload {
                 to,
@@ -266,7 +265,8 @@ async fn upload_each(
     let mut uploads = stream::iter(sources)
         .map(|source| upload_one(screen, client, order, source))
         .buffered(AT_ONCE);
-    let (mut tally, mut expiry) = (Tally::default(), None);
+    let mut tally = Tally::default();
+    let mut expiry = None;
     while let Some(done) = uploads.next().await {
         match done {
             Ok(Done { path, stored, raw }) => {
@@ -381,7 +381,8 @@ async fn upload_one(
         source.name.as_deref().unwrap_or("standard input"),
         source.size,
     );
-    let ((method, route), progress) = (route(order, &source), bar.clone());
+    let (method, route) = route(order, &source);
+    let progress = bar.clone();
     let upload = Upload {
         method,
         route,

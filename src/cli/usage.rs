@@ -117,10 +117,8 @@ pub fn wants_json(root: &ArgMatches) -> bool {
 /// Makes the help of the top-level command list its subcommands under headings, which clap cannot
 /// do itself.
 pub fn with_headings(root: Command) -> Command {
-    let (header, literal) = (
-        *root.get_styles().get_header(),
-        *root.get_styles().get_literal(),
-    );
+    let header = *root.get_styles().get_header();
+    let literal = *root.get_styles().get_literal();
     let width = root
         .get_subcommands()
         .map(|command| command.get_name().len())

@@ -61,10 +61,8 @@ pub fn private()
         let connecting = tcp.call(to);
         async move {
             let (tcp, url) = connecting.await?.into_parts();
-            let (ours, theirs) = (
-                tcp.local_addr().map_err(ConnectError::Io)?.ip(),
-                tcp.peer_addr().map_err(ConnectError::Io)?.ip(),
-            );
+            let ours = tcp.local_addr().map_err(ConnectError::Io)?.ip();
+            let theirs = tcp.peer_addr().map_err(ConnectError::Io)?.ip();
             if is_near(ours, theirs) {
                 Ok(Connection::new(url, Stream::Plain(tcp)))
             } else {
@@ -88,12 +86,12 @@ pub fn pinned(
 {
     let mut config = OwnKey::new(move || seed).client();
     config.alpn_protocols = vec![admin_key::PROTOCOL.to_vec()];
-    let (tcp, secure) = (
-        connect::Connector::default().service(),
-        TlsConnector::from(Arc::new(config)),
-    );
+    let tcp = connect::Connector::default().service();
+    let secure = TlsConnector::from(Arc::new(config));
     fn_service(move |to: ConnectInfo<Uri>| {
-        let (connecting, secure, pin) = (tcp.call(to), secure.clone(), Rc::clone(&pin));
+        let connecting = tcp.call(to);
+        let secure = secure.clone();
+        let pin = Rc::clone(&pin);
         async move {
             let (tcp, url) = connecting.await?.into_parts();
             // Otherwise the first request waits for the acknowledgement of the handshake's last

@@ -140,13 +140,15 @@ async fn attempt(
     client: &Client,
     upload: &Upload,
 ) -> Result<(JoinHandle<Sent>, ClientResponse), Error> {
-    let (content, progress) = (upload.content.clone(), Rc::clone(&upload.progress));
+    let content = upload.content.clone();
+    let progress = Rc::clone(&upload.progress);
     let opened = spawn_blocking(move || Input::open(content))
         .await
         .map_err(io::Error::other)
         .flatten();
     let input = opened.map_err(|error| Error::Failed(format!("cannot read the file: {error}")))?;
-    let (size, (chunks, mut read)) = (input.length, mpsc::channel(1));
+    let size = input.length;
+    let (chunks, mut read) = mpsc::channel(1);
     let reading = spawn_blocking(move || input.read_through(&chunks));
     let sent = Rc::new(Cell::new(0));
     let counted = Rc::clone(&sent);

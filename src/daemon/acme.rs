@@ -122,11 +122,9 @@ pub(crate) async fn run(
     dns: Arc<Dns>,
     names: impl Fn() -> Vec<String>,
 ) {
-    let (service, account, mut running) = (
-        Rc::new(service),
-        Rc::default(),
-        BTreeMap::<String, JoinHandle<()>>::new(),
-    );
+    let service = Rc::new(service);
+    let account = Rc::default();
+    let mut running = BTreeMap::<String, JoinHandle<()>>::new();
     let mut generation = Generation::default();
     loop {
         // The core does not answer while the store is being reopened.
@@ -154,11 +152,9 @@ pub(crate) async fn run(
                 certificates.change(&name, |slot| slot.is_ordering = false);
             }
             for name in names {
-                let (certificates, service, account) = (
-                    Arc::clone(&certificates),
-                    Rc::clone(&service),
-                    Rc::clone(&account),
-                );
+                let certificates = Arc::clone(&certificates);
+                let service = Rc::clone(&service);
+                let account = Rc::clone(&account);
                 let renewer = Renewer {
                     name: name.clone(),
                     generation,
@@ -203,7 +199,8 @@ struct Renewer {
 
 impl Renewer {
     async fn run(self) {
-        let (name, mut pause) = (self.name.as_str(), FIRST_PAUSE);
+        let name = self.name.as_str();
+        let mut pause = FIRST_PAUSE;
         let mut has_dns_failed = false;
         if self.service.settings.is_locked {
             sleep(MEETING).await;
@@ -395,10 +392,8 @@ impl Renewer {
     /// The account of this node's key. The authority makes one if it knows none (RFC 8555 section
     /// 7.3.1).
     async fn account(&self, client: Box<dyn HttpClient>) -> Result<Account, AcmeError> {
-        let (_lock, file) = (
-            self.account.lock().await,
-            self.certificates.folder.join("account.key"),
-        );
+        let _lock = self.account.lock().await;
+        let file = self.certificates.folder.join("account.key");
         if !file
             .try_exists()
             .map_err(|error| AcmeError::File(file.clone(), error))?

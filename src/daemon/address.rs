@@ -88,7 +88,8 @@ impl Contacts {
     ) -> Result<TcpListener, StartError> {
         let listening = listener.local_addr()?;
         let may_widen = self.is_locked && config.listen.is_none();
-        let (urls, advertise) = (self.urls.clone(), config.advertise.clone());
+        let urls = self.urls.clone();
+        let advertise = config.advertise.clone();
         // The system's name lookup can block.
         let chosen =
             spawn_blocking(move || wildcard_for(&urls, listening, may_widen, advertise.as_deref()));

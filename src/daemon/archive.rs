@@ -26,7 +26,8 @@ const PAGE: usize = 1000;
 /// Writes the missing files now, and again whenever `joined` changes. Ends with the driver.
 pub(crate) async fn run(store: Store, dir: PathBuf, mut joined: watch::Receiver<()>) {
     loop {
-        let (store, dir) = (store.clone(), dir.clone());
+        let store = store.clone();
+        let dir = dir.clone();
         if let Err(error) = spawn_blocking(move || save_missing(&store, &dir))
             .await
             .unwrap_or_else(|error| Err(error.into()))
@@ -69,7 +70,9 @@ pub(crate) fn save(store: &Store, dir: &Path, founding: Founding) -> io::Result<
 
 /// Returns how many messages it wrote.
 fn write_messages(store: &Store, founding: Founding, file: &mut impl Write) -> io::Result<u64> {
-    let (me, mut after, mut count) = (store.identity().id, 0, 0);
+    let me = store.identity().id;
+    let mut after = 0;
+    let mut count = 0;
     loop {
         let page = store.log_of(founding.id).and_then(|history| {
             history.map_or(Ok(Vec::new()), |history| history.page(after, PAGE))

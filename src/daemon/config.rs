@@ -273,7 +273,8 @@ impl NodeConfig {
         let workers = flags.workers.or(file.workers);
         hosts::refuse_origins([flags.origin, flags.mirror, file.origin, file.mirror])?;
         let hosts = hosts::read(stronger(flags.host, file.host))?;
-        let (name, listen) = (flags.name.or(file.name), flags.listen.or(file.listen));
+        let name = flags.name.or(file.name);
+        let listen = flags.listen.or(file.listen);
         let config = Self {
             is_name_given: name.is_some(),
             name: node_name(name)?,

@@ -122,7 +122,8 @@ impl Opening<'_> {
         secrets: &Secrets,
         earlier: Option<&Owner>,
     ) -> Result<Enrolment, StartError> {
-        let (secret, has_peers) = (secrets.current.clone(), !self.config.peers.is_empty());
+        let secret = secrets.current.clone();
+        let has_peers = !self.config.peers.is_empty();
         let is_new = Store::is_new(self.dir) || Joining::is_under_way(self.dir)?;
         let in_network = |network| {
             Some(Plan {
@@ -173,10 +174,8 @@ fn new_network_id() -> Result<NetworkId, StartError> {
 /// The other members of a closed network that the node has met. The old identity of a restored node
 /// is not one of them while it has only the entry of incarnation 0 that the restore has made.
 pub(super) fn known_members(store: &Store) -> Result<Vec<Member>, StartError> {
-    let (me, mut members) = (
-        store.identity().id,
-        store.members().map_err(StartError::Unreadable)?,
-    );
+    let me = store.identity().id;
+    let mut members = store.members().map_err(StartError::Unreadable)?;
     members.retain(|member| member.id != me && member.proof.is_some() && member.incarnation > 0);
     Ok(members)
 }

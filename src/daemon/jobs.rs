@@ -93,13 +93,15 @@ pub(crate) fn spawn_store_jobs(
     jobs.spawn("scrub", move || scrubber.run());
     let trimmer = Trimmer::new(store.clone());
     jobs.spawn("trim", move || trimmer.run());
-    let (dropping, timekeeper) = (store.clone(), driver.clone());
+    let dropping = store.clone();
+    let timekeeper = driver.clone();
     jobs.spawn("dropped-objects", move || {
         dropping.watch_dropped(move || timekeeper.reached_time())
     });
     let watched = store.clone();
     jobs.spawn("payload-files", move || watched.watch_disks());
-    let (inheriting, driver) = (store.clone(), driver.clone());
+    let inheriting = store.clone();
+    let driver = driver.clone();
     jobs.spawn("inherited-files", move || {
         release_inherited_files(inheriting, driver)
     });

@@ -264,7 +264,8 @@ pub async fn run_node(
 
 /// Stops a node whose secret has an older network, and then refuses all requests at its address.
 async fn yield_to(older: NetworkId, node: RunningNode, config: &NodeConfig) -> std::io::Result<()> {
-    let (identity, address) = (node.store.identity(), node.address);
+    let identity = node.store.identity();
+    let address = node.address;
     let Some(own) = identity
         .node_credentials
         .as_ref()
@@ -386,7 +387,9 @@ async fn start_announcing(
         health.vital(),
     )
     .await?;
-    let (archived, folder, joined) = (store.clone(), dir.clone(), handle.joined());
+    let archived = store.clone();
+    let folder = dir.clone();
+    let joined = handle.joined();
     jobs.spawn("message-archive", move || {
         archive::run(archived, folder, joined)
     });
@@ -501,11 +504,9 @@ fn spawn_seeds(
     else {
         return;
     };
-    let (network, key, head) = (
-        credentials.network,
-        own_key(store),
-        head(store, &config.cluster),
-    );
+    let network = credentials.network;
+    let key = own_key(store);
+    let head = head(store, &config.cluster);
     let seeds = Seeds {
         peers: config.peers.clone(),
         network,
@@ -812,14 +813,16 @@ fn driver(
     lan: Option<Lan>,
     inbox: driver::Inbox,
 ) -> Result<Driver, StoreError> {
-    let (clock, read) = (Clock::new(), store.clone());
+    let clock = Clock::new();
+    let read = store.clone();
     let build = move || {
         let identity = read.identity();
         let identity = node::Identity {
             key: PublicKey(identity.public),
             incarnation: identity.incarnation,
         };
-        let (members, contacts) = (read.members()?, read.contacts()?);
+        let members = read.members()?;
+        let contacts = read.contacts()?;
         let seed = clock::entropy().map_err(|error| StoreError(error.to_string()))?;
         let name = core
             .credentials
@@ -885,7 +888,8 @@ fn serve(
     let tasks = Tasks::new(move |task| drop(spawning.spawn(task)));
     let max_waiting = settings.max_requests;
     let service = Service::factory(store.clone(), driver.clone(), settings, tasks.clone());
-    let (own_service, proxies) = (service.clone(), config.trusted_proxies.clone());
+    let own_service = service.clone();
+    let proxies = config.trusted_proxies.clone();
     let relay = Relay::new(driver.clone(), config.relay_rate);
     let (tunnels, relayed) = tls::tunnels(store, Arc::clone(&relay));
     actix_rt::spawn(keep_standbys(
@@ -925,7 +929,8 @@ fn serve(
     let ready = Ready::new(move || health.check(watched.degraded()));
     edge.traffic.refresh_logs(&first);
     let sites = open_sites(&first, &edge.cache, renewed.clone())?;
-    let (records, served) = (first.sites, Data::from(Arc::clone(&sites)));
+    let records = first.sites;
+    let served = Data::from(Arc::clone(&sites));
     let https = Data::new(Https {
         certificates: renewed.clone(),
         hsts: config.hsts,
@@ -940,7 +945,8 @@ fn serve(
     );
     let app = move || {
         // Each server thread makes its own service, because only that thread may use it.
-        let (peers, service) = (Data::clone(&peers), Data::new(service()));
+        let peers = Data::clone(&peers);
+        let service = Data::new(service());
         App::new()
             .configure(problem::configure)
             .app_data(Data::new(Worker::new(
@@ -1038,7 +1044,8 @@ mod tests {
         let node = node(dir.path()).await;
         // A node that is alone founds its history for the first barrier.
         node.driver.barrier(Barrier::Read).await.unwrap();
-        let (body, wait) = (Body::Text("hello".into()), Some(Duration::from_secs(60)));
+        let body = Body::Text("hello".into());
+        let wait = Some(Duration::from_secs(60));
         node.driver
             .say(Say {
                 channel: Channel::Ordered,

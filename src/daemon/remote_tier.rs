@@ -112,10 +112,8 @@ mod tests {
 
     #[actix_web::test]
     async fn an_upload_waits_for_the_remote_tier_and_gets_507_only_if_no_room_will_come() {
-        let (dir, listen) = (
-            tempfile::tempdir().unwrap(),
-            Some(([127, 0, 0, 1], 0).into()),
-        );
+        let dir = tempfile::tempdir().unwrap();
+        let listen = Some(([127, 0, 0, 1], 0).into());
         let config = NodeConfig {
             listen,
             data: Some(dir.path().into()),

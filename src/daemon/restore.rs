@@ -261,7 +261,8 @@ fn open_dump(backup: &Path, manifest: &Manifest) -> io::Result<File> {
 
 /// Makes the folder that of a new node, which may start.
 fn renew(restoration: Restoration, old_id: NodeId, data: &Path) -> Result<Store, RestoreError> {
-    let (store, mut marker) = (restoration.store(), Marker::read(data)?.unwrap_or_default());
+    let store = restoration.store();
+    let mut marker = Marker::read(data)?.unwrap_or_default();
     let history_to_leave = if is_alone(store)? {
         store.remembered()?.founding
     } else {

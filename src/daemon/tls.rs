@@ -30,7 +30,8 @@ pub(super) fn chooser(
     renewed: Option<Arc<Certificates>>,
     is_for_visitors: impl Fn(&str) -> bool + Send + Sync + 'static,
 ) -> ChooseTls {
-    let (at_start, mut as_relay) = (store.identity().secret, own_key(store).server());
+    let at_start = store.identity().secret;
+    let mut as_relay = own_key(store).server();
     as_relay.alpn_protocols = vec![relays::PROTOCOL.to_vec()];
     let [for_nodes, for_admin, as_relay] = [
         own_key(store).server(),

@@ -157,8 +157,9 @@ pub(crate) async fn check_fresh(
     right: Right,
     resource: Resource<'_>,
 ) -> Result<(), Error> {
-    let (service, principal, freshness) =
-        (service_of(request)?, principal(request), freshness(request));
+    let service = service_of(request)?;
+    let principal = principal(request);
+    let freshness = freshness(request);
     let (exposure, prefetch) = match right == Right::Read && request.method() == Method::GET {
         true => {
             service
@@ -225,10 +226,8 @@ pub(crate) fn allow(request: &HttpRequest, exposure: Exposure) {
 /// Removes from a response whatever the client, a shared cache or another origin must not get. Adds
 /// the HTTP Basic challenge to a 401 response, except for browsers.
 pub(crate) fn finish(request: &HttpRequest, response: &mut HttpResponse) {
-    let (status, exposure) = (
-        response.status(),
-        request.extensions().get::<Exposure>().copied(),
-    );
+    let status = response.status();
+    let exposure = request.extensions().get::<Exposure>().copied();
     match exposure {
         Some(exposure) => exposure.confine(response.headers_mut()),
         None if status.is_client_error() || status.is_server_error() => {}
@@ -282,7 +281,8 @@ fn correct_etag(request: &HttpRequest, headers: &mut HeaderMap) {
 
 /// Whether the client may read the object or blob that the path names.
 pub(crate) fn may_read_target(request: &HttpRequest) -> bool {
-    let (key, blob) = (KeyPath::of(request).ok(), BlobId::of(request).ok());
+    let key = KeyPath::of(request).ok();
+    let blob = BlobId::of(request).ok();
     let resource = key
         .as_ref()
         .map(KeyPath::resource)
@@ -456,10 +456,8 @@ mod tests {
     #[test]
     fn a_route_that_declares_no_right_cannot_succeed() {
         let status = |is_authorized: bool| {
-            let (request, mut response) = (
-                TestRequest::get().to_http_request(),
-                HttpResponse::Ok().body("secret"),
-            );
+            let request = TestRequest::get().to_http_request();
+            let mut response = HttpResponse::Ok().body("secret");
             is_authorized.then(|| allow(&request, Exposure::Private));
             finish(&request, &mut response);
             response.status()

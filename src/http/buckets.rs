@@ -182,10 +182,8 @@ pub(crate) async fn list_keys(
                       tag,
                       ..
                   }| {
-        let (id, created) = (
-            service.buckets.id(&name, &key).to_string(),
-            written(date.time, service.now()),
-        );
+        let id = service.buckets.id(&name, &key).to_string();
+        let created = written(date.time, service.now());
         let etag = tag.map_or_else(|| entity_tag(&hash), |tag| format!("\"{tag}\""));
         ObjectResponse {
             id,
@@ -413,10 +411,8 @@ fn shown(
 ) -> Result<BucketResponse, Error> {
     // The usage reveals something about all objects, so a key that covers only a prefix does not
     // get it.
-    let (principal, rights) = (
-        auth::principal(request),
-        [Right::Read, Right::Create, Right::Admin],
-    );
+    let principal = auth::principal(request);
+    let rights = [Right::Read, Right::Create, Right::Admin];
     let may_see_usage = rights
         .into_iter()
         .any(|right| service.allows(&principal, right, Resource::Bucket(&bucket.name)));

@@ -24,7 +24,8 @@ pub fn note_kind(request: &HttpRequest) {
 }
 
 fn kind_of(request: &HttpRequest) -> RequestKind {
-    let (method, path) = (request.method(), request.path());
+    let method = request.method();
+    let path = request.path();
     if let Some(call) = path.strip_prefix("/gossip/") {
         let known = gossip::route_names().find(|name| *name == call);
         return known.map_or(RequestKind::other("peer"), |operation| RequestKind {

@@ -69,7 +69,8 @@ pub(crate) async fn page(
     request: HttpRequest,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let (settings, origin) = (&service.settings, base_url_of(&request, &service.settings));
+    let settings = &service.settings;
+    let origin = base_url_of(&request, &service.settings);
     let content = if may_read.is_some() {
         content(&service, &origin).await?
     } else {
@@ -226,7 +227,8 @@ fn buckets(service: &Service) -> Result<String, Error> {
 
 fn people(members: &[MemberView]) -> String {
     let entry = |view: &MemberView| {
-        let (address, state) = (Text(&view.member.address), view.member.state.name());
+        let address = Text(&view.member.address);
+        let state = view.member.state.name();
         let notes = [
             (view.is_self, " (this node)"),
             (!view.member.relays().is_empty(), " (through a relay)"),
@@ -263,8 +265,10 @@ fn blob_list(blobs: &[BlobResponse]) -> String {
             .size
             .map(|size| Rounded(size).to_string())
             .unwrap_or_default();
-        let (url, name, created, id) =
-            (Text(&blob.url), Text(blob.name()), &blob.created, &blob.id);
+        let url = Text(&blob.url);
+        let name = Text(blob.name());
+        let created = &blob.created;
+        let id = &blob.id;
         format!(
             "<li><a href=\"{url}\">{name}</a><span>{size} · <a href=\"/blobs/{id}/qr\">QR</a> · \
              <time>{created}</time></span></li>"

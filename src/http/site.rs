@@ -86,7 +86,8 @@ async fn file(
     path: &KeyPath,
     policy: ContentPolicy,
 ) -> Result<HttpResponse, Error> {
-    let (started, blob) = (Instant::now(), path.id());
+    let started = Instant::now();
+    let blob = path.id();
     let winner = service.find_live(blob)?;
     if winner.is_none() {
         service
@@ -124,10 +125,8 @@ async fn folder(
     path: &KeyPath,
     policy: ContentPolicy,
 ) -> Result<HttpResponse, Error> {
-    let (FolderQuery { zip, qr, after }, index) = (
-        query_of(request),
-        path.with_key(format!("{}index.html", path.key)),
-    );
+    let FolderQuery { zip, qr, after } = query_of(request);
+    let index = path.with_key(format!("{}index.html", path.key));
     let may_list = || {
         auth::check(
             request,

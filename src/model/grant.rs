@@ -182,11 +182,10 @@ mod tests {
     use super::*;
 
     pub(super) fn key(id: u64, until: u64) -> IssuedKey {
-        let (secret, scope) = (
-            Secret::new("secret"),
-            KeyScope::parse(["read,write"]).unwrap(),
-        );
-        let (id, issuer) = (KeyId(id), NodeId(Uuid::max()));
+        let secret = Secret::new("secret");
+        let scope = KeyScope::parse(["read,write"]).unwrap();
+        let id = KeyId(id);
+        let issuer = NodeId(Uuid::max());
         IssuedKey {
             chosen_id: None,
             id,

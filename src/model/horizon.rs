@@ -75,7 +75,8 @@ mod tests {
     #[test]
     fn there_is_always_a_greater_number_a_moment_later() {
         for wall in [EARLIEST, WallTime(1_900_000_000_000)] {
-            let (now, later) = (Horizon::at(wall), Horizon::at(WallTime(wall.0 + 1)));
+            let now = Horizon::at(wall);
+            let later = Horizon::at(WallTime(wall.0 + 1));
             assert_eq!(now.counts([1, now.count]), Ok(()));
             assert_eq!(
                 now.counts([1, now.count + 1]),
@@ -92,7 +93,8 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_never_set_refuses_no_honest_number() {
-        let (unset, set) = (Horizon::at(WallTime(0)), WallTime(1_800_000_000_000));
+        let unset = Horizon::at(WallTime(0));
+        let set = WallTime(1_800_000_000_000);
         assert!(unset.reaches(Stamp::at(set)));
         assert_eq!(unset.counts([1 << 50]), Ok(()));
     }

@@ -384,7 +384,8 @@ mod tests {
     #[test]
     fn a_node_loses_its_cache_only_if_it_has_missed_more_than_the_window() {
         for (missed, is_lost) in [(WINDOW, false), (WINDOW + 1, true)] {
-            let (mut source, mut away) = (Purges::default(), Purges::default());
+            let mut source = Purges::default();
+            let mut away = Purges::default();
             urls(0..missed)
                 .iter()
                 .for_each(|target| drop(purge(&mut source, &[*target])));
@@ -406,7 +407,8 @@ mod tests {
 
     #[test]
     fn the_new_parts_of_lists_rebuild_the_state_and_forgotten_marks_still_cover() {
-        let (mut purges, mut replayed) = (Purges::default(), Purges::default());
+        let mut purges = Purges::default();
+        let mut replayed = Purges::default();
         for targets in urls(0..MAX_MARKS + WINDOW).chunks(WINDOW) {
             replayed.take(author(1), purge(&mut purges, targets));
         }
@@ -419,7 +421,8 @@ mod tests {
 
     #[test]
     fn malformed_lists_and_too_many_authors_change_nothing() {
-        let (mut purges, target) = (Purges::default(), PurgeTarget(1));
+        let mut purges = Purges::default();
+        let target = PurgeTarget(1);
         assert_eq!(
             purges.take(
                 author(1),

@@ -449,7 +449,8 @@ impl Membership {
     /// Replaces the claim held about a member, ends any suspicion, and puts the member into the
     /// lists of its new state.
     fn believe(&mut self, claim: Member, now: Instant) {
-        let (id, state) = (claim.id, claim.state);
+        let id = claim.id;
+        let state = claim.state;
         if claim.key_id() != id {
             self.rotated.insert(claim.key_id(), id);
         }
@@ -470,7 +471,8 @@ impl Membership {
         }
         (peer.member, peer.hash) = (claim, hash);
         peer.suspicion = None;
-        let (last_heard, taken) = (peer.last_heard, peer.address_taken);
+        let last_heard = peer.last_heard;
+        let taken = peer.address_taken;
         self.deaths.remove(id);
         self.calls.remove(id);
         self.absent.remove(id);
@@ -524,7 +526,8 @@ impl Membership {
         peer.last_heard = Some(now);
         peer.address_taken = false;
         self.pings.end(id);
-        let (state, same_generation) = (peer.member.state, incarnation == peer.member.incarnation);
+        let state = peer.member.state;
+        let same_generation = incarnation == peer.member.incarnation;
         match state {
             MemberState::Alive => Heard::Usual,
             MemberState::Suspect => {
@@ -815,7 +818,8 @@ impl Membership {
     }
 
     fn be(&mut self, me: Member) {
-        let (before, after) = (hash_of(&self.hasher, &self.me), hash_of(&self.hasher, &me));
+        let before = hash_of(&self.hasher, &self.me);
+        let after = hash_of(&self.hasher, &me);
         self.fingerprint = self.fingerprint.wrapping_sub(before).wrapping_add(after);
         self.me = me;
     }
@@ -885,7 +889,8 @@ impl Membership {
             },
         ) in &self.peers
         {
-            let (state, id) = (member.state, *id);
+            let state = member.state;
+            let id = *id;
             fingerprint = fingerprint.wrapping_add(*hash);
             assert_eq!(
                 self.deaths.contains(id),
@@ -1110,7 +1115,8 @@ mod tests {
         );
         list.merge(vec![member(3, 1, MemberState::Alive)], Instant(10 * SECOND));
         assert_eq!((notified(&mut list, 70), notified(&mut list, 71)), (2, 1));
-        let (now, own) = (Instant(80 * SECOND), list.fingerprint());
+        let now = Instant(80 * SECOND);
+        let own = list.fingerprint();
         assert!(list.on_differed(now), "it has had nobody's whole list yet");
         list.on_complete();
         let apart = |list: &mut Membership, at: Instant| {
@@ -1240,7 +1246,8 @@ mod tests {
             member(2, 1, MemberState::Alive),
             member(3, 4, MemberState::Left),
         ];
-        let (mut a, mut b) = (alone(), alone());
+        let mut a = alone();
+        let mut b = alone();
         a.merge(others.to_vec(), Instant(0));
         b.merge(others.iter().rev().cloned().collect(), Instant(0));
         assert_eq!(a.fingerprint(), b.fingerprint());

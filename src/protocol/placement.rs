@@ -277,7 +277,8 @@ impl Placement {
         hash: ContentHash,
         size: u64,
     ) -> Option<Vec<NodeId>> {
-        let (copies, ranking) = (self.copies?, Ranking::new(hash, &self.candidates));
+        let copies = self.copies?;
+        let ranking = Ranking::new(hash, &self.candidates);
         let mut holders = self.possible_keepers(&ranking, copies, size);
         let former = ranking.keepers(FORMER, |candidate| !holders.contains(&candidate.id));
         holders.extend(
@@ -375,10 +376,8 @@ impl Placement {
             None => _ = cx.transfers.want(missing, &[from], None, cx.now.instant),
             Some(copy) if copy.is_kept => {}
             Some(_) => {
-                let (persist_id, keeping) = (
-                    PersistId(cx.ids.next()),
-                    vec![(missing.hash, KeepingChange::Keep)],
-                );
+                let persist_id = PersistId(cx.ids.next());
+                let keeping = vec![(missing.hash, KeepingChange::Keep)];
                 self.persists.insert(
                     persist_id,
                     Pending {

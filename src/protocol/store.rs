@@ -81,7 +81,8 @@ pub trait Store {
         limit: usize,
         budget: usize,
     ) -> Result<Vec<(RecordKey, Record)>, StoreError> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         for (key, _) in self.items(from, limit)? {
             if bytes >= budget && !records.is_empty() {
                 break;

@@ -98,7 +98,8 @@ impl Driver {
         let committed = Arc::new(Notify::new());
         let notifier = Arc::clone(&committed);
         store.on_commit(move || notifier.notify_one());
-        let (actions, time_limit) = (FuturesUnordered::new(), Backoff::default());
+        let actions = FuturesUnordered::new();
+        let time_limit = Backoff::default();
         let registrations = Registrations::default();
         Ok(Self {
             core,
@@ -148,7 +149,8 @@ impl Driver {
             if leaving && until.is_none() {
                 until = Some(Instant::now() + FAREWELL);
             }
-            let (alarm, is_well) = (self.core.due(), !self.core.failed);
+            let alarm = self.core.due();
+            let is_well = !self.core.failed;
             tokio::select! {
                 Some(input) = self.actions.next() => self.on_answers(input),
                 () = self.committed.notified() => {}
@@ -276,10 +278,8 @@ impl Driver {
                     version: env!("CARGO_PKG_VERSION").to_owned(),
                     blobs,
                 });
-                let (answer, registrations) = (
-                    self.peers.join(address.clone(), *join),
-                    self.registrations.clone(),
-                );
+                let answer = self.peers.join(address.clone(), *join);
+                let registrations = self.registrations.clone();
                 self.act(async move {
                     let answer = answer.await;
                     registrations.note(address, &answer);
@@ -289,7 +289,8 @@ impl Driver {
             Task::Hurry(transfer) => self.transfers.hurry(transfer),
             Task::Fetch(fetch) => {
                 let transfer = fetch.transfer;
-                let (changes, wanted) = (changes.clone(), changes.of_fetch(&fetch));
+                let wanted = changes.of_fetch(&fetch);
+                let changes = changes.clone();
                 let results = self.transfers.fetch(fetch);
                 self.act(async move {
                     let results = results.await;
@@ -340,7 +341,8 @@ mod tests {
     /// A driver that does not run yet. Its node may `found` a log.
     fn driver(dir: &std::path::Path, found: bool) -> (Driver, Handle, Writer) {
         let (store, writer) = Store::open(dir, Options::small("test", [7; 32])).unwrap();
-        let (clock, read) = (Clock::new(), store.clone());
+        let clock = Clock::new();
+        let read = store.clone();
         let build = move || {
             let identity = read.identity();
             let identity = Identity {

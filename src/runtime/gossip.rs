@@ -386,7 +386,8 @@ async fn on_call(
     body: Payload,
     context: &PeerContext,
 ) -> Result<HttpResponse, Problem> {
-    let (caller, head) = (caller(request, context)?, request.head());
+    let caller = caller(request, context)?;
+    let head = request.head();
     let (json, _share) = read(head, caller, body, context).await?;
     let message = context
         .bodies
@@ -418,7 +419,8 @@ async fn ask<T: DeserializeOwned>(
     context: &PeerContext,
     length: impl FnOnce(&T) -> u64,
 ) -> Result<(T, OwnedSemaphorePermit), Problem> {
-    let (caller, head) = (caller(request, context)?, request.head());
+    let caller = caller(request, context)?;
+    let head = request.head();
     let (json, _) = read(head, caller, body, context).await?;
     let envelope = ours(
         head,

@@ -138,7 +138,8 @@ impl Peers {
             &target,
             &["/gossip/", kind.name()].concat(),
         );
-        let (routes, begun) = (clients.routes.clone(), Instant::now());
+        let routes = clients.routes.clone();
+        let begun = Instant::now();
         let json = json(&request.unnamed());
         async move {
             let body = post(
@@ -344,10 +345,8 @@ async fn post(
     time_limit: Duration,
 ) -> Result<Bytes, CallError> {
     // Otherwise awc names the encoding that it takes, in 27 bytes of each call.
-    let (url, request) = (
-        request.get_uri().clone(),
-        request.content_type("application/json").no_decompress(),
-    );
+    let url = request.get_uri().clone();
+    let request = request.content_type("application/json").no_decompress();
     let Answered {
         status,
         content_type,
@@ -443,7 +442,8 @@ async fn send(
     if let Some(error) = incompatibility(answer.status(), answer.headers().get(UPGRADE)) {
         return Err(CallError::Incompatible(error));
     }
-    let (status, content_type) = (answer.status(), answer.headers().get(CONTENT_TYPE).cloned());
+    let status = answer.status();
+    let content_type = answer.headers().get(CONTENT_TYPE).cloned();
     let length = answer
         .headers()
         .get(CONTENT_LENGTH)
@@ -644,7 +644,8 @@ mod tests {
 
     #[actix_web::test]
     async fn only_a_node_that_speaks_gives_a_sign_of_life() {
-        let (server, peers) = (server(), Peers::new(&own(), Routes::default()));
+        let server = server();
+        let peers = Peers::new(&own(), Routes::default());
         for (status, fault) in [
             (404, CallError::Unreachable),
             (502, CallError::Unreachable),
@@ -672,7 +673,8 @@ mod tests {
 
     #[actix_web::test]
     async fn a_call_reaches_the_node_that_it_is_for_or_nobody() {
-        let (server, peers) = (server(), Peers::new(&own(), Routes::default()));
+        let server = server();
+        let peers = Peers::new(&own(), Routes::default());
         let call = async |id: NodeId| {
             peers
                 .call(Target::new(Some(id), format!("{server}/503")), members())
@@ -688,10 +690,8 @@ mod tests {
     /// A relay for one caller. It joins the caller to the node at `target`, or else answers in that
     /// node's place.
     async fn relay(target: Option<String>) -> Target {
-        let (listener, key) = (
-            tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(),
-            OwnKey::new(|| [3; 32]),
-        );
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let key = OwnKey::new(|| [3; 32]);
         let relay = Target::new(
             Some(NodeId::from_public_key(&key.public().unwrap().0)),
             format!("http://{}", listener.local_addr().unwrap()),
@@ -739,7 +739,8 @@ mod tests {
 
     #[actix_web::test]
     async fn a_bulk_call_may_take_longer_than_a_small_one() {
-        let (server, peers) = (server(), Peers::new(&own(), Routes::default()));
+        let server = server();
+        let peers = Peers::new(&own(), Routes::default());
         let small = message(Request::Holds(Holds {
             list: None,
             hash: ContentHash([1; 32]),
@@ -757,7 +758,8 @@ mod tests {
 
     #[actix_web::test]
     async fn pins_that_hang_leave_connections_for_other_calls() {
-        let (server, peers) = (server(), Peers::new(&own(), Routes::default()));
+        let server = server();
+        let peers = Peers::new(&own(), Routes::default());
         // This peer never accepts a connection, so no handshake ends.
         let hung = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let pin = || {

@@ -175,7 +175,8 @@ impl Call {
 
     /// Runs after the signature was checked, and before `s3s` reads the body.
     async fn admit(&self, asked: &S3AccessContext<'_>, is_signed: bool) -> Result<(), ApiError> {
-        let (operation, bucket) = (asked.s3_op().name(), asked.s3_path().get_bucket_name());
+        let operation = asked.s3_op().name();
+        let bucket = asked.s3_path().get_bucket_name();
         let is_proven = self.log_in(is_signed, operation)?;
         let key = asked.s3_path().get_object_key();
         let allowed = self.authorize(operation, bucket, key).await;
@@ -354,7 +355,8 @@ impl Call {
     }
 
     fn pass_guards(&self) -> Result<(), ApiError> {
-        let (guards, head) = (&self.guards, self.request.head());
+        let guards = &self.guards;
+        let head = self.request.head();
         let names_bucket = self
             .header("host")
             .and_then(|host| guards.hosts.subdomain(host))

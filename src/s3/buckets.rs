@@ -111,10 +111,8 @@ pub(super) async fn list_buckets(
         .and_then(|most| most.try_into().ok())
         .unwrap_or(MAX_BUCKETS)
         .clamp(1, MAX_BUCKETS);
-    let (start, after) = (
-        prefix.as_deref().unwrap_or_default(),
-        continuation_token.unwrap_or_default(),
-    );
+    let start = prefix.as_deref().unwrap_or_default();
+    let after = continuation_token.unwrap_or_default();
     let found = call
         .service
         .buckets_of(
@@ -146,10 +144,8 @@ pub(super) async fn create_bucket(
 ) -> Answer<dto::CreateBucketOutput> {
     let name = &input.bucket;
     check_place(name, "").map_err(Error::Object)?;
-    let (is_public, has_locks) = (
-        call.wants_public(&BucketConfig::default())? == Some(true),
-        input.object_lock_enabled_for_bucket == Some(true),
-    );
+    let is_public = call.wants_public(&BucketConfig::default())? == Some(true);
+    let has_locks = input.object_lock_enabled_for_bucket == Some(true);
     let tags = tags::of_new_bucket(call)?;
     if is_public || has_locks || tags.is_some() {
         call.may(Right::Admin, Resource::Bucket(name))?;

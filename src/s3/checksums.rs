@@ -251,7 +251,8 @@ impl<'a> Intake<'a> {
         announced: Option<u64>,
         algorithm: Option<Algorithm>,
     ) -> Result<Self, ApiError> {
-        let (blobs, least) = (&call.service.blobs, announced.unwrap_or_default());
+        let blobs = &call.service.blobs;
+        let least = announced.unwrap_or_default();
         blobs.check_size(least)?;
         let checksummer = Checksummer::new(requested_algorithm(call)?.or(algorithm));
         Ok(Self {

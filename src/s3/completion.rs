@@ -57,7 +57,8 @@ pub(super) async fn complete_multipart_upload(
         seen.host(),
         call.request.uri().path()
     ));
-    let (bucket, key) = (Some(input.bucket), Some(input.key));
+    let bucket = Some(input.bucket);
+    let key = Some(input.key);
     Ok(S3Response::new(with_checksum!(
         checksum,
         CompleteMultipartUploadOutput {
@@ -181,10 +182,8 @@ fn choose(
         .chunk_by(|one, other| one.part_number == other.part_number)
         .filter_map(<[_]>::last);
     let parts = named.map(|named| {
-        let (number, tag) = (
-            named.part_number.unwrap_or_default(),
-            named.e_tag.as_ref().map(dto::ETag::value),
-        );
+        let number = named.part_number.unwrap_or_default();
+        let tag = named.e_tag.as_ref().map(dto::ETag::value);
         let part = stored
             .binary_search_by_key(&number, |part| part.number.into())
             .ok()

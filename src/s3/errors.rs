@@ -180,12 +180,10 @@ impl Call {
                 .strip_prefix("bytes */")
                 .filter(|_| *name == "content-range")
         });
-        let (time, condition) = (
-            rfc3339(self.now()),
-            ["If-Match", "If-None-Match", "If-Unmodified-Since"]
-                .into_iter()
-                .find(|name| self.header(name).is_some()),
-        );
+        let time = rfc3339(self.now());
+        let condition = ["If-Match", "If-None-Match", "If-Unmodified-Since"]
+            .into_iter()
+            .find(|name| self.header(name).is_some());
         let elements: &[(&str, Option<&str>)] = match code {
             "NoSuchBucket" | "BucketNotEmpty" | "BucketAlreadyOwnedByYou" | "InvalidBucketName" => {
                 &[("BucketName", bucket)]

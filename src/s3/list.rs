@@ -140,16 +140,14 @@ impl Listing {
         after: &str,
         has_owners: bool,
     ) -> Result<AnswerPage, ApiError> {
-        let (page, owner) = (
-            call.service
-                .buckets
-                .keys(call.freshness(), bucket, self.query(after))
-                .await?,
-            has_owners.then(|| call.owner()),
-        );
-        let (folders, listed) = (self.folders(&page.folders), |object| {
-            self.object(object, owner.clone())
-        });
+        let page = call
+            .service
+            .buckets
+            .keys(call.freshness(), bucket, self.query(after))
+            .await?;
+        let owner = has_owners.then(|| call.owner());
+        let folders = self.folders(&page.folders);
+        let listed = |object| self.object(object, owner.clone());
         Ok(AnswerPage {
             objects: page.objects.into_iter().map(listed).collect(),
             folders,
@@ -169,10 +167,8 @@ pub(super) async fn list_objects(
         max_keys,
         ..
     } = input;
-    let (listing, after) = (
-        Listing::of(call, &bucket, max_keys).await?,
-        marker.unwrap_or_default(),
-    );
+    let listing = Listing::of(call, &bucket, max_keys).await?;
+    let after = marker.unwrap_or_default();
     let page = listing.page(call, &bucket, &after, true).await?;
     let list = dto::ListObjectsOutput {
         name: Some(bucket),
@@ -249,11 +245,9 @@ pub(super) async fn list_object_versions(
         version_id_marker,
         ..
     } = input;
-    let (listing, after, service) = (
-        Listing::of(call, &bucket, max_keys).await?,
-        key_marker.unwrap_or_default(),
-        &call.service,
-    );
+    let listing = Listing::of(call, &bucket, max_keys).await?;
+    let after = key_marker.unwrap_or_default();
+    let service = &call.service;
     service.authorize_private(
         &call.principal(),
         Right::List,
@@ -317,10 +311,8 @@ pub(super) async fn list_multipart_uploads(
         upload_id_marker,
         ..
     } = input;
-    let (listing, after) = (
-        Listing::of(call, &bucket, max_uploads).await?,
-        key_marker.unwrap_or_default(),
-    );
+    let listing = Listing::of(call, &bucket, max_uploads).await?;
+    let after = key_marker.unwrap_or_default();
     // Rights on objects alone, as MinIO's `writeonly` has, must not show what others upload.
     if call
         .principal()
@@ -374,12 +366,10 @@ pub(super) async fn list_multipart_uploads(
         ..Default::default()
     };
     for ((key, id), begun) in entries.into_iter().take(listing.limit) {
-        let (key, upload_id, initiated, owner) = (
-            listing.text(key),
-            id.cloned(),
-            timestamp(*begun),
-            Some(call.owner()),
-        );
+        let key = listing.text(key);
+        let upload_id = id.cloned();
+        let initiated = timestamp(*begun);
+        let owner = Some(call.owner());
         (output.next_key_marker, output.next_upload_id_marker) = (key.clone(), upload_id.clone());
         if upload_id.is_some() {
             output

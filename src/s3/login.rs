@@ -17,7 +17,8 @@ impl Call {
     /// Verifies a key that was sent as in the native API. A page cannot sign, because browsers
     /// offer no cryptography over plain HTTP.
     pub(super) async fn check_plain_key(&self) -> Result<(), ApiError> {
-        let (service, request) = (&self.service, &self.request);
+        let service = &self.service;
+        let request = &self.request;
         let Some(key) = credential(request.headers()) else {
             return Ok(());
         };
@@ -51,7 +52,9 @@ impl Call {
         signer: Option<&Principal>,
         operation: &str,
     ) -> Result<(), ApiError> {
-        let (service, request, sender) = (&self.service, &self.request, sender_of(&self.request));
+        let service = &self.service;
+        let request = &self.request;
+        let sender = sender_of(&self.request);
         if signer
             .and_then(Principal::guessable_key)
             .is_some_and(|key| service.auth.throttle.blocks(sender, key))

@@ -53,7 +53,9 @@ pub(super) async fn create_multipart_upload(
         .multipart
         .begin(&call.principal(), call.client(), described, checksum)
         .await?;
-    let (bucket, key, upload_id) = (Some(bucket), Some(key), Some(id.to_string()));
+    let bucket = Some(bucket);
+    let key = Some(key);
+    let upload_id = Some(id.to_string());
     Ok(S3Response::new(dto::CreateMultipartUploadOutput {
         bucket,
         key,
@@ -85,7 +87,9 @@ async fn put_part(
     mut intake: Intake<'_>,
     chunks: impl Stream<Item = Result<Bytes, ApiError>> + Unpin,
 ) -> Result<Digests, ApiError> {
-    let (service, author, announced) = (&call.service, call.principal(), intake.announced);
+    let service = &call.service;
+    let author = call.principal();
+    let announced = intake.announced;
     let (target, demand) = service.multipart.target_of(upload, number);
     let mut meter = service
         .blobs
@@ -186,10 +190,8 @@ pub(super) async fn upload_part_copy(
                 "The copy source range must have the form bytes=first-last."
             )),
         };
-    let (part, source) = (
-        (&upload, part_number_of(part_number)?),
-        copy::find_source(call, &copy_source).await?,
-    );
+    let part = (&upload, part_number_of(part_number)?);
+    let source = copy::find_source(call, &copy_source).await?;
     let digests =
         if let Some(digests) = take_over(call, part, &source, range_of(&source.payload)?).await? {
             digests
@@ -240,10 +242,8 @@ async fn take_over(
         return Ok(None);
     }
     source.release();
-    let (service, (target, _)) = (
-        &call.service,
-        call.service.multipart.target_of(upload, number),
-    );
+    let service = &call.service;
+    let (target, _) = call.service.multipart.target_of(upload, number);
     let _permit = service.blobs.admit(call.client(), 0).await?;
     let Some(kept) = service.blobs.take_over(source, extent, target).await? else {
         return Ok(None);
@@ -309,13 +309,11 @@ pub(super) async fn list_parts(
         part_number_marker,
         ..
     } = input;
-    let (after, limit) = (
-        part_number_marker
-            .unwrap_or_default()
-            .try_into()
-            .unwrap_or(MAX_PARTS),
-        list::limit(max_parts)?,
-    );
+    let after = part_number_marker
+        .unwrap_or_default()
+        .try_into()
+        .unwrap_or(MAX_PARTS);
+    let limit = list::limit(max_parts)?;
     let named = NamedUpload {
         author: &call.principal(),
         id: &upload_id,
@@ -328,7 +326,8 @@ pub(super) async fn list_parts(
         .parts(named, after, limit + 1)
         .await?;
     let listed = |part: &StoredPart| {
-        let (part_number, size) = (Some(part.number.into()), part.extent.size.try_into().ok());
+        let part_number = Some(part.number.into());
+        let size = part.extent.size.try_into().ok();
         with_checksum!(
             part.digests.checksum.as_ref(),
             Part {

@@ -91,7 +91,8 @@ async fn look_up(
 }
 
 async fn find_current(call: &Call, bucket: &str, key: &str) -> Result<Found, ApiError> {
-    let (service, blob) = (&call.service, call.service.buckets.id(bucket, key));
+    let service = &call.service;
+    let blob = call.service.buckets.id(bucket, key);
     if let Some(found) = service.find_live(blob)? {
         return Ok(found);
     }
@@ -366,7 +367,8 @@ pub(super) async fn get_object_attributes(
         ..
     } = input;
     let found = find(call, &bucket, &key, version_id.as_deref()).await?;
-    let (written, Found { payload, .. }) = (found.date(), found);
+    let written = found.date();
+    let Found { payload, .. } = found;
     let limit = list::limit(max_parts)?;
     let object_parts = payload
         .object()
@@ -390,10 +392,9 @@ pub(super) async fn get_object_attributes(
                 .map(listed)
                 .collect();
             let next_part_number_marker = parts.last().and_then(|part| part.part_number);
-            let (is_truncated, parts) = (
-                Some(!parts.is_empty() && next_part_number_marker < total_parts_count),
-                Some(parts),
-            );
+            let is_truncated =
+                Some(!parts.is_empty() && next_part_number_marker < total_parts_count);
+            let parts = Some(parts);
             dto::GetObjectAttributesParts {
                 is_truncated,
                 max_parts,

@@ -183,10 +183,8 @@ pub(super) fn check_operation(
 
 fn check_signature(call: &Call) -> Result<(), ApiError> {
     let headers = call.request.headers();
-    let (in_query_2, in_query_4) = (
-        call.parameter("Signature").is_some(),
-        call.parameter("X-Amz-Signature").is_some(),
-    );
+    let in_query_2 = call.parameter("Signature").is_some();
+    let in_query_4 = call.parameter("X-Amz-Signature").is_some();
     if headers.get_all(header::AUTHORIZATION).count()
         + usize::from(in_query_2)
         + usize::from(in_query_4)
@@ -241,7 +239,8 @@ fn check_period(call: &Call) -> Result<(), ApiError> {
     let Some(clock) = call.service.wrong_clock() else {
         return Ok(());
     };
-    let (now, skew) = (call.now().0, MAX_SKEW.as_secs() * 1000);
+    let now = call.now().0;
+    let skew = MAX_SKEW.as_secs() * 1000;
     let number = |name| {
         call.parameter(name)?
             .parse::<u64>()

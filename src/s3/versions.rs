@@ -82,10 +82,8 @@ impl Call {
                     .lifecycle
                     .expiry(&object.key, size, &object.tags, Standing::Current(date))
         {
-            let (date, id) = (
-                httpdate::fmt_http_date(seconds(due)),
-                utf8_percent_encode(&rule.id, CONTROLS),
-            );
+            let date = httpdate::fmt_http_date(seconds(due));
+            let id = utf8_percent_encode(&rule.id, CONTROLS);
             self.set_header(
                 "x-amz-expiration",
                 format_args!("expiry-date=\"{date}\", rule-id=\"{id}\""),
@@ -352,10 +350,8 @@ pub(super) async fn put_object_retention(
     call: &Call,
     input: dto::PutObjectRetentionInput,
 ) -> Answer<dto::PutObjectRetentionOutput> {
-    let (bucket, wanted) = (
-        call.locking_bucket(&input.bucket).await?,
-        input.retention.unwrap_or_default(),
-    );
+    let bucket = call.locking_bucket(&input.bucket).await?;
+    let wanted = input.retention.unwrap_or_default();
     let retention = call.parse_retention(
         wanted
             .mode

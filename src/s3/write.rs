@@ -442,10 +442,8 @@ pub(super) async fn delete_objects(
                     });
             }
             Err(ApiError(error)) => {
-                let (code, message) = (
-                    Some(error.code().as_str().to_owned()),
-                    error.message().map(str::to_owned),
-                );
+                let code = Some(error.code().as_str().to_owned());
+                let message = error.message().map(str::to_owned);
                 output.errors.get_or_insert_default().push(dto::Error {
                     code,
                     key,

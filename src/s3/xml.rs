@@ -62,10 +62,8 @@ async fn read(call: &Call) -> Result<Vec<u8>, ApiError> {
     } else {
         announced.min(MAX_XML)
     })?;
-    let (mut body, mut xml) = (
-        call.body.clone(),
-        Vec::with_capacity(announced.min(MAX_XML)),
-    );
+    let mut body = call.body.clone();
+    let mut xml = Vec::with_capacity(announced.min(MAX_XML));
     while announced.max(xml.len()) <= MAX_XML {
         let Some(chunk) = body.next().await else {
             return Ok(xml);

@@ -156,7 +156,8 @@ mod tests {
             .iter()
             .flat_map(|frame| frame.encode().unwrap())
             .collect();
-        let (mut buffer, mut received) = (BytesMut::new(), Vec::new());
+        let mut buffer = BytesMut::new();
+        let mut received = Vec::new();
         for part in sent.chunks(3) {
             buffer.extend_from_slice(part);
             received.extend(Frame::decode(&mut buffer).unwrap());

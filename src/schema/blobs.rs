@@ -274,7 +274,8 @@ impl LiveVersion {
             .iter()
             .map(|(node, stamp)| (node.to_string(), stamp.to_string()))
             .collect();
-        let (stamp, writer) = (live.stamp.to_string(), live.writer.to_string());
+        let stamp = live.stamp.to_string();
+        let writer = live.writer.to_string();
         let listed = live
             .content
             .payload()

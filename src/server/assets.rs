@@ -110,7 +110,8 @@ impl Assets {
         let Some(file) = self.0.iter().find(|file| file.name == name) else {
             return Err(Problem::of_status(StatusCode::NOT_FOUND));
         };
-        let (gzip, identity) = (header::Encoding::gzip(), header::Encoding::identity());
+        let gzip = header::Encoding::gzip();
+        let identity = header::Encoding::identity();
         let accepted = request
             .get_header::<header::AcceptEncoding>()
             .and_then(|accepted| accepted.negotiate([&gzip, &identity].into_iter()));

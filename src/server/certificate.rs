@@ -38,7 +38,8 @@ struct Current {
 impl Certificate {
     /// Reads PEM files: the certificate with those of its authorities after it, and the key.
     pub fn open(chain: PathBuf, key: PathBuf) -> io::Result<Self> {
-        let (changed, (config, until)) = (changed(&chain, &key), read(&chain, &key)?);
+        let changed = changed(&chain, &key);
+        let (config, until) = read(&chain, &key)?;
         Ok(Self {
             chain,
             key,

@@ -276,7 +276,8 @@ mod tests {
 
     #[actix_web::test]
     async fn a_reader_hears_what_is_told_from_then_on() {
-        let (feed, streams) = (Feed::default(), Streams::default());
+        let feed = Feed::default();
+        let streams = Streams::default();
         feed.announce(1);
         let response = streams.open(feed.listen(|announced| Some(number(announced))));
         feed.announce(2);
@@ -291,10 +292,8 @@ mod tests {
     #[actix_web::test]
     async fn a_reader_that_falls_behind_is_dropped_with_a_reason_and_holds_up_nobody() {
         let feed = Feed::default();
-        let (streams, mut quick) = (
-            Streams::default(),
-            feed.listen(|announced| Some(number(announced))),
-        );
+        let streams = Streams::default();
+        let mut quick = feed.listen(|announced| Some(number(announced)));
         let slow = streams.open(feed.listen(|announced| Some(number(announced))));
         for announced in 0..AHEAD + 7 {
             feed.announce(announced);
@@ -313,7 +312,8 @@ mod tests {
 
     #[actix_web::test]
     async fn every_stream_ends_with_its_server() {
-        let (feed, streams) = (Feed::<usize>::default(), Streams::default());
+        let feed = Feed::<usize>::default();
+        let streams = Streams::default();
         let open = streams.open(feed.listen(|announced| Some(number(announced))));
         streams.end();
         assert_eq!(text(open).await, ":\n\n");

@@ -88,7 +88,8 @@ impl Passwords {
             .map_err(|_| Duration::from_secs(1))?;
         self.guesses.take(address)?;
         let _turn = self.turn.acquire().await;
-        let (password, hash) = (password.to_owned(), hash.to_owned());
+        let password = password.to_owned();
+        let hash = hash.to_owned();
         let is_right = spawn_blocking(move || verify(&password, &hash))
             .await
             .unwrap_or(false);

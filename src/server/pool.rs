@@ -131,10 +131,8 @@ impl Pool {
 
 impl Usage {
     fn allows(&self, client: Client, amount: usize) -> bool {
-        let (free, held) = (
-            self.capacity.saturating_sub(self.used),
-            self.held.get(&client).copied().unwrap_or_default(),
-        );
+        let free = self.capacity.saturating_sub(self.used);
+        let held = self.held.get(&client).copied().unwrap_or_default();
         let fits = |held: usize, room: usize| {
             held == 0 || held + amount <= room.saturating_sub(amount).saturating_mul(RATIO)
         };
@@ -232,7 +230,8 @@ mod tests {
     proptest! {
         #[test]
         fn a_key_its_links_and_a_stranger_cannot_take_the_last_slot(steps in prop::collection::vec((0..4_usize, 0..16_usize), 0..200)) {
-            let (pool, mut permits) = (Pool::new(16), Vec::new());
+            let pool = Pool::new(16);
+            let mut permits = Vec::new();
             for (step, place) in steps {
                 match [Client::Key(1), Client::Links(1), address(1)].get(step) {
                     Some(client) => permits.extend(pool.take(*client, 1)),

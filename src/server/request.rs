@@ -196,7 +196,8 @@ pub async fn observe<B: MessageBody + Unpin + 'static>(
     request: ServiceRequest,
     next: Next<B>,
 ) -> Result<ServiceResponse<ResponseBody<EitherBody<B, BoxBody>>>, Error> {
-    let (start, method) = (Instant::now(), request.method().clone());
+    let start = Instant::now();
+    let method = request.method().clone();
     let given = request
         .headers()
         .get(&HEADER)
@@ -234,10 +235,8 @@ pub async fn observe<B: MessageBody + Unpin + 'static>(
         .remove()
         .unwrap_or_default();
     let mut answer = span.in_scope(|| rendered(answer, &mut details));
-    let (status, bytes) = (
-        answer.status().as_u16(),
-        sized(answer.response().body().size()),
-    );
+    let status = answer.status().as_u16();
+    let bytes = sized(answer.response().body().size());
     let micros = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
     details.cache = details
         .cache

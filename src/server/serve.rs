@@ -166,12 +166,10 @@ where
         .workers(workers);
     let stopping = server.graceful_shutdown_signal();
     let make = move || {
-        let (stopping, tls, greet, tunnels) = (
-            stopping.clone(),
-            tls.clone(),
-            greet.clone(),
-            tunnels.clone(),
-        );
+        let stopping = stopping.clone();
+        let tls = tls.clone();
+        let greet = greet.clone();
+        let tunnels = tunnels.clone();
         let http = HttpService::build()
             .keep_alive(KEEP_ALIVE)
             .client_request_timeout(HEAD_TIMEOUT)
@@ -196,12 +194,10 @@ where
         let http = Rc::new(http.finish(map_config(app, |()| AppConfig::default())));
         let connections = max_waiting.map(|most| Connections::new(most / workers));
         fn_factory(move || {
-            let (http, tls, tunnels, connections) = (
-                http.new_service(()),
-                tls.clone(),
-                tunnels.clone(),
-                connections.clone(),
-            );
+            let http = http.new_service(());
+            let tls = tls.clone();
+            let tunnels = tunnels.clone();
+            let connections = connections.clone();
             async move {
                 let worker = Rc::new(Worker {
                     http: http.await?,

@@ -115,7 +115,8 @@ mod tests {
         bytes: usize,
         pause: Duration,
     ) -> Option<Duration> {
-        let (mut left, begin) = (client_timeout.begin(), Instant::now());
+        let mut left = client_timeout.begin();
+        let begin = Instant::now();
         while begin.elapsed() < Duration::from_secs(3600) {
             if left
                 .wait(tokio::time::sleep(pause), |()| bytes)

@@ -317,12 +317,11 @@ impl Service {
                 !config.public_prefixes().is_empty() || config.policy_in_force().touches("")
             }
             Resource::Object(owner, bucket, key) => {
-                let (config, record) = (
-                    self.config_of(owner, bucket)?,
-                    self.store
-                        .blob(BlobId::of_key(owner, bucket, key))?
-                        .unwrap_or_default(),
-                );
+                let config = self.config_of(owner, bucket)?;
+                let record = self
+                    .store
+                    .blob(BlobId::of_key(owner, bucket, key))?
+                    .unwrap_or_default();
                 // A client that may read an object can ask for any of its concurrent versions.
                 let objects = record.payloads().filter_map(|payload| payload.object());
                 objects

@@ -111,17 +111,15 @@ impl Service {
         // A barrier would make a node without a history found one.
         let is_current = self.driver.status().await?.log.founding.is_none()
             || self.driver.barrier(Barrier::Read).await.is_ok();
-        let (store, settings, owner) = (
-            self.store.clone(),
-            Arc::clone(&self.settings),
-            self.buckets.owner,
-        );
+        let store = self.store.clone();
+        let settings = Arc::clone(&self.settings);
+        let owner = self.buckets.owner;
         let driver = self.driver.clone();
         let send = move || {
             saved.sort_unstable();
             let is_saved = |hash| saved.binary_search(&hash).is_ok();
-            let (time, (snapshot, payloads)) =
-                (rfc3339(driver.now()), store.snapshot(owner, is_saved)?);
+            let time = rfc3339(driver.now());
+            let (snapshot, payloads) = store.snapshot(owner, is_saved)?;
             let (kept, new): (Vec<_>, Vec<_>) = payloads
                 .into_iter()
                 .partition(|payload| is_saved(payload.hash));
@@ -217,7 +215,8 @@ async fn send_from(
     source: Source,
     frames: &mpsc::Sender<Frame>,
 ) -> Result<bool, Error> {
-    let (mut offset, mut last) = (0, Frame::Piece(hash));
+    let mut offset = 0;
+    let mut last = Frame::Piece(hash);
     while offset < size {
         let length = usize::try_from(size - offset).map_or(MAX_DATA, |left| left.min(MAX_DATA));
         match source.read(offset, length).await {

@@ -135,7 +135,8 @@ impl DataHealth {
     /// due, and waits a moment for it.
     pub async fn report(&self, must_be_fresh: bool) -> Result<(Option<HealthReport>, bool), Error> {
         let deadline = Instant::now() + MAX_WAIT;
-        let (circumstances, finished) = (self.circumstances().await?, self.finished.notified());
+        let circumstances = self.circumstances().await?;
+        let finished = self.finished.notified();
         if self.begin(&circumstances, must_be_fresh) {
             drop(timeout_at(deadline, finished).await);
         }
@@ -178,15 +179,11 @@ impl DataHealth {
     }
 
     async fn count(&self) -> Result<FinishedCount, Error> {
-        let (circumstances, began, started) = (
-            self.circumstances().await?,
-            self.checker.driver.now(),
-            Instant::now(),
-        );
-        let (mut files, mut pages) = (
-            FileCounts::default(),
-            pin!(self.checker.pages(None, Safety::Replicated)),
-        );
+        let circumstances = self.circumstances().await?;
+        let began = self.checker.driver.now();
+        let started = Instant::now();
+        let mut files = FileCounts::default();
+        let mut pages = pin!(self.checker.pages(None, Safety::Replicated));
         let mut fewest_copies = None;
         let mut storage = Storage::default();
         while let Some(page) = pages.try_next().await? {
@@ -310,7 +307,8 @@ mod tests {
 
     #[test]
     fn a_count_under_way_is_reported_as_soon_as_it_has_worse_news() {
-        let (latest, partial) = (report(99, 1, false), |lost| Some(report(5, lost, true)));
+        let latest = report(99, 1, false);
+        let partial = |lost| Some(report(5, lost, true));
         let reported = |lost| {
             Progress {
                 partial: partial(lost),

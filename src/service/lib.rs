@@ -162,21 +162,19 @@ impl Service {
             tasks,
         );
         let multipart = MultipartUploads::new(store.clone(), blobs.clone(), buckets.clone());
-        let (auth, pools) = (
-            Arc::new(AuthState::new(settings.failed_logins)),
-            Pools::new(&settings),
-        );
-        let (settings, shutdown) = (
-            Arc::new(settings),
-            Shutdown::new(store.clone(), &blobs, pools.clone()),
-        );
-        let (backups, sites) = (Arc::new(Semaphore::new(1)), Arc::new(SiteRecords::new()));
+        let auth = Arc::new(AuthState::new(settings.failed_logins));
+        let pools = Pools::new(&settings);
+        let settings = Arc::new(settings);
+        let shutdown = Shutdown::new(store.clone(), &blobs, pools.clone());
+        let backups = Arc::new(Semaphore::new(1));
+        let sites = Arc::new(SiteRecords::new());
         let reports = Arc::new(Reports::default());
         let links = Links::default();
         let capture_times = CaptureTimes::default();
         let started = Instant::now();
         let connect = {
-            let (store, driver) = (store.clone(), driver.clone());
+            let store = store.clone();
+            let driver = driver.clone();
             move || Peers::new(&own_key(&store), driver.routes().clone())
         };
         let with_peers = move |peers: Peers| Self {

@@ -265,10 +265,8 @@ fn index_of(cursor: &str, me: NodeId) -> Result<u64, Error> {
         )
     };
     let (index, node) = cursor.split_once('.').ok_or_else(bad)?;
-    let (index, node) = (
-        index.parse().map_err(|_| bad())?,
-        node.parse::<NodeId>().map_err(|_| bad())?,
-    );
+    let index = index.parse().map_err(|_| bad())?;
+    let node = node.parse::<NodeId>().map_err(|_| bad())?;
     if node == me {
         return Ok(index);
     }
@@ -321,10 +319,8 @@ mod tests {
 
     #[test]
     fn a_cursor_is_of_its_node_alone() {
-        let (me, other) = (
-            NodeId::from_public_key(&[1; 32]),
-            NodeId::from_public_key(&[2; 32]),
-        );
+        let me = NodeId::from_public_key(&[1; 32]);
+        let other = NodeId::from_public_key(&[2; 32]);
         assert_eq!(index_of(&cursor(7, me), me).ok(), Some(7));
         let Err(Error::Invalid(kind, detail)) = index_of(&cursor(7, other), me) else {
             panic!("taken")

@@ -146,7 +146,8 @@ impl MultipartUploads {
 
     /// How many uploads only this node can complete, and the bytes of all unfinished uploads.
     pub(crate) fn count(&self) -> Result<(usize, u64), Error> {
-        let (uploads, me) = (self.all()?, self.store.identity().id);
+        let uploads = self.all()?;
+        let me = self.store.identity().id;
         let own = uploads
             .iter()
             .filter(|(upload, _)| !upload.id.is_ordered() && upload.id.node == me)
@@ -289,13 +290,11 @@ impl MultipartUploads {
         digests: Digests,
     ) -> Result<(), Error> {
         let Object { bucket, key, .. } = &upload.object;
-        let (blob, multipart) = (
-            upload.id.part(self.buckets.owner, number),
-            Some(ClientPart {
-                bucket: bucket.clone(),
-                digests,
-            }),
-        );
+        let blob = upload.id.part(self.buckets.owner, number);
+        let multipart = Some(ClientPart {
+            bucket: bucket.clone(),
+            digests,
+        });
         let part = UploadPart {
             upload: upload.id,
             number,
@@ -310,15 +309,15 @@ impl MultipartUploads {
             None
         };
         let put = Change::Put(kept.describe(String::new(), PayloadKind::Part(part.into())));
-        let (demand, write) = (
-            Demand::of_part(bucket, blob, kept.extent.size),
-            Write {
-                sources: kept.sources(),
-                heir,
-                ..Write::new(Some(blob), put)
-            },
-        );
-        let (uploads, author, upload) = (self.clone(), author.clone(), upload.clone());
+        let demand = Demand::of_part(bucket, blob, kept.extent.size);
+        let write = Write {
+            sources: kept.sources(),
+            heir,
+            ..Write::new(Some(blob), put)
+        };
+        let uploads = self.clone();
+        let author = author.clone();
+        let upload = upload.clone();
         let adding = self.blobs.tasks.spawn(async move {
             let _lock = uploads.lock(upload.id).read_owned().await;
             uploads.check_open(&upload)?;
@@ -339,9 +338,11 @@ impl MultipartUploads {
         write: Write,
         kept: Option<Kept>,
     ) -> Result<(), Error> {
-        let (cost, space) = (demand.bytes(), self.blobs.quotas.reserve(demand).await?);
+        let cost = demand.bytes();
+        let space = self.blobs.quotas.reserve(demand).await?;
         self.blobs.quotas.charge(author, cost).await?;
-        let (blobs, author) = (Arc::clone(&self.blobs), author.clone());
+        let blobs = Arc::clone(&self.blobs);
+        let author = author.clone();
         let writing = self.blobs.tasks.spawn(async move {
             let written = blobs
                 .write(&author, write, kept.as_ref().and_then(Kept::generation))
@@ -391,7 +392,8 @@ impl MultipartUploads {
     pub async fn abort(&self, named: NamedUpload<'_>) -> Result<(), Error> {
         let lock = self.lock(parse_id(named.id)?).write_owned().await;
         self.refresh(named).await?;
-        let (id, uploads) = (self.find_here(named)?.id, self.clone());
+        let id = self.find_here(named)?.id;
+        let uploads = self.clone();
         let aborting = self.blobs.tasks.spawn(async move {
             let _lock = lock;
             uploads.close(id).await?;

@@ -230,16 +230,14 @@ pub fn is_answering(view: &MemberView) -> bool {
 }
 
 fn shown(node: &Node<Store>) -> PlacementResponse {
-    let (
-        PlacementStatus {
-            settings,
-            candidates,
-            short,
-            open,
-            is_sweeping,
-        },
-        store,
-    ) = (node.placement(), node.records().store());
+    let PlacementStatus {
+        settings,
+        candidates,
+        short,
+        open,
+        is_sweeping,
+    } = node.placement();
+    let store = node.records().store();
     let others = || {
         candidates
             .iter()

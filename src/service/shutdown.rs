@@ -63,7 +63,8 @@ impl fmt::Debug for Shutdown {
 
 impl Shutdown {
     pub(crate) fn new(store: Store, blobs: &Blobs, pools: Pools) -> Self {
-        let (driver, recent) = (blobs.driver.clone(), blobs.recent.clone());
+        let driver = blobs.driver.clone();
+        let recent = blobs.recent.clone();
         Self {
             store,
             driver,

@@ -251,7 +251,8 @@ impl Service {
     async fn keep_refreshing(&self) {
         let mut read_at = None;
         loop {
-            let (start, commits) = (Instant::now(), self.store.commits());
+            let start = Instant::now();
+            let commits = self.store.commits();
             if read_at != Some(commits) && self.refresh_sites().is_ok() {
                 read_at = Some(commits);
             }

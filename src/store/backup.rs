@@ -33,7 +33,8 @@ const NO_ADDRESS: &str = "http://restored.invalid";
 /// Its incarnation is 0, so every entry that the node has really published overrides it. Therefore
 /// it cannot disturb the old node, if that still runs.
 fn predecessor(view: &View, identity: &Identity) -> Result<Option<Member>, Error> {
-    let (id, key) = (identity.id, PublicKey(identity.public));
+    let id = identity.id;
+    let key = PublicKey(identity.public);
     // A node has a row of its own only if it was expelled, which must not be forgotten.
     let is_expelled = view.has(tables::MEMBERS, id.0.as_bytes())?;
     let credentials = identity

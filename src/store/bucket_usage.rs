@@ -291,10 +291,8 @@ mod tests {
         writer: u8,
         content: Content,
     ) -> Record {
-        let (blob, written) = (
-            BlobId::of_key(owner, "app", key),
-            write(before, writer, 5 + u64::from(writer), content),
-        );
+        let blob = BlobId::of_key(owner, "app", key);
+        let written = write(before, writer, 5 + u64::from(writer), content);
         let mut record = fixture.store.blob(blob).unwrap().unwrap_or_default();
         record.merge(&written);
         fixture.persist(&[(blob, &record)]).await;
@@ -308,7 +306,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_bucket_has_objects_while_a_key_other_than_its_settings_is_live() {
-        let (fixture, none) = (Fixture::new(), Record::default());
+        let fixture = Fixture::new();
+        let none = Record::default();
         let has_objects = |bucket| {
             gossip_cdn_protocol::Store::has_objects(&fixture.store, OWNER, bucket).unwrap()
         };
@@ -323,7 +322,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_counters_follow_overwrites_conflicts_and_deletes_and_survive_a_crash() {
-        let (fixture, none) = (Fixture::new(), Record::default());
+        let fixture = Fixture::new();
+        let none = Record::default();
         put(&fixture, OWNER, "", &none, 1, object("", 0)).await;
         put(&fixture, OwnerId(7), "a", &none, 1, object("a", 1000)).await;
         assert_eq!(
@@ -395,10 +395,8 @@ mod tests {
 
     #[tokio::test]
     async fn unfinished_uploads_count_until_they_are_removed_also_after_a_crash() {
-        let (fixture, id) = (
-            Fixture::new(),
-            UploadId::new(node(1), true, WallTime(1), [0; 10]),
-        );
+        let fixture = Fixture::new();
+        let id = UploadId::new(node(1), true, WallTime(1), [0; 10]);
         let set = async |number, content| {
             let blob = id.part(OWNER, number);
             fixture
@@ -413,7 +411,8 @@ mod tests {
                 )])
                 .await;
         };
-        let (media_type, incarnation) = ("text/plain".into(), Incarnation(1));
+        let media_type = "text/plain".into();
+        let incarnation = Incarnation(1);
         let upload = Upload {
             id,
             object: Object::new("app", "a"),

@@ -182,7 +182,8 @@ impl Incoming {
         let Self {
             shared, arrival, ..
         } = self;
-        let (hash, size) = (arrival.hash, arrival.size);
+        let hash = arrival.hash;
+        let size = arrival.size;
         let row = if size > INLINE_MAX as u64 {
             let placed = shared.place(
                 hash,
@@ -271,7 +272,8 @@ impl Part {
             outboard,
             ..
         } = &*self.arrival;
-        let (ranges, tree) = (chunks(range), BaoTree::new(*size, BLOCK));
+        let ranges = chunks(range);
+        let tree = BaoTree::new(*size, BLOCK);
         let mut outboard = PostOrderOutboard {
             root: hash.0.into(),
             tree,
@@ -360,7 +362,8 @@ mod tests {
 
     /// A holder with a payload, and a node that misses it.
     async fn two_nodes(bytes: &[u8]) -> (Fixture, Fixture) {
-        let (holder, node) = (Fixture::new(), Fixture::new());
+        let holder = Fixture::new();
+        let node = Fixture::new();
         let record = write(&Record::default(), 1, 5, content(bytes, None));
         let stored = holder.upload(bytes).await;
         holder.persist(&[(blob(1), &record)]).await;
@@ -413,7 +416,8 @@ mod tests {
         let hash = ContentHash::of(&bytes);
         let (holder, node) = two_nodes(&bytes).await;
         assert_eq!(node.store.missing(None, 9).unwrap().len(), 1);
-        let (first, short) = (begin(&node, hash, LARGE), encoded(&holder, hash, 0..PART));
+        let first = begin(&node, hash, LARGE);
+        let short = encoded(&holder, hash, 0..PART);
         assert_eq!(part(&first).range(), 0..PART);
         assert!(matches!(
             part(&first).receive(&short[..short.len() / 2]),
@@ -777,7 +781,8 @@ mod tests {
 
     #[tokio::test]
     async fn of_the_payloads_that_nobody_is_at_few_stay_open_and_all_stay() {
-        let (holder, node) = (Fixture::new(), Fixture::new());
+        let holder = Fixture::new();
+        let node = Fixture::new();
         let size = 2 * GROUP;
         let mut hashes = Vec::new();
         for n in 0..arrivals::MAX_KEPT + 3 {
@@ -851,7 +856,8 @@ mod tests {
                 let bytes = bytes(LARGE, 1);
                 let hash = ContentHash::of(&bytes);
                 let (holder, mut node) = two_nodes(&bytes).await;
-                let (mut transfers, mut kept) = (Vec::new(), 0);
+                let mut transfers = Vec::new();
+                let mut kept = 0;
                 for (which, step) in steps {
                     match step {
                         Step::Begin => transfers.push(begin(&node, hash, LARGE)),

@@ -125,7 +125,8 @@ impl Journal {
         let Some(mut offset) = (0..bytes.len()).step_by(BLOCK).find(is_first) else {
             return Vec::new();
         };
-        let (mut records, mut sequence) = (Vec::new(), from);
+        let mut records = Vec::new();
+        let mut sequence = from;
         loop {
             let places = [offset, 0, self.half()];
             let found = places
@@ -524,7 +525,8 @@ mod tests {
             runs in prop::collection::vec((any::<bool>(), prop::collection::vec((0..9000usize, 0..6u8), 0..16), 0..9000usize, any::<u8>()), 1..6),
         ) {
             let (_folder, path) = folder();
-            let (mut database, mut appended) = (1, Vec::new());
+            let mut database = 1;
+            let mut appended = Vec::new();
             for (goes_on, steps, torn, landed) in runs {
                 let (mut journal, found) = open(&path, database);
                 prop_assert!(found == appended || found.split_last().is_some_and(|(_, before)| before == appended));

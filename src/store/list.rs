@@ -172,12 +172,14 @@ pub(super) fn page(shared: &Shared, query: &ListQuery) -> Result<ListPage, ListE
         .as_deref()
         .map(|cursor| index.key(cursor))
         .transpose()?;
-    let (view, limit) = (shared.view()?, query.limit.max(1));
+    let view = shared.view()?;
+    let limit = query.limit.max(1);
     let search = folded(query.name.as_deref().unwrap_or_default());
     let is_listed = |cursor: &[u8], record: &Record| {
         !matches!(index, Index::Name) || is_first(cursor, &search, record)
     };
-    let (mut cursors, mut entries) = (Vec::new(), Vec::new());
+    let mut cursors = Vec::new();
+    let mut entries = Vec::new();
     // One entry more than asked for tells whether there is a next page.
     while entries.len() <= limit {
         let places = index.places(&view, &search, after.take(), limit + 1 - entries.len())?;
@@ -241,11 +243,9 @@ fn by_name(
     {
         return Err(ListError::InvalidCursor);
     }
-    let (names, words, mark) = (
-        search.to_owned(),
-        format!("{WORDS}{search}"),
-        WORDS.to_string(),
-    );
+    let names = search.to_owned();
+    let words = format!("{WORDS}{search}");
+    let mark = WORDS.to_string();
     let mut places = Vec::new();
     for prefix in std::iter::once(names).chain((!search.is_empty()).then_some(words)) {
         // Begin at the prefix, even if the cursor lies before it.

@@ -135,7 +135,9 @@ impl Log {
     /// see [`PAGE_BYTES`]. The page is empty if there are none.
     pub fn page(&self, after: u64, limit: usize) -> Result<Vec<(Place, Message)>, StoreError> {
         reading(|| {
-            let (mut page, mut bytes, mut slot) = (Vec::new(), 0, None);
+            let mut page = Vec::new();
+            let mut bytes = 0;
+            let mut slot = None;
             for row in self.placed(after.saturating_add(1))?.take(limit) {
                 let (place, standing) = row?;
                 let message = self.message_of(&place, standing, &mut slot)?;
@@ -204,7 +206,8 @@ impl Log {
         let (first, last) = rows::all_of(self.id);
         for row in self.view.range(tables::LAST, &first..=&last)? {
             let (line, sequence) = row?;
-            let ((sender, channel), sequence) = (rows::line_of(line.value())?, sequence.value());
+            let (sender, channel) = rows::line_of(line.value())?;
+            let sequence = sequence.value();
             match channel {
                 Channel::Causal => {
                     let delivered = self.delivered(MessageId {

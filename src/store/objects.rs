@@ -205,11 +205,9 @@ pub(super) fn index_value(version: &Version) -> Vec<u8> {
 
 fn listed(key: &str, value: &[u8]) -> Result<ListedObject, Error> {
     let mut rest = Rest(value);
-    let (stamp, hash, size) = (
-        Stamp(u64::from_be_bytes(rest.array()?)),
-        ContentHash(rest.array()?),
-        rest.number()?,
-    );
+    let stamp = Stamp(u64::from_be_bytes(rest.array()?));
+    let hash = ContentHash(rest.array()?);
+    let size = rest.number()?;
     let tag = Some(rest.text()?).filter(|tag| !tag.is_empty());
     let [flags] = if rest.0.is_empty() {
         [0]
@@ -268,7 +266,8 @@ fn page(view: &View, head: &[u8], query: KeyQuery<'_>) -> Result<KeyPage, Error>
     let after = query
         .folder_of(query.after)
         .map_or_else(|| at(query.after, &[0]), |folder| at(folder, &[BEYOND]));
-    let (mut rows, mut page) = (seek(after.max(at(query.prefix, &[])))?, KeyPage::default());
+    let mut rows = seek(after.max(at(query.prefix, &[])))?;
+    let mut page = KeyPage::default();
     while let Some((key, value)) = rows.next().transpose()? {
         if page.objects.len() + page.folders.len() == query.limit {
             page.next = page

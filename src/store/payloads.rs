@@ -345,10 +345,8 @@ mod tests {
     async fn a_payload_that_is_open_for_a_peer_is_sent_although_it_is_collected() {
         let bytes = noise(70 * GROUP, 1);
         let (fixture, hash) = with_payload(&bytes).await;
-        let (encoder, record) = (
-            fixture.store.encoder(hash).unwrap().unwrap(),
-            fixture.store.blob(blob(1)).unwrap().unwrap(),
-        );
+        let encoder = fixture.store.encoder(hash).unwrap().unwrap();
+        let record = fixture.store.blob(blob(1)).unwrap().unwrap();
         fixture
             .persist(&[(
                 blob(1),
@@ -357,7 +355,8 @@ mod tests {
             .await;
         fixture.drain().await;
         assert!(fixture.files("payloads").is_empty());
-        let (size, mut sent) = (encoder.size(), Vec::new());
+        let size = encoder.size();
+        let mut sent = Vec::new();
         encoder.encode(0..size, &mut sent).unwrap();
         assert!(tree::decode(hash, size, &(0..size), &sent).unwrap() == bytes);
     }

@@ -86,7 +86,8 @@ impl gossip_cdn_protocol::Store for Store {
                 blob: BlobId(blob),
             })
         };
-        let (first, last) = (end(Uuid::nil()), end(Uuid::max()));
+        let first = end(Uuid::nil());
+        let last = end(Uuid::max());
         reading(|| {
             let view = self.shared.view()?;
             let rows = view.range(tables::RECORDS, &first..=&last)?;
@@ -140,7 +141,8 @@ impl gossip_cdn_protocol::Store for Store {
         let from = tables::key_bytes(from);
         reading(|| {
             let view = self.shared.view()?;
-            let (mut records, mut bytes) = (Vec::new(), 0);
+            let mut records = Vec::new();
+            let mut bytes = 0;
             for row in view.range(tables::RECORDS, &from..)?.take(limit) {
                 let (key, row) = row?;
                 records.push((

@@ -219,11 +219,9 @@ impl Store {
             stuck: Mutex::default(),
             recalls: Mutex::default(),
         });
-        let (claiming, me, is_new) = (
-            Arc::clone(&link),
-            self.identity().id,
-            self.usage().remote.is_none(),
-        );
+        let claiming = Arc::clone(&link);
+        let me = self.identity().id;
+        let is_new = self.usage().remote.is_none();
         spawn_blocking(move || claiming.claim(me, is_new))
             .await
             .map_err(io::Error::other)??;

@@ -270,10 +270,8 @@ impl Shared {
         } else {
             0
         };
-        let (here, loose) = (
-            (usage.payload_bytes + remote.spare_bytes).saturating_sub(remote.bytes),
-            usage.cached_bytes + spare,
-        );
+        let here = (usage.payload_bytes + remote.spare_bytes).saturating_sub(remote.bytes);
+        let loose = usage.cached_bytes + spare;
         (
             here.saturating_sub(loose),
             loose + self.space.http_cache_bytes(),
@@ -319,7 +317,8 @@ impl Shared {
     }
 
     pub(crate) fn space(&self) -> Space {
-        let (kept, cached) = (self.kept_and_cached().0, self.cached_in_folder());
+        let kept = self.kept_and_cached().0;
+        let cached = self.cached_in_folder();
         let for_payloads = |disk: FileSystem| {
             [disk.size, disk.free + cached]
                 .map(|bytes| bytes.saturating_sub(disk.closed_to_payloads()))
@@ -393,7 +392,8 @@ impl Shared {
     /// in the data folder.
     fn cached_and_allowed(&self) -> [(u64, u64); 2] {
         let booked = self.space.booked.lock().bytes;
-        let ((kept, cached), in_folder) = (self.kept_and_cached(), self.cached_in_folder());
+        let (kept, cached) = self.kept_and_cached();
+        let in_folder = self.cached_in_folder();
         let by_space = self
             .options
             .space

@@ -443,7 +443,8 @@ pub(super) fn join<const N: usize>(head: &[u8], tail: &[u8]) -> [u8; N] {
 /// Splits a key into two pieces.
 pub(super) fn halves<const A: usize, const B: usize>(bytes: &[u8]) -> ([u8; A], [u8; B]) {
     debug_assert_eq!(bytes.len(), A + B);
-    let (mut head, mut tail) = ([0; A], [0; B]);
+    let mut head = [0; A];
+    let mut tail = [0; B];
     let (first, second) = bytes.split_at(A);
     head.copy_from_slice(first);
     tail.copy_from_slice(second);

@@ -100,7 +100,8 @@ struct Loan {
 impl Store {
     /// Begins an upload from a client.
     pub fn upload(&self) -> Upload {
-        let (shared, booking) = (Arc::clone(&self.shared), Booking::new(&self.shared));
+        let shared = Arc::clone(&self.shared);
+        let booking = Booking::new(&self.shared);
         Upload {
             shared,
             observer: None,
@@ -233,11 +234,9 @@ impl Upload {
             None => None,
         };
         let rest = self.collected.split_off(length);
-        let (shared, buffer, loan) = (
-            Arc::clone(&self.shared),
-            std::mem::replace(&mut self.collected, rest),
-            self.loan.take(),
-        );
+        let shared = Arc::clone(&self.shared);
+        let buffer = std::mem::replace(&mut self.collected, rest);
+        let loan = self.loan.take();
         self.is_fast = length == BUFFER;
         let observer = self.observer.clone();
         self.spilling = Some(spawn_blocking(move || {
@@ -282,7 +281,8 @@ impl Upload {
         shared.require_room(size)?;
         let hash = ContentHash::of(&bytes);
         observe(observer.as_ref(), &bytes);
-        let (pin, generation) = (Pin::new(&shared, hash).with(booking), shared.generation());
+        let pin = Pin::new(&shared, hash).with(booking);
+        let generation = shared.generation();
         // The bytes stay in memory until thousands of rows go into the tables at once.
         bytes.shrink_to_fit();
         if let Err(bytes) = shared.pins.await_record(hash, bytes.into()) {
@@ -308,11 +308,9 @@ fn observe(observer: Option<&Observer>, bytes: &[u8]) {
 
 /// Stores a payload of one buffer. Its file has no tree.
 fn finish_buffer(shared: &Arc<Shared>, buffer: &[u8], booking: Booking) -> io::Result<Stored> {
-    let (hash, size, generation) = (
-        ContentHash::of(buffer),
-        buffer.len() as u64,
-        shared.generation(),
-    );
+    let hash = ContentHash::of(buffer);
+    let size = buffer.len() as u64;
+    let generation = shared.generation();
     let row = shared.on_any_disk(size, &mut Vec::new(), |disk| {
         let data = disk.temporary()?;
         let room = shared.claim_room_in(&data, size, size)?;
@@ -409,10 +407,8 @@ mod tests {
     async fn an_observer_sees_every_byte_once_and_in_order() {
         let fixture = Fixture::new();
         for size in [0, 5, INLINE_MAX + 1, 3 * BUFFER + 77] {
-            let (bytes, seen) = (
-                noise(size, 1),
-                Arc::new(parking_lot::Mutex::new(Vec::new())),
-            );
+            let bytes = noise(size, 1);
+            let seen = Arc::new(parking_lot::Mutex::new(Vec::new()));
             let sink = Arc::clone(&seen);
             let mut upload = fixture
                 .store
@@ -447,7 +443,8 @@ mod tests {
     #[tokio::test]
     async fn an_upload_writes_small_buffers_while_the_budget_is_used_up() {
         for size in [SMALL_BUFFER + 1, BUFFER, BUFFER + 1] {
-            let (fixture, bytes) = (Fixture::new(), noise(size, 1));
+            let fixture = Fixture::new();
+            let bytes = noise(size, 1);
             fixture
                 .store
                 .shared
@@ -467,7 +464,8 @@ mod tests {
             (8 * GROUP, 8 * GROUP),
             (900_000, 3 * BUFFER),
         ] {
-            let (fixture, bytes) = (Fixture::new(), noise(size, 1));
+            let fixture = Fixture::new();
+            let bytes = noise(size, 1);
             let mut upload = fixture.store.upload();
             upload.write(bytes[..burst].to_vec().into()).await.unwrap();
             assert_eq!(upload.collected.len(), burst);
@@ -572,7 +570,8 @@ mod tests {
     async fn the_same_bytes_uploaded_twice_are_stored_once() {
         let fixture = Fixture::new();
         let bytes = noise(200_000, 1);
-        let (one, two) = (fixture.upload(&bytes).await, fixture.upload(&bytes).await);
+        let one = fixture.upload(&bytes).await;
+        let two = fixture.upload(&bytes).await;
         let record = write(&Record::default(), 1, 5, content(&bytes, None));
         fixture.persist(&[(blob(1), &record)]).await;
         drop((one, two));

@@ -75,11 +75,9 @@ impl Memtables {
         // Begin under the lock, so that rows that have left memory are in the transaction.
         let layers = self.layers.read();
         let transaction = begin()?;
-        let (active, frozen, before) = (
-            Arc::clone(&layers.active),
-            layers.frozen.clone(),
-            layers.next,
-        );
+        let active = Arc::clone(&layers.active);
+        let frozen = layers.frozen.clone();
+        let before = layers.next;
         let _reader = Arc::clone(&layers.readers);
         drop(layers);
         let frozen = match frozen {
@@ -620,8 +618,11 @@ mod tests {
             tables::make(&transaction).unwrap();
             transaction.commit().unwrap();
             let recent = Memtables::default();
-            let (mut commit, mut model, mut views) = (0, BTreeMap::new(), Vec::new());
-            let (mut frozen, mut is_put) = (None, false);
+            let mut commit = 0;
+            let mut model = BTreeMap::new();
+            let mut views = Vec::new();
+            let mut frozen = None;
+            let mut is_put = false;
             let mut changes = recent.change(commit, begin).unwrap();
             let mut changed = model.clone();
             for deed in deeds {
@@ -671,7 +672,8 @@ mod tests {
 
     #[test]
     fn rows_come_back_from_the_journal_and_other_bytes_are_an_error() {
-        let (mut body, rows) = (Vec::new(), Memtable::default());
+        let mut body = Vec::new();
+        let rows = Memtable::default();
         write_row(&mut body, tables::META.number, b"a", Some(b"1"));
         write_row(&mut body, tables::META.number, b"b", Some(b""));
         write_row(&mut body, tables::META.number, b"a", None);
@@ -793,7 +795,8 @@ mod tests {
 
     /// A whole list, read in pages of two entries.
     fn listed(store: &Store, which: Which, order: Order) -> Vec<(BlobId, Record)> {
-        let (mut all, mut after) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut after = None;
         loop {
             let page = store
                 .list(&ListQuery {
@@ -855,7 +858,8 @@ mod tests {
                 for (n, step) in steps {
                     take(&fixture, n, step).await;
                 }
-                let (seen_before, claimed) = (seen(&fixture.store), claims(&fixture.store));
+                let seen_before = seen(&fixture.store);
+                let claimed = claims(&fixture.store);
                 let crashed = fixture.after_a_crash();
                 assert_eq!(crashed.files("payloads").len(), fixture.files("payloads").len());
                 fixture.fill_tables().await;

@@ -81,7 +81,8 @@ impl Writer {
 
     /// Collects queued requests, as many as fit into one batch.
     fn gather(&mut self, first: Request) -> Vec<Request> {
-        let (mut weight, mut batch) = (0, Vec::new());
+        let mut weight = 0;
+        let mut batch = Vec::new();
         let mut next = Some(first);
         while let Some(request) = next {
             if matches!(request, Request::Reopen(_) | Request::Checkpoint(_)) {
@@ -100,10 +101,8 @@ impl Writer {
     }
 
     fn write(&mut self, batch: Vec<Request>) {
-        let (released, noted) = (
-            self.shared.pins.take_released(),
-            self.shared.damages.noted(),
-        );
+        let released = self.shared.pins.take_released();
+        let noted = self.shared.damages.noted();
         let weight = batch.iter().map(Request::weight).sum();
         let cache =
             |usage: &super::Usage| (usage.cached, usage.remote.map(|remote| remote.spare_bytes));

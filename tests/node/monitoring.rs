@@ -18,10 +18,8 @@ const S3: (&str, &str) = ("x-amz-content-sha256", "UNSIGNED-PAYLOAD");
 
 /// The value of a series, whose name is given without the prefix.
 fn value(node: &Node, series: &str) -> u64 {
-    let (text, start) = (
-        node.read("/metrics").text(),
-        format!("gossip_cdn_{series} "),
-    );
+    let text = node.read("/metrics").text();
+    let start = format!("gossip_cdn_{series} ");
     text.lines()
         .find_map(|line| line.strip_prefix(&start))
         .unwrap_or_else(|| panic!("{series} in {text}"))
@@ -40,7 +38,8 @@ fn requests(node: &Node, api: &str, operation: &str, status: u16) -> u64 {
 pub(crate) fn node_in_use(folder: &std::path::Path) -> Node {
     let [certificate, key] = ["certificate.pem", "key.pem"].map(|name| folder.join(name));
     certify(&certificate, &key);
-    let (certificate, key) = (certificate.to_str().unwrap(), key.to_str().unwrap());
+    let certificate = certificate.to_str().unwrap();
+    let key = key.to_str().unwrap();
     let node = Node::start(&[
         "--tls-cert",
         certificate,
@@ -111,7 +110,8 @@ fn requests_are_counted_by_api_operation_and_status_and_bytes_by_bucket_and_site
 
 #[test]
 fn an_aborted_download_counts_only_what_was_sent() {
-    let (node, size) = (Node::alone(), 32 << 20);
+    let node = Node::alone();
+    let size = 32 << 20;
     node.put("/videos/a", &noise(size, 1));
     let mut stream = TcpStream::connect(node.server.authority()).unwrap();
     stream
@@ -127,7 +127,8 @@ fn an_aborted_download_counts_only_what_was_sent() {
 #[test]
 fn strangers_choose_no_label_and_a_key_for_metrics_learns_only_the_names_of_buckets() {
     let node = Node::locked().serving("www.example.org", "app");
-    let (writer, watcher) = (node.issue(&["read,write"]), node.issue(&["metrics"]));
+    let writer = node.issue(&["read,write"]);
+    let watcher = node.issue(&["metrics"]);
     assert_eq!(node.ask(&writer, "PUT", "/app/marker").status, 201);
     // This names a blob, although it looks like a bucket.
     assert_eq!(node.ask(&writer, "PUT", "/marker").status, 201);
@@ -219,13 +220,12 @@ fn the_expiry_is_that_of_the_certificate_in_use() {
 
 #[test]
 fn every_metric_in_the_alert_rules_and_the_dashboard_exists() {
-    let (rules, dashboard) = (
-        include_str!("../../deploy/prometheus/alerts.yml"),
-        include_str!("../../deploy/grafana/dashboard.json"),
-    );
+    let rules = include_str!("../../deploy/prometheus/alerts.yml");
+    let dashboard = include_str!("../../deploy/grafana/dashboard.json");
     serde_json::from_str::<serde_json::Value>(dashboard).unwrap();
     let folder = tempfile::tempdir().unwrap();
-    let (node, mut text) = (node_in_use(folder.path()), String::new());
+    let node = node_in_use(folder.path());
+    let mut text = String::new();
     let webhook = br#"{"url": "http://127.0.0.1:9/"}"#;
     assert_eq!(
         node.put_with(
@@ -268,11 +268,9 @@ fn members_shows_the_name_the_version_the_zone_and_the_vote_even_of_a_node_that_
     let first = Node::locked_with(&["--zone", "attic"]);
     let mut second = first.add_member(&["--name", "birch", "--zone", "barn", "--no-vote"]);
     let host = String::from_utf8(Command::new("uname").arg("-n").output().unwrap().stdout).unwrap();
-    let (version, first_id, second_id) = (
-        env!("CARGO_PKG_VERSION"),
-        first.id(),
-        second.id().to_owned(),
-    );
+    let version = env!("CARGO_PKG_VERSION");
+    let first_id = first.id();
+    let second_id = second.id().to_owned();
     let second_url = second.server.url.clone();
     let shows = |row: String| {
         run(&first, &["members"])

@@ -234,7 +234,8 @@ fn usage(output: &Output, flag: &str) -> String {
 
 #[test]
 fn what_cannot_start_ends_with_2_and_one_sentence() {
-    let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let other = tempfile::tempdir().unwrap();
     let bootstrap = Bootstrap::start(dir.path());
     let address = bootstrap.address.to_string();
     let text = usage(

@@ -30,7 +30,8 @@ fn state(bootstrap: &Bootstrap, node: &Node) -> Option<String> {
 fn nodes_that_join_are_told_of_each_other() {
     let dir = tempfile::tempdir().unwrap();
     let bootstrap = Bootstrap::start(dir.path());
-    let (one, two) = (Node::new(1), Node::new(2));
+    let one = Node::new(1);
+    let two = Node::new(2);
     let first = bootstrap.join(&one.claim());
     assert_eq!(
         (first.status, first.header("content-type")),
@@ -94,7 +95,9 @@ fn one_node_is_named_founder_and_nobody_else_after_a_kill_either() {
 fn the_network_shows_what_nodes_have_and_who_exchanged_with_whom() {
     let dir = tempfile::tempdir().unwrap();
     let bootstrap = Bootstrap::start(dir.path());
-    let (mut one, two, unknown) = (Node::new(1), Node::new(2), Node::new(3));
+    let mut one = Node::new(1);
+    let two = Node::new(2);
+    let unknown = Node::new(3);
     one.exchanged = vec![two.id(), unknown.id()];
     bootstrap.join(&one.claim());
     bootstrap.join(&two.claim());
@@ -164,7 +167,8 @@ fn who_left_is_kept_as_left() {
 fn who_is_silent_for_fifteen_seconds_is_dead_and_who_renews_is_not() {
     let dir = tempfile::tempdir().unwrap();
     let bootstrap = Bootstrap::start(dir.path());
-    let (silent, renewing) = (Node::new(1), Node::new(2));
+    let silent = Node::new(1);
+    let renewing = Node::new(2);
     let start = clock();
     bootstrap.join(&silent.claim());
     let silence = |since: Instant| since.elapsed() < Duration::from_secs(30);
@@ -205,7 +209,8 @@ fn clock() -> Instant {
 fn what_was_answered_survives_kill_9_with_the_identity() {
     let dir = tempfile::tempdir().unwrap();
     let bootstrap = Bootstrap::start(dir.path());
-    let (one, mut two) = (Node::new(1), Node::new(2));
+    let one = Node::new(1);
+    let mut two = Node::new(2);
     let sender = bootstrap.join(&one.claim()).json()["n"].clone();
     two.state = "left";
     bootstrap.join(&two.claim());

@@ -116,7 +116,8 @@ fn the_service_routes_tell_how_it_is() {
         "/metrics",
         "/openapi.json",
     ] {
-        let (get, head) = (bootstrap.get(path), bootstrap.head(path));
+        let get = bootstrap.get(path);
+        let head = bootstrap.head(path);
         assert_eq!((head.status, head.text.as_str()), (200, ""), "{path}");
         assert_eq!(
             head.header("content-type"),

@@ -279,7 +279,8 @@ pub(super) mod tests {
         let mut upload = blocks.store.upload();
         upload.write(Bytes::copy_from_slice(bytes)).await.unwrap();
         let stored = upload.finish().await.unwrap();
-        let (stamp, node) = (Stamp(1), NodeId::from_public_key(&[1; 32]));
+        let stamp = Stamp(1);
+        let node = NodeId::from_public_key(&[1; 32]);
         let content = Content::Payload(payload(stored.hash, stored.size));
         let version = Version::new(
             stamp,
@@ -368,7 +369,8 @@ pub(super) mod tests {
             let dir = tempfile::tempdir().unwrap();
             let (blocks, writer, _inbox) = blocks(dir.path());
             let _pin = stored(&blocks, writer, &bytes).await;
-            let (hash, size) = (ContentHash::of(&bytes), bytes.len() as u64);
+            let hash = ContentHash::of(&bytes);
+            let size = bytes.len() as u64;
             assert!(
                 opened(&blocks, hash, size)
                     .await
@@ -427,7 +429,8 @@ pub(super) mod tests {
         let begin = Instant::now();
         let dir = tempfile::tempdir().unwrap();
         let (blocks, _writer, _inbox) = blocks(dir.path());
-        let (hash, size) = (ContentHash::of(&vec![7; 100_000]), 100_000);
+        let hash = ContentHash::of(&vec![7; 100_000]);
+        let size = 100_000;
         let first = blocks.store.incoming(hash, size).unwrap();
         let transfers = async {
             tokio::task::yield_now().await;

@@ -130,7 +130,8 @@ impl Sequence {
             .front()
             .filter(|step| Some(step.segment) == opened)
             .map(|step| plain::read(first, step.segment, step.range.clone()));
-        let (reader, file) = (self.reader.clone(), self.file.clone());
+        let reader = self.reader.clone();
+        let file = self.file.clone();
         let progress = Progress {
             reader,
             file,
@@ -218,7 +219,8 @@ impl Progress {
     /// Tells the other nodes of the later blocks that are not here.
     async fn announce(&mut self) -> Result<(), Error> {
         self.announce_at = Instant::now() + ANNOUNCE_INTERVAL;
-        let (connections, mut hashes) = (&self.reader.0, Vec::new());
+        let connections = &self.reader.0;
+        let mut hashes = Vec::new();
         for Step {
             segment: Segment { block, .. },
             ..

@@ -263,10 +263,8 @@ mod tests {
             end: 1 << 20,
             chunk: FIRST_CHUNK,
         };
-        let (unsent, small) = (
-            reader.next_within(&TIGHT).await.unwrap(),
-            reader.next_within(&TIGHT).await.unwrap(),
-        );
+        let unsent = reader.next_within(&TIGHT).await.unwrap();
+        let small = reader.next_within(&TIGHT).await.unwrap();
         assert!(unsent == bytes[..64 << 10] && small == bytes[64 << 10..96 << 10]);
         drop(unsent);
         assert_eq!(reader.next_within(&TIGHT).await.unwrap().len(), 64 << 10);

@@ -197,10 +197,8 @@ impl Folder {
         let index = fs::read(self.index(segment)).unwrap_or_default();
         let parse = |(row, bytes): (u16, &[u8; ROW])| {
             let (key, rest) = bytes.split_first_chunk()?;
-            let (offset, length) = (
-                u32::from_le_bytes(*rest.first_chunk()?),
-                u32::from_le_bytes(*rest.last_chunk()?),
-            );
+            let offset = u32::from_le_bytes(*rest.first_chunk()?);
+            let length = u32::from_le_bytes(*rest.last_chunk()?);
             (length > 0).then_some((
                 u64::from_le_bytes(*key),
                 Location {

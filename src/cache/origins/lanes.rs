@@ -140,7 +140,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn one_address_gets_a_bounded_share_and_its_slow_requests_make_way() {
-        let (lanes, begun) = (Lanes::new(), Cell::new(0));
+        let lanes = Lanes::new();
+        let begun = Cell::new(0);
         let [greedy, other] = [1, 2].map(|host| Client::at([192, 0, 2, host].into()));
         let hang = async || {
             begun.set(begun.get() + 1);

@@ -76,7 +76,8 @@ impl PurgeLog {
         node: NodeId,
         lists: impl FnOnce(&Purges) -> Vec<(NodeId, PurgeList)>,
     ) -> io::Result<()> {
-        let (mut file, mut lines) = (self.file.lock(), Vec::new());
+        let mut file = self.file.lock();
+        let mut lines = Vec::new();
         let lists = lists(&self.read());
         for (author, list) in lists {
             let taken = self.purges.write().take(author, list);
@@ -166,14 +167,10 @@ mod tests {
 
     #[test]
     fn purges_survive_a_restart_and_a_cache_without_them_is_deleted() {
-        let (parent, [node, other]) = (
-            tempfile::tempdir().unwrap(),
-            [1, 2].map(|key| NodeId::from_public_key(&[key; 32])),
-        );
-        let (folder, targets) = (
-            parent.path().join("cache"),
-            ["/a", "/b"].map(|path| [PurgeTarget::url("a", path)]),
-        );
+        let parent = tempfile::tempdir().unwrap();
+        let [node, other] = [1, 2].map(|key| NodeId::from_public_key(&[key; 32]));
+        let folder = parent.path().join("cache");
+        let targets = ["/a", "/b"].map(|path| [PurgeTarget::url("a", path)]);
         let log = PurgeLog::open(&folder, node).unwrap();
         let before = log.read().number();
         targets.iter().for_each(|target| {
@@ -204,10 +201,8 @@ mod tests {
 
     #[test]
     fn no_flipped_bit_undoes_a_purge() {
-        let (folder, node) = (
-            tempfile::tempdir().unwrap(),
-            NodeId::from_public_key(&[1; 32]),
-        );
+        let folder = tempfile::tempdir().unwrap();
+        let node = NodeId::from_public_key(&[1; 32]);
         let targets = ["/a", "/b"].map(|path| [PurgeTarget::url("a", path)]);
         let log = PurgeLog::open(&folder.path().join("cache"), node).unwrap();
         let before = log.read().number();

@@ -82,10 +82,8 @@ pub(crate) fn range_validator(head: &Head) -> Option<&str> {
 /// Whether the response to a request with `If-Range` has bytes of that version. A 206 need not
 /// repeat the date.
 pub(crate) fn has_validator(head: &Head, validator: &str) -> bool {
-    let (is_tag, is_part) = (
-        validator.starts_with('"'),
-        head.status == StatusCode::PARTIAL_CONTENT,
-    );
+    let is_tag = validator.starts_with('"');
+    let is_part = head.status == StatusCode::PARTIAL_CONTENT;
     let own = head.headers.get(if is_tag {
         header::ETAG
     } else {
@@ -104,10 +102,8 @@ pub(crate) fn content_range(head: &Head) -> Option<(Range<u64>, u64)> {
         .ok()?
         .strip_prefix("bytes ")?
         .split_once('/')?;
-    let ((first, last), length) = (
-        range.split_once('-')?,
-        length.parse::<i64>().ok()?.try_into().ok()?,
-    );
+    let (first, last) = range.split_once('-')?;
+    let length = length.parse::<i64>().ok()?.try_into().ok()?;
     let range = first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?;
     (!range.is_empty() && range.end <= length).then_some((range, length))
 }

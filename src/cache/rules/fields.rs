@@ -115,7 +115,8 @@ pub(super) fn joined(headers: &HeaderMap, name: impl AsHeaderName) -> Option<Cow
 
 /// The members of a list that is separated by commas. A comma in a quoted string separates nothing.
 pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
-    let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     let is_separator = move |letter| {
         is_quoted ^= letter == '"' && !is_escaped;
         is_escaped = is_quoted && letter == '\\' && !is_escaped;
@@ -134,7 +135,8 @@ pub(super) fn seconds(text: &str) -> Option<u64> {
 
 /// The date in a field. Case does not matter to a cache (RFC 9111 section 4.2).
 pub(super) fn date(headers: &HeaderMap, name: impl AsHeaderName) -> Option<WallTime> {
-    let (text, mut is_in_word) = (joined(headers, name)?, false);
+    let text = joined(headers, name)?;
+    let mut is_in_word = false;
     let capitalize =
         |letter: char| match std::mem::replace(&mut is_in_word, letter.is_ascii_alphabetic()) {
             true => letter.to_ascii_lowercase(),

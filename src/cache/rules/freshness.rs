@@ -346,10 +346,8 @@ mod tests {
                 false,
             ),
         ] {
-            let (head, now) = (
-                head(200, &format!("cache-control: {directives}")),
-                after(seconds),
-            );
+            let head = head(200, &format!("cache-control: {directives}"));
+            let now = after(seconds);
             assert_eq!(
                 (
                     head.reuse(&HeaderMap::new(), now),

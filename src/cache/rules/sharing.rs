@@ -115,7 +115,8 @@ mod tests {
 
     #[test]
     fn only_what_a_rule_or_an_extension_allows_is_left_out_of_a_request() {
-        let (private, ignored) = (["session*".to_owned()], ["utm_*".to_owned()]);
+        let private = ["session*".to_owned()];
+        let ignored = ["utm_*".to_owned()];
         let ruled = Sharing {
             bypass: false,
             private_cookies: Some(&private),

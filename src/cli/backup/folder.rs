@@ -130,7 +130,8 @@ impl BackupFolder {
 
     /// Reads all pieces. Returns how many are damaged; those will be asked for again.
     pub(super) fn verify(&mut self, screen: &Screen) -> usize {
-        let (bar, before) = (screen.bar("verifying", None), self.held.len());
+        let bar = screen.bar("verifying", None);
+        let before = self.held.len();
         let hash_of = |path| {
             Ok::<_, io::Error>(
                 blake3::Hasher::new()
@@ -230,7 +231,8 @@ impl BackupFolder {
             ));
         }
         let commit = || {
-            let (shelves, draft) = (self.dir.join(PIECES), self.temporary(0));
+            let shelves = self.dir.join(PIECES);
+            let draft = self.temporary(0);
             names(&shelves)?
                 .iter()
                 .try_for_each(|shelf| sync(&shelves.join(shelf)))?;
@@ -289,7 +291,8 @@ impl BackupFolder {
 
 /// The hashes of all pieces in the folder.
 fn pieces(dir: &Path) -> io::Result<BTreeSet<ContentHash>> {
-    let (shelves, mut hashes) = (dir.join(PIECES), BTreeSet::new());
+    let shelves = dir.join(PIECES);
+    let mut hashes = BTreeSet::new();
     make_dir(&shelves)?;
     for shelf in names(&shelves)?
         .iter()

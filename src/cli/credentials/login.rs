@@ -31,7 +31,8 @@ pub(crate) struct LogoutArgs {
 }
 
 pub(crate) async fn login(screen: &Screen, LoginArgs { node }: LoginArgs) -> Outcome {
-    let (mut logins, mut client) = (Logins::load()?, Client::new(node.clone()));
+    let mut logins = Logins::load()?;
+    let mut client = Client::new(node.clone());
     let key = if asks_for_key(&client).await {
         Some(read_key()?)
     } else {

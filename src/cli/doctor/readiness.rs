@@ -16,7 +16,8 @@ const CHECK: &str = "ready";
 /// Why the check at that path fails, if it does: the state, and the node's explanation.
 async fn ask(client: &Client, path: &str) -> Result<Option<(Unreadiness, String)>, CommandError> {
     let response = client.answer(client.read(path).send()).await?;
-    let (status, body) = (response.status(), collect(response).await?);
+    let status = response.status();
+    let body = collect(response).await?;
     let state = client
         .parse::<ReadinessProblem>(&body)
         .map_or(Unreadiness::Other, |problem| problem.state());

@@ -194,10 +194,8 @@ pub(super) fn object_store(shown: &ObjectStoreResponse) -> Finding {
 
 /// A disk besides the data folder.
 pub(super) fn further_disk(path: &str, disk: &DiskResponse) -> Finding {
-    let (usage, why) = (
-        format!("{} used, {} free", bytes(disk.used), bytes(disk.free)),
-        disk.reason.as_deref().unwrap_or_default(),
-    );
+    let usage = format!("{} used, {} free", bytes(disk.used), bytes(disk.free));
+    let why = disk.reason.as_deref().unwrap_or_default();
     match disk.state {
         DiskState::Offline => Finding::fault(
             "disk",

@@ -138,7 +138,9 @@ pub(crate) async fn run(screen: &Screen, arguments: CopyArgs, originals: Origina
     let mut results = stream::iter(&steps)
         .map(|step| copier.perform(step))
         .buffer_unordered(AT_ONCE);
-    let (mut tally, mut done, mut end) = (Tally::default(), Amount::default(), Ok(()));
+    let mut tally = Tally::default();
+    let mut done = Amount::default();
+    let mut end = Ok(());
     while end.is_ok()
         && let Some(result) = results.next().await
     {
@@ -255,7 +257,9 @@ async fn plan_folder(
     destination: &KeyRef,
 ) -> Result<Vec<Step>, CommandError> {
     folder.refuse_ambiguity(client).await?;
-    let (mut pages, prefix, mut steps) = (folder.pages(true), folder.prefix(), Vec::new());
+    let mut pages = folder.pages(true);
+    let prefix = folder.prefix();
+    let mut steps = Vec::new();
     let to = |key: &str| KeyRef {
         bucket: destination.bucket.clone(),
         key: destination.prefix() + key.strip_prefix(&prefix).unwrap_or(key),
@@ -426,10 +430,8 @@ impl Copier<'_> {
             ..
         }: &Step,
     ) -> Result<(), CommandError> {
-        let (client, condition) = (
-            &self.client,
-            (!self.force).then_some(("if-none-match", "*")),
-        );
+        let client = &self.client;
+        let condition = (!self.force).then_some(("if-none-match", "*"));
         match source {
             Source::Object(path) => {
                 let acl = self.acl_to_keep(path, to).await?.map(|acl| (OWN_ACL, acl));

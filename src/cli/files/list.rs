@@ -182,7 +182,8 @@ async fn list_path(
     path: &KeyRef,
     recursive: bool,
 ) -> Result<(), CommandError> {
-    let (mut pages, mut is_folder) = (path.pages(recursive), path.key.is_empty());
+    let mut pages = path.pages(recursive);
+    let mut is_folder = path.key.is_empty();
     while let Some(page) = pages.next(client).await? {
         is_folder |= !page.read.objects.is_empty() || !page.read.folders.is_empty();
         if is_folder {
@@ -248,18 +249,16 @@ async fn list_blobs(
     client: &Client,
     selection: Selection,
 ) -> Result<(), CommandError> {
-    let (
-        Selection {
-            order,
-            name,
-            deleted,
-            limit,
-            mut after,
-            all,
-            ..
-        },
-        json,
-    ) = (selection, screen.is_json);
+    let Selection {
+        order,
+        name,
+        deleted,
+        limit,
+        mut after,
+        all,
+        ..
+    } = selection;
+    let json = screen.is_json;
     let order = order.unwrap_or_else(|| if name.is_some() { "name" } else { "newest" }.into());
     let limit = if all { Some(PAGE) } else { limit };
     let mut printed = 0;

@@ -46,7 +46,8 @@ pub(crate) async fn run(
         connection,
     }: RmArgs,
 ) -> Outcome {
-    let (client, mut tally) = (connection.client().await?, Tally::default());
+    let client = connection.client().await?;
+    let mut tally = Tally::default();
     for operand in &operands {
         tally.go_on(
             screen,

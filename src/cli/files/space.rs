@@ -176,7 +176,8 @@ impl Report {
 }
 
 pub(crate) async fn run(screen: &Screen, DuArgs { folder, connection }: DuArgs) -> Outcome {
-    let (client, mut report) = (connection.client().await?, Report::default());
+    let client = connection.client().await?;
+    let mut report = Report::default();
     if let Some(folder) = folder {
         let prefix = folder.prefix();
         let name_of = |key: &str| match key

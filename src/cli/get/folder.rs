@@ -34,7 +34,9 @@ pub(super) async fn download(
     output: &Path,
     tally: &mut Tally,
 ) -> Result<(), CommandError> {
-    let (mut pages, prefix, mut is_empty) = (folder.pages(true), folder.prefix(), true);
+    let mut pages = folder.pages(true);
+    let prefix = folder.prefix();
+    let mut is_empty = true;
     while let Some(page) = pages.next(client).await? {
         let page: gossip_cdn_client::Page<gossip_cdn_client::Object> =
             client.parse(page.json.to_string().as_bytes())?;
@@ -89,7 +91,8 @@ async fn file(
     output: &Path,
     relative: &str,
 ) -> Result<PathBuf, CommandError> {
-    let (path, wanted) = (place(output, relative)?, describe(nodes, blob).await?);
+    let path = place(output, relative)?;
+    let wanted = describe(nodes, blob).await?;
     if holds(&path, &wanted)? {
         return Ok(path);
     }

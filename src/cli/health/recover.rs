@@ -105,7 +105,8 @@ async fn await_majority(client: &Client) -> Result<(), CommandError> {
 /// A drained node is never ready, but it says so only if a majority answers.
 async fn check_majority(client: &Client) -> Result<(), CommandError> {
     let response = client.answer(client.read("/readyz?strong").send()).await?;
-    let (status, body) = (response.status(), collect(response).await?);
+    let status = response.status();
+    let body = collect(response).await?;
     let is_drained = client
         .parse::<ReadinessProblem>(&body)
         .is_ok_and(|problem| problem.state() == Unreadiness::Draining);

@@ -57,7 +57,8 @@ impl FolderUpload<'_> {
         client: &Client,
         order: &UploadOrder,
     ) -> Outcome {
-        let (paths, name) = (self.paths()?, &self.to.bucket);
+        let paths = self.paths()?;
+        let name = &self.to.bucket;
         if self.deletes && (self.is_one_file || paths.is_empty()) {
             return Err(CommandError::Usage(
                 "--delete needs a folder with at least one file; `gossip-cdn rm -r` deletes all"

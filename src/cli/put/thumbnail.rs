@@ -63,7 +63,8 @@ fn square_of(path: &Path) -> ImageResult<DynamicImage> {
     limits.reserve(decoder.total_bytes())?;
     let orientation = decoder.orientation()?;
     let picture = DynamicImage::from_decoder(decoder)?;
-    let (crop, (side, _)) = (picture.width().min(picture.height()), ATTEMPTS[0]);
+    let crop = picture.width().min(picture.height());
+    let (side, _) = ATTEMPTS[0];
     let middle = picture.crop_imm(
         (picture.width() - crop) / 2,
         (picture.height() - crop) / 2,

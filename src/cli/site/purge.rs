@@ -36,7 +36,8 @@ pub(crate) async fn run(
         connection,
     }: PurgeArgs,
 ) -> Outcome {
-    let (client, mut tally) = (connection.client().await?, Tally::default());
+    let client = connection.client().await?;
+    let mut tally = Tally::default();
     for url in urls {
         let query = [
             ("url", Some(url.clone())),

@@ -378,10 +378,8 @@ async fn check_new(
 
 pub(crate) async fn releases(screen: &Screen, ShowArgs { site, connection }: ShowArgs) -> Outcome {
     let client = connection.client().await?;
-    let (head, previews) = (
-        client.site_head(&site, Series::Releases).await?,
-        client.site_head(&site, Series::Previews).await?,
-    );
+    let head = client.site_head(&site, Series::Releases).await?;
+    let previews = client.site_head(&site, Series::Previews).await?;
     if head.is_none() && previews.is_none() {
         return Err(CommandError::NotFound(format!(
             "{site} has no releases; `gossip-cdn publish FOLDER {site}` makes one"

@@ -128,7 +128,8 @@ fn row(argument: &Arg) -> String {
 
 /// Escapes the characters that Markdown would interpret, except between backticks.
 fn escaped(help: &str) -> String {
-    let (mut text, mut is_code) = (String::new(), false);
+    let mut text = String::new();
+    let mut is_code = false;
     for letter in help.chars() {
         is_code ^= letter == '`';
         if !is_code && matches!(letter, '<' | '[' | '*' | '_' | '\\') {

@@ -154,7 +154,8 @@ mod tests {
     #[test]
     fn a_resumed_download_is_hashed_as_a_whole() {
         let folder = tempfile::tempdir().unwrap();
-        let (target, path) = (folder.path().join("x"), folder.path().join("x.part"));
+        let target = folder.path().join("x");
+        let path = folder.path().join("x.part");
         std::fs::write(&path, "abc").unwrap();
         let (part, mut pipe) = Part::open(&target, &file_of(7)).unwrap();
         pipe.push(b"de").unwrap();
@@ -170,7 +171,8 @@ mod tests {
     #[test]
     fn only_a_part_with_bytes_is_left() {
         let folder = tempfile::tempdir().unwrap();
-        let (target, path) = (folder.path().join("x"), folder.path().join("x.part"));
+        let target = folder.path().join("x");
+        let path = folder.path().join("x.part");
         Part::open(&target, &file_of(6)).unwrap().0.leave().unwrap();
         assert!(!path.exists());
         std::fs::write(&path, "abc").unwrap();

@@ -157,7 +157,8 @@ mod tests {
     /// The announced length, the bytes sent or the error, and whether the file has grown.
     fn upload(actual: u64, stated: u64) -> (Option<u64>, Result<u64, io::ErrorKind>, bool) {
         let input = Input::measure(io::repeat(b'x').take(actual), stated).unwrap();
-        let (length, (chunks, mut read)) = (input.length, mpsc::channel(9));
+        let length = input.length;
+        let (chunks, mut read) = mpsc::channel(9);
         let Sent { hash, has_grown } = input.read_through(&chunks);
         let bytes = std::iter::from_fn(|| read.try_recv().ok())
             .collect::<io::Result<Vec<_>>>()

@@ -24,7 +24,8 @@ struct AcmeClient(mpsc::Sender<(AcmeRequest, oneshot::Sender<Result<BytesRespons
 
 impl HttpClient for AcmeClient {
     fn request(&self, request: AcmeRequest) -> BoxFuture<'static, Result<BytesResponse, Error>> {
-        let (calls, (answer, answered)) = (self.0.clone(), oneshot::channel());
+        let calls = self.0.clone();
+        let (answer, answered) = oneshot::channel();
         Box::pin(async move {
             // If nothing takes calls any more, the answer is dropped too, and that is reported.
             calls.send((request, answer)).await.ok();

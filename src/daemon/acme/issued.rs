@@ -108,10 +108,8 @@ mod tests {
 
     #[test]
     fn a_certificate_is_due_after_two_thirds_of_its_life_and_needs_its_own_key() {
-        let (key, mut wanted) = (
-            KeyPair::generate().unwrap(),
-            CertificateParams::new(["a.example".to_owned()]).unwrap(),
-        );
+        let key = KeyPair::generate().unwrap();
+        let mut wanted = CertificateParams::new(["a.example".to_owned()]).unwrap();
         // Times are written in another form from 2050 on.
         (wanted.not_before, wanted.not_after) = (
             rcgen::date_time_ymd(2049, 12, 1),

@@ -84,10 +84,8 @@ pub(super) fn find(
         })
         .transpose()
     };
-    let (current, old) = (
-        parse(SECRET, current.or(file.secret.clone()))?,
-        parse(OLD_SECRET, old.or(file.old_secret.clone()))?,
-    );
+    let current = parse(SECRET, current.or(file.secret.clone()))?;
+    let old = parse(OLD_SECRET, old.or(file.old_secret.clone()))?;
     let is_of_guest = |secret: &NetworkSecret| secret.network_of_guest().is_some();
     match (current, old) {
         (None, None) => Ok(None),

@@ -32,7 +32,8 @@ pub(super) fn refusal_to_found() -> StartError {
 
 /// Puts the disks of an open store to use.
 pub(super) async fn attach(config: &NodeConfig, store: &Store) -> Result<(), StartError> {
-    let (attached, disks) = (store.clone(), config.disks.clone());
+    let attached = store.clone();
+    let disks = config.disks.clone();
     blocking(move || attached.attach_disks(&disks)).await?;
     if config.remote_tier.is_some() && !store.disks().is_empty() {
         return Err(StartError::Config(

@@ -166,7 +166,8 @@ impl Opening<'_> {
 
 /// Sorts the answers. One that does not count is added to the missing peers.
 pub(super) fn round_of(answers: &mut Answers, secret: &NetworkSecret) -> (Round, Vec<Entrance>) {
-    let (mut round, mut members) = (Round::default(), Vec::new());
+    let mut round = Round::default();
+    let mut members = Vec::new();
     for standing in std::mem::take(&mut answers.standings) {
         match standing {
             Standing::Newcomer(newcomer) => round.newcomers.push(newcomer),

@@ -27,11 +27,9 @@ pub(crate) fn is_marked(dir: &Path) -> io::Result<bool> {
 
 /// Starts the task that waits until a newcomer has taken its place, and removes the file.
 pub(crate) fn watch(dir: &Path, driver: &Handle, jobs: &Jobs) -> Gate {
-    let (path, driver, unfilled) = (
-        dir.join(FILE_NAME),
-        driver.clone(),
-        Gate::closed(|| Error::Unfilled),
-    );
+    let path = dir.join(FILE_NAME);
+    let driver = driver.clone();
+    let unfilled = Gate::closed(|| Error::Unfilled);
     let watched = unfilled.clone();
     jobs.spawn("newcomer", move || async move {
         settle_in(&watched, &driver).await;

@@ -114,10 +114,8 @@ impl RemoteTier for BucketTier {
         if size <= PART {
             return wait(self.bucket.put(&self.path(name), source(0..size)?.into())).map(drop);
         }
-        let (mut upload, part) = (
-            wait(self.bucket.put_multipart(&self.path(name)))?,
-            PART.max(size.div_ceil(MAX_PARTS)),
-        );
+        let mut upload = wait(self.bucket.put_multipart(&self.path(name)))?;
+        let part = PART.max(size.div_ceil(MAX_PARTS));
         let sent = (0..size.div_ceil(part)).try_for_each(|n| {
             wait(upload.put_part(source(n * part..size.min((n + 1) * part))?.into()))
         });

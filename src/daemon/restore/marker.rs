@@ -97,11 +97,9 @@ impl Marker {
     /// Starts the task that waits until the node has caught up, removes the marker, and forgets the
     /// node's old ids.
     pub(crate) fn watch(self, dir: &Path, driver: &Handle, jobs: &Jobs) -> Gate {
-        let (dir, driver, unconfirmed) = (
-            dir.to_owned(),
-            driver.clone(),
-            Gate::closed(|| Error::Unconfirmed),
-        );
+        let dir = dir.to_owned();
+        let driver = driver.clone();
+        let unconfirmed = Gate::closed(|| Error::Unconfirmed);
         let watched = unconfirmed.clone();
         jobs.spawn("restore", move || self.conclude(dir, watched, driver));
         unconfirmed

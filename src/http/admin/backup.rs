@@ -71,7 +71,8 @@ async fn read_hashes(mut body: Body, service: &Service) -> Result<Vec<ContentHas
             format!("The body must consist of at most {MAX_SAVED} hashes of 32 bytes."),
         )
     };
-    let (mut hashes, mut rest) = (Vec::new(), Vec::new());
+    let mut hashes = Vec::new();
+    let mut rest = Vec::new();
     while let Some(chunk) = body.next().await {
         rest.extend_from_slice(
             &chunk.map_err(|error| body::cut(error, service.settings.client_timeout))?,

@@ -66,10 +66,8 @@ pub(crate) async fn health(
         .health
         .report(query.fresh.as_deref().is_some_and(is_set))
         .await?;
-    let (summary, partial) = (
-        summary(report, counting, service.now()),
-        report.is_some_and(|report| report.is_partial),
-    );
+    let summary = summary(report, counting, service.now());
+    let partial = report.is_some_and(|report| report.is_partial);
     let (files, counted) = report
         .map(|report| (report.files, rfc3339(report.began)))
         .unzip();
@@ -107,10 +105,8 @@ fn summary(report: Option<HealthReport>, is_counting: bool, now: WallTime) -> St
         Some(2) => " This network keeps only two copies of a file.",
         _ => "",
     };
-    let (files, time) = (
-        files.summary() + caveat + &storage.summary(),
-        rfc3339(began),
-    );
+    let files = files.summary() + caveat + &storage.summary();
+    let time = rfc3339(began);
     if is_partial {
         format!("{files} That covers only the files that have been counted so far.")
     } else if is_counting {
@@ -139,11 +135,9 @@ pub(crate) async fn at_risk(
     } else {
         Safety::UnderReplicated
     };
-    let (base_url, now, mut blobs) = (
-        base_url_of(&request, &service.settings),
-        service.now(),
-        Vec::new(),
-    );
+    let base_url = base_url_of(&request, &service.settings);
+    let now = service.now();
+    let mut blobs = Vec::new();
     let describe = |file: CheckedFile| {
         let mut blob =
             BlobResponse::new(&base_url, file.blob, file.version, Some(&file.payload), now);
@@ -155,10 +149,8 @@ pub(crate) async fn at_risk(
         .as_deref()
         .map(str::parse::<BlobId>)
         .transpose()?;
-    let (mut pages, mut recoverable) = (
-        pin!(service.health.checker.pages(next, least).take(PAGES)),
-        false,
-    );
+    let mut pages = pin!(service.health.checker.pages(next, least).take(PAGES));
+    let mut recoverable = false;
     while blobs.len() < MAX_LISTED
         && let Some(page) = pages.try_next().await?
     {

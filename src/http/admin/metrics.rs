@@ -360,10 +360,8 @@ fn clients(registry: &mut Registry, service: &Service, state: &State) {
 /// The limited resources that clients share, and the limit on failed logins.
 fn pools(registry: &mut Registry, service: &Service, state: &State) {
     type Label = [(&'static str, &'static str); 1];
-    let (used, refusals) = (
-        Family::<Label, Gauge<u64, AtomicU64>>::default(),
-        Family::<Label, Counter>::default(),
-    );
+    let used = Family::<Label, Gauge<u64, AtomicU64>>::default();
+    let refusals = Family::<Label, Counter>::default();
     for (name, pool) in service
         .all_pools()
         .into_iter()

@@ -47,10 +47,8 @@ pub(crate) async fn salvage(
     query: Query<SalvageQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let (blob, base_url) = (
-        id.parse::<BlobId>()?,
-        base_url_of(&request, &service.settings),
-    );
+    let blob = id.parse::<BlobId>()?;
+    let base_url = base_url_of(&request, &service.settings);
     let survivor = if query.dropped {
         service.find_dropped(blob)?
     } else {

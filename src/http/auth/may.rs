@@ -109,7 +109,8 @@ impl<const RIGHT: usize, T: Target + 'static> FromRequest for May<RIGHT, T> {
 
 impl<const RIGHT: usize, T: Target> May<RIGHT, T> {
     async fn prove(request: &HttpRequest) -> Result<Self, Error> {
-        let (target, right) = (T::of(request)?, Right::ALL[RIGHT]);
+        let target = T::of(request)?;
+        let right = Right::ALL[RIGHT];
         // A write by GUID reads too, because only the record tells the bucket and the key.
         if right == Right::Read || matches!(target.resource(), Resource::Blob(_)) {
             check_fresh(request, right, target.resource()).await?;

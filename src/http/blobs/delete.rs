@@ -74,10 +74,8 @@ pub(crate) async fn remove_from(
     bucket: Option<&str>,
     blob: BlobId,
 ) -> Result<HttpResponse, Error> {
-    let (author, options) = (
-        principal(request),
-        upload::options(request.headers(), None)?,
-    );
+    let author = principal(request);
+    let options = upload::options(request.headers(), None)?;
     let written = match bucket {
         Some(bucket) => {
             service

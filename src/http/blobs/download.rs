@@ -154,7 +154,8 @@ pub(crate) async fn index(
         .as_ref()
         .and_then(|record| record.winner()?.content.payload()?.file_name());
     let name = name.ok_or(Error::UnknownBlob)?;
-    let (link, folder) = (link("", blob, Some(name)), format!("/blobs/{blob}/"));
+    let link = link("", blob, Some(name));
+    let folder = format!("/blobs/{blob}/");
     let end = link.strip_prefix(&folder).ok_or(Error::UnknownBlob)?;
     let query = link_query(&request)
         .map(|query| format!("?{}", Text(&query)))
@@ -313,10 +314,8 @@ pub(crate) async fn send(
         Err(Unread::Answered(answer)) => return Ok(answer),
         Err(Unread::Failed(error)) => return Err(error),
     };
-    let (subject, payload) = (
-        subject_of(request, &found, query, policy, now),
-        &found.payload,
-    );
+    let subject = subject_of(request, &found, query, policy, now);
+    let payload = &found.payload;
 
     let mut answer = HttpResponse::build(if parts.is_empty() {
         StatusCode::OK

@@ -188,9 +188,11 @@ fn value(shown: impl Display) -> HeaderValue {
 
 /// `Server-Timing`: how long it took to look up the record, and then the payload.
 pub(crate) fn timing(record: Duration, all: Duration) -> (HeaderName, HeaderValue) {
-    let (record, payload) = (record.as_micros(), all.saturating_sub(record).as_micros());
+    let payload = all.saturating_sub(record).as_micros();
+    let record = record.as_micros();
     let millis = |micros: u128| (micros / 1000, micros % 1000);
-    let ((record, of_record), (payload, of_payload)) = (millis(record), millis(payload));
+    let (record, of_record) = millis(record);
+    let (payload, of_payload) = millis(payload);
     (
         SERVER_TIMING,
         value(format_args!(

@@ -316,7 +316,8 @@ async fn raw(upload: &Upload, target: Target) -> Result<HttpResponse, Error> {
         service,
         body,
     } = upload;
-    let (headers, copies) = (request.headers(), upload.copies().await?);
+    let headers = request.headers();
+    let copies = upload.copies().await?;
     if query.public.is_some() && (target.object.is_some() || query.from_version.is_some()) {
         let detail = "The public parameter works only when uploading a blob outside buckets. For \
                       objects, use `gossip-cdn bucket public`.";
@@ -444,7 +445,8 @@ async fn form(upload: &Upload) -> Result<HttpResponse, Error> {
         service,
         body,
     } = upload;
-    let (headers, copies) = (request.headers(), upload.copies().await?);
+    let headers = request.headers();
+    let copies = upload.copies().await?;
     refuse_partial(headers)?;
     refuse_coding(headers)?;
     let expires = query.expires(service.now())?;
@@ -588,12 +590,10 @@ async fn restore(
     version: &str,
     copies: Option<Copies>,
 ) -> Result<HttpResponse, Error> {
-    let (
-        Upload {
-            request, service, ..
-        },
-        mut body,
-    ) = (upload, upload.body.clone());
+    let Upload {
+        request, service, ..
+    } = upload;
+    let mut body = upload.body.clone();
     // The response describes the restored version, which the client has not sent.
     [Right::Write, Right::Read]
         .into_iter()

@@ -57,15 +57,13 @@ pub(crate) async fn list_versions(
     query: Query<VersionsQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let (
-        VersionsQuery {
-            prefix,
-            after,
-            after_version,
-            limit,
-        },
-        freshness,
-    ) = (&*query, auth::freshness(&request));
+    let VersionsQuery {
+        prefix,
+        after,
+        after_version,
+        limit,
+    } = &*query;
+    let freshness = auth::freshness(&request);
     service.authorize_private(
         &principal,
         Right::List,

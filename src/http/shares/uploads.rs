@@ -71,11 +71,9 @@ async fn store(
     service: &Service,
     body: Body,
 ) -> Result<HttpResponse, Error> {
-    let (path, author, headers) = (
-        KeyPath::of(request)?,
-        auth::principal(request),
-        request.headers(),
-    );
+    let path = KeyPath::of(request)?;
+    let author = auth::principal(request);
+    let headers = request.headers();
     refuse_partial(headers)?;
     let has_digest = !digests::expected(headers).is_ok_and(|expected| expected.is_empty());
     if request.query_string().contains('&')

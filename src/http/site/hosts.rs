@@ -177,7 +177,8 @@ impl SiteBucket<'_> {
             auth::check_fresh(request, Right::Read, path.resource()).await?;
             return super::answer(request, service, path, ContentPolicy::Site).await;
         }
-        let (principal, freshness) = (auth::principal(request), auth::freshness(request));
+        let principal = auth::principal(request);
+        let freshness = auth::freshness(request);
         service
             .barriers
             .before_read(&freshness, path.resource())
@@ -240,12 +241,10 @@ impl SiteBucket<'_> {
         status: u16,
         has_dates: bool,
     ) -> Result<HttpResponse, Error> {
-        let (
-            &Self {
-                request, service, ..
-            },
-            status,
-        ) = (self, StatusCode::from_u16(status).map_err(Error::internal)?);
+        let &Self {
+            request, service, ..
+        } = self;
+        let status = StatusCode::from_u16(status).map_err(Error::internal)?;
         let has = |name| request.headers().contains_key(name);
         let asks_by_date =
             has(header::IF_MODIFIED_SINCE) && !has(header::IF_NONE_MATCH) && !has(header::IF_MATCH);

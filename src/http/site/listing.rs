@@ -58,7 +58,8 @@ impl Links<'_> {
     }
 
     fn row(&self, key: &str, details: &str) -> String {
-        let (name, query) = (self.name(key), self.query(""));
+        let name = self.name(key);
+        let query = self.query("");
         format!(
             "<li><a href=\"./{}{query}\">{}</a><span class=\"soft\">{details}</span></li>\n",
             escaped(name),
@@ -68,12 +69,10 @@ impl Links<'_> {
 
     fn tile(&self, key: &str, kind: &str) -> String {
         let name = self.name(key);
-        let (path, query, small, name) = (
-            escaped(name),
-            self.query(""),
-            self.query("thumbnail"),
-            Text(name),
-        );
+        let path = escaped(name);
+        let query = self.query("");
+        let small = self.query("thumbnail");
+        let name = Text(name);
         format!(
             "<li><a class=\"{kind}\" href=\"./{path}{query}\"><span>{name}</span><img \
              loading=\"lazy\" alt=\"\" src=\"./{path}{small}\"></a></li>\n"
@@ -108,7 +107,8 @@ pub(crate) async fn answer(
     let reader = auth::principal(request);
     // Some S3 clients mark a folder with an empty object of its name.
     let files = Vec::from_iter(page.objects.iter().filter(|object| object.key != path.key));
-    let (mut media, mut rows) = (Vec::new(), String::new());
+    let mut media = Vec::new();
+    let mut rows = String::new();
     for ListedObject {
         key, size, date, ..
     } in &files

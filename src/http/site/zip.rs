@@ -123,7 +123,8 @@ fn entry_names(paths: &[&str]) -> Vec<String> {
             .next()
             .is_some_and(|next| next.starts_with(&folder))
     };
-    let (mut taken, mut suffix) = (BTreeSet::new(), 0);
+    let mut taken = BTreeSet::new();
+    let mut suffix = 0;
     for name in &mut names {
         let original = name.clone();
         while has_children(name)
@@ -195,7 +196,8 @@ impl Archive {
             .unix_permissions(0o100_644)
             .start()
             .map_err(io::Error::other)?;
-        let (mut file, mut chunks) = (config.wrap(entry), pin!(opened.stream(0..payload.size)));
+        let mut file = config.wrap(entry);
+        let mut chunks = pin!(opened.stream(0..payload.size));
         while let Some(chunk) = chunks.try_next().await? {
             file.write_all(&chunk)?;
             self.service

@@ -24,7 +24,8 @@ impl Framing {
     pub(crate) fn new(payload: &Payload, media_type: &str, parts: Vec<Range<u64>>) -> Self {
         let boundary: String = payload.hash.to_string().chars().take(32).collect();
         let head = |part: &Range<u64>| {
-            let (first, last) = (part.start, part.end.saturating_sub(1));
+            let first = part.start;
+            let last = part.end.saturating_sub(1);
             format!(
                 "\r\n--{boundary}\r\nContent-Type: {media_type}\r\nContent-Range: bytes \
                  {first}-{last}/{}\r\n\r\n",
@@ -92,7 +93,8 @@ mod tests {
             kind: Default::default(),
         };
         let framing = Framing::new(&payload, "text/plain", vec![0..2, 9..10]);
-        let (length, boundary) = (framing.length(), framing.boundary.clone());
+        let length = framing.length();
+        let boundary = framing.boundary.clone();
         let slice = move |part: Range<u64>| {
             let at = |offset| usize::try_from(offset).unwrap();
             stream::iter([Ok(bytes.slice(at(part.start)..at(part.end)))])

@@ -217,7 +217,8 @@ pub(super) struct Unread<'a>(pub(super) &'a [u8]);
 
 impl Unread<'_> {
     fn invitation(mut self) -> Option<Invitation> {
-        let (network, secret) = (self.network()?, SecretKey::from(self.array::<32>()?));
+        let network = self.network()?;
+        let secret = SecretKey::from(self.array::<32>()?);
         let invited = Box::new(match self.array()? {
             [0] => Invited::Node(self.charter()?, self.terms(secret.public())?),
             [1] => Invited::Guest(self.guest()?, self.terms(secret.public())?),
@@ -260,7 +261,8 @@ impl Unread<'_> {
             return Some(None);
         }
         let invitation = PublicKey(self.array()?);
-        let (terms, guest) = (self.terms(invitation)?, self.guest()?);
+        let terms = self.terms(invitation)?;
+        let guest = self.guest()?;
         Some(Some(Charter {
             terms,
             guest,
@@ -270,10 +272,8 @@ impl Unread<'_> {
     }
 
     fn terms(&mut self, key: PublicKey) -> Option<Terms> {
-        let (until, uses) = (
-            WallTime(u64::from_be_bytes(self.array()?)),
-            u32::from_be_bytes(self.array()?),
-        );
+        let until = WallTime(u64::from_be_bytes(self.array()?));
+        let uses = u32::from_be_bytes(self.array()?);
         Some(Terms {
             key,
             until,
@@ -283,7 +283,8 @@ impl Unread<'_> {
     }
 
     fn guest(&mut self) -> Option<Guest> {
-        let (id, [votes, length]) = (OwnerId(u32::from_be_bytes(self.array()?)), self.array()?);
+        let id = OwnerId(u32::from_be_bytes(self.array()?));
+        let [votes, length] = self.array()?;
         let name = std::str::from_utf8(self.0.split_off(..usize::from(length))?)
             .ok()?
             .to_owned();

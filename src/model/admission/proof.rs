@@ -314,10 +314,8 @@ fn claimed(
     relays: &[NodeId],
     name: Option<&str>,
 ) -> Vec<u8> {
-    let (owner, incarnation) = (
-        admission.owner().0.to_be_bytes(),
-        claim.incarnation.to_be_bytes(),
-    );
+    let owner = admission.owner().0.to_be_bytes();
+    let incarnation = claim.incarnation.to_be_bytes();
     let owner_key = admission
         .charter
         .as_ref()

@@ -96,7 +96,8 @@ fn rotated(old: &Credentials, n: u8) -> Credentials {
 }
 
 fn claim(of: &Credentials) -> Member {
-    let (key, address) = (of.node.first, "http://a:1".into());
+    let key = of.node.first;
+    let address = "http://a:1".into();
     of.sign_claim(Member {
         id: NodeId::from_public_key(&key.0),
         address,
@@ -247,7 +248,8 @@ fn a_guest_comes_once_and_in_time_and_then_brings_its_own_nodes_but_no_guests() 
 
 #[test]
 fn an_owner_expels_its_own_nodes_and_the_founder_everybody() {
-    let (ours, hers) = (member(11, &invitation(9)), member(20, &for_ada()));
+    let ours = member(11, &invitation(9));
+    let hers = member(20, &for_ada());
     let out = |by: OwnerKey, member: &Member, scope| member.expelled(by.expel(member, scope));
     let holds = |by, member, scope| out(by, member, scope).is_proven(network(), Some(member));
     assert!(
@@ -321,7 +323,8 @@ fn only_a_node_itself_says_where_it_is_in_which_incarnation_and_whose() {
 
 #[test]
 fn a_new_key_keeps_the_id_and_the_old_one_signs_no_more_claims() {
-    let (old, key) = (joined(11, &invitation(1)), SecretKey::from([12; 32]));
+    let old = joined(11, &invitation(1));
+    let key = SecretKey::from([12; 32]);
     let new = Credentials {
         node: old.node.rotated(&old.key, key.public()).unwrap(),
         key,
@@ -347,10 +350,8 @@ fn a_new_key_keeps_the_id_and_the_old_one_signs_no_more_claims() {
 
 #[test]
 fn the_signature_of_a_version_covers_all_of_it_and_its_guid() {
-    let (writer, blob) = (
-        joined(11, &invitation(1)),
-        BlobId::random(OwnerId::FOUNDER, [1; 16]),
-    );
+    let writer = joined(11, &invitation(1));
+    let blob = BlobId::random(OwnerId::FOUNDER, [1; 16]);
     let member = claim(&writer);
     let mut real = write(&Record::default(), member.id, 5, payload(1));
     assert!(!member.has_written(network(), blob, &real));
@@ -405,13 +406,12 @@ fn a_node_that_came_second_with_the_invitation_of_a_guest_takes_one_of_that_gues
 
 #[test]
 fn a_seal_covers_the_network_the_writer_the_log_the_period_the_blob_and_the_content() {
-    let (writer, log) = (joined(11, &invitation(2)), node(50));
+    let writer = joined(11, &invitation(2));
+    let log = node(50);
     let [blob, other] = [1, 2].map(|n| BlobId::random(OwnerId::FOUNDER, [n; 16]));
-    let (seal, sealer, stranger) = (
-        writer.seal(log, (3, WallTime(0)), blob, &payload(1)),
-        claim(&writer),
-        member(12, &invitation(2)),
-    );
+    let seal = writer.seal(log, (3, WallTime(0)), blob, &payload(1));
+    let sealer = claim(&writer);
+    let stranger = member(12, &invitation(2));
     assert!(seal.holds(network(), &sealer, log, blob, &payload(1)));
     let forged = [
         seal.holds(another_network(), &sealer, log, blob, &payload(1)),
@@ -436,11 +436,9 @@ fn a_seal_covers_the_network_the_writer_the_log_the_period_the_blob_and_the_cont
 
 #[test]
 fn a_seal_outlasts_a_new_key_of_its_writer() {
-    let (old, key, blob) = (
-        joined(11, &invitation(1)),
-        SecretKey::from([12; 32]),
-        BlobId::random(OwnerId::FOUNDER, [1; 16]),
-    );
+    let old = joined(11, &invitation(1));
+    let key = SecretKey::from([12; 32]);
+    let blob = BlobId::random(OwnerId::FOUNDER, [1; 16]);
     let new = Credentials {
         node: old.node.rotated(&old.key, key.public()).unwrap(),
         key,
@@ -504,14 +502,10 @@ fn a_secret_is_read_back_from_its_text_unless_that_was_cut_or_changed() {
 
 #[test]
 fn under_a_new_secret_a_node_keeps_its_id_and_its_stolen_key_counts_no_more() {
-    let (new_owner, stolen) = (
-        OwnerKey::of_founder([5; 32], NETWORK),
-        with_secret(11, &founder()),
-    );
-    let (entry, mut node) = (
-        configured(&new_owner, Some(&founder())),
-        rotated(&stolen, 12),
-    );
+    let new_owner = OwnerKey::of_founder([5; 32], NETWORK);
+    let stolen = with_secret(11, &founder());
+    let entry = configured(&new_owner, Some(&founder()));
+    let mut node = rotated(&stolen, 12);
     assert!(node.node.are_exposed_by(&entry));
     node.node = node.node.renewed(&node.key, Some(&entry));
     assert_eq!(
@@ -519,7 +513,8 @@ fn under_a_new_secret_a_node_keeps_its_id_and_its_stolen_key_counts_no_more() {
         node.node,
         "a restart changes nothing"
     );
-    let (renewed, new_network) = (claim(&node), node.node.network);
+    let renewed = claim(&node);
+    let new_network = node.node.network;
     assert!(renewed.id == claim(&stolen).id && renewed.is_proven(new_network, None));
     assert!(
         renewed
@@ -561,7 +556,8 @@ fn a_node_that_is_not_hidden_has_the_place_of_any_earlier_one_at_its_address() {
         )
     };
     let relays = vec![claim(&with_secret(3, &founder())).id];
-    let (direct, hidden) = (at_one_address(1, Vec::new()), at_one_address(2, relays));
+    let direct = at_one_address(1, Vec::new());
+    let hidden = at_one_address(2, relays);
     assert!(
         direct.has_place_of(&hidden)
             && !hidden.has_place_of(&direct)
@@ -571,10 +567,8 @@ fn a_node_that_is_not_hidden_has_the_place_of_any_earlier_one_at_its_address() {
 
 #[test]
 fn a_new_invitation_under_a_new_secret_keeps_the_key_of_a_guest() {
-    let (new_owner, guest) = (
-        OwnerKey::of_founder([5; 32], NETWORK),
-        joined(20, &for_ada()),
-    );
+    let new_owner = OwnerKey::of_founder([5; 32], NETWORK);
+    let guest = joined(20, &for_ada());
     let entry = Enrolment::Invited(
         new_owner
             .invite_guest([6; 32], WallTime(1000), ada(), entrances())

@@ -260,7 +260,8 @@ mod tests {
                 ..Rule::default()
             },
         ]));
-        let (noon, none) = (WallTime(DAY / 2), Tags::default());
+        let noon = WallTime(DAY / 2);
+        let none = Tags::default();
         for ((key, size, tags), standing, day) in [
             (("logs/a", 100, &none), Standing::Current(noon), Some(31)),
             (("logs/a", 101, &none), Standing::Current(noon), Some(8)),

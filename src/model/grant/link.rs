@@ -120,14 +120,10 @@ impl LinkClaims {
             Creator::RootKey(_) => 1,
             Creator::Issued(_) => 2,
         };
-        let (creator, guids) = (
-            self.creator.id().0,
-            [self.signer.0.into_bytes(), self.target.0.into_bytes()],
-        );
-        let (nonce, folder) = (
-            self.nonce.to_be_bytes(),
-            self.folder.unwrap_or(u16::MAX).to_be_bytes(),
-        );
+        let creator = self.creator.id().0;
+        let guids = [self.signer.0.into_bytes(), self.target.0.into_bytes()];
+        let nonce = self.nonce.to_be_bytes();
+        let folder = self.folder.unwrap_or(u16::MAX).to_be_bytes();
         [
             &nonce[..],
             &self.until.0.to_be_bytes(),
@@ -213,7 +209,8 @@ mod tests {
                 .then_some(token.claims)
         };
         for creator in [Creator::AdminKey(KeyId(6)), Creator::Issued(KeyId(7))] {
-            let (target, signer) = (BlobId(Uuid::nil()), NodeId(Uuid::max()));
+            let target = BlobId(Uuid::nil());
+            let signer = NodeId(Uuid::max());
             let claims = LinkClaims {
                 target,
                 until: WallTime(2),

@@ -110,7 +110,8 @@ mod tests {
 
     #[test]
     fn two_recoveries_of_one_log_have_different_writers_and_neither_succeeds_the_other() {
-        let (one, other) = (later(2, 1, 1), later(3, 1, 1));
+        let one = later(2, 1, 1);
+        let other = later(3, 1, 1);
         assert!(one != other && !one.succeeds(other) && !other.succeeds(one));
     }
 

@@ -130,10 +130,8 @@ impl<'candidates> Ranking<'candidates> {
     /// The nodes that may be keepers of a payload of that size, depending on what the full ones
     /// keep already.
     pub fn possible_keepers(&self, copies: usize, size: u64) -> Vec<NodeId> {
-        let (first, roomy) = (
-            self.keepers(copies, |_| true),
-            self.keepers(copies, |candidate| candidate.offer.fits(size)),
-        );
+        let first = self.keepers(copies, |_| true);
+        let roomy = self.keepers(copies, |candidate| candidate.offer.fits(size));
         let last = self
             .0
             .iter()
@@ -234,10 +232,8 @@ mod tests {
 
     #[test]
     fn only_a_newcomer_gets_copies_and_it_gets_its_share() {
-        let (before, after) = (
-            placed(&candidates(&[9; 10]), 3),
-            placed(&candidates(&[9; 11]), 3),
-        );
+        let before = placed(&candidates(&[9; 10]), 3);
+        let after = placed(&candidates(&[9; 11]), 3);
         let moved: Vec<_> = before
             .iter()
             .zip(&after)

@@ -219,10 +219,8 @@ pub fn wait<E>(
 /// The block of `successor` that must arrive before the payload of `covered` can go: the last one
 /// that `covered` lacks, or else the very last. `None` for a delete.
 pub fn awaited_block(successor: &Version, covered: &Version) -> Option<Block> {
-    let (payload, old) = (
-        successor.content.payload()?,
-        BTreeSet::from_iter(covered.content.blocks()),
-    );
+    let payload = successor.content.payload()?;
+    let old = BTreeSet::from_iter(covered.content.blocks());
     payload
         .blocks()
         .rfind(|block| !old.contains(block))

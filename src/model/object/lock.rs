@@ -164,7 +164,8 @@ mod tests {
             now: WallTime(now),
             bypasses_governance,
         };
-        let (governance, compliance) = (of(LockMode::Governance, 10), of(LockMode::Compliance, 10));
+        let governance = of(LockMode::Governance, 10);
+        let compliance = of(LockMode::Compliance, 10);
         for (old, new, clearance, is_allowed) in [
             (
                 compliance,

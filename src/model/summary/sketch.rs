@@ -358,7 +358,8 @@ impl Decoder {
         let Some(i) = u32::try_from(place).ok().filter(|i| *i > 0).map(i128::from) else {
             return;
         };
-        let (share, whole) = (8 * (i + 1), (2 * i + 3) * (2 * i + 3));
+        let share = 8 * (i + 1);
+        let whole = (2 * i + 3) * (2 * i + 3);
         // Counts are modulo 2^16, so this is modulo 2^16 times the scale. The residue nearest to
         // zero is the right one.
         let turn = whole << 16;
@@ -433,8 +434,10 @@ mod tests {
             step in 1..300usize,
         ) {
             let both = |side: &BTreeSet<u128>| side.union(&common).copied().collect::<BTreeSet<u128>>();
-            let (theirs, ours) = (both(&theirs), both(&ours));
-            let (a, b) = (sketch(1024, theirs.iter().copied()), sketch(1024, ours.iter().copied()));
+            let theirs = both(&theirs);
+            let ours = both(&ours);
+            let a = sketch(1024, theirs.iter().copied());
+            let b = sketch(1024, ours.iter().copied());
             let mut decoder = decoder(surplus(theirs.len(), ours.len()));
             let mut progress = Progress::Incomplete;
             while progress == Progress::Incomplete {
@@ -500,10 +503,8 @@ mod tests {
         let mut caught = 0;
         for _ in 0..100 {
             let (theirs, ours) = sets(rng, 50, 30, 30);
-            let (before, mut after) = (
-                sketch(1024, theirs),
-                Sketch::new(SketchHasher::new("test"), 1024),
-            );
+            let before = sketch(1024, theirs);
+            let mut after = Sketch::new(SketchHasher::new("test"), 1024);
             after.clone_from(&before);
             after.insert(rng.random());
             let ours = sketch(1024, ours);
@@ -574,7 +575,8 @@ mod tests {
             let (a, b) = sets(rng, 100, theirs, ours);
             let mut decoder = decoder(surplus(theirs, ours));
             decoder.extend(sketch(256, a).cells(), sketch(256, b).cells());
-            let (estimate, truth) = (decoder.estimate(), theirs + ours);
+            let estimate = decoder.estimate();
+            let truth = theirs + ours;
             assert!(
                 estimate.abs_diff(truth) * 3 < truth,
                 "{estimate} instead of {truth}"

@@ -335,18 +335,17 @@ mod tests {
     /// How many pages the node fetches, up to `most`, from a source that always announces another
     /// one.
     fn pages(brings: impl Fn(u32) -> bool, most: u32) -> u32 {
-        let (mut asking, now) = (Asking::default(), Instant(0));
+        let mut asking = Asking::default();
+        let now = Instant(0);
         let epoch = Epoch {
             number: 1,
             voters: [1, 2].map(node).into(),
         };
-        let (ours, theirs) = (
-            Known::default(),
-            Known {
-                slot: 1 << 40,
-                ..Known::default()
-            },
-        );
+        let ours = Known::default();
+        let theirs = Known {
+            slot: 1 << 40,
+            ..Known::default()
+        };
         let question = asking.begin([node(2)].into(), true, &ours, now).remove(0);
         asking.on_versions(question.session, node(2), Some(theirs));
         let mut page = 0;

@@ -752,7 +752,8 @@ impl Causal {
     fn try_deliver(&mut self, out: &mut Vec<CausalEffect>) {
         // A delivered message may unblock messages of senders that were checked before. So the
         // search begins again at the first sender until it finds nothing.
-        let (mut from, mut found) = (None, false);
+        let mut from = None;
+        let mut found = false;
         loop {
             let Some(message) = self.deliverable(from) else {
                 if !std::mem::take(&mut found) {

@@ -202,10 +202,8 @@ mod tests {
     fn a_node_that_never_saw_a_slot_of_outcomes_computes_the_same_chain() {
         let epoch = Batch::of(vec![Entry::Epoch(Epoch::founding([node(1)]))]);
         let before = Link::START.then(&epoch);
-        let (applied, skipped) = (
-            before.then(&Batch::of(vec![Entry::Outcomes(Default::default())])),
-            Link { slot: 2, ..before },
-        );
+        let applied = before.then(&Batch::of(vec![Entry::Outcomes(Default::default())]));
+        let skipped = Link { slot: 2, ..before };
         assert_eq!(applied.then(&epoch), skipped.then(&epoch));
     }
 }

@@ -122,7 +122,8 @@ impl Delivery {
             .front()
             .filter(|(_, batch)| batch.messages().all(ready))?;
         let (slot, batch) = self.decided.pop_front()?;
-        let (mut changes, mut places) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut places = Vec::new();
         for message in batch.messages() {
             let again = self.is_delivered(message.id) && is_planted(Bug::DeliveredTwice);
             if !advance_if_next(&mut self.ordered, message) && !again {

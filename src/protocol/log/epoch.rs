@@ -131,7 +131,8 @@ mod tests {
             let some = |epoch: &Epoch, bits: u8| -> BTreeSet<NodeId> {
                 epoch.voters.iter().enumerate().filter(|(n, _)| bits >> n & 1 == 1).map(|(_, voter)| *voter).collect()
             };
-            let (one, other) = (some(&before, first), some(&after, second));
+            let one = some(&before, first);
+            let other = some(&after, second);
             if before.is_majority(&one) && after.is_majority(&other) {
                 prop_assert!(one.intersection(&other).next().is_some());
             }

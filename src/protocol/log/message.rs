@@ -405,10 +405,8 @@ pub(crate) mod tests {
                 ..message(1, Channel::Ordered, u64::MAX, &newest)
             };
             (message.frontier.slot, message.sent) = (u64::MAX, WallTime(u64::MAX));
-            let (json, length) = (
-                serde_json::to_vec(&message).expect("serialises").len(),
-                message.length(),
-            );
+            let json = serde_json::to_vec(&message).expect("serialises").len();
+            let length = message.length();
             assert!(json <= length && length <= json + 100, "{json} {length}");
         }
     }

@@ -378,7 +378,8 @@ mod tests {
 
     #[test]
     fn an_epoch_is_sealed_when_a_majority_has_what_a_majority_had() {
-        let (mut reconfiguration, epoch) = (Reconfiguration::new(MAX_VOTERS), three());
+        let mut reconfiguration = Reconfiguration::new(MAX_VOTERS);
+        let epoch = three();
         assert!(
             reconfiguration.asks(&epoch, Instant(0)) && !reconfiguration.asks(&epoch, Instant(1))
         );
@@ -420,7 +421,8 @@ mod tests {
 
     #[test]
     fn a_learner_that_asks_fills_a_vacancy() {
-        let (mut reconfiguration, epoch) = (Reconfiguration::new(MAX_VOTERS), three());
+        let mut reconfiguration = Reconfiguration::new(MAX_VOTERS);
+        let epoch = three();
         assert_eq!(reconfiguration.wanted(&epoch, Instant(0)), None);
         reconfiguration.on_candidate(node(4), false, Instant(0));
         assert_eq!(
@@ -437,13 +439,11 @@ mod tests {
 
     #[test]
     fn a_voter_that_is_gone_for_a_minute_is_removed_only_if_a_learner_replaces_it() {
-        let (mut reconfiguration, epoch) = (
-            Reconfiguration::new(MAX_VOTERS),
-            Epoch {
-                number: 9,
-                voters: (1..=7).map(node).collect(),
-            },
-        );
+        let mut reconfiguration = Reconfiguration::new(MAX_VOTERS);
+        let epoch = Epoch {
+            number: 9,
+            voters: (1..=7).map(node).collect(),
+        };
         let second = |n: u64| Instant(n * 1_000_000);
         let gone = |id: NodeId| id != node(3);
         reconfiguration.observe(&epoch, gone, |_| None, second(0));
@@ -465,7 +465,8 @@ mod tests {
 
     #[test]
     fn a_forgotten_voter_that_is_gone_for_a_minute_is_removed_without_a_replacement() {
-        let (mut reconfiguration, epoch) = (Reconfiguration::new(MAX_VOTERS), three());
+        let mut reconfiguration = Reconfiguration::new(MAX_VOTERS);
+        let epoch = three();
         for (second, next) in [(0, None), (59, None), (60, Some(epoch.without(node(2))))] {
             let now = Instant(second * 1_000_000);
             reconfiguration.observe(
@@ -487,8 +488,8 @@ mod tests {
 
     #[test]
     fn a_hidden_learner_only_makes_up_three_voters_and_comes_after_a_reachable_one() {
-        let (mut reconfiguration, two) =
-            (Reconfiguration::new(MAX_VOTERS), three().without(node(3)));
+        let mut reconfiguration = Reconfiguration::new(MAX_VOTERS);
+        let two = three().without(node(3));
         reconfiguration.on_candidate(node(4), true, Instant(0));
         assert_eq!(
             [&two, &three()].map(|epoch| reconfiguration.wanted(epoch, Instant(0))),
@@ -558,7 +559,8 @@ mod tests {
 
     #[test]
     fn a_dead_voter_is_replaced_from_any_zone() {
-        let (mut reconfiguration, epoch) = (Reconfiguration::new(MAX_VOTERS), three());
+        let mut reconfiguration = Reconfiguration::new(MAX_VOTERS);
+        let epoch = three();
         let zone = |id| {
             [(1, "a"), (2, "b"), (3, "c"), (4, "a")]
                 .into_iter()
@@ -578,7 +580,8 @@ mod tests {
 
     #[test]
     fn no_voter_is_added_beyond_the_limit_but_none_is_removed() {
-        let (mut reconfiguration, three) = (Reconfiguration::new(3), three());
+        let mut reconfiguration = Reconfiguration::new(3);
+        let three = three();
         reconfiguration.on_candidate(node(8), false, Instant(0));
         assert_eq!(reconfiguration.wanted(&three, Instant(0)), None);
         let two = three.without(node(3));

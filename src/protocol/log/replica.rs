@@ -393,10 +393,8 @@ impl Replica {
         // cannot yield to it.
         let may_yield =
             founding.founder != self.me || founding.descent.is_some() || self.left.is_empty();
-        let (young, mute) = (
-            may_yield && self.is_untouched(),
-            may_yield && lone && self.is_mute(),
-        );
+        let young = may_yield && self.is_untouched();
+        let mute = may_yield && lone && self.is_mute();
         Some(Head {
             founding,
             young: knows && young,

@@ -176,7 +176,8 @@ mod tests {
 
     #[test]
     fn one_call_is_under_way_and_a_second_one_where_something_cannot_wait() {
-        let (mut send_queue, to) = (SendQueue::default(), node(1));
+        let mut send_queue = SendQueue::default();
+        let to = node(1);
         let due = |send_queue: &mut SendQueue| send_queue.due().len();
         send_queue.push_report(to, of_epoch(1));
         assert_eq!(due(&mut send_queue), 1);

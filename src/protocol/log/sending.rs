@@ -254,7 +254,8 @@ mod tests {
     /// A log whose slot 3 holds an epoch, and whose other slots hold outcomes. Those up to `cut`
     /// are deleted.
     fn log(slots: u64, cut: u64) -> MemoryLog {
-        let (mut store, epoch) = (MemoryLog::default(), Epoch::founding([node(1)]));
+        let mut store = MemoryLog::default();
+        let epoch = Epoch::founding([node(1)]);
         for slot in 1..=slots {
             let entry = if slot == 3 {
                 Entry::Epoch(epoch.clone())

@@ -163,7 +163,8 @@ impl Tail {
         if outcomes.period > self.period {
             (self.period, self.period_bytes, self.period_began) = (outcomes.period, 0, now);
         }
-        let (period, weight) = (self.period, outcomes.weight());
+        let period = self.period;
+        let weight = outcomes.weight();
         for outcome in &outcomes.list {
             self.decided.insert(
                 outcome.request,
@@ -325,10 +326,8 @@ mod tests {
 
     #[test]
     fn a_request_is_remembered_as_a_repeat_for_as_long_as_its_last_outcome() {
-        let (mut tail, version) = (
-            tail([], 0),
-            write(&Record::default(), node(1), 5, payload(1)),
-        );
+        let mut tail = tail([], 0);
+        let version = write(&Record::default(), node(1), 5, payload(1));
         let repeated = Verdict::Repeated {
             version: version.id(),
             replaced: true,
@@ -382,7 +381,8 @@ mod tests {
 
     #[test]
     fn a_start_finds_the_outcomes_that_were_not_cut() {
-        let (mut disk, epoch) = (MemoryLog::default(), Epoch::founding([node(1)]));
+        let mut disk = MemoryLog::default();
+        let epoch = Epoch::founding([node(1)]);
         let decide = |slot, entry| LogChange::Decide(slot, Batch::of(vec![entry]), epoch.clone());
         let changes = [
             decide(1, Entry::Outcomes(refusal(0, 1))),

@@ -149,7 +149,8 @@ mod tests {
 
     #[test]
     fn however_many_strangers_there_are_most_of_what_is_said_is_said_to_the_met() {
-        let (mut rng, acquaintance) = (ChaCha8Rng::seed_from_u64(1), knowing(3, 200));
+        let mut rng = ChaCha8Rng::seed_from_u64(1);
+        let acquaintance = knowing(3, 200);
         let is_met = |id: &NodeId| acquaintance.has_met(*id);
         for _ in 0..100 {
             let drawn = acquaintance.draw(4, &[], &mut rng);
@@ -167,7 +168,8 @@ mod tests {
 
     #[test]
     fn who_has_met_nobody_talks_to_strangers() {
-        let (mut rng, acquaintance) = (ChaCha8Rng::seed_from_u64(1), knowing(0, 9));
+        let mut rng = ChaCha8Rng::seed_from_u64(1);
+        let acquaintance = knowing(0, 9);
         assert_eq!(acquaintance.draw(4, &[node(1)], &mut rng).len(), 4);
         assert!(acquaintance.next(&mut rng).is_some());
         assert_eq!(Acquaintance::default().next(&mut rng), None);

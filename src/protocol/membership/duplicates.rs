@@ -191,7 +191,8 @@ mod tests {
     fn a_later_incarnation_or_another_address_in_this_one_is_evidence_and_slander_and_history_are_not()
      {
         // It started as incarnation 4, and refuted its death twice since.
-        let (uniqueness, me) = (Uniqueness::new(4), claim(6, 1, MemberState::Alive));
+        let uniqueness = Uniqueness::new(4);
+        let me = claim(6, 1, MemberState::Alive);
         let found = |claim: Member| uniqueness.of_claims(&me, &[claim], Instant(0));
         assert_eq!(found(claim(6, 1, MemberState::Alive)), None);
         for state in [
@@ -225,10 +226,8 @@ mod tests {
 
     #[test]
     fn who_has_met_others_for_a_while_or_took_a_new_key_is_sure_of_its_past() {
-        let (me, elsewhere) = (
-            claim(1, 1, MemberState::Alive),
-            [claim(2, 2, MemberState::Alive)],
-        );
+        let me = claim(1, 1, MemberState::Alive);
+        let elsewhere = [claim(2, 2, MemberState::Alive)];
         let believes = |uniqueness: &Uniqueness, now: Instant| {
             let of_record = uniqueness
                 .of_record(id(1), &Record::default(), &record(1, 1, &[]), now)
@@ -239,7 +238,8 @@ mod tests {
             );
             of_record
         };
-        let (mut uniqueness, met) = (Uniqueness::new(1), Instant(3_600_000_000));
+        let mut uniqueness = Uniqueness::new(1);
+        let met = Instant(3_600_000_000);
         assert!(believes(&uniqueness, met), "it was alone");
         uniqueness.on_met(met);
         uniqueness.on_met(met + DETECTION_WINDOW);

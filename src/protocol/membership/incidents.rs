@@ -47,7 +47,8 @@ mod tests {
 
     #[test]
     fn incidents_are_bounded_and_expire_unless_they_are_repeated() {
-        let (mut incidents, start) = (Incidents::default(), Instant(0));
+        let mut incidents = Incidents::default();
+        let start = Instant(0);
         assert_eq!(
             (0..99)
                 .filter(|number| incidents.note(&number.to_string(), (), start))

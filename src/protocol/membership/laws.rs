@@ -113,7 +113,8 @@ proptest! {
     fn the_order_of_claims_leaves_no_trace(claims in proptest::collection::vec(claim(), 0..30), cut in 0..30_usize) {
         let others = |claims: Vec<Member>| claims.into_iter().filter(|claim| claim.id != id(1)).collect::<Vec<_>>();
         let claims = others(claims);
-        let (mut forwards, mut backwards) = (knowing(vec![]), knowing(vec![]));
+        let mut forwards = knowing(vec![]);
+        let mut backwards = knowing(vec![]);
         forwards.merge(claims.clone(), Instant(0));
         let (first, second) = claims.split_at(cut.min(claims.len()));
         backwards.merge(second.iter().rev().cloned().collect(), Instant(SECOND));
@@ -145,7 +146,8 @@ proptest! {
     #[test]
     fn nobody_is_declared_dead_within_five_seconds_of_being_suspected(steps in proptest::collection::vec(step(), 0..60)) {
         let mut list = knowing((2..7).map(|n| member(n, 1, MemberState::Alive)).collect());
-        let (mut now, mut since) = (Instant(0), BTreeMap::new());
+        let mut now = Instant(0);
+        let mut since = BTreeMap::new();
         for step in steps {
             for dead in take(&mut list, step, &mut now) {
                 let suspected: Instant = since.remove(&dead).expect("it was suspected before");
@@ -161,7 +163,8 @@ proptest! {
     #[test]
     fn a_word_more_never_gives_a_suspect_more_time(live in 0..10_usize, multiplier in 1..9_u32, by in proptest::collection::vec(1..9_u8, 0..12)) {
         let mut suspected = Suspected::new(id(1), live, multiplier, Instant(0));
-        let (mut ends, mut names) = (suspected.ends(), BTreeSet::from([1]));
+        let mut ends = suspected.ends();
+        let mut names = BTreeSet::from([1]);
         prop_assert!(ends.since(Instant(0)) <= LONGEST_SUSPICION * multiplier);
         for n in by {
             let counts = names.len() <= CONFIRMATIONS && names.insert(n);
@@ -173,7 +176,8 @@ proptest! {
 
     #[test]
     fn every_probe_ends_whatever_is_said(steps in proptest::collection::vec((0..6_u8, 1..5_u8, 0..3_usize), 0..80)) {
-        let (mut probes, mut now) = (probing::Probes::default(), Instant(0));
+        let mut probes = probing::Probes::default();
+        let mut now = Instant(0);
         for (what, n, helpers) in steps {
             match what {
                 0 => drop(probes.begin(id(n), 1, now)),

@@ -69,7 +69,8 @@ impl Live {
             }
             let chosen = rng.random_range(place..self.ids.len());
             let at = |n: usize| moved.get(&n).copied().unwrap_or(n);
-            let (here, there) = (at(place), at(chosen));
+            let here = at(place);
+            let there = at(chosen);
             moved.insert(chosen, here);
             drawn.extend(self.ids.get(there).filter(|id| !except.contains(id)));
         }

@@ -117,7 +117,8 @@ impl Probes {
         };
         *open = open.saturating_sub(1);
         *alone &= !said;
-        let (open, alone) = (*open, *alone);
+        let open = *open;
+        let alone = *alone;
         (open == 0)
             .then(|| self.end(id))
             .map(|_| Due::Missed { id, alone })

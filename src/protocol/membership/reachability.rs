@@ -507,7 +507,8 @@ mod tests {
 
     #[test]
     fn a_node_that_has_been_called_believes_only_the_second_miss() {
-        let (members, mut callbacks) = (network(2..3), Callbacks::new(vec![], START));
+        let members = network(2..3);
+        let mut callbacks = Callbacks::new(vec![], START);
         callbacks.on_called(id(2), START);
         callbacks.on_exchanged(id(2), &members, START);
         assert!(callbacks.on_miss(id(2), START) && !callbacks.choose_relays(&members));
@@ -556,7 +557,8 @@ mod tests {
 
     #[test]
     fn a_large_network_is_asked_a_bounded_number_of_times() {
-        let (members, mut callbacks) = (network(2..102), Callbacks::new(vec![], START));
+        let members = network(2..102);
+        let mut callbacks = Callbacks::new(vec![], START);
         let mut asked_at = |now| {
             let ask = |peer: &NodeId| {
                 let asked = callbacks.on_exchanged(*peer, &members, now);

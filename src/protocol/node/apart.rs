@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn a_log_can_be_adopted_at_once_and_is_reported_once_if_it_lasts() {
-        let (mut others, start) = (OtherLogs::default(), Instant(0));
+        let mut others = OtherLogs::default();
+        let start = Instant(0);
         assert!(!others.on_met(log(1), false, start));
         assert_eq!(
             (others.find(log(1).id), others.reported(start + LASTING)),
@@ -101,7 +102,8 @@ mod tests {
 
     #[test]
     fn logs_that_are_no_longer_met_make_room() {
-        let (mut others, start) = (OtherLogs::default(), Instant(0));
+        let mut others = OtherLogs::default();
+        let start = Instant(0);
         assert!((0..MAX_LOGS).all(|id| others.on_met(log(id), true, start)));
         assert!(!others.on_met(log(MAX_LOGS), true, start));
         assert!(others.on_met(log(MAX_LOGS), true, start + RECENT));

@@ -597,10 +597,8 @@ impl<S: Store> Node<S> {
 
     /// Persists everything that the current input changed in the log.
     pub(super) fn write_log(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
-        let (persists, urgent) = (
-            std::mem::take(&mut self.log_clients.persists),
-            std::mem::take(&mut self.log_clients.urgent),
-        );
+        let persists = std::mem::take(&mut self.log_clients.persists);
+        let urgent = std::mem::take(&mut self.log_clients.urgent);
         if self.renounced.is_some() {
             // This core gives up its key, so its last changes are dropped and never reported. The
             // next core begins with what the disk has.

@@ -170,7 +170,8 @@ impl<S: Store> Node<S> {
         claims: Vec<Member>,
         out: &mut Outbox,
     ) -> Vec<NodeId> {
-        let (lonely, mut merged) = (self.membership.live_count() == 0, Merged::default());
+        let lonely = self.membership.live_count() == 0;
+        let mut merged = Merged::default();
         // One at a time, because each newcomer uses up some of its invitation.
         for claim in claims {
             let Some(claim) = self.credit(now, from, claim) else {
@@ -764,8 +765,10 @@ impl<S: Store> Node<S> {
         let may_found = log.is_none()
             && member.may_vote()
             && self.contacts.bootstraps().first() == Some(&address);
-        let (wanted, messages) = (self.transfers.count() as u64, self.log.delivered());
-        let (records, program) = (root.count, None);
+        let wanted = self.transfers.count() as u64;
+        let messages = self.log.delivered();
+        let records = root.count;
+        let program = None;
         let join = Join {
             member,
             records,

@@ -221,7 +221,8 @@ impl<S: Store> Node<S> {
         let Some(holder) = self.transfers.holder(transfer) else {
             return;
         };
-        let (mut silent, mut brought) = (false, false);
+        let mut silent = false;
+        let mut brought = false;
         for (hash, result) in results {
             match result {
                 Ok(()) => {
@@ -390,7 +391,8 @@ impl<S: Store> Node<S> {
         let Some(blob) = list else {
             return has_piece(hash);
         };
-        let (record, mut has_any) = (self.records.record(self.records.key(blob))?, false);
+        let record = self.records.record(self.records.key(blob))?;
+        let mut has_any = false;
         for block in record
             .payloads()
             .filter(|payload| payload.hash == hash)

@@ -222,10 +222,8 @@ impl<S: Store> Node<S> {
         let Some(credentials) = &self.credentials else {
             return;
         };
-        let (relays, before) = (
-            self.callbacks.relays().to_vec(),
-            self.membership.me().relays().to_vec(),
-        );
+        let relays = self.callbacks.relays().to_vec();
+        let before = self.membership.me().relays().to_vec();
         self.membership.sign(credentials, relays.clone());
         // The entry on the disk of an expelled node is the proof of its expulsion.
         if relays != before && self.expelled.is_none() {

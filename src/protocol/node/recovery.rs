@@ -375,15 +375,11 @@ impl<S: Store> Node<S> {
                 .store()
                 .deferred(None, (2 * MAX_PINS).saturating_sub(pinned.len()))?,
         );
-        let (founding, decided, accepted) = (
-            self.log.founding(),
-            self.log.decided(),
-            self.log.accepted_batches().clone(),
-        );
-        let (floor, complete) = (
-            self.records.floors().clock().greatest(),
-            self.completeness(),
-        );
+        let founding = self.log.founding();
+        let decided = self.log.decided();
+        let accepted = self.log.accepted_batches().clone();
+        let floor = self.records.floors().clock().greatest();
+        let complete = self.completeness();
         Ok(Frozen {
             founding,
             decided,
@@ -410,7 +406,8 @@ impl<S: Store> Node<S> {
     /// The complete survivor with the greatest floor, unless this node is complete up to that.
     fn survivor_ahead(&self, survivors: &BTreeMap<NodeId, Frozen>) -> Option<NodeId> {
         let rank = |frozen: &Frozen| {
-            let (theirs, floors) = (frozen.founding?, &frozen.complete.as_ref()?.floors);
+            let theirs = frozen.founding?;
+            let floors = &frozen.complete.as_ref()?.floors;
             let is_ahead = match self.log.founding() {
                 Some(ours) if ours == theirs => {
                     !self.log.is_complete() || floors.slot > self.records.floors().slot

@@ -114,10 +114,8 @@ impl<S: Store> Node<S> {
         let ours = self.digest(now);
         let members = (ours.members != theirs.members).then(|| self.membership.fingerprint());
         let log = self.log.head().filter(|_| ours.log != theirs.log);
-        let (grants, layout) = (
-            self.ledger_fingerprint(peer),
-            members.and(self.placement.fingerprint()),
-        );
+        let grants = self.ledger_fingerprint(peer);
+        let layout = members.and(self.placement.fingerprint());
         let unreached = self.membership.is_silent(peer);
         let time = Some(self.clocks.own());
         if theirs.root == ours.root
@@ -350,11 +348,9 @@ impl<S: Store> Node<S> {
             self.records.has_room_on_disk(entries.len())
         };
         let is_full = !has_room;
-        let (room, has_room, log) = (
-            self.records.room(),
-            has_room && !is_behind,
-            self.log_writer_id(),
-        );
+        let room = self.records.room();
+        let has_room = has_room && !is_behind;
+        let log = self.log_writer_id();
         // A list must show the state after one slot. So it begins again if versions come before
         // their slots, and steady writes would starve it. The same holds for the collection of
         // payloads. A node without room for the log would wait in vain, and would go on serving
@@ -365,7 +361,8 @@ impl<S: Store> Node<S> {
             && self.writes.needs_order(now.instant);
         let mut changes: Vec<(RecordKey, Record, Record)> =
             Vec::with_capacity(entries.len().min(room));
-        let (mut met, collected) = (BTreeSet::new(), self.seen_below_floors());
+        let mut met = BTreeSet::new();
+        let collected = self.seen_below_floors();
         for (key, RecordEntry { id, versions }) in entries {
             // A record that comes twice in one message is merged once: the second merge would start
             // from the state before the first.

@@ -64,7 +64,8 @@ impl<S: Store> Node<S> {
     /// What this node says of its records in an answer; `None` unless it is complete up to its
     /// floors.
     pub(super) fn completeness(&self) -> Option<Completeness> {
-        let (floors, slot) = (self.records.floors(), self.log.applied());
+        let floors = self.records.floors();
+        let slot = self.log.applied();
         let is_complete =
             (self.log.is_complete() || is_planted(Bug::IncompleteVouches)) && slot >= floors.slot;
         let log = self.log.founding().filter(|_| is_complete)?.id;
@@ -163,8 +164,9 @@ impl<S: Store> Node<S> {
         {
             return Ok(());
         }
-        let (floors, store, mut changes) =
-            (self.records.floors(), self.records.store(), Vec::new());
+        let floors = self.records.floors();
+        let store = self.records.store();
+        let mut changes = Vec::new();
         for (&log, &stamp) in floors.stamps.iter().filter(|_| store.has_room_for_log()) {
             for (_, blob) in store.collectable(
                 Floor { log, stamp },
@@ -227,7 +229,8 @@ mod tests {
 
     #[test]
     fn a_removal_postpones_only_large_reconciliations_and_not_for_ever() {
-        let (start, now) = (Instant(0), Instant(0) + LONGEST_WAIT);
+        let start = Instant(0);
+        let now = Instant(0) + LONGEST_WAIT;
         let removal = Removal {
             last_at: Some(now),
             ..Removal::default()

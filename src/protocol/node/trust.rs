@@ -588,7 +588,8 @@ impl<S: Store> Node<S> {
         // A secret waits until this node knows of the expulsions before it. Otherwise this node
         // could pass it on to an expelled node, and a node could plant a secret that outlives its
         // own expulsion.
-        let (expulsions, owner_key) = (self.expulsions(), self.owner_fingerprint());
+        let expulsions = self.expulsions();
+        let owner_key = self.owner_fingerprint();
         theirs.retain(|key| key.expulsions <= expulsions || key.owner_key != owner_key);
         self.readiness.has_compared_ledger = true;
         let before = self.ledger.clone();

@@ -295,7 +295,8 @@ impl<S: Store> Node<S> {
         if !self.standalone || self.credentials.is_some() || self.log.founding().is_some() {
             return false;
         }
-        let (met, registrations) = (self.membership.met_count(), self.contacts.registrations());
+        let met = self.membership.met_count();
+        let registrations = self.contacts.registrations();
         let may_hear_of_others = self.lan.is_some() || !registrations.is_empty();
         self.contacts.introduced().is_empty()
             && registrations

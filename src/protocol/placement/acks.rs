@@ -83,7 +83,8 @@ impl Copies {
         now: Instant,
         give_up: Instant,
     ) {
-        let (have, asked) = (BTreeSet::new(), BTreeSet::new());
+        let have = BTreeSet::new();
+        let asked = BTreeSet::new();
         self.waiting.insert(
             call,
             WaitingWrite {

@@ -163,14 +163,13 @@ impl Placement {
         if self.settings().copies == CopyCount::All {
             return false;
         }
-        let (space, held) = (
-            cx.records.store().space(),
-            self.layout
-                .offers
-                .get(&cx.me())
-                .cloned()
-                .unwrap_or_default(),
-        );
+        let space = cx.records.store().space();
+        let held = self
+            .layout
+            .offers
+            .get(&cx.me())
+            .cloned()
+            .unwrap_or_default();
         let offer = Offer {
             space: space.given,
             room: held.next_room(space.room),
@@ -191,7 +190,8 @@ impl Placement {
     /// Marks the offers of the nodes that have been away for too long. Returns whether there were
     /// any.
     fn pass_over_absent(&mut self, cx: &mut Context<'_, impl Store>) -> bool {
-        let (away, mut any) = (Duration::from_secs(self.settings().away.into()), false);
+        let away = Duration::from_secs(self.settings().away.into());
+        let mut any = false;
         // A restored node, or one with a new disk, has another id at the same address. The earlier
         // one will not return. Hidden members of different homes may have the same address, though.
         let is_replaced = |id: NodeId| {
@@ -219,11 +219,9 @@ impl Placement {
     /// Derives the candidates from layout and members. If they have changed, all payloads are
     /// checked for repair.
     fn list_candidates(&mut self, cx: &mut Context<'_, impl Store>) {
-        let (me, mine, copies) = (
-            cx.me(),
-            cx.members.me().owner(),
-            self.settings().copies.number(),
-        );
+        let me = cx.me();
+        let mine = cx.members.me().owner();
+        let copies = self.settings().copies.number();
         let code = self.settings().code;
         let candidate = |(id, offer): (&NodeId, &Offer)| {
             let member = cx
@@ -323,7 +321,9 @@ impl Placement {
         peer: NodeId,
         theirs: Layout,
     ) {
-        let (me, is_trusted, layout) = (cx.me(), cx.members.trusts(peer), &mut self.layout);
+        let me = cx.me();
+        let is_trusted = cx.members.trusts(peer);
+        let layout = &mut self.layout;
         let mut has_changed = is_trusted && theirs.settings > layout.settings;
         if has_changed {
             layout.settings = theirs.settings;

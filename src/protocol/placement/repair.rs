@@ -87,7 +87,8 @@ impl Placement {
             return Ok(());
         }
         self.next_round = cx.now.instant + REPAIR_INTERVAL;
-        let (repair_queue, store) = (&mut self.repair_queue, cx.records.store());
+        let repair_queue = &mut self.repair_queue;
+        let store = cx.records.store();
         let mut hashes = repair_queue.take_due(
             cx.now.instant,
             if repair_queue.is_sweeping() {

@@ -160,7 +160,8 @@ mod tests {
 
     #[test]
     fn a_second_note_does_not_postpone_a_repair() {
-        let (mut repair_queue, hash) = (RepairQueue::default(), ContentHash::of(b"a"));
+        let mut repair_queue = RepairQueue::default();
+        let hash = ContentHash::of(b"a");
         repair_queue.note(hash, Instant(0));
         repair_queue.note(hash, Instant(0) + INITIAL_BACKOFF / 2);
         assert_eq!(

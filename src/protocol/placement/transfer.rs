@@ -299,7 +299,8 @@ impl Transfers {
         waiter: ClientCall,
         now: Instant,
     ) -> bool {
-        let (hash, is_new) = (missing.hash, !self.wants(missing.hash));
+        let hash = missing.hash;
+        let is_new = !self.wants(missing.hash);
         let taken = self.want(missing, candidates, Some(waiter), now);
         self.wants
             .entry(hash)
@@ -534,7 +535,8 @@ impl Transfers {
             .copied()
             .filter(|hash| self.wants.get(hash).is_some_and(|want| want.is_cache))
             .collect();
-        let (account, in_flight) = (members.account(from), lane.in_flight(size));
+        let account = members.account(from);
+        let in_flight = lane.in_flight(size);
         self.running.insert(
             transfer,
             Running {

@@ -351,10 +351,8 @@ fn absent_from(
     hashes: &BTreeSet<KeyHash>,
     records: &Records<impl Store>,
 ) -> Result<BTreeMap<RecordKey, Vec<Version>>, StoreError> {
-    let (theirs, mut absent) = (
-        BTreeMap::from_iter(answer.give.iter().map(|entry| (entry.id, &entry.versions))),
-        BTreeMap::<_, Vec<_>>::new(),
-    );
+    let theirs = BTreeMap::from_iter(answer.give.iter().map(|entry| (entry.id, &entry.versions)));
+    let mut absent = BTreeMap::<_, Vec<_>>::new();
     for hash in hashes {
         for key in records.keys(*hash)? {
             let ours = records.record(key)?;

@@ -172,7 +172,8 @@ impl<S: Store> Records<S> {
         from: RecordKey,
         limit: usize,
     ) -> Result<Vec<(RecordKey, Item)>, StoreError> {
-        let (mut items, mut next) = (Vec::new(), Some(from));
+        let mut items = Vec::new();
+        let mut next = Some(from);
         // A short list means that there are no more, so a page that has lost items to removals is
         // filled up.
         while let Some(from) = next.filter(|_| items.len() < limit) {
@@ -235,7 +236,8 @@ impl<S: Store> Records<S> {
                 (!pending.own && !pending.is_removal()).then(|| pending.record.clone()),
             );
         }
-        let (mut records, mut bytes) = (Vec::with_capacity(all.len()), 0);
+        let mut records = Vec::with_capacity(all.len());
+        let mut bytes = 0;
         let mut seen = None;
         for (key, record) in all {
             if key.hash.partition() > last {

@@ -572,7 +572,8 @@ mod tests {
 
     #[test]
     fn who_lacks_very_many_here_and_there_reconciles() {
-        let (theirs, ours) = (full(300), full(200));
+        let theirs = full(300);
+        let ours = full(200);
         assert!(may_take(ours.root(), theirs.root()) && !is_newcomer(ours.root(), theirs.root()));
         let mut snapshot = begun(&theirs, &ours);
         assert_eq!(

@@ -79,7 +79,9 @@ impl Played {
             Now::default(),
         )
         .expect("an empty disk can be read");
-        let (made, coming, silent) = (vec![], BTreeMap::new(), BTreeSet::new());
+        let made = vec![];
+        let coming = BTreeMap::new();
+        let silent = BTreeSet::new();
         Self {
             core,
             now: 0,
@@ -190,7 +192,8 @@ impl Played {
 
     /// Lets so many milliseconds pass.
     fn pass(&mut self, millis: u64) -> Outbox {
-        let (until, mut all) = (self.now + millis, Outbox::new());
+        let until = self.now + millis;
+        let mut all = Outbox::new();
         loop {
             let due = self
                 .core

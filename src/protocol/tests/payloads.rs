@@ -54,7 +54,8 @@ fn bereft() -> MemoryStore {
             })
             .collect(),
     );
-    let (writer, stamp) = (member(2).id, Stamp(1));
+    let writer = member(2).id;
+    let stamp = Stamp(1);
     for n in 0..MISSING {
         let payload = Payload {
             hash: hash(n),
@@ -129,7 +130,8 @@ fn asked_for(each: Option<u64>) -> usize {
 
 #[test]
 fn payloads_that_nobody_has_are_sought_a_page_a_second_and_others_without_a_pause() {
-    let (in_vain, partly) = (asked_for(None), asked_for(Some(100)));
+    let in_vain = asked_for(None);
+    let partly = asked_for(Some(100));
     assert!((1..=10 * 512).contains(&in_vain), "{in_vain}");
     assert_eq!(partly, usize::try_from(MISSING).expect("few"));
 }

@@ -28,7 +28,8 @@ const RECORDS: u64 = if cfg!(debug_assertions) {
 
 /// A deleted blob: the smallest record, and one that asks for no payload.
 fn record(stamp: u64) -> Record {
-    let (writer, stamp) = (NodeId::from_public_key(&[9; 32]), Stamp(stamp));
+    let writer = NodeId::from_public_key(&[9; 32]);
+    let stamp = Stamp(stamp);
     let mut clock = VectorClock::default();
     clock.include(writer, stamp);
     Record::from(vec![Version::new(stamp, writer, Content::Tombstone, clock)])
@@ -233,7 +234,8 @@ impl Pair {
 /// Two nodes with [`RECORDS`] in common, `here` more on the one that begins and `there` more on the
 /// other.
 fn apart(here: u64, there: u64) -> Pair {
-    let (ours, theirs) = (MemoryStore::default(), MemoryStore::default());
+    let ours = MemoryStore::default();
+    let theirs = MemoryStore::default();
     let only = RECORDS + here;
     put(&ours, 0..only, 1);
     put(&theirs, 0..RECORDS, 1);
@@ -337,7 +339,8 @@ fn a_week_of_changes_is_found_in_ten_steps() {
 
 #[test]
 fn a_record_that_changed_on_one_side_travels_once() {
-    let (ours, theirs) = (MemoryStore::default(), MemoryStore::default());
+    let ours = MemoryStore::default();
+    let theirs = MemoryStore::default();
     put(&ours, 0..RECORDS, 1);
     put(&theirs, 0..RECORDS, 1);
     put(&ours, 0..20, 2);
@@ -349,7 +352,8 @@ fn a_record_that_changed_on_one_side_travels_once() {
 
 #[test]
 fn sets_with_nothing_in_common_become_equal_by_their_items() {
-    let (ours, theirs) = (MemoryStore::default(), MemoryStore::default());
+    let ours = MemoryStore::default();
+    let theirs = MemoryStore::default();
     put(&ours, 0..3_000, 1);
     put(&theirs, 3_000..9_000, 1);
     let cost = reconcile(
@@ -481,7 +485,8 @@ fn who_finds_no_place_keeps_exchanging_and_comes_back_later() {
 
 #[test]
 fn a_newcomer_that_takes_no_snapshot_is_given_what_it_lacks() {
-    let (ours, theirs) = (MemoryStore::default(), MemoryStore::default());
+    let ours = MemoryStore::default();
+    let theirs = MemoryStore::default();
     put(&ours, 0..5_000, 1);
     let cost = reconcile(Pair::new(ours, theirs), "5000 differences, all on one side");
     assert_eq!(
@@ -492,12 +497,14 @@ fn a_newcomer_that_takes_no_snapshot_is_given_what_it_lacks() {
 
 #[test]
 fn what_a_giver_leaves_out_of_its_snapshot_is_found_and_brought_all_the_same() {
-    let (ours, theirs) = (MemoryStore::default(), MemoryStore::default());
+    let ours = MemoryStore::default();
+    let theirs = MemoryStore::default();
     put(&theirs, 0..5_000, 1);
     let mut pair = Pair::new(ours, theirs);
     pair.now = Instant(2_000_000);
     let mut open = Pair::calls(pair.ours.take(pair.now, Input::Tick));
-    let (mut given, mut left_out) = (0, 0);
+    let mut given = 0;
+    let mut left_out = 0;
     while let Some((call, request)) = open.pop() {
         let mut answer = pair.ask(request).expect("not refused");
         if let Answer::Snapshot(page) = &mut answer.body {

@@ -73,7 +73,9 @@ impl Packed for Cell {
     }
 
     fn unpack(bytes: &[u8]) -> Self {
-        let (items, checks, count) = (first(bytes), first(&bytes[16..]), first(&bytes[24..]));
+        let items = first(bytes);
+        let checks = first(&bytes[16..]);
+        let count = first(&bytes[24..]);
         Self {
             items: u128::from_be_bytes(items),
             checks: u64::from_be_bytes(checks),

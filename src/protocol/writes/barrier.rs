@@ -143,7 +143,8 @@ impl Barriers {
     /// The node itself wants to pass a barrier. After one that has failed it pauses, so that gossip
     /// can bring it the versions that the log does not.
     pub(super) fn on_own_read(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
-        let (now, lane) = (cx.now.instant, &mut self.lanes[0]);
+        let now = cx.now.instant;
+        let lane = &mut self.lanes[0];
         if lane.own_at <= now && cx.log.is_complete() && cx.obstacle(needed(0, cx)).is_none() {
             (self.ordered_until, lane.own_at) = (now + TIMEOUT, now + 2 * TIMEOUT);
             lane.waiting.push_back(Reader {
@@ -434,11 +435,9 @@ impl Lane {
 impl Round {
     fn new(number: u64, readers: VecDeque<Reader>, cx: &Context<'_, impl Store>) -> Self {
         // This node's own slots include those of all earlier epochs.
-        let (epoch, slot, early_versions) = (
-            cx.log.voters().number,
-            (cx.log.decided(), None),
-            cx.counters.early_versions,
-        );
+        let epoch = cx.log.voters().number;
+        let slot = (cx.log.decided(), None);
+        let early_versions = cx.counters.early_versions;
         Self {
             number,
             readers,

@@ -197,7 +197,8 @@ impl Collection {
         cx: &mut Context<'_, impl Store>,
         barriers: &Barriers,
     ) -> Result<bool, StoreError> {
-        let (now, is_settled) = (cx.now.instant, self.is_settled(cx.log, barriers));
+        let now = cx.now.instant;
+        let is_settled = self.is_settled(cx.log, barriers);
         self.answer_questions(cx, barriers)?;
         let is_due = self.check_at <= now;
         if is_due {

@@ -134,7 +134,8 @@ pub(super) fn next_slot(
         list: vec![],
         floor: None,
     };
-    let (mut bytes, mut void) = (0, Vec::new());
+    let mut bytes = 0;
+    let mut void = Vec::new();
     for queued in queue.iter() {
         let request = &queued.request;
         // Only the store's index tells whether a bucket is empty, so it must have all earlier

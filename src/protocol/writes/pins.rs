@@ -221,10 +221,8 @@ impl Pins {
         call: PeerCall,
         asked: PinRequest,
     ) -> Result<(), StoreError> {
-        let (account, share) = (
-            cx.members.account(from),
-            if cx.members.trusts(from) { 1 } else { 8 },
-        );
+        let account = cx.members.account(from);
+        let share = if cx.members.trusts(from) { 1 } else { 8 };
         let is_its = |of: NodeId| share == 1 || of == account;
         let calls = self
             .calls
@@ -250,7 +248,8 @@ impl Pins {
         } else {
             (of_guest().count(), of_guest().fold(0, u64::saturating_add))
         };
-        let (mut pins, mut wants) = (Vec::new(), Vec::<Missing>::new());
+        let mut pins = Vec::new();
+        let mut wants = Vec::<Missing>::new();
         let enclosed = asked
             .pins
             .iter()
@@ -449,11 +448,9 @@ impl Pins {
         let Some(log) = cx.log_id().filter(|_| cx.log.is_complete()) else {
             return;
         };
-        let (now, period, length) = (
-            cx.now.instant,
-            cx.log.tail().period(),
-            cx.log.tail().retention().period,
-        );
+        let now = cx.now.instant;
+        let period = cx.log.tail().period();
+        let length = cx.log.tail().retention().period;
         let is_over = |(_, hash): &Key, held: &mut Held| {
             let has_expired = held.log != log || held.period + 2 <= period;
             // The requester renews the pin of a long transfer with its next call.

@@ -154,7 +154,8 @@ impl Queue {
                 coordinator: None,
             };
         }
-        let (now, account) = (cx.now.instant, cx.members.account(from));
+        let now = cx.now.instant;
+        let account = cx.members.account(from);
         let mut room = (
             MAX_WAITING.0.saturating_sub(self.waiting.len()),
             MAX_WAITING.1.saturating_sub(self.bytes),
@@ -170,7 +171,8 @@ impl Queue {
             );
         }
         for request in submission.requests {
-            let (is_direct, weight) = (request.requester == from, request.weight());
+            let is_direct = request.requester == from;
+            let weight = request.weight();
             // A requester sees every outcome of its request's period by itself.
             let is_decided = cx
                 .log
@@ -296,7 +298,8 @@ impl Queue {
 
     /// As many requests as fit into one call.
     fn take_unsent(&mut self, now: Instant) -> Vec<WriteRequest> {
-        let (mut requests, mut bytes) = (Vec::new(), 0);
+        let mut requests = Vec::new();
+        let mut bytes = 0;
         while requests.len() < MAX_BATCH
             && bytes < BATCH_BUDGET
             && let Some(queued) = self

@@ -188,11 +188,9 @@ impl Requester {
             blob,
             name: Uuid::from_bytes(cx.rng.random()),
         });
-        let (key, mut condition, mut before) = (
-            cx.records.key(blob),
-            write.condition.clone(),
-            Record::default(),
-        );
+        let key = cx.records.key(blob);
+        let mut condition = write.condition.clone();
+        let mut before = Record::default();
         if let Change::Restore(version) = write.change {
             before = cx.records.record(key)?;
             condition.0.insert(0, Precondition::HasVersion(version));
@@ -214,7 +212,8 @@ impl Requester {
                 .map_or(Content::Tombstone, |winner| winner.content.clone()),
             (Err(error), _) => return Ok(Err(error)),
         };
-        let (requester, sources) = (cx.me(), write.sources);
+        let requester = cx.me();
+        let sources = write.sources;
         let request = WriteRequest {
             id,
             requester,
@@ -229,11 +228,9 @@ impl Requester {
             cause: write.cause,
         };
         let extension = second_node::extension(&request.content);
-        let (copies, until, attempts) = (
-            (write.copies, write.timeout),
-            cx.now.instant + TIMEOUT,
-            BTreeMap::new(),
-        );
+        let copies = (write.copies, write.timeout);
+        let until = cx.now.instant + TIMEOUT;
+        let attempts = BTreeMap::new();
         let client = Client {
             request,
             copies,
@@ -341,7 +338,9 @@ impl Requester {
 
     /// Ends the waits that are over, and begins the requests again that can no longer be judged.
     fn check_clients(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
-        let (now, period, is_crowded) = (cx.now.instant, cx.log.tail().period(), self.is_crowded());
+        let now = cx.now.instant;
+        let period = cx.log.tail().period();
+        let is_crowded = self.is_crowded();
         self.has_news = true;
         for call in self.clients.keys().copied().collect::<Vec<_>>() {
             let Some(client) = self.clients.get_mut(&call) else {
@@ -399,7 +398,8 @@ impl Requester {
         let Some(log) = cx.log_id().filter(|_| is_ready(cx)) else {
             return Ok(());
         };
-        let (mut flush, mut saving) = (0, Vec::new());
+        let mut flush = 0;
+        let mut saving = Vec::new();
         for call in take(&mut self.waiting) {
             let has_place = self.large.contains_key(&call) || !self.is_crowded();
             let Some(client) = self.clients.get_mut(&call) else {
@@ -591,7 +591,8 @@ fn seen(
     cx: &Context<'_, impl Store>,
     request: &WriteRequest,
 ) -> Result<Vec<RecordEntry>, StoreError> {
-    let (mut seen, log) = (Vec::new(), cx.log_writer_id());
+    let mut seen = Vec::new();
+    let log = cx.log_writer_id();
     for id in std::iter::once(request.id.blob)
         .chain(request.bucket)
         .filter(|_| !cx.log.is_only_voter())
@@ -628,7 +629,8 @@ fn answer(cx: &mut Context<'_, impl Store>, call: ClientCall, client: Client, ve
     let is_alone = client.stage == Stage::Bare || cx.log.is_only_voter();
     let is_shared =
         !is_alone && (client.request.content.payload().is_none() || !cx.placement.keeps_one_copy());
-    let (blob, copies) = (client.request.id.blob, 1 + usize::from(is_shared));
+    let blob = client.request.id.blob;
+    let copies = 1 + usize::from(is_shared);
     let payload = if let Content::Payload(payload) = client.request.content {
         Some(payload)
     } else {

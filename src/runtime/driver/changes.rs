@@ -26,11 +26,9 @@ impl Changes {
     pub(super) fn of_persist(&self, persist: &Persist) -> Vec<EventData> {
         let change = |change: &gossip_cdn_protocol::io::RecordChange| {
             let winner = change.record.winner()?;
-            let (id, version, deleted) = (
-                change.key.blob.to_string(),
-                winner.id().to_string(),
-                winner.content.is_tombstone(),
-            );
+            let id = change.key.blob.to_string();
+            let version = winner.id().to_string();
+            let deleted = winner.content.is_tombstone();
             Some(EventData::Record {
                 id,
                 version,

@@ -292,7 +292,8 @@ impl Core {
 
     /// Publishes what the core has made of the clocks at an input, when they showed `own`.
     fn publish_time(&self, own: Now) {
-        let (published, time) = (&self.outlets.published.time, self.node.network_time());
+        let published = &self.outlets.published.time;
+        let time = self.node.network_time();
         let known = *published.read();
         let before = known.map(|known| known.time);
         if before != Some(time) {

@@ -57,7 +57,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_latest_exchanges_are_remembered_for_a_minute_and_no_more_than_there_is_room_for() {
-        let (exchanged, me) = (Exchanged::default(), NodeId::from_public_key(&[0; 32]));
+        let exchanged = Exchanged::default();
+        let me = NodeId::from_public_key(&[0; 32]);
         let caller = |number: usize| {
             let mut key = [1; 32];
             key[..8].copy_from_slice(&number.to_be_bytes());

@@ -79,7 +79,9 @@ pub fn channel(store: Store) -> (Handle, Inbox) {
     let (send_delivered, delivered) = watch::channel(0);
     let (send_joined, joined) = watch::channel(());
     let (count_persists, log_persists) = watch::channel(LogPersists::default());
-    let (feed, exchanged, published) = (Feed::default(), Exchanged::default(), Arc::default());
+    let feed = Feed::default();
+    let exchanged = Exchanged::default();
+    let published = Arc::default();
     let changes = Changes {
         feed: feed.clone(),
         exchanged: exchanged.clone(),

@@ -129,7 +129,8 @@ impl Persists {
             return;
         };
         let (reply, durable) = oneshot::channel();
-        let (log, since) = (persist.log.len() as u64, Instant::now());
+        let log = persist.log.len() as u64;
+        let since = Instant::now();
         self.writing.push_back(Writing {
             token: persist.id,
             log,

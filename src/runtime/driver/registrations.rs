@@ -54,7 +54,8 @@ mod tests {
     #[test]
     fn only_a_change_is_news() {
         let registrations = Registrations::default();
-        let (silence, answer) = (Err(CallError::Unreachable), Ok(()));
+        let silence = Err(CallError::Unreachable);
+        let answer = Ok(());
         let news = [&answer, &silence, &silence, &answer, &answer, &silence]
             .map(|answer| registrations.note("a".into(), answer));
         assert_eq!(news, [false, true, false, true, false, true]);

@@ -119,11 +119,10 @@ impl Share<'_> {
         if bytes <= self.bytes {
             return true;
         }
-        let (mut taken, more) = (self.of.taken.lock(), bytes - self.bytes);
-        let (all, own) = (
-            taken.values().sum::<usize>(),
-            taken.get(&self.from).copied().unwrap_or(0),
-        );
+        let mut taken = self.of.taken.lock();
+        let more = bytes - self.bytes;
+        let all = taken.values().sum::<usize>();
+        let own = taken.get(&self.from).copied().unwrap_or(0);
         let fits = all + more <= MOST && own + more <= MOST / 2;
         if fits {
             taken.insert(self.from, own + more);
@@ -161,7 +160,8 @@ mod tests {
     async fn one_address_takes_half_of_the_memory_and_small_bodies_find_a_place_always() {
         let bodies = Bodies::default();
         let unfinished = |from: u8| {
-            let (bodies, from) = (bodies.clone(), Some(IpAddr::from([10, 0, 0, from])));
+            let bodies = bodies.clone();
+            let from = Some(IpAddr::from([10, 0, 0, from]));
             tokio::spawn(async move {
                 bodies
                     .receive(from, &mut pieces(63).chain(stream::pending()))

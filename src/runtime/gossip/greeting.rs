@@ -23,7 +23,8 @@ pub(super) async fn on_greeting(
     body: Payload,
     context: Data<PeerContext>,
 ) -> Result<HttpResponse, Problem> {
-    let (caller, head) = (caller(&request, &context)?, request.head());
+    let caller = caller(&request, &context)?;
+    let head = request.head();
     let (json, _) = read(head, caller, body, &context).await?;
     let Envelope {
         sender,

@@ -70,10 +70,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_address_has_its_own_limit_until_a_member_calls_from_it() {
-        let (handshakes, [one, other]) = (
-            Handshakes::default(),
-            [1, 2].map(|last| IpAddr::from([10, 0, 0, last])),
-        );
+        let handshakes = Handshakes::default();
+        let [one, other] = [1, 2].map(|last| IpAddr::from([10, 0, 0, last]));
         let admitted = |from| (0..100).filter(|_| handshakes.admit(from)).count();
         assert_eq!([admitted(one), admitted(other), admitted(one)], [20, 20, 0]);
         handshakes.on_member(other);

@@ -96,7 +96,8 @@ impl Dialer {
     ) -> impl Service<ConnectInfo<Uri>, Response = Connection<Uri, Stream>, Error = ConnectError> + Clone
     {
         fn_service(move |to: ConnectInfo<Uri>| {
-            let (dialer, url) = (self.clone(), to.request().clone());
+            let dialer = self.clone();
+            let url = to.request().clone();
             Box::pin(async move {
                 let stream =
                     match expected(&url).and_then(|key| Some((key, dialer.routes.plan(key)?))) {

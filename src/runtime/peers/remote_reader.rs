@@ -75,14 +75,12 @@ impl Clone for RemoteReader {
 impl RemoteReader {
     /// Reads the first chunk of a range. Fails if no holder sends it.
     pub async fn open(payload: RemotePayload, range: &Range<u64>) -> io::Result<Self> {
-        let (end, began) = (
-            if range.end - range.start <= CHUNK {
-                range.end
-            } else {
-                range.start + FIRST_CHUNK
-            },
-            Instant::now(),
-        );
+        let end = if range.end - range.start <= CHUNK {
+            range.end
+        } else {
+            range.start + FIRST_CHUNK
+        };
+        let began = Instant::now();
         let first = payload.read(range.start..end).await?;
         let window = if began.elapsed() < SLOW {
             2 * CHUNK
@@ -149,9 +147,11 @@ impl RemoteReader {
             else {
                 return;
             };
-            let (payload, (claim, claimed)) = (self.payload.clone(), oneshot::channel());
+            let payload = self.payload.clone();
+            let (claim, claimed) = oneshot::channel();
             let task = spawn(async move {
-                let (_permit, began) = (permit, Instant::now());
+                let _permit = permit;
+                let began = Instant::now();
                 let fetched = (payload.read(start..end).await, began.elapsed());
                 timeout(MAX_UNCLAIMED, claimed)
                     .await

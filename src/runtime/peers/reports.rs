@@ -209,10 +209,8 @@ mod tests {
 
     #[test]
     fn only_what_names_the_member_and_is_plain_is_passed_on() {
-        let (id, other) = (
-            NodeId::from_public_key(&[1; 32]),
-            NodeId::from_public_key(&[2; 32]),
-        );
+        let id = NodeId::from_public_key(&[1; 32]);
+        let other = NodeId::from_public_key(&[2; 32]);
         let report = parsed(id, |_| ()).unwrap();
         assert_eq!(
             (report.version.as_deref(), report.blobs, report.records),
@@ -311,12 +309,14 @@ mod tests {
                 .route("/never/-/status", never)
         };
         let address = serve(answers);
-        let (reports, peers) = (Reports::default(), Peers::new(&own(), Default::default()));
-        let (me, theirs) = (view(0, &address).member.id, |address: &str| {
+        let reports = Reports::default();
+        let peers = Peers::new(&own(), Default::default());
+        let me = view(0, &address).member.id;
+        let theirs = |address: &str| {
             let mut view = view(1, address);
             view.member.id = id;
             view
-        });
+        };
         // Member 2 is not the node that answers at its address.
         let members = [
             view(0, &address),

@@ -214,7 +214,9 @@ impl ShardReader {
                 if spans.len() < striping.code.data() {
                     continue;
                 }
-                let (stripes, spans, verify) = (stripes.clone(), spans.clone(), Arc::clone(verify));
+                let stripes = stripes.clone();
+                let spans = spans.clone();
+                let verify = Arc::clone(verify);
                 let combining =
                     spawn_blocking(move || combine(striping, stripes, &spans, &*verify));
                 if let Some((used, verified)) = combining

@@ -87,7 +87,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn transfers_share_the_rate_and_neither_failed_nor_hurried_parts_count() {
-        let (bucket, start) = (LeakyBucket::new(), Instant::now());
+        let bucket = LeakyBucket::new();
+        let start = Instant::now();
         let transfer = async |rate, result: Result<(), ()>| {
             let mut throttle = bucket.throttle(watch::channel(NonZeroU64::new(rate)).1);
             for _ in 0..5 {

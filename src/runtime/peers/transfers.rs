@@ -188,7 +188,8 @@ impl TransferWorker {
     /// Runs until its [`Transfers`] is gone. Must run on a thread with a local task set.
     pub async fn run(mut self) {
         let clients = Clients::new(&own_key(&self.store), self.routes.clone(), MOST);
-        let (mut said, bucket) = (None, LeakyBucket::new());
+        let mut said = None;
+        let bucket = LeakyBucket::new();
         let mut running: FuturesUnordered<LocalBoxFuture<'static, ()>> = FuturesUnordered::new();
         loop {
             tokio::select! {
@@ -259,7 +260,8 @@ async fn carry(
 ) {
     let results = async {
         // Other transfers may have taken the room. The payloads that are left out count as failed.
-        let (mut wants, mut bookings) = (Vec::new(), Vec::new());
+        let mut wants = Vec::new();
+        let mut bookings = Vec::new();
         for missing in &fetch.wants {
             if let Ok(booking) = store
                 .book(
@@ -382,7 +384,8 @@ async fn fetch_large(
     mut throttle: Throttle,
     missing: &Missing,
 ) -> Result<(), FetchError> {
-    let (begun, Missing { hash, size, .. }) = (shards.store.clone(), missing.clone());
+    let begun = shards.store.clone();
+    let Missing { hash, size, .. } = missing.clone();
     // This blocks while it reads what an earlier run left of the payload.
     let incoming = spawn_blocking(move || (!begun.adopt(hash)).then(|| begun.incoming(hash, size)));
     let Some(incoming) = incoming.await.map_err(|_| FetchError::Local)? else {
@@ -642,10 +645,8 @@ mod tests {
 
     #[actix_web::test]
     async fn a_holder_that_refuses_is_busy_and_one_that_is_silent_unreachable() {
-        let (server, clients) = (
-            super::super::tests::server(),
-            Clients::new(&super::super::tests::own(), Routes::default(), MOST),
-        );
+        let server = super::super::tests::server();
+        let clients = Clients::new(&super::super::tests::own(), Routes::default(), MOST);
         let sender = NodeId::from_public_key(&[1; 32]);
         let head = Envelope {
             version: 1,
@@ -680,8 +681,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_holder_that_dribbles_is_given_up_and_a_slow_one_is_not() {
-        let (mut pace, mut dribble, start) =
-            (Pace::start(), body(1, IDLE / 2, usize::MAX), Instant::now());
+        let mut pace = Pace::start();
+        let mut dribble = body(1, IDLE / 2, usize::MAX);
+        let start = Instant::now();
         let fault = loop {
             match next(&mut dribble, &mut pace).await {
                 Ok(piece) => assert!(piece.is_some()),
@@ -691,11 +693,9 @@ mod tests {
         assert_eq!(fault, FetchError::Unreachable);
         assert_eq!(start.elapsed().as_secs(), GRACE.as_secs());
 
-        let (mut pace, mut slow, mut bytes) = (
-            Pace::start(),
-            body(64 << 10, Duration::from_secs(1), 1000),
-            0,
-        );
+        let mut pace = Pace::start();
+        let mut slow = body(64 << 10, Duration::from_secs(1), 1000);
+        let mut bytes = 0;
         while let Some(piece) = next(&mut slow, &mut pace).await.unwrap() {
             bytes += piece.len();
         }
@@ -704,10 +704,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_a_silent_holder_sent_of_a_batch_is_taken_and_the_rest_is_no_misbehaviour() {
-        let (mut batch, start) = (
-            body(40, Duration::from_secs(1), 3).chain(body(40, 2 * IDLE, 1)),
-            Instant::now(),
-        );
+        let mut batch = body(40, Duration::from_secs(1), 3).chain(body(40, 2 * IDLE, 1));
+        let start = Instant::now();
         let (bytes, cut) = read_batch(&mut batch, Pace::start()).await;
         assert_eq!((bytes.len(), cut), (120, FetchError::Unreachable));
         assert_eq!(start.elapsed().as_secs(), 3 + IDLE.as_secs());

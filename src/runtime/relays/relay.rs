@@ -195,7 +195,8 @@ impl Relay {
         self.buckets
             .lock()
             .retain(|_, empty_at| empty_at.elapsed().is_zero());
-        let ((from_caller, to_caller), (from_target, to_target)) = (caller.split(), target.split());
+        let (from_caller, to_caller) = caller.split();
+        let (from_target, to_target) = target.split();
         tokio::select! {
             ended = self.copy(account, from_caller, to_target) => ended,
             ended = self.copy(account, from_target, to_caller) => ended,
@@ -231,7 +232,8 @@ impl Relay {
         let Some(rate) = self.rate else {
             return Duration::ZERO;
         };
-        let (now, mut buckets) = (Instant::now(), self.buckets.lock());
+        let now = Instant::now();
+        let mut buckets = self.buckets.lock();
         let empty_at = buckets.entry(account).or_insert(now);
         *empty_at = now.max(*empty_at) + Duration::from_nanos(bytes as u64 * 1_000_000_000 / rate);
         (*empty_at - now).saturating_sub(if bytes <= SMALL { SMALL_BURST } else { BURST })

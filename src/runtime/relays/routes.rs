@@ -223,7 +223,8 @@ mod tests {
     async fn a_relay_goes_first_only_while_it_is_usable_and_has_won_lately() {
         let [me, hidden, other] = [1, 2, 3].map(|key| NodeId::from_public_key(&[key; 32]));
         let relay = |id| Target::new(Some(id), "http://relay".into());
-        let (routes, through) = (Routes::default(), Path::Relay(relay(other)));
+        let routes = Routes::default();
+        let through = Path::Relay(relay(other));
         let first = || routes.plan(hidden).map(|plan| plan.first);
         assert_eq!(first(), None);
 
@@ -266,7 +267,9 @@ mod tests {
     async fn calls_that_fail_together_renew_a_route_once() {
         let [me, hidden] = [1, 2]
             .map(|key| Target::new(Some(NodeId::from_public_key(&[key; 32])), "http://a".into()));
-        let (routes, key, begun) = (Routes::default(), hidden.key.unwrap(), Instant::now());
+        let routes = Routes::default();
+        let key = hidden.key.unwrap();
+        let begun = Instant::now();
         routes.replace(me.id.unwrap(), [(key, vec![me], true)].into_iter());
         let first = routes.generation(key);
         tokio::time::advance(HEAD_START).await;

@@ -43,7 +43,9 @@ pub async fn keep_standbys(own: OwnKey, routes: Routes, server: mpsc::Sender<std
 }
 
 async fn stand_by(dialer: &Dialer, relay: &Target, server: &mpsc::Sender<std::net::TcpStream>) {
-    let (mut open, mut wanted, mut pause) = (FuturesUnordered::new(), MIN_STANDBYS, Duration::ZERO);
+    let mut open = FuturesUnordered::new();
+    let mut wanted = MIN_STANDBYS;
+    let mut pause = Duration::ZERO;
     loop {
         while open.len() < wanted {
             open.push(wait_for_caller(dialer, relay, pause));

@@ -60,7 +60,8 @@ pub(super) async fn ask(
     service: impl Fn() -> S3ServiceBuilder,
     request: HttpRequest,
 ) -> Result<HttpResponse, HttpError> {
-    let (mut first, kept) = (service(), FirstPass::default());
+    let mut first = service();
+    let kept = FirstPass::default();
     first.set_route(kept.clone());
     let refusal = first.build().call(request).await?;
     let Some(mut accepted) = kept.0.lock().await.take() else {

@@ -122,14 +122,10 @@ fn parsed(number: u32, rule: dto::LifecycleRule) -> Result<Rule, ApiError> {
         Some(filter) if filter.and.is_some() => FilterForm::And,
         Some(_) => FilterForm::Filter,
     };
-    let (filter, expiration) = (
-        rule.filter.unwrap_or_default(),
-        rule.expiration.unwrap_or_default(),
-    );
-    let (and, noncurrent) = (
-        filter.and.unwrap_or_default(),
-        rule.noncurrent_version_expiration.unwrap_or_default(),
-    );
+    let filter = rule.filter.unwrap_or_default();
+    let expiration = rule.expiration.unwrap_or_default();
+    let and = filter.and.unwrap_or_default();
+    let noncurrent = rule.noncurrent_version_expiration.unwrap_or_default();
     let has_prefix = rule.prefix.is_some() || filter.prefix.is_some() || and.prefix.is_some();
     let tags = Vec::from_iter(filter.tag.into_iter().chain(and.tags.into_iter().flatten()));
     tags_in(tags.clone(), usize::MAX)?;
@@ -202,14 +198,10 @@ fn parsed(number: u32, rule: dto::LifecycleRule) -> Result<Rule, ApiError> {
 
 fn shown(rule: Rule) -> dto::LifecycleRule {
     let number = |number: Option<u32>| number.map(u32::cast_signed);
-    let (object_size_greater_than, object_size_less_than) = (
-        rule.larger_than.map(u64::cast_signed),
-        rule.smaller_than.map(u64::cast_signed),
-    );
-    let (mut tags, sizes) = (
-        tag_set(rule.tags),
-        rule.larger_than.iter().chain(&rule.smaller_than).count(),
-    );
+    let object_size_greater_than = rule.larger_than.map(u64::cast_signed);
+    let object_size_less_than = rule.smaller_than.map(u64::cast_signed);
+    let mut tags = tag_set(rule.tags);
+    let sizes = rule.larger_than.iter().chain(&rule.smaller_than).count();
     let others = tags.len() + sizes;
     let prefix = rule.prefix;
     let filter = if rule.form == FilterForm::And

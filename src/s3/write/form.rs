@@ -123,7 +123,8 @@ fn malformed(error: MultipartError) -> ApiError {
 
 /// Reads the fields up to the file. As in S3, those after it are ignored.
 async fn read_fields(form: &mut Multipart) -> Result<(Fields, Field), ApiError> {
-    let (mut fields, mut room) = (Fields::new(), MAX_FIELDS);
+    let mut fields = Fields::new();
+    let mut room = MAX_FIELDS;
     let too_long = || {
         api_error!(
             MaxPostPreDataLengthExceededError,
@@ -265,7 +266,8 @@ fn check_policy(
             fields.get(name).map_or("", String::as_str)
         }
     };
-    let (mut sizes, mut covered) = ((0, u64::MAX), Vec::from(UNCOVERED));
+    let mut sizes = (0, u64::MAX);
+    let mut covered = Vec::from(UNCOVERED);
     for condition in &policy.conditions {
         let (field, holds) = match condition {
             PostPolicyCondition::Eq { field, value } => (field, value_of(field) == value),
@@ -365,19 +367,15 @@ fn headers_of(fields: &Fields) -> Result<HeaderMap, ApiError> {
 
 /// The redirect or the status that the form asks for.
 fn answer(call: &Call, fields: &Fields, bucket: &str, tag: &str) -> HttpResponse {
-    let (field, seen) = (
-        |name| fields.get(name).map_or("", String::as_str),
-        call.request.connection_info(),
-    );
-    let (key, mut location) = (
-        field("key"),
-        format!(
-            "{}://{}{}/{}",
-            seen.scheme(),
-            seen.host(),
-            call.request.path().trim_end_matches('/'),
-            escaped(field("key"))
-        ),
+    let field = |name| fields.get(name).map_or("", String::as_str);
+    let seen = call.request.connection_info();
+    let key = field("key");
+    let mut location = format!(
+        "{}://{}{}/{}",
+        seen.scheme(),
+        seen.host(),
+        call.request.path().trim_end_matches('/'),
+        escaped(field("key"))
     );
     let redirect = [field("success_action_redirect"), field("redirect")]
         .into_iter()

@@ -252,11 +252,10 @@ mod tests {
             "docs/index.html",
             "news.html",
         ];
-        let (rules, file) = (parsed(rules), |name: &str| Route::File(name.to_owned()));
-        let (rewrite, redirect) = (
-            |name: &str| Route::Rewrite(name.to_owned(), 200),
-            |to: &str, status| Route::Redirect(to.to_owned(), status),
-        );
+        let rules = parsed(rules);
+        let file = |name: &str| Route::File(name.to_owned());
+        let rewrite = |name: &str| Route::Rewrite(name.to_owned(), 200);
+        let redirect = |to: &str, status| Route::Redirect(to.to_owned(), status);
         for (path, route) in [
             ("", file("index.html")),
             ("a.txt", file("a.txt")),
@@ -295,7 +294,8 @@ mod tests {
         let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
         let encoded_path = path.strip_prefix('/').unwrap();
         let path = &percent_decode_str(encoded_path).decode_utf8_lossy();
-        let (is_https, host) = (base.starts_with("https"), base.split_once("//").unwrap().1);
+        let is_https = base.starts_with("https");
+        let host = base.split_once("//").unwrap().1;
         let asked = Asked {
             host,
             is_https,

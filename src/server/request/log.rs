@@ -71,12 +71,10 @@ pub(super) fn write(
         .uri()
         .host()
         .or_else(|| request.headers().get(header::HOST)?.to_str().ok());
-    let (client, key, operation, error) = (
-        details.sender.address,
-        details.key.as_deref(),
-        details.operation.as_deref(),
-        details.error.as_deref(),
-    );
+    let client = details.sender.address;
+    let key = details.key.as_deref();
+    let operation = details.operation.as_deref();
+    let error = details.error.as_deref();
     let rejected_key = details.rejected_key.as_deref();
     macro_rules! log {
         ($target:expr, $level:expr, $($more:tt)+) => {

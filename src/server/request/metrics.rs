@@ -277,7 +277,8 @@ impl RequestMetrics {
                     .map(|(key, durations)| (*key, *durations)),
             )
         });
-        let (mut counts, mut histograms) = (BTreeMap::new(), BTreeMap::new());
+        let mut counts = BTreeMap::new();
+        let mut histograms = BTreeMap::new();
         let empty = BOUNDS.map(|bound| {
             (
                 if bound == u64::MAX {
@@ -329,7 +330,8 @@ mod tests {
     use super::*;
 
     fn text(metrics: &RequestMetrics) -> String {
-        let (mut registry, mut text) = (Registry::default(), String::new());
+        let mut registry = Registry::default();
+        let mut text = String::new();
         metrics.register(&mut registry);
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         text
@@ -360,7 +362,8 @@ mod tests {
     #[test]
     fn all_workers_name_the_same_limited_set_of_buckets() {
         let metrics = RequestMetrics::default();
-        let (first, second) = (metrics.recorder(), metrics.recorder());
+        let first = metrics.recorder();
+        let second = metrics.recorder();
         for number in 0..MAX_BUCKETS + 5 {
             first.bucket(&format!("b{number}")).sent.inc();
         }

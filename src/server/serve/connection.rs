@@ -109,7 +109,8 @@ impl Connections {
             .filter_map(Weak::upgrade)
             .filter(|open| open.permits.borrow().is_empty())
             .collect();
-        let (mut kept, most) = (0, self.budget - self.budget / 8);
+        let mut kept = 0;
+        let most = self.budget - self.budget / 8;
         if waiting
             .iter()
             .map(|connection| connection.bytes())

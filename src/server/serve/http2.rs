@@ -71,11 +71,9 @@ impl Frames {
             if let [high, middle, low, kind, flags, _, _, _, _] = self.header[..] {
                 self.skipped =
                     usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low);
-                let (is_data, is_last, padding) = (
-                    kind == 0,
-                    flags & 1 != 0,
-                    if flags & 8 == 0 { 0 } else { 256 },
-                );
+                let is_data = kind == 0;
+                let is_last = flags & 1 != 0;
+                let padding = if flags & 8 == 0 { 0 } else { 256 };
                 self.tiny += u32::from(is_data && !is_last && self.skipped < TINY + padding);
                 self.header.clear();
             }
@@ -134,10 +132,8 @@ mod tests {
                 vec![0; length.into()],
             ]
             .concat();
-            let (bytes, mut frames) = (
-                [vec![0; PREFACE], frame.repeat(MAX_TINY as usize + 1)].concat(),
-                Frames::new(),
-            );
+            let bytes = [vec![0; PREFACE], frame.repeat(MAX_TINY as usize + 1)].concat();
+            let mut frames = Frames::new();
             assert_eq!(
                 bytes.chunks(7).all(|chunk| frames.on_read(chunk)),
                 is_allowed,
@@ -148,7 +144,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_has_stalled_only_if_responses_wait_and_none_moves() {
-        let (stalls, limit) = (Stalls::new(), Duration::from_secs(30));
+        let stalls = Stalls::new();
+        let limit = Duration::from_secs(30);
         assert!(timeout(limit * 3, stalls.exceed(limit)).await.is_err());
         stalls.on_chunk();
         for _ in 0..3 {

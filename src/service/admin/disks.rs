@@ -85,7 +85,9 @@ fn describe(
         store::DiskState::Offline => DiskState::Offline,
         store::DiskState::Unmarked => DiskState::Unmarked,
     };
-    let (files, used, cached) = (usage.files, usage.bytes, usage.cached_bytes);
+    let files = usage.files;
+    let used = usage.bytes;
+    let cached = usage.cached_bytes;
     (
         path.display().to_string(),
         DiskResponse {

@@ -47,7 +47,8 @@ impl Service {
     /// stays has it.
     pub(super) async fn check_drain_keeps_secret(&self) -> Result<(), Error> {
         let is_needed = self.driver.look(|node, _| {
-            let (members, candidates) = (node.membership(), node.placement().candidates);
+            let members = node.membership();
+            let candidates = node.placement().candidates;
             let is_drained = |id| {
                 candidates
                     .iter()

@@ -144,10 +144,8 @@ impl Service {
     /// An id that a client has sent, if it is safe to log. Any other text may be a secret in the
     /// wrong field.
     pub fn loggable_id(&self, id: &str) -> Option<String> {
-        let (admin, root) = (
-            self.settings.admin_key.as_ref(),
-            self.settings.root_key.as_ref(),
-        );
+        let admin = self.settings.admin_key.as_ref();
+        let root = self.settings.root_key.as_ref();
         let is_configured =
             admin.is_some_and(|key| key.id == id) || root.is_some_and(|key| key.id == id);
         (is_configured || id.parse::<KeyId>().is_ok()).then(|| id.to_owned())

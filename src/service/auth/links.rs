@@ -71,10 +71,8 @@ impl Service {
     ) -> Result<SignedLink, Error> {
         self.authorize_sharing(principal, shared)?;
         let creator = self.creator(principal)?;
-        let (identity, random) = (
-            self.store.identity(),
-            clock::random_bytes().map_err(Error::internal)?,
-        );
+        let identity = self.store.identity();
+        let random = clock::random_bytes().map_err(Error::internal)?;
         let claims = LinkClaims {
             target: self.target_of(shared)?,
             until: self.end_of_link(principal, seconds)?,
@@ -121,10 +119,8 @@ impl Service {
         principal: &Principal,
         token: &SignedLink,
     ) -> Result<(), Error> {
-        let (claims, is_admin) = (
-            token.claims,
-            self.allows(principal, Right::Admin, Resource::Node),
-        );
+        let claims = token.claims;
+        let is_admin = self.allows(principal, Right::Admin, Resource::Node);
         if self.creator(principal)? != claims.creator && !is_admin {
             return Err(principal.refusal(Right::Admin).into());
         }

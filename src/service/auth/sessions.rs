@@ -145,7 +145,8 @@ impl Service {
         if self.now() >= session.until {
             return Ok(Err(Invalid::Expired(session.until)));
         }
-        let (ledger_id, until) = (session.ledger_id(), session.until);
+        let ledger_id = session.ledger_id();
+        let until = session.until;
         let is_exposed = self.may_have_hosted(session.host, session.began);
         if is_exposed
             || self

@@ -155,7 +155,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_guesses_at_the_root_key_block_it_and_only_for_their_subnet_and_minute() {
-        let (throttle, stranger) = (Throttle::new(3), at("2001:db8::1"));
+        let throttle = Throttle::new(3);
+        let stranger = at("2001:db8::1");
         assert_eq!(guess(&throttle, stranger, None, 10).await, 7);
         assert!(!throttle.blocks(stranger, ROOT));
         guess(&throttle, stranger, Some(ROOT), 3).await;
@@ -170,7 +171,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_that_had_the_root_key_keeps_it_until_it_guesses_too() {
-        let (throttle, stranger) = (Throttle::new(3), at("192.0.2.1"));
+        let throttle = Throttle::new(3);
+        let stranger = at("192.0.2.1");
         let operator = Sender {
             previous: Some(Client::Key(ROOT)),
             ..stranger
@@ -188,7 +190,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_limit_of_zero_only_counts() {
-        let (throttle, stranger) = (Throttle::new(0), at("192.0.2.1"));
+        let throttle = Throttle::new(0);
+        let stranger = at("192.0.2.1");
         assert_eq!(guess(&throttle, stranger, Some(ROOT), 100).await, 0);
         assert_eq!(
             (

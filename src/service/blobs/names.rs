@@ -65,7 +65,8 @@ impl UndecidedRequests {
     /// Removes and returns the oldest equal request, so that only one request at a time has its
     /// name.
     fn take(&self, blob: BlobId, fingerprint: blake3::Hash) -> Option<Undecided> {
-        let (mut requests, now) = (self.0.lock(), Instant::now());
+        let mut requests = self.0.lock();
+        let now = Instant::now();
         requests.retain(|request| request.until > now);
         let at = requests
             .iter()
@@ -133,10 +134,11 @@ impl Blobs {
         write: Write,
         generation: Option<Generation>,
     ) -> Result<Written, Error> {
-        let (fingerprint, named) = (fingerprint(author, &write), |name: &str| Write {
+        let fingerprint = fingerprint(author, &write);
+        let named = |name: &str| Write {
             name: Some(name.to_owned()),
             ..write.clone()
-        });
+        };
         if let Some(earlier) = self.undecided.take(blob, fingerprint) {
             match self.repeat(named(&earlier.name), generation).await {
                 Ok(Some(written)) => return Ok(written),
@@ -244,10 +246,8 @@ mod tests {
     use super::*;
 
     fn request(blob: usize, fingerprint: &str) -> Undecided {
-        let (blob, until) = (
-            BlobId(Uuid::from_u128(blob as u128)),
-            Instant::now() + MEMORY,
-        );
+        let blob = BlobId(Uuid::from_u128(blob as u128));
+        let until = Instant::now() + MEMORY;
         Undecided {
             blob,
             fingerprint: blake3::hash(fingerprint.as_bytes()),

@@ -52,7 +52,8 @@ impl WriteOptions {
             wanted: 1,
             timeout: Duration::ZERO,
         });
-        let (condition, name) = (self.condition.clone(), self.name.clone());
+        let condition = self.condition.clone();
+        let name = self.name.clone();
         Write {
             condition,
             name,
@@ -162,10 +163,8 @@ impl Blobs {
         // The bytes may be cache. The pin keeps them until the new version does, even if the client
         // goes away.
         let restoring = async move {
-            let (store, record) = (
-                blobs.store.clone(),
-                blobs.store.blob(blob)?.unwrap_or_default(),
-            );
+            let store = blobs.store.clone();
+            let record = blobs.store.blob(blob)?.unwrap_or_default();
             let payload = record
                 .version(version)
                 .and_then(|version| version.content.payload());
@@ -256,7 +255,8 @@ impl Blobs {
             winner.map(|winner| winner.stamp).ok_or(Error::SourceGone)
         };
         for _ in 0..EDIT_TRIES {
-            let (stamp, mut write) = (winner()?, write.clone());
+            let stamp = winner()?;
+            let mut write = write.clone();
             write.condition.0.push(Precondition::Unchanged(stamp));
             match self.write(author, write, None).await {
                 Err(Error::Precondition(_)) if winner()? != stamp => {}

@@ -47,11 +47,9 @@ impl Buckets {
             return Err(Error::internal("an upload into a bucket names no key"));
         };
         self.enforce_default_retention(&arrived.author, object)?;
-        let (blob, bucket, author) = (
-            self.id(&object.bucket, &object.key),
-            object.bucket.clone(),
-            arrived.author.clone(),
-        );
+        let blob = self.id(&object.bucket, &object.key);
+        let bucket = object.bucket.clone();
+        let author = arrived.author.clone();
         let buckets = self.clone();
         let publishing = async move {
             let blobs = &buckets.blobs;
@@ -159,13 +157,11 @@ impl Buckets {
     /// Waits for the winner of a key as an upload does, for a repeated request whose earlier
     /// attempt wrote it. Returns on how many nodes it is known to be durable.
     pub(crate) async fn confirm(&self, bucket: &str, key: &str) -> Result<usize, Error> {
-        let (blob, options) = (
-            self.id(bucket, key),
-            WriteOptions {
-                awaits_visibility: true,
-                ..WriteOptions::default()
-            },
-        );
+        let blob = self.id(bucket, key);
+        let options = WriteOptions {
+            awaits_visibility: true,
+            ..WriteOptions::default()
+        };
         let winner = self
             .store
             .blob(blob)?

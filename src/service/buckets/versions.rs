@@ -147,7 +147,8 @@ impl Buckets {
         edit: Edit,
         options: &WriteOptions,
     ) -> Result<Written, Error> {
-        let (blob, bucket) = (self.id(&edit.bucket, &edit.key), edit.bucket.clone());
+        let blob = self.id(&edit.bucket, &edit.key);
+        let bucket = edit.bucket.clone();
         let write = Write {
             bucket: Some(bucket.clone()),
             ..options.write(Some(blob), Change::Edit(Box::new(edit)))

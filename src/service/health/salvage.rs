@@ -51,7 +51,9 @@ impl Service {
             self.barriers.pass().await?;
         }
         let found = self.find(blob, None)?;
-        let (version, payload, lost) = (found.version, found.payload.clone(), found.record.clone());
+        let version = found.version;
+        let payload = found.payload.clone();
+        let lost = found.record.clone();
         drop(found);
         if self
             .health
@@ -194,10 +196,8 @@ impl Service {
                 .filter(|member| members.trusts(member.id));
             Vec::from_iter(trusted.filter(|member| members.is_live(member.id)).cloned())
         });
-        let (members, question) = (
-            members.await?,
-            peers::head(&self.store, &self.settings.cluster).saying(blob),
-        );
+        let members = members.await?;
+        let question = peers::head(&self.store, &self.settings.cluster).saying(blob);
         let answers = join_all(
             members
                 .iter()
@@ -240,14 +240,12 @@ impl Service {
             lost,
         } = survivor;
         let permit = self.blobs.admit(client, payload.size).await?;
-        let (file, all) = (
-            File {
-                extent: payload.extent(),
-                key: self.store.key(blob),
-                writer: version.writer,
-            },
-            0..payload.size,
-        );
+        let file = File {
+            extent: payload.extent(),
+            key: self.store.key(blob),
+            writer: version.writer,
+        };
+        let all = 0..payload.size;
         let opened = match holder {
             Some(holder) => self.reader.open_at(file, vec![holder], &all).await?,
             None => self.reader.open(file, None, &all).await?,
@@ -259,10 +257,8 @@ impl Service {
             condition: Condition(vec![precondition]),
             ..WriteOptions::default()
         };
-        let (target, bytes) = (
-            self.blobs.target(Some(blob), None, &options)?,
-            opened.stream(all).map_err(|_| Error::NoHolder),
-        );
+        let target = self.blobs.target(Some(blob), None, &options)?;
+        let bytes = opened.stream(all).map_err(|_| Error::NoHolder);
         let kept = self
             .blobs
             .receive(

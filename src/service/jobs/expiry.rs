@@ -288,7 +288,8 @@ impl Sweep<'_> {
         key: &str,
         earlier: Option<Sighting>,
     ) -> Result<Option<(WallTime, Option<Sighting>)>, Error> {
-        let (versions, mut next) = (self.service.buckets.versions_of(bucket, key)?, Vec::new());
+        let versions = self.service.buckets.versions_of(bucket, key)?;
+        let mut next = Vec::new();
         let sighting = sighting_of(&versions, earlier, self.now);
         let start = |listed| start_of(listed, sighting, self.now);
         self.service
@@ -408,7 +409,8 @@ fn start_of(version: &ListedObject, sighting: Option<Sighting>, now: WallTime) -
 /// When a version of a blob expires. If its date is unconfirmed, its lifetime counts from the
 /// sighting.
 fn expiry_of(version: &Version, sighting: Option<Sighting>) -> Option<WallTime> {
-    let (expires, date) = (version.expires()?, version.date());
+    let expires = version.expires()?;
+    let date = version.date();
     let from_sighting = |sighting: Sighting| {
         WallTime(
             sighting
@@ -437,7 +439,9 @@ mod tests {
             time: WallTime(7),
             is_confirmed,
         };
-        let (key, hash, id) = (String::new(), ContentHash([0; 32]), ObjectVersionId::Null);
+        let key = String::new();
+        let hash = ContentHash([0; 32]);
+        let id = ObjectVersionId::Null;
         ListedObject {
             is_imported: false,
             key,
@@ -454,7 +458,9 @@ mod tests {
 
     #[test]
     fn the_periods_of_an_unconfirmed_date_count_from_its_first_sighting() {
-        let (newer, undated, dated) = (listed(3, false), listed(2, false), listed(1, true));
+        let newer = listed(3, false);
+        let undated = listed(2, false);
+        let dated = listed(1, true);
         assert_eq!(
             sighting_of(std::slice::from_ref(&dated), None, WallTime(DAY)),
             None

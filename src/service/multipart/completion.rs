@@ -122,15 +122,14 @@ impl MultipartUploads {
         )
         .map_err(gossip_cdn_blocks::Error::from)?;
         self.blobs.check_size(extent.size)?;
-        let (uploads, object) = (
-            self.clone(),
-            Object {
-                upload: Some(completion.upload.id),
-                ..object
-            },
-        );
+        let uploads = self.clone();
+        let object = Object {
+            upload: Some(completion.upload.id),
+            ..object
+        };
         let completing = self.blobs.tasks.spawn(async move {
-            let (id, bucket) = (completion.upload.id, &object.bucket);
+            let id = completion.upload.id;
+            let bucket = &object.bucket;
             let writing = async {
                 let _second_copies = uploads.secure_blocks(&completion, &options).await?;
                 uploads
@@ -225,7 +224,8 @@ impl MultipartUploads {
         (object, extent): (&Object, Extent),
         options: &WriteOptions,
     ) -> Result<Written, Error> {
-        let (Completion { upload, parts, .. }, owner) = (completion, self.buckets.owner);
+        let Completion { upload, parts, .. } = completion;
+        let owner = self.buckets.owner;
         let put = |kept| {
             let bucket = RequiredBucket::Incarnation(
                 upload.incarnation,

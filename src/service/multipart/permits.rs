@@ -92,7 +92,8 @@ impl MultipartUploads {
 
     /// Gives a permit to exactly those uploads that began at this node and whose records are live.
     pub(super) fn update_permits(&self) -> Result<(), Error> {
-        let (mut held, me) = (self.permits.held.lock(), self.store.identity().id);
+        let mut held = self.permits.held.lock();
+        let me = self.store.identity().id;
         let mut before = held.take().unwrap_or_default();
         let mut after = BTreeMap::new();
         for id in self

@@ -74,11 +74,9 @@ impl Service {
         let found = self.find(blob, None)?;
         found.release();
         self.authorize_version(reader, &found)?;
-        let (known, hash, size) = (
-            &self.capture_times.0,
-            found.payload.verified_hash(),
-            found.payload.size,
-        );
+        let known = &self.capture_times.0;
+        let hash = found.payload.verified_hash();
+        let size = found.payload.size;
         if let Some(time) = known.get(&hash) {
             return Ok(time);
         }

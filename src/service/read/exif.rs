@@ -87,10 +87,8 @@ impl<'a> Exif<'a> {
     }
 
     fn number(self, at: usize, length: usize) -> Option<usize> {
-        let (bytes, append) = (
-            self.bytes(at, length)?.iter(),
-            |number: usize, byte: &u8| number << 8 | usize::from(*byte),
-        );
+        let bytes = self.bytes(at, length)?.iter();
+        let append = |number: usize, byte: &u8| number << 8 | usize::from(*byte);
         Some(if self.0.starts_with(b"MM") {
             bytes.fold(0, append)
         } else {

@@ -53,7 +53,8 @@ impl Service {
         if let Some(thumbnail) = found.payload.object().and_then(thumbnail_of) {
             return Ok(Some(thumbnail));
         }
-        let (size, declared) = (found.payload.size, essence(&found.payload.media_type));
+        let size = found.payload.size;
+        let declared = essence(&found.payload.media_type);
         let media_type = PICTURES
             .into_iter()
             .find(|known| *known == declared)
@@ -145,7 +146,8 @@ mod tests {
             ifd_num: In::PRIMARY,
             value: Value::Short(vec![6]),
         };
-        let (mut writer, mut tiff) = (Writer::new(), Cursor::new(Vec::new()));
+        let mut writer = Writer::new();
+        let mut tiff = Cursor::new(Vec::new());
         writer.push_field(&orientation);
         thumbnail.inspect(|jpeg| writer.set_jpeg(jpeg, In::THUMBNAIL));
         writer.write(&mut tiff, true).unwrap();

@@ -77,7 +77,8 @@ mod tests {
 
     /// The wait in milliseconds at `now`, after checks from these addresses at these times.
     fn wait(checks: impl IntoIterator<Item = (u32, u64)>, now: u64) -> u128 {
-        let (mut balancers, start) = (Balancers::default(), Instant::now());
+        let mut balancers = Balancers::default();
+        let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
         checks.into_iter().for_each(|(address, millis)| {
             balancers.on_check(Ipv4Addr::from_bits(address).into(), at(millis))

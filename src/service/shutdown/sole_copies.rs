@@ -98,7 +98,8 @@ impl SoleCopies {
     }
 
     async fn scan(&mut self) -> Result<(), Error> {
-        let (mut after, until) = (None, Instant::now() + SCAN_TIME);
+        let mut after = None;
+        let until = Instant::now() + SCAN_TIME;
         while !self.is_complete && Instant::now() < until {
             let page = self.store.claimed(after, MAX_COUNTED)?;
             self.check(&page).await?;

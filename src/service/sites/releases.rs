@@ -255,7 +255,8 @@ impl Service {
             let Some(found) = self.find_live(self.buckets.id(bucket, key))? else {
                 return Ok(None);
             };
-            let (hash, size) = (found.payload.verified_hash(), found.payload.size);
+            let hash = found.payload.verified_hash();
+            let size = found.payload.size;
             let loaded = match cache.get(&hash) {
                 Some(loaded) => Ok(loaded),
                 None => {

@@ -87,8 +87,9 @@ impl Restoration {
     ) -> Result<(Self, Imported), OpenError> {
         let folder = Folder::claim(dir, cluster, Faults::default())?;
         let listed = in_database(dir, || load(&folder, fresh_key, dump, is_local))?;
-        let (mut imported, mut for_database, mut for_disks) =
-            (Imported::default(), Vec::new(), Vec::new());
+        let mut imported = Imported::default();
+        let mut for_database = Vec::new();
+        let mut for_disks = Vec::new();
         for (hash, size, was_here) in listed {
             if size <= INLINE_MAX as u64 {
                 for_database.push((hash, size, was_here));
@@ -150,7 +151,8 @@ impl Restoration {
         source: Source<'_>,
         imported: &mut Imported,
     ) -> Result<(), Error> {
-        let (mut batch, mut lost) = (Vec::new(), Noted::new());
+        let mut batch = Vec::new();
+        let mut lost = Noted::new();
         for &(hash, size, was_here) in payloads {
             let inline = if size <= INLINE_MAX as u64 {
                 source(hash)?.map(read_small).transpose()?
@@ -192,7 +194,8 @@ impl Restoration {
         source: Source<'_>,
         imported: &mut Imported,
     ) -> Result<(), Error> {
-        let (shared, mut batch) = (&self.store.shared, Vec::new());
+        let shared = &self.store.shared;
+        let mut batch = Vec::new();
         for &(hash, size, was_here) in payloads {
             let copy = |file: File| {
                 shared.on_any_disk(size, &mut Vec::new(), |disk| {
@@ -242,10 +245,8 @@ impl Restoration {
             fresh_key,
             predecessor,
         } = self;
-        let (dir, options) = (
-            store.shared.folder.dir.clone(),
-            store.shared.options.clone(),
-        );
+        let dir = store.shared.folder.dir.clone();
+        let options = store.shared.options.clone();
         in_database(&dir, || {
             committer.checkpoint_all()?;
             let transaction = store.shared.database.begin_write()?;
@@ -330,7 +331,8 @@ fn load(
 }
 
 fn read_field(dump: &mut impl Read) -> io::Result<Bytes> {
-    let (mut length, mut field) = ([0; 4], Vec::new());
+    let mut length = [0; 4];
+    let mut field = Vec::new();
     dump.read_exact(&mut length)?;
     let length = u64::from(u32::from_be_bytes(length));
     if dump.take(length).read_to_end(&mut field)? as u64 == length {

@@ -70,7 +70,8 @@ impl Store {
         // pinned.
         let _pause = self.shared.pause_collection();
         reading(|| {
-            let (view, mut payloads) = (self.shared.view()?, Vec::new());
+            let view = self.shared.view()?;
+            let mut payloads = Vec::new();
             let mut add = |hash, size, is_here| {
                 let is_in_view = is_here && size <= INLINE_MAX as u64;
                 let _pin = (!is_in_view && !is_saved(hash)).then(|| Pin::new(&self.shared, hash));

@@ -56,11 +56,10 @@ async fn fill(fixture: &Fixture, payloads: &[Vec<u8>], uploaded: usize) -> Vec<R
 
 #[tokio::test]
 async fn a_snapshot_keeps_what_is_deleted_after_it_and_no_longer_than_needed() {
-    let (fixture, payloads) = (Fixture::new(), [noise(100, 1), noise(1_500_000, 2)]);
-    let (records, [small, large]) = (
-        fill(&fixture, &payloads, 2).await,
-        payloads.each_ref().map(|payload| ContentHash::of(payload)),
-    );
+    let fixture = Fixture::new();
+    let payloads = [noise(100, 1), noise(1_500_000, 2)];
+    let records = fill(&fixture, &payloads, 2).await;
+    let [small, large] = payloads.each_ref().map(|payload| ContentHash::of(payload));
     let (snapshot, needed) = fixture.store.snapshot(OwnerId::FOUNDER, |_| false).unwrap();
     for (number, record) in records.iter().enumerate() {
         fixture
@@ -103,7 +102,8 @@ async fn a_snapshot_keeps_what_is_deleted_after_it_and_no_longer_than_needed() {
 
 #[tokio::test]
 async fn a_payload_that_is_released_during_a_pause_is_collected_after_it() {
-    let (fixture, payloads) = (Fixture::new(), [noise(100_000, 1)]);
+    let fixture = Fixture::new();
+    let payloads = [noise(100_000, 1)];
     let records = fill(&fixture, &payloads, 1).await;
     let pause = fixture.store.shared.pause_collection();
     fixture
@@ -118,15 +118,13 @@ async fn a_payload_that_is_released_during_a_pause_is_collected_after_it() {
 
 #[tokio::test]
 async fn damaged_payloads_become_missing_and_those_of_other_nodes_are_taken_on_request() {
-    let (fixture, payloads) = (
-        Fixture::new(),
-        [
-            noise(100, 1),
-            noise(100_000, 2),
-            noise(200, 3),
-            noise(200_000, 4),
-        ],
-    );
+    let fixture = Fixture::new();
+    let payloads = [
+        noise(100, 1),
+        noise(100_000, 2),
+        noise(200, 3),
+        noise(200_000, 4),
+    ];
     fill(&fixture, &payloads, 2).await;
     let dump = dump_of(
         &fixture

@@ -196,7 +196,8 @@ impl Trimmer {
 
     /// Runs one trim. Returns false if the file system cannot punch holes.
     async fn trim(&mut self) -> Result<bool, StoreError> {
-        let (shared, marks) = (&self.store.shared, &self.store.shared.database.marks);
+        let shared = &self.store.shared;
+        let marks = &self.store.shared.database.marks;
         let freed = shared.freed.swap(0, Ordering::Relaxed);
         let trim = async {
             // This commit frees the pages of the latest deletes, and keeps the next one small.
@@ -282,16 +283,15 @@ fn mark_last_commit(shared: &Shared) -> Result<u64, Error> {
 /// Punches the holes, once no reader of an earlier commit is left. Returns false if the file system
 /// has none.
 fn sweep(shared: &Shared, length: u64) -> io::Result<bool> {
-    let (marks, readers) = (&shared.database.marks, shared.recent.present_readers());
+    let marks = &shared.database.marks;
+    let readers = shared.recent.present_readers();
     while readers.strong_count() > 0 && !marks.is_cancelled() {
         std::thread::sleep(Duration::from_millis(10));
     }
-    let (file, end) = (
-        OpenOptions::new()
-            .write(true)
-            .open(shared.folder.database())?,
-        length / BLOCK,
-    );
+    let file = OpenOptions::new()
+        .write(true)
+        .open(shared.folder.database())?;
+    let end = length / BLOCK;
     let mut next = 0;
     while next < end {
         let blocks = next..end.min(next + SWEPT_AT_ONCE);
@@ -318,14 +318,12 @@ mod tests {
     const SIZE: usize = 60_000;
 
     async fn put(fixture: &Fixture, n: u8, seed: u8) {
-        let (bytes, known) = (
-            noise(SIZE, seed),
-            fixture
-                .store
-                .blob(blob(n.into()))
-                .unwrap()
-                .unwrap_or_default(),
-        );
+        let bytes = noise(SIZE, seed);
+        let known = fixture
+            .store
+            .blob(blob(n.into()))
+            .unwrap()
+            .unwrap_or_default();
         let _stored = fixture.upload(&bytes).await;
         fixture
             .persist(&[(blob(n.into()), &write(&known, 1, 5, content(&bytes, None)))])
@@ -371,7 +369,8 @@ mod tests {
     /// Checks the payloads with these seeds, and every page of the database, as a power cut would
     /// leave them.
     fn assert_intact(fixture: &Fixture, seeds: impl Iterator<Item = u8>) {
-        let (crashed, copy) = (fixture.after_a_crash(), tempfile::tempdir().unwrap());
+        let crashed = fixture.after_a_crash();
+        let copy = tempfile::tempdir().unwrap();
         for bytes in seeds.map(|seed| noise(SIZE, seed)) {
             assert!(
                 [fixture, &crashed]
@@ -456,7 +455,8 @@ mod tests {
         let (fixture, mut trimmer) = filled().await;
         thin_out(&fixture).await;
         checkpoint(&fixture).await;
-        let (path, kept) = (fixture.store.shared.folder.database(), noise(64, 10));
+        let path = fixture.store.shared.folder.database();
+        let kept = noise(64, 10);
         let at = std::fs::read(&path)
             .unwrap()
             .windows(kept.len())

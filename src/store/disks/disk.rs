@@ -111,7 +111,9 @@ impl Condition {
 
 impl Disk {
     pub(crate) fn of_folder(dir: &Path, faults: Faults) -> Arc<Self> {
-        let (path, root, reserve) = (dir.to_owned(), dir.to_owned(), Reserve::default());
+        let path = dir.to_owned();
+        let root = dir.to_owned();
+        let reserve = Reserve::default();
         let (condition, chores, next) = Default::default();
         Arc::new(Self {
             id: DiskId::FOLDER,
@@ -144,7 +146,8 @@ impl Disk {
             ..Condition::default()
         }
         .into();
-        let (root, (faults, chores, next)) = (marker::root(&path, id), Default::default());
+        let root = marker::root(&path, id);
+        let (faults, chores, next) = Default::default();
         Ok(Arc::new(Self {
             id,
             path,
@@ -261,8 +264,9 @@ impl Disk {
         let Some(queues) = self.queues.as_ref().filter(|_| !self.is_at_hand()) else {
             return work().inspect_err(|error| self.doubt(error));
         };
-        let (disk, outages, (done, result)) =
-            (Arc::clone(self), self.outages()?, mpsc::sync_channel(1));
+        let disk = Arc::clone(self);
+        let outages = self.outages()?;
+        let (done, result) = mpsc::sync_channel(1);
         which(queues).queue(move || {
             if disk.outages().is_ok_and(|now| now == outages) {
                 drop(done.send(work()));
@@ -367,14 +371,12 @@ impl Disk {
     }
 
     pub(super) fn report(&self, usage: DiskUsage) -> DiskReport {
-        let (room, stuck) = (
-            if self.takes_files() {
-                self.room(usage)
-            } else {
-                0
-            },
-            self.chores.lock().stuck.clone(),
-        );
+        let room = if self.takes_files() {
+            self.room(usage)
+        } else {
+            0
+        };
+        let stuck = self.chores.lock().stuck.clone();
         let condition = self.condition.lock();
         let (state, reason) = match (&condition.trouble, condition.limit) {
             (Some(trouble), _) => (DiskState::Offline, Some(trouble.clone())),

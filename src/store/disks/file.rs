@@ -193,7 +193,8 @@ impl TempFile {
 
     /// Opens the file once more, for writing.
     pub(crate) fn reopen(&self) -> io::Result<DiskFile> {
-        let (disk, path) = (Arc::clone(self.disk()), self.path.clone());
+        let disk = Arc::clone(self.disk());
+        let path = self.path.clone();
         self.disk().run(move || {
             Ok(DiskFile::new(
                 &disk,

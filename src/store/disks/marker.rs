@@ -110,7 +110,8 @@ pub(super) fn create(path: &Path, id: DiskId, owner: Owner) -> io::Result<()> {
 /// empty must ask this before it founds a network. Fails if that cannot be known, or if the disks
 /// belong to different networks. Blocks.
 pub fn owner_of_disks(disks: &[DiskSetting]) -> Result<Option<Owner>, DiskError> {
-    let (mut first, mut unreadable) = (None::<Owner>, None);
+    let mut first = None::<Owner>;
+    let mut unreadable = None;
     for DiskSetting { path, .. } in disks {
         match find(path) {
             Ok(None) => {}

@@ -98,7 +98,8 @@ impl Disk {
     /// Runs the first probe, and waits for it. Fails with [`io::ErrorKind::WouldBlock`] if another
     /// node uses the disk.
     pub(super) fn probe_first(self: &Arc<Self>, user: User) -> io::Result<()> {
-        let (disk, (done, result)) = (Arc::clone(self), std::sync::mpsc::sync_channel(1));
+        let disk = Arc::clone(self);
+        let (done, result) = std::sync::mpsc::sync_channel(1);
         if let Some(queues) = &self.queues {
             queues.probes.queue(move || {
                 drop(done.send(disk.probe(&user).inspect_err(|error| disk.give_up(error))))

@@ -73,7 +73,8 @@ impl Store {
     /// Call it once, before anything reads payloads. Fails if another node uses one, but not if one
     /// is missing. Blocks.
     pub fn attach_disks(&self, settings: &[DiskSetting]) -> Result<(), DiskError> {
-        let (shared, _changing) = (&self.shared, self.shared.disks.changing.lock());
+        let shared = &self.shared;
+        let _changing = self.shared.disks.changing.lock();
         let remembered = shared.read_list()?;
         let is_set = |disk: &&DiskSetting| settings.iter().any(|setting| setting.path == disk.path);
         let wanted = Vec::from_iter(
@@ -145,7 +146,8 @@ impl Store {
     /// offline disk at the same path, and the files of an earlier node that no record names are
     /// deleted. Blocks.
     pub fn add_disk(&self, setting: &DiskSetting, force: bool) -> Result<(), DiskError> {
-        let (shared, _changing) = (&self.shared, self.shared.disks.changing.lock());
+        let shared = &self.shared;
+        let _changing = self.shared.disks.changing.lock();
         let refusal = |why: String| DiskError::new(&setting.path, why);
         if self.usage().remote.is_some() {
             return Err(refusal(
@@ -212,7 +214,8 @@ impl Store {
     /// Begins to empty a disk, and forgets it if it is empty. So call this until the disk is gone.
     /// With `force`, it is forgotten at once, and keeps its files. Blocks.
     pub fn remove_disk(&self, path: &Path, force: bool) -> Result<(), DiskError> {
-        let (shared, _changing) = (&self.shared, self.shared.disks.changing.lock());
+        let shared = &self.shared;
+        let _changing = self.shared.disks.changing.lock();
         let Some(disk) = shared
             .disks
             .further()
@@ -349,10 +352,8 @@ impl Shared {
             "gossip-cdn 2026 ids of disks",
             &[&self.options.fresh_key[..], &serial.to_be_bytes()].concat(),
         );
-        let (id, owner) = (
-            DiskId(u64::from_be_bytes(crate::tables::halves::<8, 24>(&random).0) | 1),
-            self.user().owner,
-        );
+        let id = DiskId(u64::from_be_bytes(crate::tables::halves::<8, 24>(&random).0) | 1);
+        let owner = self.user().owner;
         marker::create(path, id, owner.clone()).map(|()| Marked {
             id,
             owner: Some(owner),

@@ -151,7 +151,8 @@ impl Disk {
 
     /// A new file in `tmp/`.
     pub(crate) fn temporary(self: &Arc<Self>) -> io::Result<TempFile> {
-        let (disk, path) = (Arc::clone(self), self.free_temporary());
+        let disk = Arc::clone(self);
+        let path = self.free_temporary();
         self.run(move || {
             let file = OpenOptions::new()
                 .read(true)
@@ -334,7 +335,9 @@ fn outboard_of(file: &Path) -> PathBuf {
 /// The hash, the size and the number in the name of an unfinished payload.
 fn partial_name(path: &Path) -> Option<(ContentHash, u64, u64)> {
     let mut fields = path.file_name()?.to_str()?.split('.');
-    let (hash, size, number) = (fields.next()?, fields.next()?, fields.next()?);
+    let hash = fields.next()?;
+    let size = fields.next()?;
+    let number = fields.next()?;
     fields.next().is_none().then_some((
         hash.parse().ok()?,
         size.parse().ok()?,

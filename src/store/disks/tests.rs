@@ -255,7 +255,8 @@ fn shelf_and_name(bytes: &[u8]) -> String {
 async fn an_upload_moves_to_another_disk_if_its_own_is_unmounted_or_too_small() {
     for (limits, unmounts) in [([64, 64], true), ([3, 64], false)] {
         let machine = Machine::new(&limits[..1]);
-        let (bytes, mut upload) = (noise(5 * LARGE, 1), machine.store().upload());
+        let bytes = noise(5 * LARGE, 1);
+        let mut upload = machine.store().upload();
         upload
             .write(bytes[..2 * LARGE].to_vec().into())
             .await
@@ -348,7 +349,8 @@ async fn a_disk_that_hangs_goes_offline_and_frees_those_who_wait_for_it() {
 
 #[tokio::test]
 async fn a_transfer_whose_disk_is_unmounted_begins_again_on_another() {
-    let (holder, machine) = (Machine::new(&[64]), Machine::new(&[64]));
+    let holder = Machine::new(&[64]);
+    let machine = Machine::new(&[64]);
     let bytes = holder.put(1, LARGE).await;
     let hash = ContentHash::of(&bytes);
     machine.name(1, &bytes).await;
@@ -450,13 +452,11 @@ async fn disks_are_recognised_after_they_have_swapped_their_paths() {
 async fn an_empty_data_folder_deletes_no_file_of_its_disks_until_it_has_taken_them_over() {
     let first = Machine::new(&[64]);
     let all = first.put_many(3, LARGE).await;
-    let (settings, other_key) = (
-        [setting(&first.mounts, 0, 64 * MIB)],
-        Options {
-            fresh_key: [8; 32],
-            ..options()
-        },
-    );
+    let settings = [setting(&first.mounts, 0, 64 * MIB)];
+    let other_key = Options {
+        fresh_key: [8; 32],
+        ..options()
+    };
     assert!(
         Fixture::new()
             .store
@@ -511,7 +511,8 @@ async fn an_empty_data_folder_deletes_no_file_of_its_disks_until_it_has_taken_th
     .await;
     assert!(machine.store().disks()[0].is_inherited && machine.found() == 3);
     machine.name(0, &all[0]).await;
-    let (store, hash) = (machine.store().clone(), ContentHash::of(&all[0]));
+    let store = machine.store().clone();
+    let hash = ContentHash::of(&all[0]);
     assert!(
         tokio::task::spawn_blocking(move || store.adopt(hash))
             .await
@@ -654,10 +655,8 @@ async fn with_all_disks_offline_an_upload_may_be_repeated() {
 #[tokio::test]
 async fn a_disk_whose_threads_all_hang_goes_offline_although_its_probes_succeed() {
     let machine = Machine::new(&[64]);
-    let (disk, gate) = (
-        machine.store().shared.disks.further().remove(0),
-        Arc::new(std::sync::Barrier::new(disk::WORKERS + 1)),
-    );
+    let disk = machine.store().shared.disks.further().remove(0);
+    let gate = Arc::new(std::sync::Barrier::new(disk::WORKERS + 1));
     for _ in 0..disk::WORKERS {
         let gate = Arc::clone(&gate);
         disk.queues

@@ -78,7 +78,8 @@ impl Store {
     /// Probes the disks, and keeps their files and the database in step. Runs until its runtime
     /// ends.
     pub async fn watch_disks(self) {
-        let (shared, mut turns) = (&self.shared, std::collections::BTreeMap::new());
+        let shared = &self.shared;
+        let mut turns = std::collections::BTreeMap::new();
         for byte in (0..=u8::MAX).cycle() {
             turns.retain(|_, turn: &mut tokio::task::JoinHandle<()>| !turn.is_finished());
             for disk in shared
@@ -164,7 +165,8 @@ fn tend(shared: &Arc<Shared>, disk: &Arc<Disk>, byte: u8) -> Result<(), StoreErr
         true => checked,
         false => {
             // The files are gone even if their folder cannot be created again.
-            let (made, prepared) = (Arc::clone(disk), Arc::clone(disk));
+            let made = Arc::clone(disk);
+            let prepared = Arc::clone(disk);
             let fingerprint = disk
                 .run(move || made.make_dirs())
                 .and_then(|()| presence::fingerprint(&prepared));

@@ -170,7 +170,8 @@ mod tests {
 
     impl Tried {
         fn new() -> Self {
-            let (dir, faults) = (folder(), Faults::default());
+            let dir = folder();
+            let faults = Faults::default();
             let (store, writer) = Store::open_with(dir.path(), options(), faults.clone()).unwrap();
             Self {
                 dir,
@@ -325,10 +326,8 @@ mod tests {
             let crashed = Fixture::at(copy).unwrap();
             tried.check(&crashed.store);
             assert!(crashed.files("tmp").is_empty());
-            let (rows, found) = (
-                tried.store.usage().payloads,
-                crashed.files("payloads").len(),
-            );
+            let rows = tried.store.usage().payloads;
+            let found = crashed.files("payloads").len();
             assert_eq!(
                 (rows, found, files(&tried.dir.path().join("payloads")).len()),
                 (4, 3, 3),

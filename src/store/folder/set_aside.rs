@@ -199,10 +199,8 @@ impl Store {
         let Some(key) = opening::journal_key(database)? else {
             return Ok(Memtables::default());
         };
-        let (first, copy) = (
-            tables::journaled(&database.begin_read()?)?,
-            self.shared.folder.disk.temporary()?,
-        );
+        let first = tables::journaled(&database.begin_read()?)?;
+        let copy = self.shared.folder.disk.temporary()?;
         fs::copy(folder.join("journal"), copy.path())?;
         let (journal, bodies) =
             Journal::open(copy.path(), key, first, CAPACITY, Default::default())?;
@@ -259,7 +257,8 @@ impl Store {
     /// the database may not list yet. Returns whether it has done so, or another caller has
     /// meanwhile. Blocks.
     pub fn adopt(&self, hash: ContentHash) -> bool {
-        let (folders, disks) = (self.set_aside(), self.shared.disks.further());
+        let folders = self.set_aside();
+        let disks = self.shared.disks.further();
         let disks = Vec::from_iter(disks.iter().filter(|disk| disk.may_have_unlisted_files()));
         if folders.is_empty() && disks.is_empty() {
             return false;

@@ -82,7 +82,8 @@ impl Arrival {
             over: false,
             let_go: 0,
         };
-        let (changed, readers) = (watch::Sender::default(), AtomicUsize::new(0));
+        let changed = watch::Sender::default();
+        let readers = AtomicUsize::new(0);
         Self {
             hash,
             size,
@@ -299,11 +300,9 @@ impl Arrivals {
         let mut state = arrival.state();
         state.transfers -= 1;
         state.let_go = *self.begun.borrow();
-        let (idle, empty, over) = (
-            state.transfers == 0,
-            state.progress.received() == 0,
-            state.over,
-        );
+        let idle = state.transfers == 0;
+        let empty = state.progress.received() == 0;
+        let over = state.over;
         if idle && (empty || over) {
             arrival.discard(&state);
         }
@@ -329,7 +328,8 @@ impl Arrivals {
     /// readers.
     pub(crate) fn forget(&self, hash: ContentHash) {
         let mut known = self.known.lock();
-        let (arrival, left) = (known.arriving.remove(&hash), known.left.remove(&hash));
+        let arrival = known.arriving.remove(&hash);
+        let left = known.left.remove(&hash);
         drop(known);
         if let Some(arrival) = arrival {
             let mut state = arrival.state();

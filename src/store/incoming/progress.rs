@@ -138,7 +138,8 @@ mod tests {
             size in 1..SIZE,
             steps in proptest::collection::vec((proptest::option::of(0..SIZE), 1..2000_u64), 0..50),
         ) {
-            let (mut progress, mut taken) = (Progress::new(size, []), 0);
+            let mut progress = Progress::new(size, []);
+            let mut taken = 0;
             for (reader, groups) in steps.into_iter().chain(std::iter::repeat((None, PART))) {
                 reader.inspect(|offset| progress.begin_wait(*offset));
                 let Some(part) = progress.next() else { break };

@@ -91,7 +91,8 @@ impl<'a> Sink<'a> {
         self.shared
             .checksums
             .learn(self.arrival.hash, self.start, &self.collected);
-        let (length, mut state) = (self.collected.len() as u64, self.arrival.state());
+        let length = self.collected.len() as u64;
+        let mut state = self.arrival.state();
         let before = state.progress.received();
         state.progress.insert(self.start..self.start + length);
         let new = state.progress.received() - before;

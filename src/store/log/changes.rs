@@ -240,7 +240,8 @@ impl Changing {
             return Err(damaged("a log slot was decided out of order"));
         }
         (self.state.decided, self.state.epoch) = (slot, Some(epoch.clone()));
-        let (key, row) = (rows::at(self.id, slot), rows::slot_row(batch, None));
+        let key = rows::at(self.id, slot);
+        let row = rows::slot_row(batch, None);
         // The row of an accepted batch begins with the same bytes, and only its ballot follows. Do
         // not write it again.
         if !rows

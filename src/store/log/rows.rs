@@ -218,7 +218,8 @@ fn read_ballot(rest: &mut Rest<'_>) -> Result<Ballot, Error> {
 }
 
 fn read_epoch(rest: &mut Rest<'_>) -> Result<Epoch, Error> {
-    let (number, count) = (rest.number()?, rest.number()?);
+    let number = rest.number()?;
+    let count = rest.number()?;
     let voters: BTreeSet<NodeId> = (0..count)
         .map(|_| rest.node())
         .collect::<Result<_, Error>>()?;
@@ -264,7 +265,9 @@ pub(crate) fn place_row(place: &Place, standing: Standing<&Message>) -> Vec<u8> 
 /// The place in a row, and where its message is stored.
 pub(super) fn place_of(index: u64, row: &[u8]) -> Result<(Place, Standing<Message>), Error> {
     let mut rest = Rest(row);
-    let (delivered, slot, number) = (WallTime(rest.number()?), rest.number()?, rest.number()?);
+    let delivered = WallTime(rest.number()?);
+    let slot = rest.number()?;
+    let number = rest.number()?;
     if slot == 0 {
         let message = read_message(&mut rest)?;
         return Ok((
@@ -347,7 +350,8 @@ fn write_message(bytes: &mut Vec<u8>, message: &Message) {
 
 fn read_message(rest: &mut Rest<'_>) -> Result<Message, Error> {
     let id = read_name(rest)?;
-    let (slot, count) = (rest.number()?, rest.number()?);
+    let slot = rest.number()?;
+    let count = rest.number()?;
     let newest = (0..count)
         .map(|_| read_name(rest))
         .collect::<Result<_, Error>>()?;

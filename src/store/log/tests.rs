@@ -344,7 +344,9 @@ fn changes_after(model: &MemoryLog, step: &Step) -> Vec<LogChange> {
             )]
         }
         Step::DeliverSlot => {
-            let (mut index, mut number, mut last) = (before.index, before.number, before.ordered);
+            let mut index = before.index;
+            let mut number = before.number;
+            let mut last = before.ordered;
             let Some((slot, batch)) = model.slots(before.slot + 1, 1).unwrap().pop() else {
                 return vec![];
             };
@@ -482,7 +484,9 @@ proptest! {
             transaction.commit().unwrap();
         };
         put(&|transaction| tables::make(transaction).unwrap());
-        let (mut model, recent, begin) = (MemoryLog::default(), Memtables::default(), || Ok(database.begin_read()?));
+        let mut model = MemoryLog::default();
+        let recent = Memtables::default();
+        let begin = || Ok(database.begin_read()?);
         for (number, commit) in steps.split(|step| matches!(step, Step::End(true))).enumerate() {
             let changes: Vec<LogChange> = commit.iter().flat_map(|step| changes(&mut model, step)).collect();
             if !changes.is_empty() {
@@ -509,7 +513,9 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
             let mut fixture = Fixture::new();
-            let (mut model, mut log, mut waiting) = (MemoryLog::default(), Vec::new(), Vec::new());
+            let mut model = MemoryLog::default();
+            let mut log = Vec::new();
+            let mut waiting = Vec::new();
             let record = written(&Record::default(), 1, 5, content(b"a", None));
             for step in steps.iter().chain([&Step::End(true), &Step::Crash, &Step::Reopen]) {
                 log.extend(changes(&mut model, step));
@@ -694,7 +700,8 @@ async fn what_was_taken_before_any_log_is_read_and_is_gone_from_there_with_the_f
 #[tokio::test]
 async fn a_log_set_aside_stays_readable_as_it_was() {
     let fixture = Fixture::new();
-    let (first, second) = (causal(1, 1), causal(2, 1));
+    let first = causal(1, 1);
+    let second = causal(2, 1);
     change(
         &fixture,
         vec![
@@ -738,7 +745,8 @@ async fn a_log_set_aside_stays_readable_as_it_was() {
 #[tokio::test]
 async fn a_message_is_found_with_what_became_of_it() {
     let fixture = Fixture::new();
-    let (kept, decided) = (causal(1, 1), ordered(2, 1));
+    let kept = causal(1, 1);
+    let decided = ordered(2, 1);
     change(
         &fixture,
         vec![

@@ -154,7 +154,8 @@ fn page(
     } else {
         seek(start, &older)?
     };
-    let (mut page, mut last) = (VersionPage::default(), (query.after.to_owned(), None, None));
+    let mut page = VersionPage::default();
+    let mut last = (query.after.to_owned(), None, None);
     loop {
         let is_archived = match (current.peek(), earlier.peek()) {
             (Some(Ok(one)), Some(Ok(other))) => other.key < one.key,

@@ -140,7 +140,8 @@ mod tests {
 
     #[test]
     fn each_request_extends_the_time_of_its_own_payload() {
-        let (mut covered, start) = (Covered::default(), Instant::now());
+        let mut covered = Covered::default();
+        let start = Instant::now();
         covered.on_request(hash(0), start);
         covered.on_covered(hash(1), start);
         covered.on_covered(hash(2), start);
@@ -154,7 +155,8 @@ mod tests {
 
     #[test]
     fn the_oldest_payload_that_nobody_requested_makes_way() {
-        let (mut covered, start) = (Covered::default(), Instant::now());
+        let mut covered = Covered::default();
+        let start = Instant::now();
         let at = |n: usize| start + Duration::from_micros(n as u64);
         covered.on_request(hash(0), start);
         assert!((0..MOST_COVERED).all(|n| covered.on_covered(hash(n), at(n)).is_none()));
@@ -171,10 +173,8 @@ mod tests {
 
     /// Writes the next version of one blob, and returns its record.
     async fn overwrite(fixture: &Fixture, old: &Record, stamp: u64, bytes: &[u8]) -> Record {
-        let (stored, record) = (
-            fixture.upload(bytes).await,
-            write(old, 1, stamp, content(bytes, None)),
-        );
+        let stored = fixture.upload(bytes).await;
+        let record = write(old, 1, stamp, content(bytes, None));
         fixture.persist(&[(blob(1), &record)]).await;
         drop(stored);
         fixture.drain().await;
@@ -184,7 +184,8 @@ mod tests {
     #[tokio::test]
     async fn overwritten_bytes_stay_as_cache_until_their_time_is_over_and_deleted_bytes_do_not() {
         for size in [100, 100_000] {
-            let (fixture, [old, new]) = (Fixture::new(), [1, 2].map(|seed| noise(size, seed)));
+            let fixture = Fixture::new();
+            let [old, new] = [1, 2].map(|seed| noise(size, seed));
             fixture.store.on_peer_request(hash(0));
             let first = overwrite(&fixture, &Record::default(), 1, &old).await;
             let second = overwrite(&fixture, &first, 2, &new).await;

@@ -93,7 +93,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_file_is_kept_from_the_second_time_on_if_its_bytes_are_at_hand() {
-        let (hot, fixture) = (Hot::new(32 << 20), Fixture::new());
+        let hot = Hot::new(32 << 20);
+        let fixture = Fixture::new();
         for size in [TREELESS_MAX, TREELESS_MAX + 1] {
             let bytes = noise(size, 1);
             let stored = fixture.upload(&bytes).await;
@@ -112,11 +113,9 @@ mod tests {
 
     #[test]
     fn a_small_payload_is_kept_from_the_second_time_on() {
-        let (hot, bytes, hash) = (
-            Hot::new(1 << 20),
-            Bytes::from("small"),
-            ContentHash::of(b"small"),
-        );
+        let hot = Hot::new(1 << 20);
+        let bytes = Bytes::from("small");
+        let hash = ContentHash::of(b"small");
         for expected in [None, Some(bytes.clone())] {
             hot.keep(hash, PayloadReader::Inline(bytes.clone()));
             assert_eq!(hot.get(hash), expected);
@@ -126,7 +125,8 @@ mod tests {
     #[test]
     fn what_is_read_once_drives_nothing_out_and_what_is_kept_is_bounded() {
         let capacity = 8 << 20;
-        let (hot, often) = (Hot::new(capacity), noise(100_000, 0));
+        let hot = Hot::new(capacity);
+        let often = noise(100_000, 0);
         (0..2).for_each(|_| _ = offered(&hot, &often));
         (1..=200).for_each(|n| assert!(!offered(&hot, &noise(100_000, n))));
         assert!(hot.get(ContentHash::of(&often)).is_some());

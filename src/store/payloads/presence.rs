@@ -57,7 +57,8 @@ pub(crate) struct Differences {
 
 /// Compares the shelf of the hashes that begin with `byte`.
 pub(crate) fn compare(shared: &Shared, disk: &Arc<Disk>, byte: u8) -> Result<Differences, Error> {
-    let (view, mut shelf) = (shared.view()?, disk.shelf(byte)?);
+    let view = shared.view()?;
+    let mut shelf = disk.shelf(byte)?;
     let has_other_disks = disk.is_further() || !shared.usage.lock().disks.is_empty();
     let [first, last] = [0, u8::MAX].map(|rest| tables::join::<32>(&[byte], &[rest; 31]));
     let mut found = Differences::default();
@@ -111,7 +112,8 @@ fn is_local(view: &View, hash: ContentHash) -> Result<bool, Error> {
 
 /// Whether the file of one of the first payloads from that shelf on is gone from the data folder.
 pub(crate) fn misses_sample(shared: &Shared, byte: u8) -> Result<bool, Error> {
-    let (view, first) = (shared.view()?, tables::join::<32>(&[byte], &[0; 31]));
+    let view = shared.view()?;
+    let first = tables::join::<32>(&[byte], &[0; 31]);
     for row in view
         .range(tables::PAYLOADS, &first..)?
         .chain(view.range(tables::PAYLOADS, ..&first)?)
@@ -336,10 +338,8 @@ mod tests {
 
     /// A store with a payload in the database, one in a file, and one in a file with a tree.
     async fn filled() -> (Fixture, [Vec<u8>; 3]) {
-        let (fixture, all) = (
-            Fixture::new(),
-            [10, 100_000, TREELESS_MAX + 5].map(|size| noise(size, 1)),
-        );
+        let fixture = Fixture::new();
+        let all = [10, 100_000, TREELESS_MAX + 5].map(|size| noise(size, 1));
         for (n, bytes) in (0..).zip(&all) {
             let _stored = fixture.upload(bytes).await;
             fixture
@@ -367,7 +367,8 @@ mod tests {
 
     #[tokio::test]
     async fn files_that_are_gone_at_a_start_are_missing_until_they_come_back() {
-        let ((fixture, all), away) = (filled().await, tempfile::tempdir().unwrap());
+        let (fixture, all) = filled().await;
+        let away = tempfile::tempdir().unwrap();
         let folder = fixture.dir().join("payloads");
         copy_dir(&folder, away.path());
         std::fs::remove_dir_all(&folder).unwrap();
@@ -434,10 +435,8 @@ mod tests {
     #[tokio::test]
     async fn a_running_store_gives_up_a_file_that_is_gone_and_computes_a_tree_again() {
         let (fixture, all) = filled().await;
-        let (folder, hashes) = (
-            &fixture.store.shared.folder,
-            all.each_ref().map(|bytes| ContentHash::of(bytes)),
-        );
+        let folder = &fixture.store.shared.folder;
+        let hashes = all.each_ref().map(|bytes| ContentHash::of(bytes));
         std::fs::remove_file(folder.disk.payload(hashes[1])).unwrap();
         std::fs::remove_file(folder.disk.outboard(hashes[2])).unwrap();
         run_check(&fixture).await;

@@ -243,7 +243,8 @@ impl Tree<'_> {
         } else {
             self.size
         };
-        let (mut found, mut start) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut start = 0;
         while start < end {
             let wrong = match self.encode(data, &(start..end), io::sink()) {
                 Ok(()) => end..end,
@@ -364,7 +365,8 @@ mod tests {
         let bytes: Vec<u8> = (0..5 * GROUP + 100)
             .map(|n| u8::try_from(n * 31 % 251).unwrap_or_default())
             .collect();
-        let (hash, size) = (ContentHash::of(&bytes), bytes.len() as u64);
+        let hash = ContentHash::of(&bytes);
+        let size = bytes.len() as u64;
         for range in [0..size, 0..1, 17..40_000, size - 1..size, 16_384..32_768] {
             let range = groups(&range, size);
             let mut encoded = Vec::new();

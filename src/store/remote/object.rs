@@ -83,10 +83,8 @@ impl RemoteObject {
     /// Fails with [`io::ErrorKind::InvalidData`] only if the remote tier says that the object is
     /// gone or has another length.
     fn fetch(&self, range: Range<u64>) -> io::Result<Bytes> {
-        let (remote, name) = (
-            self.link.usable(self.me).map_err(io::Error::other)?,
-            self.name.to_string(),
-        );
+        let remote = self.link.usable(self.me).map_err(io::Error::other)?;
+        let name = self.name.to_string();
         let why = match remote.read(&name, range.clone()) {
             Ok(bytes) if bytes.len() as u64 == range.end - range.start => return Ok(bytes),
             Ok(_) => "the object store returned the wrong number of bytes".to_owned(),

@@ -124,12 +124,10 @@ impl Offloader {
         &self,
         behind: Option<ContentHash>,
     ) -> Result<(Vec<ObjectName>, Vec<ObjectName>), redb::Error> {
-        let (view, start) = (
-            self.store.shared.view()?,
-            behind
-                .as_ref()
-                .map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0)),
-        );
+        let view = self.store.shared.view()?;
+        let start = behind
+            .as_ref()
+            .map_or(Bound::Unbounded, |hash| Bound::Excluded(&hash.0));
         let unsent = view
             .range(tables::UNSENT, (start, Bound::Unbounded))?
             .take(PAGE);
@@ -151,7 +149,8 @@ impl Offloader {
 
     async fn send(&self, name: ObjectName) -> io::Result<()> {
         let is_sent = self.blocking(move |offloader| {
-            let (remote, key) = (offloader.remote()?, name.to_string());
+            let remote = offloader.remote()?;
+            let key = name.to_string();
             // If the payload is gone or damaged, the writer takes it off the queue.
             let Inspection::Begun(steps) = offloader
                 .store
@@ -160,7 +159,8 @@ impl Offloader {
             else {
                 return Ok(false);
             };
-            let (file, size) = (&steps.file, steps.file.size());
+            let file = &steps.file;
+            let size = steps.file.size();
             remote.write(&key, size, &|range| checked(file, range))?;
             let is_there = remote.read(&key, size - 1..size)? == checked(file, size - 1..size)?;
             if is_there {

@@ -99,7 +99,8 @@ impl Scene {
             },
         )
         .unwrap();
-        let (remote, bytes) = (Arc::<MemoryTier>::default(), noise(SIZE, 1));
+        let remote = Arc::<MemoryTier>::default();
+        let bytes = noise(SIZE, 1);
         publish(&fixture, 1, &bytes).await;
         let offloader = fixture
             .store
@@ -176,7 +177,8 @@ async fn a_file_goes_only_after_it_was_sent_and_comes_back() {
     scene.remote.is_away.store(false, Ordering::Relaxed);
     scene.carry().await;
     assert!(scene.squeeze().await && scene.reads() && scene.fixture.store.is_whole(scene.hash));
-    let (mut encoded, range) = (Vec::new(), 16_384..SIZE as u64);
+    let mut encoded = Vec::new();
+    let range = 16_384..SIZE as u64;
     assert!(
         scene
             .fixture
@@ -196,11 +198,9 @@ async fn a_file_goes_only_after_it_was_sent_and_comes_back() {
 
 #[tokio::test]
 async fn a_restored_store_keeps_an_offloaded_payload_on_its_own_disk() {
-    let (scene, dir, mut dump) = (
-        Scene::only_offloaded().await,
-        tempfile::tempdir().unwrap(),
-        Vec::new(),
-    );
+    let scene = Scene::only_offloaded().await;
+    let dir = tempfile::tempdir().unwrap();
+    let mut dump = Vec::new();
     let (snapshot, needed) = scene
         .fixture
         .store
@@ -307,7 +307,8 @@ async fn the_same_bytes_again_keep_the_name_of_their_object() {
 
 #[tokio::test]
 async fn both_queues_outlive_a_crash() {
-    let (scene, other) = (Scene::only_offloaded().await, noise(100_000, 2));
+    let scene = Scene::only_offloaded().await;
+    let other = noise(100_000, 2);
     scene.delete().await;
     publish(&scene.fixture, 2, &other).await;
     scene.fixture.drain().await;

@@ -42,11 +42,9 @@ impl IndexRows for Digest {
 impl Digest {
     /// Adds what a record implies.
     pub(crate) fn add_record(&mut self, key: &KeyBytes, record: &Record) {
-        let (blob, mut usage, mut buckets) = (
-            tables::key_of(key).blob,
-            Usage::default(),
-            UsageChanges::default(),
-        );
+        let blob = tables::key_of(key).blob;
+        let mut usage = Usage::default();
+        let mut buckets = UsageChanges::default();
         indexes::update(self, blob, None, record, &mut usage);
         self.add_usage(&usage);
         buckets.note(blob, None, record);
@@ -181,10 +179,8 @@ mod tests {
             kind: Object::new("app", "key").into(),
             ..content(b"here", None).payload().unwrap().clone()
         };
-        let (object_id, object) = (
-            BlobId::of_key(OwnerId::FOUNDER, "app", "key"),
-            new(1, Content::Payload(payload)),
-        );
+        let object_id = BlobId::of_key(OwnerId::FOUNDER, "app", "key");
+        let object = new(1, Content::Payload(payload));
         let _stored = fixture.upload(b"here").await;
         fixture
             .persist(&[

@@ -121,10 +121,8 @@ mod tests {
     use crate::fixture::{Fixture, content, node, persist, write};
 
     async fn with_object() -> (Fixture, BlobId, Record) {
-        let (fixture, blob) = (
-            Fixture::new(),
-            BlobId::of_key(OwnerId::FOUNDER, "bucket", "key"),
-        );
+        let fixture = Fixture::new();
+        let blob = BlobId::of_key(OwnerId::FOUNDER, "bucket", "key");
         let mut payload = content(b"bytes", None).payload().unwrap().clone();
         payload.kind = PayloadKind::Object(
             Object {
@@ -134,10 +132,8 @@ mod tests {
             }
             .into(),
         );
-        let (record, _stored) = (
-            write(&Record::default(), 1, 5, Content::Payload(payload)),
-            fixture.upload(b"bytes").await,
-        );
+        let record = write(&Record::default(), 1, 5, Content::Payload(payload));
+        let _stored = fixture.upload(b"bytes").await;
         fixture.persist(&[(blob, &record)]).await;
         (fixture, blob, record)
     }

@@ -711,7 +711,8 @@ mod tests {
 
     #[test]
     fn a_tombstone_takes_34_bytes() {
-        let (writer, stamp) = (NodeId(Uuid::from_u128(1)), Stamp(5));
+        let writer = NodeId(Uuid::from_u128(1));
+        let stamp = Stamp(5);
         let clock = VectorClock::from_iter([(writer, stamp)]);
         assert_eq!(
             row(

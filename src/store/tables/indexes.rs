@@ -71,7 +71,8 @@ pub(crate) fn folded(text: &str) -> String {
 /// The names under which the index has a blob: its own first, then one for each further word.
 pub(crate) fn indexed_names(name: &str) -> Vec<String> {
     let name = folded(name.trim_start_matches(WORDS));
-    let (mut words, mut last) = (Vec::new(), None);
+    let mut words = Vec::new();
+    let mut last = None;
     for (at, first) in name.char_indices() {
         let Some(before) = last.replace(first) else {
             continue;

@@ -102,13 +102,12 @@ mod tests {
 
     #[tokio::test]
     async fn payloads_fill_their_pages_read_back_and_leave_no_rows() {
-        let (fixture, mut stored) = (Fixture::new(), Vec::new());
+        let fixture = Fixture::new();
+        let mut stored = Vec::new();
         for n in 0..100 {
             let bytes = noise((8 << 10) + usize::from(n) * 571, n);
-            let (_upload, record) = (
-                fixture.upload(&bytes).await,
-                write(&Record::default(), 1, 5, content(&bytes, None)),
-            );
+            let _upload = fixture.upload(&bytes).await;
+            let record = write(&Record::default(), 1, 5, content(&bytes, None));
             fixture.persist(&[(blob(n.into()), &record)]).await;
             stored.push((blob(n.into()), record, bytes));
         }

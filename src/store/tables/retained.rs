@@ -50,7 +50,8 @@ impl Store {
     /// The newest version of a blob, live or covered, whose bytes are here.
     pub fn surviving_version(&self, blob: BlobId) -> Result<Option<Version>, StoreError> {
         reading(|| {
-            let (view, key) = (self.shared.view()?, self.key(blob));
+            let view = self.shared.view()?;
+            let key = self.key(blob);
             let mut versions = view.record(key)?.unwrap_or_default().versions().to_vec();
             let [first, last] =
                 [0, u8::MAX].map(|byte| key_of(&tables::key_bytes(key), ContentHash([byte; 32])));
@@ -83,10 +84,8 @@ mod tests {
     async fn a_covered_version_survives_overwrites_whose_bytes_never_come_and_a_crash_but_no_delete()
      {
         let fixture = Fixture::new();
-        let (stored, first) = (
-            fixture.upload(b"1").await,
-            write(&Record::default(), 1, 5, content(b"1", Some("one"))),
-        );
+        let stored = fixture.upload(b"1").await;
+        let first = write(&Record::default(), 1, 5, content(b"1", Some("one")));
         fixture.persist(&[(blob(1), &first)]).await;
         drop(stored);
         let second = write(&first, 2, 6, content(b"2", None));

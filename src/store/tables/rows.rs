@@ -127,7 +127,8 @@ pub(crate) fn check(
 
 /// Divides the partitions evenly.
 fn shares(count: u8) -> impl Iterator<Item = RangeInclusive<u8>> {
-    let (count, all) = (u16::from(count.max(1)), u16::from(u8::MAX) + 1);
+    let count = u16::from(count.max(1));
+    let all = u16::from(u8::MAX) + 1;
     let start = move |share: u16| all * share / count;
     let place = |partition: u16| u8::try_from(partition).unwrap_or(u8::MAX);
     (0..count).map(move |share| place(start(share))..=place(start(share + 1) - 1))
@@ -256,7 +257,8 @@ pub(crate) fn remake(database: &Database, hasher: &ItemHasher) -> Result<Usage, 
         dropped: known.dropped,
         ..Usage::default()
     };
-    let (pins, mut from) = (Pins::default(), Some([0; 24]));
+    let pins = Pins::default();
+    let mut from = Some([0; 24]);
     while let Some(start) = from {
         let recent = Memtables::default();
         let page = recent.view(begin)?;

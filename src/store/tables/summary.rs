@@ -97,10 +97,8 @@ fn encode(summary: &Summary) -> Vec<u8> {
 }
 
 fn decode(rest: &mut Rest<'_>, hasher: &SketchHasher) -> Result<Summary, Error> {
-    let (mut partitions, mut cells) = (
-        Box::new([Root::default(); PARTITIONS]),
-        Vec::with_capacity(MAX_CELLS),
-    );
+    let mut partitions = Box::new([Root::default(); PARTITIONS]);
+    let mut cells = Vec::with_capacity(MAX_CELLS);
     for root in partitions.iter_mut() {
         *root = Root {
             sum: u128::from_be_bytes(rest.array()?),
@@ -108,10 +106,8 @@ fn decode(rest: &mut Rest<'_>, hasher: &SketchHasher) -> Result<Summary, Error> 
         };
     }
     for _ in 0..MAX_CELLS {
-        let (items, checks) = (
-            u128::from_be_bytes(rest.array()?),
-            u64::from_be_bytes(rest.array()?),
-        );
+        let items = u128::from_be_bytes(rest.array()?);
+        let checks = u64::from_be_bytes(rest.array()?);
         cells.push(Cell {
             items,
             checks,
@@ -130,10 +126,8 @@ mod tests {
     use crate::fixture::{Fixture, blob, content, write};
 
     async fn large() -> (Fixture, Record) {
-        let (fixture, record) = (
-            Fixture::new(),
-            write(&Record::default(), 1, 5, Content::Tombstone),
-        );
+        let fixture = Fixture::new();
+        let record = write(&Record::default(), 1, 5, Content::Tombstone);
         fixture
             .persist(&Vec::from_iter(
                 (0..=FEWEST_RECORDS).map(|number| (blob(number.into()), &record)),
@@ -154,7 +148,8 @@ mod tests {
             ])
             .await;
         for fixture in [fixture.after_a_crash(), fixture.reopened()] {
-            let (store, hasher) = (&fixture.store, fixture.store.shared.hasher.sketch());
+            let store = &fixture.store;
+            let hasher = fixture.store.shared.hasher.sketch();
             assert!(
                 !store.is_verified()
                     && store.count(hasher).unwrap()

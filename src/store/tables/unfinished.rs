@@ -68,8 +68,9 @@ impl Store {
         let [first, last]: [Key; 2] =
             [0, u8::MAX].map(|byte| tables::join(&owner.0.to_be_bytes(), &[byte; 34]));
         reading(|| {
-            let (view, mut uploads, mut start) =
-                (self.shared.view()?, Vec::new(), Bound::Included(first));
+            let view = self.shared.view()?;
+            let mut uploads = Vec::new();
+            let mut start = Bound::Included(first);
             while let Some(row) = view
                 .range(tables::UNFINISHED, (start.as_ref(), Bound::Included(&last)))?
                 .next()
@@ -100,7 +101,8 @@ impl Store {
         after: u16,
         limit: usize,
     ) -> Result<Vec<(BlobId, Version)>, Error> {
-        let (start, end) = (key(owner, upload, after), key(owner, upload, u16::MAX));
+        let start = key(owner, upload, after);
+        let end = key(owner, upload, u16::MAX);
         let mut parts = Vec::new();
         for row in view.range(tables::UNFINISHED, &start..=&end)? {
             let (_, number) = place_of(row?.0.value());

@@ -92,7 +92,8 @@ impl Memtable {
             return Box::new(iter::empty());
         };
         let place = |key: &[u8], commit| RowPlace::new(Bytes::copy_from_slice(key), commit);
-        let (first, last) = (u64::MAX, 0);
+        let first = u64::MAX;
+        let last = 0;
         let from = match from {
             Bound::Included(key) => Bound::Included(place(key, first)),
             Bound::Excluded(key) => Bound::Excluded(place(key, last)),

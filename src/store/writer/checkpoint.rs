@@ -54,11 +54,10 @@ impl Checkpoint {
     pub(crate) fn begin(shared: &Arc<Shared>, until: u64) -> Result<Self, Error> {
         // Do this here, between two batches: the next batch must not write into the frozen
         // memtable.
-        let (shared, rows) = (Arc::clone(shared), shared.recent.freeze(until));
-        let (bytes, owed) = (
-            shared.journal_backlog.load(Ordering::Relaxed),
-            shared.owed.load(Ordering::Relaxed),
-        );
+        let rows = shared.recent.freeze(until);
+        let shared = Arc::clone(shared);
+        let bytes = shared.journal_backlog.load(Ordering::Relaxed);
+        let owed = shared.owed.load(Ordering::Relaxed);
         let progress = Checkpointed { until, bytes, owed };
         shared.is_checkpointing.store(true, Ordering::Relaxed);
         let checkpoint = move || {
@@ -164,7 +163,8 @@ mod tests {
             },
         )
         .unwrap();
-        let (shared, rows) = (&fixture.store.shared, Arc::<Memtable>::default());
+        let shared = &fixture.store.shared;
+        let rows = Arc::<Memtable>::default();
         for number in 0..2000_u32 {
             rows.set(
                 tables::META.number,
@@ -180,10 +180,8 @@ mod tests {
 
     #[test]
     fn a_checkpoint_that_exceeds_the_cache_writes_its_pages_once() {
-        let (in_parts, at_once) = (
-            writes(|shared| shared.database.largest_commit()),
-            writes(|_| usize::MAX),
-        );
+        let in_parts = writes(|shared| shared.database.largest_commit());
+        let at_once = writes(|_| usize::MAX);
         assert!(
             in_parts < 2500 && at_once > 3500,
             "{in_parts} writes in parts, and {at_once} at once"

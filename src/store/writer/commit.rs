@@ -300,7 +300,8 @@ impl<'pins> Batch<'pins> {
     }
 
     fn claim(&mut self, key: &KeyBytes, old: &Record, new: &Record) -> Result<(), Error> {
-        let (before, after) = (named(old), named(new));
+        let before = named(old);
+        let after = named(new);
         for (hash, size) in after.iter().filter(|(hash, _)| !before.contains_key(*hash)) {
             self.rows
                 .insert(tables::OWNERS, &tables::owner_bytes(*hash, key), true);
@@ -328,10 +329,8 @@ impl<'pins> Batch<'pins> {
         covered: &Version,
         wait: ContentHash,
     ) -> Result<(), Error> {
-        let (outline, first) = (
-            retained::outline_of(covered),
-            covered.content.blocks().next(),
-        );
+        let outline = retained::outline_of(covered);
+        let first = covered.content.blocks().next();
         for block in BTreeSet::from_iter(covered.content.blocks()) {
             // Do this even if another live version names the same bytes: that version may later be
             // covered by one whose bytes are here. So what waited for these bytes waits for both.
@@ -469,7 +468,8 @@ impl<'pins> Batch<'pins> {
         hash: ContentHash,
     ) -> Result<Vec<RetainedBytes>, Error> {
         let (first, last) = tables::retained_by(key);
-        let (mut rows, mut start) = (Vec::new(), Bound::Included(first));
+        let mut rows = Vec::new();
+        let mut start = Bound::Included(first);
         while let Some(row) = self
             .rows
             .range(tables::RETAINED, (start.as_ref(), Bound::Included(&last)))?
@@ -889,10 +889,8 @@ mod tests {
     #[tokio::test]
     async fn bytes_that_two_siblings_named_wait_for_what_covers_each() {
         let fixture = Fixture::new();
-        let (a, b) = (
-            write(&Record::default(), 1, 5, content(b"same", None)),
-            write(&Record::default(), 2, 6, content(b"same", None)),
-        );
+        let a = write(&Record::default(), 1, 5, content(b"same", None));
+        let b = write(&Record::default(), 2, 6, content(b"same", None));
         let mut record = a.clone();
         record.merge(&b);
         let stored = [fixture.upload(b"same").await, fixture.upload(b"here").await];
@@ -923,10 +921,8 @@ mod tests {
         let fixture = Fixture::new();
         let first = uploaded(&fixture).await;
         // Two siblings name bytes that are elsewhere. One of them covers the first version.
-        let (second, sibling) = (
-            write(&first, 1, 6, content(b"both", None)),
-            write(&Record::default(), 2, 7, content(b"both", None)),
-        );
+        let second = write(&first, 1, 6, content(b"both", None));
+        let sibling = write(&Record::default(), 2, 7, content(b"both", None));
         let mut record = second.clone();
         for change in [
             &sibling,
@@ -1383,8 +1379,11 @@ mod tests {
                     transaction.commit().unwrap();
                 };
                 put(&|transaction| tables::make(transaction).unwrap());
-                let (recent, pins) = (Memtables::default(), Pins::default());
-                let (mut heard, mut usage, mut before) = (Heard::default(), Usage::default(), BTreeSet::new());
+                let recent = Memtables::default();
+                let pins = Pins::default();
+                let mut heard = Heard::default();
+                let mut usage = Usage::default();
+                let mut before = BTreeSet::new();
                 for (number, commit) in (0..).zip(steps.split(|step| matches!(step, Step::Commit))) {
                     let rows = recent.change(number, || Ok(database.begin_read()?)).unwrap();
                     let hasher = ItemHasher::new("test");

@@ -51,7 +51,8 @@ impl Voice {
     ) -> String {
         let secure = TlsConnector::from(Arc::new(self.key.client()));
         bridge(move |mut inner| {
-            let (secure, outer) = (secure.clone(), connect());
+            let secure = secure.clone();
+            let outer = connect();
             async move {
                 let name = ServerName::try_from("node").map_err(io::Error::other)?;
                 let mut outer = secure.connect(name, ready(outer?)?).await?;
@@ -77,12 +78,11 @@ impl Voice {
     /// A base URL where other nodes find this one. What they say is passed on to the server at
     /// `authority`, which speaks plain HTTP.
     pub fn before(&self, authority: &str) -> String {
-        let (secure, authority) = (
-            TlsAcceptor::from(Arc::new(self.key.server())),
-            authority.to_owned(),
-        );
+        let secure = TlsAcceptor::from(Arc::new(self.key.server()));
+        let authority = authority.to_owned();
         bridge(move |outer| {
-            let (secure, authority) = (secure.clone(), authority.clone());
+            let secure = secure.clone();
+            let authority = authority.clone();
             async move {
                 let mut outer = secure.accept(outer).await?;
                 let mut inner = tokio::net::TcpStream::connect(authority).await?;

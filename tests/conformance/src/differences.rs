@@ -114,19 +114,23 @@ fn every_difference_from_nginx_is_one_that_is_meant() {
             .map(|bytes| node.url(&node.upload(&name(bytes.len()), bytes)))
             .collect(),
     );
-    let (nginx, httpd) = (Peer::nginx(folder.path()), Peer::httpd(folder.path()));
-    let (nginx, httpd) = (Server::over(&nginx), Server::over(&httpd));
+    let nginx = Peer::nginx(folder.path());
+    let httpd = Peer::httpd(folder.path());
+    let nginx = Server::over(&nginx);
+    let httpd = Server::over(&httpd);
 
     let mut runner = TestRunner::new_with_rng(
         Config::default(),
         TestRng::from_seed(RngAlgorithm::ChaCha, &[7; 32]),
     );
     let mut rows: BTreeMap<Departure, Row> = BTreeMap::new();
-    let (mut equal, mut several) = (0, 0);
+    let mut equal = 0;
+    let mut several = 0;
     for _ in 0..REQUESTS {
         let asked = any_request().new_tree(&mut runner).unwrap().current();
         let file = &files[asked.file];
-        let (here, there) = (ours.ask(&asked, file), nginx.ask(&asked, file));
+        let here = ours.ask(&asked, file);
+        let there = nginx.ask(&asked, file);
         assert_eq!(
             here,
             model::answer(&asked, &[].into()),

@@ -97,10 +97,8 @@ fn clients_reach_a_node_through_the_proxy_and_nobody_speaks_as_a_node() {
 #[test]
 fn the_command_line_reaches_a_node_behind_tls_if_it_trusts_the_certificate() {
     let folder = tempfile::tempdir().unwrap();
-    let (key, certificate) = (
-        folder.path().join("key.pem"),
-        folder.path().join("certificate.pem"),
-    );
+    let key = folder.path().join("key.pem");
+    let certificate = folder.path().join("certificate.pem");
     let made = Command::new("openssl")
         .args([
             "req",

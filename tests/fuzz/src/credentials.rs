@@ -64,10 +64,8 @@ fn sign(request: &mut Request, key: &str, is_presigned: bool) {
         .collect::<Vec<_>>()
         .join(";");
     if is_presigned {
-        let (credential, names) = (
-            canonical(&format!("{id}/{scope}"), IN_QUERY),
-            canonical(&names, IN_QUERY),
-        );
+        let credential = canonical(&format!("{id}/{scope}"), IN_QUERY);
+        let names = canonical(&names, IN_QUERY);
         let fields = [
             ("Algorithm", ALGORITHM),
             ("Credential", &credential),
@@ -84,10 +82,8 @@ fn sign(request: &mut Request, key: &str, is_presigned: bool) {
         .iter()
         .map(|(name, value)| format!("{name}:{value}\n"))
         .collect();
-    let (path, query) = (
-        canonical(&request.path, IN_PATH),
-        canonical_query(&request.query),
-    );
+    let path = canonical(&request.path, IN_PATH);
+    let query = canonical_query(&request.query);
     let hash = Sha256::digest(format!(
         "{}\n{path}\n{query}\n{headers}\n{names}\n{UNSIGNED}",
         request.method

@@ -82,9 +82,11 @@ pub fn start_node() -> (Node, Target) {
 /// Uploads the private object and sends that many different requests. The error describes the first
 /// leak.
 pub fn run(target: &Target, seed: u64, requests: u64, threads: usize) -> Result<Report, String> {
-    let (victim, next) = (Victim::upload(target, seed), AtomicU64::new(0));
+    let victim = Victim::upload(target, seed);
+    let next = AtomicU64::new(0);
     let work = || {
-        let (mut connection, mut report) = (Connection::new(&target.authority), Report::default());
+        let mut connection = Connection::new(&target.authority);
+        let mut report = Report::default();
         for number in std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed))
             .take_while(|number| *number < requests)
         {

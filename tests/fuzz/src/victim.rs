@@ -33,10 +33,8 @@ impl Victim {
     /// Uploads the object, a sibling in its folder, and the bucket's `404.html`. All three are
     /// private.
     pub(crate) fn upload(target: &Target, seed: u64) -> Self {
-        let (mut connection, mut random) = (
-            Connection::new(&target.authority),
-            Random::new(seed, u64::MAX),
-        );
+        let mut connection = Connection::new(&target.authority);
+        let mut random = Random::new(seed, u64::MAX);
         let [content, sibling, sibling_content, error_page] =
             [(); 4].map(|()| format!("private-{:016x}", random.next()));
         let mut send = |scheme: Scheme, key: &str, method, path: String, body: &str| {
@@ -52,7 +50,8 @@ impl Victim {
                 .replace('"', "")
         };
         // A shared link in an answer would give the object away too.
-        let (mut secrets, mut guids) = (vec![sibling.clone(), "?share=".to_owned()], Vec::new());
+        let mut secrets = vec![sibling.clone(), "?share=".to_owned()];
+        let mut guids = Vec::new();
         let objects = [
             (format!("{FOLDER}/{NAME}"), &content),
             (format!("{FOLDER}/{sibling}"), &sibling_content),

@@ -65,7 +65,8 @@ fn a_local_client_needs_a_key_and_only_the_admin_key_gets_the_network_secret() {
 #[test]
 fn the_key_outlasts_a_restart_unless_others_could_read_it_or_the_tls_key_is_new() {
     let mut node = Node::start(&["--closed"]);
-    let (file, first) = (node.data.join("admin-key"), node.admin_key());
+    let file = node.data.join("admin-key");
+    let first = node.admin_key();
     node.server.kill();
     node.restart();
     assert_eq!(node.admin_key(), first);
@@ -84,7 +85,8 @@ fn the_key_outlasts_a_restart_unless_others_could_read_it_or_the_tls_key_is_new(
 #[test]
 fn the_key_still_works_after_the_node_has_replaced_its_tls_key_while_running() {
     let founder = Node::start(&["--closed"]);
-    let (mut member, folder) = (founder.add_member(&[]), tempfile::tempdir().unwrap());
+    let mut member = founder.add_member(&[]);
+    let folder = tempfile::tempdir().unwrap();
     assert!(member.server.terminate().success());
     let data = folder.path().join("data");
     assert!(
@@ -108,8 +110,10 @@ fn the_key_still_works_after_the_node_has_replaced_its_tls_key_while_running() {
 
 #[test]
 fn the_key_travels_encrypted_and_links_stay_plain_http() {
-    let (node, folder) = (Node::start(&["--closed"]), tempfile::tempdir().unwrap());
-    let (relay, key) = (Middleman::start(&node, Hold::Never), node.admin_key());
+    let node = Node::start(&["--closed"]);
+    let folder = tempfile::tempdir().unwrap();
+    let relay = Middleman::start(&node, Hold::Never);
+    let key = node.admin_key();
     for n in 0..30 {
         std::fs::write(folder.path().join(format!("{n}.txt")), "x").unwrap();
     }
@@ -137,10 +141,8 @@ fn the_key_travels_encrypted_and_links_stay_plain_http() {
 
 #[test]
 fn an_impostor_that_names_the_file_of_a_real_node_gets_nothing() {
-    let (node, heard) = (
-        Node::start(&["--closed"]),
-        Arc::new(Mutex::new(String::new())),
-    );
+    let node = Node::start(&["--closed"]);
+    let heard = Arc::new(Mutex::new(String::new()));
     let url = impostor(
         json!({"file": node.data.join("admin-key")}).to_string(),
         Arc::clone(&heard),
@@ -192,7 +194,8 @@ fn impostor(located: String, heard: Arc<Mutex<String>>) -> String {
         } else {
             &secure
         })?;
-        let (mut from, mut to) = (client.try_clone()?, server.try_clone()?);
+        let mut from = client.try_clone()?;
+        let mut to = server.try_clone()?;
         std::thread::spawn(move || io::copy(&mut from, &mut to));
         io::copy(&mut server, &mut client).map(drop)
     });

@@ -27,10 +27,8 @@ fn a_stranger_learns_nothing_of_a_bucket_until_it_is_public() {
     node.write("/files/live", b"secret");
     node.write("/files/deleted", b"x");
     node.as_admin("DELETE", "/files/deleted");
-    let (id, stranger) = (
-        |key| BlobId::of_key(OwnerId::FOUNDER, "files", key),
-        |path: &str| node.get(path),
-    );
+    let id = |key| BlobId::of_key(OwnerId::FOUNDER, "files", key);
+    let stranger = |path: &str| node.get(path);
     let refusal = stranger("/unknown/key").problem(401);
     for key in ["live", "deleted", "unknown", ""] {
         for path in paths_of(id(key))
@@ -210,7 +208,8 @@ fn a_node_shows_only_the_public_buckets_of_another_owner() {
 #[test]
 fn a_key_gains_nothing_by_a_blind_write_or_a_loose_prefix() {
     let node = Node::locked();
-    let (blob, writer) = (node.upload("secret-name.txt", b"a"), node.issue(&["write"]));
+    let blob = node.upload("secret-name.txt", b"a");
+    let writer = node.issue(&["write"]);
     node.ask(&writer, "PUT", &format!("{blob}?public"))
         .problem(403);
     let replaced = node.ask(&writer, "PUT", &blob);

@@ -105,7 +105,8 @@ fn a_stranger_gets_nothing_and_an_invitation_is_used_as_often_as_it_says() {
     let printed = run(&founder, &["invite"]);
     let member = join(&printed);
     eventually("they know each other", || alive(&founder) == 2);
-    let (late, stranger) = (join(&printed), Voice::new([44; 32]));
+    let late = join(&printed);
+    let stranger = Voice::new([44; 32]);
     let say = |kind: &str, body: serde_json::Value| {
         let message = json!({"v": VERSION, "c": "gossip-cdn", "n": stranger.id, "i": 1, "b": body})
             .to_string();
@@ -152,7 +153,8 @@ fn a_node_joins_with_a_folder_of_an_open_network_and_at_last_though_it_was_late_
     let mut founder = Node::start(&["--closed"]);
     let invitation = |founder: &Node| invitation_in(&run(founder, &["invite"])).to_owned();
     // It was in an open network.
-    let (mut guest, other) = (Node::alone(), Node::alone());
+    let mut guest = Node::alone();
+    let other = Node::alone();
     let blob = guest.upload("a.txt", b"from outside");
     guest.introduce(&other);
     let used = invitation(&founder);
@@ -188,7 +190,8 @@ fn a_node_joins_with_a_folder_of_an_open_network_and_at_last_though_it_was_late_
 fn an_expelled_node_is_out_for_good() {
     let mut founder = Node::start(&["--closed"]);
     let printed = run(&founder, &["invite", "--nodes", "3"]);
-    let (kept, mut out) = (join(&printed), join(&printed));
+    let kept = join(&printed);
+    let mut out = join(&printed);
     eventually("all know each other", || {
         [&founder, &kept, &out].iter().all(|node| alive(node) == 3)
     });
@@ -244,7 +247,8 @@ fn an_expelled_node_is_out_for_good() {
 
 #[test]
 fn only_a_closed_network_has_invitations_and_they_are_for_at_least_one_node() {
-    let (founder, open) = (Node::start(&["--closed"]), Node::alone());
+    let founder = Node::start(&["--closed"]);
+    let open = Node::alone();
     assert_eq!(founder.as_admin("POST", "/-/invitations").status, 201);
     assert!(
         open.as_admin("POST", "/-/invitations")
@@ -265,10 +269,8 @@ pub(crate) const ELSEWHERE: (&str, &str) = ("x-forwarded-for", "203.0.113.7");
 #[test]
 fn a_client_without_a_key_gets_only_what_is_public_wherever_it_seems_to_be() {
     let node = Node::start(&["--closed"]);
-    let (private, public) = (
-        node.upload("a.txt", b"private"),
-        node.upload("b.txt?public", b"public"),
-    );
+    let private = node.upload("a.txt", b"private");
+    let public = node.upload("b.txt?public", b"public");
     let proxied =
         ["forwarded", "via", "x-forwarded-proto", "x-real-ip"].map(|name| vec![(name, "https")]);
     for headers in [

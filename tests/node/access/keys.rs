@@ -54,7 +54,8 @@ fn curl_a_program_and_the_command_line_use_a_fresh_key_at_once_at_another_node()
         .starts_with("http")
     );
     let answer = curl(&["-u", &fresh(), "-d", "hello", &node.url("/blobs")]);
-    let (link, key) = (answer.split_once('?').unwrap().0, fresh());
+    let link = answer.split_once('?').unwrap().0;
+    let key = fresh();
     let get = |at: &Node| {
         node_command()
             .args(["get", link, "--node", &at.server.url])
@@ -78,7 +79,8 @@ fn curl_a_program_and_the_command_line_use_a_fresh_key_at_once_at_another_node()
 
 #[test]
 fn an_expired_a_revoked_and_a_wrong_key_each_get_their_own_sentence() {
-    let ([node], [other]) = (network(), network());
+    let [node] = network();
+    let [other] = network();
     let short = node.issue_with(&json!({"may": ["read", "write"], "seconds": 1}));
     let revoked = node.issue_with(&json!({"may": ["write"], "name": "laptop"}));
     let said = |key: &str| node.ask(key, "PUT", "/a.txt").problem(401);
@@ -127,7 +129,8 @@ fn a_revocation_reaches_a_node_that_was_away_and_stays_there() {
 #[test]
 fn a_newcomer_that_has_not_had_the_ledger_yet_calls_no_key_wrong() {
     let founder = Node::locked();
-    let (key, invitation) = (founder.issue(&["read"]), founder.invitation());
+    let key = founder.issue(&["read"]);
+    let invitation = founder.invitation();
     founder.server.signal("STOP");
     let newcomer = Node::start(&["--join", &invitation]);
     assert!(
@@ -342,7 +345,8 @@ pub(super) fn invited(node: &Node, flags: &[&str], seed: u8) -> Credentials {
 
 /// Shows the claim of a played node. Returns the base URL by which it calls.
 pub(super) fn enter(node: &Node, credentials: &Credentials) -> String {
-    let (key, address) = (credentials.node.first, "http://127.0.0.1:9".to_owned());
+    let key = credentials.node.first;
+    let address = "http://127.0.0.1:9".to_owned();
     let claim = Member {
         id: NodeId::from_public_key(&key.0),
         address,
@@ -375,10 +379,8 @@ fn call(base: &str, kind: &str, body: &Value) -> Value {
 #[test]
 fn the_node_of_another_owner_reads_the_status_and_neither_reads_nor_changes_the_ledger() {
     let [node] = network();
-    let (own, guest) = (
-        enter(&node, &invited(&node, &[], 1)),
-        enter(&node, &invited(&node, &["--owner", "ada"], 2)),
-    );
+    let own = enter(&node, &invited(&node, &[], 1));
+    let guest = enter(&node, &invited(&node, &["--owner", "ada"], 2));
     let has_fingerprint = |base| {
         call(base, "exchange", &json!({"r": node.root(), "m": 0}))
             .get("g")
@@ -413,7 +415,8 @@ fn the_node_of_another_owner_reads_the_status_and_neither_reads_nor_changes_the_
 #[test]
 fn a_node_that_replaces_its_tls_key_keeps_its_issued_keys_and_links() {
     let [mut node] = network();
-    let (before, blob) = (node.issue(&["read"]), node.upload("a.txt", b"a"));
+    let before = node.issue(&["read"]);
+    let blob = node.upload("a.txt", b"a");
     let link = share_blob(&node, &before, &blob);
     node.server.kill();
     node.restart_with(&["--new-key"]);
@@ -482,7 +485,8 @@ fn a_failed_precondition_does_not_tell_a_write_only_key_the_hash() {
                     body,
                 )
             };
-            let (blind, reader) = (refused("write,delete"), refused("read,write,delete"));
+            let blind = refused("write,delete");
+            let reader = refused("read,write,delete");
             assert_eq!((blind.status, reader.status), (412, 412), "{method} {path}");
             assert!(
                 !format!("{:?} {}", blind.headers, blind.text()).contains(hash),
@@ -523,7 +527,8 @@ fn restoring_a_version_by_its_guid_needs_the_read_and_write_rights_on_the_object
 #[test]
 fn a_key_that_a_browser_adds_by_itself_changes_nothing_from_another_origin() {
     let [node] = network();
-    let (key, blob) = (node.issue(&["admin"]), node.upload("a.txt", b"a"));
+    let key = node.issue(&["admin"]);
+    let blob = node.upload("a.txt", b"a");
     let before = (node.root(), node.read("/-/keys").text());
     let share = format!("/-/shares?blob={}", blob.trim_start_matches("/blobs/"));
     let status = |method, path: &str, origin: &str| {

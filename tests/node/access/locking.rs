@@ -173,7 +173,8 @@ fn a_root_key_is_refused_with_the_folder_of_an_open_network_until_the_operator_c
 
 #[test]
 fn a_root_key_is_refused_with_a_bootstrap_node_and_a_public_invitation_causes_a_warning() {
-    let (founder, folder) = (Node::locked(), tempfile::tempdir().unwrap());
+    let founder = Node::locked();
+    let folder = tempfile::tempdir().unwrap();
     let [invitation, data, log] =
         ["invitation", "data", "log"].map(|name| folder.path().join(name));
     fs::write(&invitation, founder.invitation()).unwrap();

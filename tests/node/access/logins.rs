@@ -55,10 +55,8 @@ fn a_parallel_guesser_gets_few_tries_and_locks_out_nobody_else() {
             "1",
         ],
     );
-    let (issued, operator) = (
-        node.issue(&["read"]),
-        begin(&node, ROOT, "HEAD /-/whoami", GUESSER),
-    );
+    let issued = node.issue(&["read"]);
+    let operator = begin(&node, ROOT, "HEAD /-/whoami", GUESSER);
     assert_eq!(status(&operator), 200);
 
     let guesses: Vec<_> = (0..30)
@@ -113,10 +111,10 @@ fn a_parallel_guesser_gets_few_tries_and_locks_out_nobody_else() {
 #[test]
 fn the_log_names_the_client_and_its_key_but_no_secret() {
     let log = tempfile::NamedTempFile::new().unwrap();
-    let (node, logged) = (logging_to(log.path(), &[]), |fields| {
-        assert_logged(log.path(), &fields)
-    });
-    let (key, admin) = (node.issue(&["read,write:app"]), node.admin_key());
+    let node = logging_to(log.path(), &[]);
+    let logged = |fields| assert_logged(log.path(), &fields);
+    let key = node.issue(&["read,write:app"]);
+    let admin = node.admin_key();
     logged(
         json!({"target": "audit", "level": "INFO", "key": key_id(&admin), "path": "/-/keys", "subject": key_id(&key)}),
     );
@@ -216,9 +214,8 @@ fn a_stranger_cannot_write_a_long_line_to_the_log() {
 #[test]
 fn the_audit_log_says_what_was_shared_changed_or_unlocked() {
     let log = tempfile::NamedTempFile::new().unwrap();
-    let (node, logged) = (logging_to(log.path(), &[]), |fields| {
-        assert_logged(log.path(), &fields)
-    });
+    let node = logging_to(log.path(), &[]);
+    let logged = |fields| assert_logged(log.path(), &fields);
     let s3 = |method: &str, path: &str, headers: &[(&str, &str)]| {
         let answer = node.ask_with(
             ROOT,

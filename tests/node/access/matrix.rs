@@ -385,10 +385,8 @@ fn has(list: &str, name: &str) -> bool {
 
 impl Admits {
     fn includes(self, client: &str, target: &Target) -> bool {
-        let (is_admin, has_key) = (
-            has(ADMINS, client),
-            has(ADMINS, client) || has(ISSUED, client),
-        );
+        let is_admin = has(ADMINS, client);
+        let has_key = has(ADMINS, client) || has(ISSUED, client);
         let rights = client
             .split_once(':')
             .filter(|_| has(target.scoped, client))
@@ -443,10 +441,8 @@ impl Target {
 impl Matrix {
     fn new() -> Self {
         let node = Node::locked_with(&["--failed-logins", "0"]);
-        let (expired, revoked) = (
-            node.issue_with(&json!({"may": ["admin"], "seconds": 1})),
-            node.issue(&["admin"]),
-        );
+        let expired = node.issue_with(&json!({"may": ["admin"], "seconds": 1}));
+        let revoked = node.issue(&["admin"]);
         node.revoke(&revoked);
         let guids = TARGETS.each_ref().map(|target| target.store(&node));
         for change in [
@@ -541,7 +537,8 @@ impl Matrix {
             .clients
             .iter()
             .partition(|client| admits.includes(client.name, target));
-        let (mut wrong, before) = (Vec::new(), self.node.root());
+        let mut wrong = Vec::new();
+        let before = self.node.root();
         for client in refused {
             let expected = match client.name {
                 // A client with a valid key is never asked to log in.
@@ -622,7 +619,8 @@ fn every_route_has_a_row() {
 
 #[test]
 fn every_route_admits_exactly_the_clients_in_its_row() {
-    let (matrix, mut wrong) = (Matrix::new(), Vec::new());
+    let matrix = Matrix::new();
+    let mut wrong = Vec::new();
     let creator = matrix
         .clients
         .iter()
@@ -661,8 +659,8 @@ fn every_route_admits_exactly_the_clients_in_its_row() {
         assert_eq!(statuses, [403; 2], "/gossip/{name}");
     }
     for target in &TARGETS {
-        let (guid, (bucket, folder)) =
-            (target.store(&matrix.node), target.place.unwrap_or_default());
+        let guid = target.store(&matrix.node);
+        let (bucket, folder) = target.place.unwrap_or_default();
         for &(route, path, admits) in TARGET_ROUTES {
             let (method, path) = request_of(route, path);
             if target.place.is_some() || !path.contains("{bucket}") {

@@ -16,10 +16,8 @@ fn a_guest_brings_its_own_nodes_writes_only_its_own_blobs_and_is_expelled_with_a
     eventually("the guest is in", || alive(&ada) == 2);
     let printed = run(&ada, &["invite", "--nodes", "2"]);
     let second = join(&printed);
-    let (ours, hers) = (
-        founder.upload("a.txt", b"ours"),
-        second.upload("b.txt", b"hers"),
-    );
+    let ours = founder.upload("a.txt", b"ours");
+    let hers = second.upload("b.txt", b"hers");
     eventually("each has the other's blob", || {
         founder.read(&hers).body == b"hers" && second.read(&ours).body == b"ours"
     });
@@ -84,10 +82,8 @@ fn two_nodes_that_replace_their_keys_at_once_keep_their_ids_seats_and_blobs() {
             node.status()["epoch"]["voters"].clone(),
         )
     };
-    let (blob, was) = (
-        ada.upload("a.txt", b"old key"),
-        [before(&founder), before(&ada)],
-    );
+    let blob = ada.upload("a.txt", b"old key");
+    let was = [before(&founder), before(&ada)];
     founder.server.kill();
     ada.server.kill();
     founder.restart_with(&["--new-key"]);
@@ -111,7 +107,8 @@ fn a_founder_that_lost_its_only_machine_gets_its_blobs_back_from_a_guest_with_th
     eventually("the guest has a copy", || {
         ada.read(&blob).body == b"precious"
     });
-    let (variables, lost) = (founder.variables_with_peer(&ada), founder.id().to_owned());
+    let variables = founder.variables_with_peer(&ada);
+    let lost = founder.id().to_owned();
     drop(founder);
     let again = Node::start_with(Start {
         variables,

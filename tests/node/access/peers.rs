@@ -120,7 +120,8 @@ fn a_single_server_grows_with_the_settings_that_it_prints() {
 
 #[test]
 fn the_root_key_adds_no_node_and_changes_no_placement() {
-    let (node, folder) = (Node::locked(), tempfile::tempdir().unwrap());
+    let node = Node::locked();
+    let folder = tempfile::tempdir().unwrap();
     let other = node.add_peer();
     for (flag, address) in [("--join", at(&node)), ("--peers", node.server.authority())] {
         assert!(
@@ -144,7 +145,8 @@ fn the_root_key_adds_no_node_and_changes_no_placement() {
         "secret",
     );
 
-    let (issued, forget) = (node.issue(&["admin"]), format!("/-/members/{}", other.id()));
+    let issued = node.issue(&["admin"]);
+    let forget = format!("/-/members/{}", other.id());
     let expel = format!("{forget}/expel");
     let changes = [
         "/-/secret",
@@ -227,7 +229,8 @@ fn the_later_of_two_networks_with_one_secret_stops_for_good_and_keeps_its_data()
 #[test]
 fn a_node_with_a_damaged_database_repairs_itself_but_not_twice_in_a_day() {
     let peers = Peers::of(3);
-    let (mut nodes, large) = (peers.start_all(), noise(2 << 20, 1));
+    let mut nodes = peers.start_all();
+    let large = noise(2 << 20, 1);
     assert_eq!(
         [
             nodes[0].write("/app/large", &large).status,

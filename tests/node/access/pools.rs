@@ -77,7 +77,8 @@ fn a_client_that_takes_all_it_can_leaves_room_for_another_key() {
         "--workers",
         "1",
     ]);
-    let (greedy, other) = (node.issue(&["read,write"]), node.issue(&["read,write"]));
+    let greedy = node.issue(&["read,write"]);
+    let other = node.issue(&["read,write"]);
 
     let uploads: Vec<_> = (0..8)
         .map(|_| begin(&node, &greedy, "PUT /app/slow", "content-length: 1000\r\n"))

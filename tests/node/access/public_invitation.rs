@@ -45,7 +45,8 @@ fn newcomer(data: &Path, bootstrap: &Server) -> Command {
 
 #[test]
 fn new_nodes_join_by_the_bootstrap_node_alone_also_without_the_founder() {
-    let (founder, folder) = (Node::start(&["--closed"]), tempfile::tempdir().unwrap());
+    let founder = Node::start(&["--closed"]);
+    let folder = tempfile::tempdir().unwrap();
     let printed = run(&founder, &["invite", "--nodes", "100", "--for", "365d"]);
     let bootstrap = Server::start(&mut opened(folder.path(), &printed, "127.0.0.1:0"));
     let blob = founder.upload("a.txt", b"for everybody");
@@ -67,12 +68,11 @@ fn new_nodes_join_by_the_bootstrap_node_alone_also_without_the_founder() {
 
 #[test]
 fn a_node_that_started_before_the_bootstrap_node_is_told_how_to_join() {
-    let (founder, folder) = (Node::start(&["--closed"]), tempfile::tempdir().unwrap());
-    let (printed, data, log) = (
-        run(&founder, &["invite"]),
-        folder.path().join("node"),
-        folder.path().join("log"),
-    );
+    let founder = Node::start(&["--closed"]);
+    let folder = tempfile::tempdir().unwrap();
+    let printed = run(&founder, &["invite"]);
+    let data = folder.path().join("node");
+    let log = folder.path().join("log");
     let mut bootstrap = Server::start(&mut opened(folder.path(), &printed, "127.0.0.1:0"));
     bootstrap.kill();
     let early = Server::start(newcomer(&data, &bootstrap).stderr(File::create(&log).unwrap()));
@@ -95,7 +95,8 @@ fn a_node_that_started_before_the_bootstrap_node_is_told_how_to_join() {
 
 #[test]
 fn a_file_without_an_invitation_and_an_invitation_that_has_ended_are_refused() {
-    let (founder, folder) = (Node::start(&["--closed"]), tempfile::tempdir().unwrap());
+    let founder = Node::start(&["--closed"]);
+    let folder = tempfile::tempdir().unwrap();
     let refused = opened(folder.path(), "nothing", "127.0.0.1:0")
         .output()
         .unwrap();

@@ -50,7 +50,8 @@ fn created(count: usize, request: impl Fn(usize) -> Answer + Sync) -> usize {
 #[test]
 fn a_bucket_holds_exactly_its_quota_at_one_node() {
     let mut node = Node::locked();
-    let (key, cost) = (node.issue(&["read,write,delete:app"]), EMPTY + 100);
+    let key = node.issue(&["read,write,delete:app"]);
+    let cost = EMPTY + 100;
     limit(&node, "app", &format!("max_bytes={}", 10 * cost));
     node.ask(&key, "PATCH", "/-/buckets/app?max_bytes=none")
         .problem(403);
@@ -226,7 +227,8 @@ fn a_key_pays_for_the_record_of_every_write() {
             used() - before,
         )
     };
-    let (jpeg, long) = (("content-type", "image/jpeg"), "x".repeat(1000));
+    let jpeg = ("content-type", "image/jpeg");
+    let long = "x".repeat(1000);
     assert_eq!(
         [(); 2].map(|()| cost("PUT", "/-/buckets/app", &[], "")),
         [(201, 512 + 3), (200, 0)]
@@ -286,10 +288,8 @@ fn the_create_right_neither_replaces_nor_deletes() {
         [201, 200],
         "an identical retry succeeds"
     );
-    let (object, loose) = (
-        format!("/blobs/{}", node.read("/app/aa").header("blob")),
-        node.upload("a.txt", b"x"),
-    );
+    let object = format!("/blobs/{}", node.read("/app/aa").header("blob"));
+    let loose = node.upload("a.txt", b"x");
     for path in [
         "/app/aa",
         "/-/buckets/app/aa",

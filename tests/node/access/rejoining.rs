@@ -44,10 +44,8 @@ fn a_founder_without_peers_that_lost_its_disk_is_diagnosed_on_both_sides_and_rej
         ..Start::default()
     });
     let member = founder.add_member(&[]);
-    let (blob, settings) = (
-        member.upload("a.txt", b"kept"),
-        founder.variables_with_peer(&member),
-    );
+    let blob = member.upload("a.txt", b"kept");
+    let settings = founder.variables_with_peer(&member);
 
     founder.lose_disk();
     founder.restart();
@@ -96,7 +94,8 @@ fn a_node_whose_invitation_is_used_up_or_leads_nowhere_is_told_to_get_a_new_one(
         alive(&node) > 1 && node.get("/readyz").status == 200
     });
 
-    let (invitation, entrance) = (founder.invitation(), at(&founder).to_owned());
+    let invitation = founder.invitation();
+    let entrance = at(&founder).to_owned();
     drop((founder, node));
     let late = Node::start(&["--join", &invitation]);
     let report = diagnosis(&late, "has not joined");

@@ -21,15 +21,14 @@ fn a_relay_joins_only_members_and_opens_none_of_the_clients_apis() {
             .iter()
             .all(|node| node.status()["reachability"] == "relayed")
     });
-    let (bytes, admin) = (noise(300_000, 1), hidden.admin_key());
+    let bytes = noise(300_000, 1);
+    let admin = hidden.admin_key();
     let uploaded = hidden.ask_with(&admin, "PUT", "/file.bin?copies=3", &[], Some(&bytes));
     assert_eq!(uploaded.status, 201, "{}", uploaded.text());
 
-    let (guest, stranger, target) = (
-        Voice::new([5; 32]),
-        Voice::new([6; 32]),
-        hidden.id().parse::<NodeId>().unwrap(),
-    );
+    let guest = Voice::new([5; 32]);
+    let stranger = Voice::new([6; 32]);
+    let target = hidden.id().parse::<NodeId>().unwrap();
     let at_relay = relay.server.authority();
     enter(&relay, &invited(&relay, &["--owner", "ada"], 5));
     assert!(
@@ -49,7 +48,8 @@ fn a_relay_joins_only_members_and_opens_none_of_the_clients_apis() {
     drop(plain.read_to_end(&mut answer));
     assert!(!answer.starts_with(b"HTTP"), "plain HTTP is not answered");
 
-    let (caller, authority) = (guest.clone(), at_relay.to_owned());
+    let caller = guest.clone();
+    let authority = at_relay.to_owned();
     let base = guest.towards(move || caller.through(&authority, target));
     eventually("a member may read the status", || {
         send("GET", &format!("{base}/-/status"), &[], None).status == 200

@@ -45,7 +45,8 @@ fn a_secret_may_contain_colons() {
 #[test]
 fn an_issued_key_in_the_environment_of_a_node_keeps_its_limits_and_its_revocation() {
     let mut founder = Node::start(&["--closed"]);
-    let (key, invitation) = (founder.issue(&["read"]), founder.invitation());
+    let key = founder.issue(&["read"]);
+    let invitation = founder.invitation();
     founder.server.kill();
     let (id, secret) = key.split_once(':').unwrap();
     let variables = vec![

@@ -36,10 +36,8 @@ fn unshare(node: &Node, key: &str, link: &str) -> Answer {
 fn a_link_opens_one_blob_without_a_key_at_any_node_and_ends_when_it_says() {
     let [first, second] = network();
     let bytes = noise(100_000, 1);
-    let (blob, other) = (
-        first.upload("a.bin", &bytes),
-        first.upload("a.bin", b"other"),
-    );
+    let blob = first.upload("a.bin", &bytes);
+    let other = first.upload("a.bin", b"other");
     eventually("the blob has spread", || second.read(&blob).body == bytes);
     let link = share_blob(&first, &first.issue(&["read"]), &blob);
     let pinned = second.get(&format!(
@@ -97,21 +95,17 @@ fn a_link_opens_one_blob_without_a_key_at_any_node_and_ends_when_it_says() {
             ),
         )
         .json();
-    let (link, until) = (
-        short["url"]
-            .as_str()
-            .unwrap()
-            .strip_prefix(&first.server.url)
-            .unwrap(),
-        short["until"].as_str().unwrap(),
-    );
+    let link = short["url"]
+        .as_str()
+        .unwrap()
+        .strip_prefix(&first.server.url)
+        .unwrap();
+    let until = short["until"].as_str().unwrap();
     let end = humantime::parse_rfc3339(until).unwrap();
     eventually("it ends", || {
-        let (before, opens, after) = (
-            SystemTime::now(),
-            second.get(link).status == 200,
-            SystemTime::now(),
-        );
+        let before = SystemTime::now();
+        let opens = second.get(link).status == 200;
+        let after = SystemTime::now();
         assert!(if opens { before < end } else { after >= end });
         !opens
     });
@@ -449,10 +443,8 @@ fn a_link_has_the_public_url_and_the_file_name() {
 #[test]
 fn neither_the_page_nor_a_link_tells_a_stranger_of_other_blobs_or_where_members_are() {
     let [node, member] = network();
-    let (blob, other) = (
-        node.upload("a.txt?public", b"a"),
-        node.upload("b.txt?public", b"b"),
-    );
+    let blob = node.upload("a.txt?public", b"a");
+    let other = node.upload("b.txt?public", b"b");
     eventually("the member holds it", || {
         node.read(&format!("{blob}/holders"))
             .text()

@@ -145,11 +145,9 @@ fn an_empty_folder_opens_and_an_upload_does_not_take_the_name_of_a_folder() {
 #[test]
 fn a_link_gives_no_right_that_its_creator_lacks() {
     let node = filled(Node::locked());
-    let (reads, uploads, both) = (
-        json!({}),
-        json!({"quota": 9999}),
-        json!({"quota": 9999, "read": true}),
-    );
+    let reads = json!({});
+    let uploads = json!({"quota": 9999});
+    let both = json!({"quota": 9999, "read": true});
     for (may, statuses) in [
         ("read:app", [201, 403, 403]),
         ("create:app/in/", [403, 201, 403]),
@@ -181,10 +179,8 @@ fn a_link_gives_no_right_that_its_creator_lacks() {
 #[test]
 fn an_upload_link_replaces_nothing_and_reveals_nothing() {
     let node = filled(Node::locked());
-    let ((query, _), guid) = (
-        create(&node, ROOT, json!({"quota": 1 << 20})),
-        node.guid_of("/app/in/private.txt"),
-    );
+    let (query, _) = create(&node, ROOT, json!({"quota": 1 << 20}));
+    let guid = node.guid_of("/app/in/private.txt");
     let sent = node.put_with(
         &format!("/app/in/private.txt{query}"),
         &[("cache-control", "no-cache")],
@@ -392,14 +388,12 @@ fn the_command_line_creates_lists_and_revokes_links() {
         "--json",
     ];
     let created = feed(at(&node), &arguments, b"sesame\n").expect(0).json();
-    let (id, link) = (
-        created["id"].as_str().unwrap(),
-        created["url"]
-            .as_str()
-            .unwrap()
-            .strip_prefix(at(&node))
-            .unwrap(),
-    );
+    let id = created["id"].as_str().unwrap();
+    let link = created["url"]
+        .as_str()
+        .unwrap()
+        .strip_prefix(at(&node))
+        .unwrap();
     assert!(
         node.ask(":sesame", "GET", link)
             .text()

@@ -34,18 +34,15 @@ pub(crate) fn with_both(old: &Peers, new: &Peers) -> Vec<(String, String)> {
 
 #[test]
 fn after_the_secret_is_replaced_a_stolen_folder_neither_joins_nor_reads() {
-    let (old, loot) = (Peers::of(3), tempfile::tempdir().unwrap());
-    let (mut nodes, new) = (
-        old.start_all(),
-        Peers {
-            secret: new_secret(),
-            ..old.clone()
-        },
-    );
-    let (key, ids) = (
-        nodes[0].issue(&["admin"]),
-        Vec::from_iter(nodes.iter().map(|node| node.id().to_owned())),
-    );
+    let old = Peers::of(3);
+    let loot = tempfile::tempdir().unwrap();
+    let mut nodes = old.start_all();
+    let new = Peers {
+        secret: new_secret(),
+        ..old.clone()
+    };
+    let key = nodes[0].issue(&["admin"]);
+    let ids = Vec::from_iter(nodes.iter().map(|node| node.id().to_owned()));
     assert_eq!(nodes[0].write("/app/before", b"before").status, 201);
     // A callback that fails during the founding hides a member for a while. The thief would not ask
     // it for its new key.
@@ -117,13 +114,11 @@ fn after_the_secret_is_replaced_a_stolen_folder_neither_joins_nor_reads() {
 #[test]
 fn a_voter_that_missed_the_new_secret_loses_its_vote_with_the_old_secret() {
     let old = Peers::of(3);
-    let (mut nodes, new) = (
-        old.start_all(),
-        Peers {
-            secret: new_secret(),
-            ..old.clone()
-        },
-    );
+    let mut nodes = old.start_all();
+    let new = Peers {
+        secret: new_secret(),
+        ..old.clone()
+    };
     roll(&mut nodes[..2], &with_both(&old, &new));
     nodes[2].lose_disk();
     nodes[2].restart_with_variables(new.variables());
@@ -142,7 +137,8 @@ fn a_new_secret_does_not_revive_a_key_that_a_guest_has_lost_by_an_expulsion() {
     };
     let mut ada = Node::start(&["--join", &invite(&founder)]);
     eventually("the guest is in", || ada.get("/readyz").status == 200);
-    let (stolen, key) = (ada.add_member(&[]), ada.issue(&["read"]));
+    let stolen = ada.add_member(&[]);
+    let key = ada.issue(&["read"]);
     closed::run(&ada, &["member", "expel", stolen.id(), "--yes"]);
     ada.ask(&key, "GET", "/blobs").problem(401);
 
@@ -190,7 +186,8 @@ fn every_file_of_a_node_is_known_to_hold_a_listed_secret_or_none_and_an_expulsio
         "traffic.redb",
     ];
     let node = Node::locked();
-    let (mut stolen, key) = (node.add_peer(), node.issue(&["admin"]));
+    let mut stolen = node.add_peer();
+    let key = node.issue(&["admin"]);
     eventually("it knows the key", || {
         stolen.ask(&key, "GET", "/-/status").status == 200
     });

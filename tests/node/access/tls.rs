@@ -48,7 +48,8 @@ fn a_node_with_a_certificate_serves_browsers_plain_clients_and_nodes_at_one_port
         key.to_str().unwrap(),
         "--no-bootstrap",
     ];
-    let (node, other) = (Node::start(&flags), Node::alone());
+    let node = Node::start(&flags);
+    let other = Node::alone();
     let base = node
         .server
         .url

@@ -102,7 +102,8 @@ fn a_demand_that_is_not_met_is_412_and_names_what_is_here() {
 #[test]
 fn if_match_comes_first_then_dates_then_if_none_match() {
     let fixture = Fixture::new();
-    let (tag, modified) = (fixture.tag.as_str(), fixture.modified.as_str());
+    let tag = fixture.tag.as_str();
+    let modified = fixture.modified.as_str();
     let weak = format!("W/{tag}");
     // Step 1: If-Match, compared strongly.
     fixture.assert(200, &[("if-match", tag)]);

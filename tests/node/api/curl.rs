@@ -59,7 +59,8 @@ fn folder() -> tempfile::TempDir {
 
 #[test]
 fn curl_t_file_prints_the_link_of_the_photo_that_shows_the_photo() {
-    let (node, folder) = (Node::alone(), folder());
+    let node = Node::alone();
+    let folder = folder();
     let bytes = noise(3 << 20, 7);
     std::fs::write(folder.path().join("photo.jpg"), &bytes).unwrap();
     let printed = printed(folder.path(), &["-T", "photo.jpg", &node.url("/")], b"");
@@ -78,7 +79,8 @@ fn curl_t_file_prints_the_link_of_the_photo_that_shows_the_photo() {
 
 #[test]
 fn curl_t_takes_names_with_spaces_and_beyond_ascii_and_a_name_in_the_url() {
-    let (node, folder) = (Node::alone(), folder());
+    let node = Node::alone();
+    let folder = folder();
     for name in ["two words.txt", "été.txt", "100%.txt", "a#b?c.txt"] {
         std::fs::write(folder.path().join(name), name).unwrap();
         paths(
@@ -108,7 +110,8 @@ fn curl_t_takes_names_with_spaces_and_beyond_ascii_and_a_name_in_the_url() {
 
 #[test]
 fn curl_t_stdin_stores_a_blob_without_a_name() {
-    let (node, folder) = (Node::alone(), folder());
+    let node = Node::alone();
+    let folder = folder();
     let printed = printed(folder.path(), &["-T", "-", &node.url("/")], b"from a pipe");
     let [path] = &paths(&node, &printed)[..] else {
         panic!("{printed}")
@@ -121,7 +124,8 @@ fn curl_t_stdin_stores_a_blob_without_a_name() {
 
 #[test]
 fn curl_data_binary_stores_the_bytes_and_not_a_form() {
-    let (node, folder) = (Node::alone(), folder());
+    let node = Node::alone();
+    let folder = folder();
     let bytes = noise(2 << 20, 8);
     std::fs::write(folder.path().join("a.bin"), &bytes).unwrap();
     let plain = printed(
@@ -167,7 +171,8 @@ fn curl_data_binary_stores_the_bytes_and_not_a_form() {
 
 #[test]
 fn curl_f_stores_every_file_and_prints_a_link_a_line() {
-    let (node, folder) = (Node::alone(), folder());
+    let node = Node::alone();
+    let folder = folder();
     std::fs::write(folder.path().join("a.txt"), "a").unwrap();
     std::fs::write(folder.path().join("b.png"), "b").unwrap();
     let args = [
@@ -209,7 +214,8 @@ fn curl_f_stores_every_file_and_prints_a_link_a_line() {
 
 #[test]
 fn curl_saves_under_the_name_resumes_and_fails_as_a_script_expects() {
-    let (node, folder) = (Node::alone(), folder());
+    let node = Node::alone();
+    let folder = folder();
     let bytes = noise(400_000, 9);
     let link = node.url(&node.upload("saved.bin", &bytes));
     printed(folder.path(), &["-O", "-J", &link], b"");

@@ -68,10 +68,8 @@ fn the_extension_of_a_picture_sound_or_video_is_enough_to_open_it() {
     for (kind, extensions) in [("image/", pictures), ("audio/", sounds), ("video/", videos)] {
         for extension in extensions.split(' ') {
             let answer = node.get(&node.upload(&format!("a.{extension}"), b"\0"));
-            let (media_type, disposition) = (
-                answer.header("content-type"),
-                answer.header("content-disposition"),
-            );
+            let media_type = answer.header("content-type");
+            let disposition = answer.header("content-disposition");
             assert!(
                 media_type.starts_with(kind) && disposition.starts_with("inline"),
                 "{extension}: {media_type}, {disposition}"

@@ -116,7 +116,8 @@ fn head_equals_get_without_the_body_and_reads_no_payload() {
     let path = node.upload("gone.txt", b"x");
     node.delete(&path);
     for (path, status) in [(PATH, 404), (&path, 410), ("/blobs/x", 400)] {
-        let (head, get) = (node.head(path), node.get(path));
+        let head = node.head(path);
+        let get = node.get(path);
         assert_eq!(
             (head.status, head.body.len(), get.status),
             (status, 0, status),
@@ -133,7 +134,8 @@ fn head_equals_get_without_the_body_and_reads_no_payload() {
         "/metrics",
         "/openapi.json",
     ] {
-        let (head, get) = (node.head(path), node.get(path));
+        let head = node.head(path);
+        let get = node.get(path);
         assert_eq!((head.status, head.body.len()), (200, 0), "{path}");
         assert_eq!(
             head.header("content-type"),
@@ -166,7 +168,8 @@ fn a_version_by_name_never_changes_and_says_so() {
 
 #[test]
 fn every_live_version_is_served_at_every_node() {
-    let (a, b) = (Node::alone(), Node::alone());
+    let a = Node::alone();
+    let b = Node::alone();
     let loser = a
         .put_with(PATH, &[("content-type", "text/plain")], b"from a")
         .header("version")
@@ -319,7 +322,8 @@ fn scripts_of_other_origins_may_read_blobs_and_nothing_else() {
 
 #[test]
 fn a_download_through_a_node_without_the_bytes_says_where_they_came_from() {
-    let (mut source, through) = (Node::alone(), Node::alone());
+    let mut source = Node::alone();
+    let through = Node::alone();
     // The relay holds every fetch from the source after 4 MiB, so the transfer is still running
     // when a client reads.
     let relay = Middleman::start(&source, Hold::After(4 << 20));

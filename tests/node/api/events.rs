@@ -38,7 +38,8 @@ fn what_happens_to_a_blob_is_told_at_every_node() {
 
 #[test]
 fn a_conflict_is_told_with_the_number_of_versions() {
-    let (one, two) = (Node::alone(), Node::alone());
+    let one = Node::alone();
+    let two = Node::alone();
     let path = format!("/blobs/{}", crate::api::expected::GUID);
     one.put(&path, b"one");
     two.put(&path, b"two");

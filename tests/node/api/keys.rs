@@ -6,11 +6,9 @@ use serde_json::json;
 #[test]
 fn a_key_has_all_that_a_blob_has_at_every_node() {
     let network = Network::of(2);
-    let (here, there, path) = (
-        &network.nodes[0],
-        &network.nodes[1],
-        "/assets/css/a%20%C3%A9%2B%25.css",
-    );
+    let here = &network.nodes[0];
+    let there = &network.nodes[1];
+    let path = "/assets/css/a%20%C3%A9%2B%25.css";
     let stored = here.put(&format!("{path}?copies=2"), b"0123456789");
     assert_eq!(
         (
@@ -20,7 +18,8 @@ fn a_key_has_all_that_a_blob_has_at_every_node() {
         ),
         (201, &*here.url(path), &*here.url(path))
     );
-    let (got, tag) = (there.get(path), stored.header("etag"));
+    let got = there.get(path);
+    let tag = stored.header("etag");
     assert_eq!(
         (&*got.text(), got.header("content-type"), got.header("etag")),
         ("0123456789", "text/css; charset=utf-8", tag)

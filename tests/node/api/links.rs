@@ -12,7 +12,8 @@ use gossip_cdn_cluster::{Network, Node, eventually, send_raw};
 fn a_printed_link_ends_in_the_name_and_is_as_good_as_the_plain_one() {
     let node = Node::alone();
     let uploaded = node.put("/a%20b.txt", b"text");
-    let (named, plain) = (named_path_of(&uploaded), path_of(&uploaded));
+    let named = named_path_of(&uploaded);
+    let plain = path_of(&uploaded);
     assert_eq!(named, format!("{plain}/a%20b.txt"));
     assert_eq!(
         (node.get(&named).body, node.get(&plain).body),

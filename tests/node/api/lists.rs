@@ -356,7 +356,8 @@ fn the_code_of_a_link_is_an_svg_that_runs_nothing() {
 
 #[test]
 fn conflicts_are_listed_and_marked() {
-    let (one, two) = (Node::alone(), Node::alone());
+    let one = Node::alone();
+    let two = Node::alone();
     one.upload("calm.txt", b"calm");
     let ids = [GUID, "11111111-1111-4111-8111-111111111111"];
     for id in ids {

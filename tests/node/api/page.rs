@@ -129,7 +129,8 @@ fn a_file_named_like_markup_stays_text() {
 
 #[test]
 fn the_page_shows_the_node_its_newest_blobs_and_its_members() {
-    let (node, friend) = (Node::alone(), Node::alone());
+    let node = Node::alone();
+    let friend = Node::alone();
     node.introduce(&friend);
     let path = node.upload("hello.txt", b"hello");
     eventually("the other member is shown", || {

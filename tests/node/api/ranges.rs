@@ -128,10 +128,8 @@ fn parts(answer: &Answer) -> Vec<(String, String, Vec<u8>)> {
         .header("content-type")
         .strip_prefix("multipart/byteranges; boundary=")
         .unwrap();
-    let (delimiter, end) = (
-        format!("\r\n--{boundary}\r\n").into_bytes(),
-        format!("\r\n--{boundary}--\r\n").into_bytes(),
-    );
+    let delimiter = format!("\r\n--{boundary}\r\n").into_bytes();
+    let end = format!("\r\n--{boundary}--\r\n").into_bytes();
     let mut rest = answer
         .body
         .strip_prefix(&delimiter[..])

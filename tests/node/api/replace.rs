@@ -84,7 +84,8 @@ fn of_many_that_replace_the_same_winner_one_does() {
     let mut statuses: Vec<u16> = std::thread::scope(|scope| {
         let writers: Vec<_> = (0..8)
             .map(|n| {
-                let (node, tag) = (&node, &tag);
+                let node = &node;
+                let tag = &tag;
                 scope.spawn(move || {
                     node.put_with(PATH, &[("if-match", tag)], format!("{n}").as_bytes())
                         .status
@@ -129,7 +130,8 @@ fn if_match_replaces_only_the_winner_it_names() {
     conditional("*", b"none").problem(412);
     conditional(OTHER_TAG, b"none").problem(412);
     node.put(PATH, b"one");
-    let (one, two) = (etag(b"one"), etag(b"two"));
+    let one = etag(b"one");
+    let two = etag(b"two");
     conditional(OTHER_TAG, b"two").problem(412);
     conditional(&format!("W/{one}"), b"two").problem(412);
     assert_eq!(node.get(PATH).body, b"one");
@@ -232,10 +234,8 @@ fn what_is_no_whole_representation_is_refused() {
 fn with_the_disk_at_its_reserve_uploads_are_507_and_reads_and_deletes_go_on() {
     let folder = tempfile::TempDir::new().unwrap();
     let mut node = Node::start_in(&folder.path().join("data"), &["--no-bootstrap"]);
-    let (kept, dropped) = (
-        node.upload("kept.txt", b"kept"),
-        node.upload("dropped.txt", b"dropped"),
-    );
+    let kept = node.upload("kept.txt", b"kept");
+    let dropped = node.upload("dropped.txt", b"dropped");
     assert!(node.server.terminate().success());
     let node = Node::start_in(
         &folder.path().join("data"),

@@ -114,7 +114,8 @@ fn members_are_listed_with_the_node_itself() {
 
 #[test]
 fn two_nodes_are_introduced_by_hand() {
-    let (a, b) = (Node::alone(), Node::alone());
+    let a = Node::alone();
+    let b = Node::alone();
     assert_eq!((alive(&a), alive(&b)), (1, 1));
     let introduce = |address: &str| {
         a.post_with(
@@ -427,7 +428,8 @@ fn a_node_beyond_loopback_warns_of_what_anybody_can_do_there_unless_it_is_locked
         log.lines()
             .any(|line| line.contains("WARN") && line.to_lowercase().contains("anybody"))
     };
-    let (open, locked) = (logged_at_the_start(&[]), logged_at_the_start(&["--closed"]));
+    let open = logged_at_the_start(&[]);
+    let locked = logged_at_the_start(&["--closed"]);
     assert!(warns(&open), "{open}");
     assert!(!warns(&locked), "{locked}");
 }

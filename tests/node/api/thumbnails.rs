@@ -8,7 +8,8 @@ const JPEG: (&[u8], &str) = (b"\xff\xd8\xff\xd9", "/9j/2Q==");
 
 #[test]
 fn a_thumbnail_belongs_to_one_version_and_shows_nowhere_else() {
-    let (node, photo) = (Node::alone(), vec![7; 100_000]);
+    let node = Node::alone();
+    let photo = vec![7; 100_000];
     assert_eq!(
         node.put_with("/photos/a.jpg", &[(HEADER, JPEG.1)], &photo)
             .status,

@@ -272,7 +272,8 @@ fn links_are_under_the_host_of_the_request() {
 #[test]
 fn a_digest_that_is_met_is_stored_and_one_that_is_not_publishes_nothing() {
     let node = Node::alone();
-    let (good, bad) = (repr_digest(b"bytes"), repr_digest(b"other"));
+    let good = repr_digest(b"bytes");
+    let bad = repr_digest(b"other");
     for field in ["content-digest", "repr-digest"] {
         for path in ["/a.txt", "/", PATH] {
             let records = node.status()["records"].clone();

@@ -20,7 +20,8 @@ fn part(disposition: &str, body: &[u8]) -> Vec<u8> {
 
 #[test]
 fn among_many_stalled_uploads_others_are_stored_or_refused_and_the_stalled_ones_can_finish() {
-    let (node, bytes) = (Node::alone(), noise(300_000, 1));
+    let node = Node::alone();
+    let bytes = noise(300_000, 1);
     let (burst, rest) = bytes.split_at(200_000);
     let begin = |n| {
         let mut stream = TcpStream::connect(node.server.authority()).unwrap();

@@ -29,14 +29,12 @@ fn begin(node: &Node, path: &str) -> BufReader<TcpStream> {
 fn clients_of_all_nodes_follow_one_fetch_while_it_arrives_even_if_the_first_leaves() {
     let (step, awaited) = Step::pair();
     let origin = Origin::start(move |seen, wire| {
-        let (body, tag) = (
-            noise(3 * MIB, 1),
-            if seen.path == "/tagged" {
-                "etag: \"1\""
-            } else {
-                ""
-            },
-        );
+        let body = noise(3 * MIB, 1);
+        let tag = if seen.path == "/tagged" {
+            "etag: \"1\""
+        } else {
+            ""
+        };
         wire.head(
             200,
             &format!("{FRESH}|{tag}|content-length: {}", body.len()),
@@ -129,7 +127,8 @@ fn a_home_that_hangs_dies_or_lacks_the_origin_is_passed_over() {
 
 #[test]
 fn a_write_drops_its_url_here_and_at_the_home_and_voids_a_running_fetch() {
-    let ((version, shown), (step, awaited)) = (Step::pair(), Step::pair());
+    let (version, shown) = Step::pair();
+    let (step, awaited) = Step::pair();
     let origin = Origin::start(move |seen, wire| {
         let version = shown.get();
         awaited.wait_for(usize::from(seen.method == "GET" && seen.path == "/slow"));

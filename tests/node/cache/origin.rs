@@ -134,7 +134,8 @@ impl Wire {
     /// Answers like a file server: with the entity tag, and with 304 or one range if the request
     /// asks for that.
     pub fn file(&mut self, seen: &Seen, headers: &str, tag: &str, bytes: &[u8]) {
-        let (headers, range) = (format!("{headers}|etag: {tag}"), seen.header("range"));
+        let headers = format!("{headers}|etag: {tag}");
+        let range = seen.header("range");
         let range = range
             .strip_prefix("bytes=")
             .filter(|_| ["", tag].contains(&seen.header("if-range").as_str()));
@@ -167,7 +168,8 @@ impl Origin {
     /// Answers each request on a thread and a connection of its own. The probes of nodes get 200,
     /// and are not counted.
     pub fn start(answer: impl Fn(&Seen, &mut Wire) + Send + Sync + 'static) -> Self {
-        let (listener, answer) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(answer));
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let answer = Arc::new(answer);
         let origin = Self {
             url: format!("http://{}", listener.local_addr().unwrap()),
             seen: Arc::default(),
@@ -175,13 +177,16 @@ impl Origin {
             probes: Step::default(),
         };
         let probes = origin.probes.clone();
-        let (all, is_down) = (Arc::clone(&origin.seen), Arc::downgrade(&origin.is_down));
+        let all = Arc::clone(&origin.seen);
+        let is_down = Arc::downgrade(&origin.is_down);
         std::thread::spawn(move || {
             for (stream, is_down) in listener
                 .incoming()
                 .map_while(|stream| stream.ok().zip(is_down.upgrade()))
             {
-                let (all, answer, probes) = (Arc::clone(&all), Arc::clone(&answer), probes.clone());
+                let all = Arc::clone(&all);
+                let answer = Arc::clone(&answer);
+                let probes = probes.clone();
                 std::thread::spawn(move || {
                     if let Some(seen) = Seen::read(&stream)
                         .ok()

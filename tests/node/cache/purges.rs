@@ -59,7 +59,8 @@ fn a_purge_names_a_url_a_prefix_or_a_group_and_makes_no_record() {
 
 #[test]
 fn a_purge_during_a_fetch_covers_its_response() {
-    let ((version, shown), (step, awaited)) = (Step::pair(), Step::pair());
+    let (version, shown) = Step::pair();
+    let (step, awaited) = Step::pair();
     let origin = Origin::start(move |_, wire| {
         let version = shown.get();
         awaited.wait_for(usize::from(version == 0));

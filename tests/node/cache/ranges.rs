@@ -26,10 +26,8 @@ fn range(node: &Node, path: &str, start: usize, length: usize) -> Vec<u8> {
 
 #[test]
 fn a_range_fetches_only_its_slices_and_only_once_for_all_nodes() {
-    let (origin, file) = (
-        Origin::start(|seen, wire| wire.file(seen, FRESH, "\"1\"", &noise(SIZE, 1))),
-        noise(SIZE, 1),
-    );
+    let origin = Origin::start(|seen, wire| wire.file(seen, FRESH, "\"1\"", &noise(SIZE, 1)));
+    let file = noise(SIZE, 1);
     let nodes = origin.network();
     for (node, start) in nodes.iter().zip([3 * MIB + 7, 3 * MIB, 4 * MIB - 1024]) {
         assert!(range(node, "/a", start, 1024) == file[start..start + 1024]);
@@ -91,9 +89,11 @@ fn with_slow_slices(
     version: Step,
     answer: impl Fn(&Seen, &mut Wire, &str, &[u8]) + Send + Sync + 'static,
 ) -> Origin {
-    let (others, files) = (Step::default(), [noise(SIZE, 0), noise(SIZE, 1)]);
+    let others = Step::default();
+    let files = [noise(SIZE, 0), noise(SIZE, 1)];
     Origin::start(move |seen, wire| {
-        let (tag, file) = (format!("\"{}\"", version.get()), &files[version.get()]);
+        let tag = format!("\"{}\"", version.get());
+        let file = &files[version.get()];
         let slice = |start| format!("{start}-{}", start + MIB - 1);
         let Some(start) = [0, MIB]
             .into_iter()
@@ -221,7 +221,8 @@ fn ranges_are_right_without_a_strong_validator_and_without_support_at_the_origin
         ),
         _ => wire.respond(200, FRESH, noise(SIZE, 1)),
     });
-    let (nodes, file) = (origin.network(), noise(SIZE, 1));
+    let nodes = origin.network();
+    let file = noise(SIZE, 1);
     for path in ["/weak", "/private", "/dated", "/plain"] {
         for (node, start) in nodes.iter().zip([2 * MIB + 1, 5 * MIB, 3]) {
             assert!(
@@ -244,7 +245,8 @@ fn a_missing_slice_is_never_filled_with_what_one_client_gets() {
         "banned" => wire.respond(403, "", ""),
         _ => wire.file(seen, "cache-control: private", "\"1\"", &noise(SIZE, 2)),
     });
-    let (nodes, file) = (origin.network(), noise(SIZE, 1));
+    let nodes = origin.network();
+    let file = noise(SIZE, 1);
     for (node, path) in nodes
         .iter()
         .flat_map(|node| ["/public", "/usual"].map(|path| (node, path)))
@@ -293,14 +295,12 @@ fn ranges_are_cached_again_as_soon_as_the_origin_allows_it_even_if_it_sends_shor
         else {
             return;
         };
-        let (headers, end) = (
-            if reached.get() == 0 {
-                "cache-control: no-store"
-            } else {
-                FRESH
-            },
-            SIZE.min(first + MIB / 2),
-        );
+        let headers = if reached.get() == 0 {
+            "cache-control: no-store"
+        } else {
+            FRESH
+        };
+        let end = SIZE.min(first + MIB / 2);
         wire.respond(
             206,
             &format!(

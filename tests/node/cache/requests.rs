@@ -16,7 +16,8 @@ fn a_response_is_fetched_once_and_then_answers_conditions_ranges_and_head() {
         wire.file(seen, &format!("{FRESH}|a: 1|a: 2"), "\"1\"", b"0123456789")
     });
     let node = origin.node();
-    let (first, second) = (get(&node, "/status?a=%2f"), get(&node, "/status?a=%2f"));
+    let first = get(&node, "/status?a=%2f");
+    let second = get(&node, "/status?a=%2f");
     assert_eq!(
         (how(&first), how(&second), second.text().as_str()),
         ("fwd=miss; stored", "hit", "0123456789")
@@ -131,14 +132,12 @@ fn an_origins_errors_and_redirects_reach_the_client_as_they_are() {
 fn a_stale_response_is_revalidated_at_once_or_in_the_background() {
     let (version, shown) = Step::pair();
     let origin = Origin::start(move |seen, wire| {
-        let (directives, version) = (
-            if seen.path == "/now" {
-                "no-cache"
-            } else {
-                "max-age=0, stale-while-revalidate=600"
-            },
-            shown.get(),
-        );
+        let directives = if seen.path == "/now" {
+            "no-cache"
+        } else {
+            "max-age=0, stale-while-revalidate=600"
+        };
+        let version = shown.get();
         wire.file(
             seen,
             &format!("cache-control: {directives}"),
@@ -186,7 +185,8 @@ fn an_upload_reaches_the_origin_and_a_websocket_carries_both_ways() {
         wire.send("HTTP/1.1 101 Switching\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n");
         std::io::copy(&mut (&wire.0).take(8), &mut &wire.0).unwrap();
     });
-    let (node, body) = (origin.node(), noise(3 * MIB, 1));
+    let node = origin.node();
+    let body = noise(3 * MIB, 1);
     let before = node.status()["blobs"].clone();
     let echo = send("PUT", &node.url("/blobs"), &[("host", NAME)], Some(&body));
     assert!(
@@ -269,7 +269,8 @@ fn a_client_of_http_1_0_gets_no_chunks() {
 
 #[test]
 fn a_client_that_resets_its_connection_ends_its_fetch_but_not_the_effect_of_its_write() {
-    let ((version, shown), (ended, hung_up)) = (Step::pair(), Step::pair());
+    let (version, shown) = Step::pair();
+    let (ended, hung_up) = Step::pair();
     let origin = Origin::start(move |seen, wire| match seen.path.as_str() {
         "/poll" if wire.0.read(&mut [0]).is_ok() => hung_up.raise(),
         _ => {

@@ -369,10 +369,8 @@ fn a_download_that_was_killed_goes_on_where_it_was() {
     let bytes = noise(12 << 20, 1);
     let id = uploaded(&node, "big.bin", &bytes);
     let folder = TempDir::new().unwrap();
-    let (target, part) = (
-        folder.path().join("big.bin"),
-        folder.path().join("big.bin.part"),
-    );
+    let target = folder.path().join("big.bin");
+    let part = folder.path().join("big.bin.part");
     let length = || std::fs::metadata(&part).map_or(0, |metadata| metadata.len());
 
     let slow = Middleman::start(&node, Hold::After(6 << 20));
@@ -565,7 +563,8 @@ fn a_list_shows_everything_by_pages_by_name_and_what_was_deleted() {
 
 #[test]
 fn versions_say_why_the_winner_won_and_the_loser_can_be_got() {
-    let (a, b) = (Node::alone(), Node::alone());
+    let a = Node::alone();
+    let b = Node::alone();
     let path = format!("/blobs/{UNKNOWN}");
     a.put_with(&path, &[("content-type", "text/plain")], b"from a");
     b.put_with(&path, &[("content-type", "text/plain")], b"from b");
@@ -618,7 +617,8 @@ fn versions_say_why_the_winner_won_and_the_loser_can_be_got() {
 #[test]
 fn holders_members_status_and_doctor_show_the_network() {
     let network = Network::of(2);
-    let (a, b) = (&network.nodes[0], &network.nodes[1]);
+    let a = &network.nodes[0];
+    let b = &network.nodes[1];
     let (_folder, path) = file("a.txt", b"a");
     let put = run(at(a), &["put", &path, "--copies", "2", "--timeout", "20"]).expect(0);
     assert_eq!(put.said, "", "both have it");
@@ -983,7 +983,8 @@ fn collect(folder: &Path) {
 #[test]
 fn a_folder_of_real_files_put_at_one_node_and_got_from_another_is_the_same() {
     let network = Network::of(2);
-    let (from, into) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let from = TempDir::new().unwrap();
+    let into = TempDir::new().unwrap();
     collect(from.path());
     let put = run(
         at(&network.nodes[0]),
@@ -1052,8 +1053,10 @@ fn a_reader_that_has_seen_enough_is_no_failure() {
 
 #[test]
 fn a_folder_is_downloaded_with_its_paths_and_overwrites_no_other_file() {
-    let (network, folder) = (Network::founded(1), TempDir::new().unwrap());
-    let (node, output) = (&network.nodes[0], format!("{}/", folder.path().display()));
+    let network = Network::founded(1);
+    let folder = TempDir::new().unwrap();
+    let node = &network.nodes[0];
+    let output = format!("{}/", folder.path().display());
     run(at(node), &["bucket", "make", "files"]).expect(0);
     for key in ["in/a", "in/a.part", "in/deep/b", "out"] {
         node.put(&format!("/files/{key}"), key.as_bytes());

@@ -21,14 +21,16 @@ fn aws(key: &str) -> [(&str, &str); 2] {
 
 #[test]
 fn an_exported_key_limits_data_commands_but_not_the_management_of_keys() {
-    let (node, (_folder, path)) = (Node::locked(), file("a.txt", b"a"));
+    let node = Node::locked();
+    let (_folder, path) = file("a.txt", b"a");
     let created = run(at(&node), &["key", "create", "shop", "--bucket", "shop"]).expect(0);
     let exported: Vec<_> = created
         .lines()
         .iter()
         .map(|line| line.split_once('=').unwrap())
         .collect();
-    let (id, secret) = (exported[0].1, exported[1].1);
+    let id = exported[0].1;
+    let secret = exported[1].1;
     let with_key = |arguments: &[&str]| run_with(at(&node), &exported, arguments);
     with_key(&["put", &path, "--to", "shop"]).expect(0);
     with_key(&["rm", "shop/a.txt"]).expect(0);
@@ -70,11 +72,10 @@ fn an_exported_key_limits_data_commands_but_not_the_management_of_keys() {
 
 #[test]
 fn a_key_from_the_environment_goes_only_to_the_named_node_and_only_if_that_is_locked() {
-    let (node, open) = (remote(), Node::alone());
-    let (to_locked, to_open) = (
-        Middleman::start(&node, Hold::Never),
-        Middleman::start(&open, Hold::Never),
-    );
+    let node = remote();
+    let open = Node::alone();
+    let to_locked = Middleman::start(&node, Hold::Never);
+    let to_open = Middleman::start(&open, Hold::Never);
     let root = [
         ("GOSSIP_CDN_ROOT_KEY", key_id(ROOT)),
         ("GOSSIP_CDN_ROOT_SECRET", aws(ROOT)[1].1),
@@ -106,7 +107,8 @@ fn a_key_from_the_environment_goes_only_to_the_named_node_and_only_if_that_is_lo
         run_with(&to_open.url, &aws(ROOT), &["ls"]).expect(0).said,
         ""
     );
-    let (blob, link) = (open.upload("a.txt", b"a"), &to_open.url);
+    let blob = open.upload("a.txt", b"a");
+    let link = &to_open.url;
     for arguments in [
         &["get", &format!("{link}{blob}")][..],
         &["get", &node.url(&blob), "--from", link],
@@ -139,7 +141,8 @@ fn a_key_from_the_environment_goes_only_to_the_named_node_and_only_if_that_is_lo
 
 #[test]
 fn a_command_with_the_settings_of_a_node_finds_that_node() {
-    let (node, config) = (Node::start(&[]), tempfile::tempdir().unwrap());
+    let node = Node::start(&[]);
+    let config = tempfile::tempdir().unwrap();
     let listen = at(&node).replace("http://127.0.0.1", "0.0.0.0");
     let mut status = command("", &["status", "--json"]);
     status
@@ -154,7 +157,8 @@ fn a_command_with_the_settings_of_a_node_finds_that_node() {
 
 #[test]
 fn login_saves_a_verified_key_for_one_node_until_logout() {
-    let (node, config) = (remote(), tempfile::tempdir().unwrap());
+    let node = remote();
+    let config = tempfile::tempdir().unwrap();
     let as_user = |arguments: &[&str]| {
         let mut command = command("", arguments);
         command
@@ -203,7 +207,8 @@ fn login_saves_a_verified_key_for_one_node_until_logout() {
 
 #[test]
 fn shared_links_are_printed_downloaded_and_revoked() {
-    let (node, (_folder, path)) = (Node::locked(), file("a b.txt", b"a"));
+    let node = Node::locked();
+    let (_folder, path) = file("a b.txt", b"a");
     // With another default node, `get` has no key.
     let get = |link: &str| run("http://127.0.0.1:1", &["get", link.trim()]);
     let private = run(at(&node), &["put", &path]).expect(0);
@@ -303,7 +308,8 @@ fn share_prefers_https_to_the_advertised_address_and_that_to_loopback() {
 
 #[test]
 fn a_saved_login_does_not_hide_the_admin_key_from_a_command_that_needs_it() {
-    let (node, home) = (Node::locked(), tempfile::tempdir().unwrap());
+    let node = Node::locked();
+    let home = tempfile::tempdir().unwrap();
     let variables = [("XDG_CONFIG_HOME", home.path().to_str().unwrap())];
     let mut login = command(at(&node), &["login", at(&node)]);
     login.envs(variables);

@@ -7,10 +7,10 @@ use crate::commands::cli::{at, run_with};
 
 #[test]
 fn a_folder_gets_one_link_and_only_its_changes_are_sent_again() {
-    let (node, folder) = (Node::start(&["--closed"]), tempfile::tempdir().unwrap());
-    let (path, write) = (folder.path().to_str().unwrap(), |name, text| {
-        std::fs::write(folder.path().join(name), text).unwrap()
-    });
+    let node = Node::start(&["--closed"]);
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().to_str().unwrap();
+    let write = |name, text| std::fs::write(folder.path().join(name), text).unwrap();
     std::fs::create_dir(folder.path().join("css")).unwrap();
     for (name, text) in [
         ("index.html", "one"),
@@ -171,11 +171,10 @@ fn the_consistency_of_a_bucket_is_chosen_shown_and_changed() {
 
 #[test]
 fn without_a_majority_a_change_is_undecided_or_refused_and_an_eventual_bucket_works() {
-    let (mut network, folder) = (Network::voting(3), tempfile::tempdir().unwrap());
-    let (url, path) = (
-        at(&network.nodes[0]).to_owned(),
-        folder.path().to_str().unwrap(),
-    );
+    let mut network = Network::voting(3);
+    let folder = tempfile::tempdir().unwrap();
+    let url = at(&network.nodes[0]).to_owned();
+    let path = folder.path().to_str().unwrap();
     let command = |arguments: &[&str], code| run_with(&url, &[], arguments).expect(code);
     std::fs::write(folder.path().join("a.txt"), "a").unwrap();
     command(&["bucket", "make", "logs", "--consistency", "eventual"], 0);

@@ -98,7 +98,8 @@ fn a_closed_pipe_does_not_stop_a_delete_and_the_link_of_one_version_deletes_noth
 
 #[test]
 fn a_link_to_another_network_does_not_stand_for_the_file_of_that_name() {
-    let (node, stranger) = (filled(), filled());
+    let node = filled();
+    let stranger = filled();
     let link = command(&stranger, "share files/c", 0).lines()[0].to_string();
     let by_id = stranger.url(&format!(
         "/blobs/{}",
@@ -253,7 +254,8 @@ fn du_keeps_current_files_and_earlier_versions_apart() {
 
 #[test]
 fn the_commands_that_scripts_need_print_json() {
-    let (node, folder) = (filled(), tempfile::tempdir().unwrap());
+    let node = filled();
+    let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("index.html"), "page").unwrap();
     let path = folder.path().display();
     for (line, field) in [

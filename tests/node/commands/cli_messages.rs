@@ -150,7 +150,8 @@ fn who_follows_sees_everything_once_though_the_node_dies() {
 
 #[test]
 fn a_node_adopts_the_history_of_another_one() {
-    let (one, other) = (founder(), founder());
+    let one = founder();
+    let other = founder();
     run(at(&one), &["say", "of one", "--wait"]).expect(0);
     run(at(&other), &["say", "of the other", "--wait"]).expect(0);
     run(at(&one), &["adopt-history", UNKNOWN]).expect(3);
@@ -162,7 +163,8 @@ fn a_node_adopts_the_history_of_another_one() {
             .unwrap_or_default()
             .to_owned()
     };
-    let (left, adopted) = (history(&one), history(&other));
+    let left = history(&one);
+    let adopted = history(&other);
     let apart = |node: &Node, id: &str| {
         node.status()["history"]["apart"]
             .as_array()

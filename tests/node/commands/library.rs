@@ -9,7 +9,8 @@ use super::middleman::{Hold, Middleman};
 
 #[actix_web::test]
 async fn a_download_resumes_at_another_node_when_the_first_is_down() {
-    let (network, bytes) = (Network::of(1), noise(100_000, 1));
+    let network = Network::of(1);
+    let bytes = noise(100_000, 1);
     let (folder, path) = file("a.bin", &bytes);
     let blob = Client::new(at(&network.nodes[0]).parse().unwrap())
         .put(Content::file(&path))
@@ -31,7 +32,8 @@ async fn a_download_resumes_at_another_node_when_the_first_is_down() {
 
 #[actix_web::test]
 async fn blobs_objects_and_messages_are_written_listed_and_followed() {
-    let (network, (_folder, path)) = (Network::founded(1), file("a.txt", b"abc"));
+    let network = Network::founded(1);
+    let (_folder, path) = file("a.txt", b"abc");
     let client = Client::new(at(&network.nodes[0]).parse().unwrap());
     let mut events = client.events().await.unwrap();
     let blob = client.put(Content::file(&path)).await.unwrap();
@@ -81,7 +83,8 @@ async fn blobs_objects_and_messages_are_written_listed_and_followed() {
 
 #[actix_web::test]
 async fn an_object_in_memory_is_stored_found_and_read_at_a_locked_node_when_the_first_is_down() {
-    let (node, bytes) = (Node::locked(), noise(3 << 20, 2));
+    let node = Node::locked();
+    let bytes = noise(3 << 20, 2);
     node.write("/files/first", b"");
     let stranger = Client::new(at(&node).parse().unwrap());
     let member = stranger.clone().with_access_key(ROOT).unwrap();

@@ -39,18 +39,18 @@ impl Middleman {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let shared = Arc::new((Mutex::new(State::default()), Condvar::new()));
-        let (state, upstream) = (Arc::clone(&shared), node.server.authority().to_owned());
+        let state = Arc::clone(&shared);
+        let upstream = node.server.authority().to_owned();
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 // If the node is gone, its clients get no answer.
                 let Ok(node) = TcpStream::connect(&upstream) else {
                     continue;
                 };
-                let (requests, answers) = (
-                    (client.try_clone().unwrap(), node.try_clone().unwrap()),
-                    (node, client),
-                );
-                let (asking, answering) = (Arc::clone(&state), Arc::clone(&state));
+                let requests = (client.try_clone().unwrap(), node.try_clone().unwrap());
+                let answers = (node, client);
+                let asking = Arc::clone(&state);
+                let answering = Arc::clone(&state);
                 std::thread::spawn(move || record(requests, &asking));
                 std::thread::spawn(move || pass(answers, hold, &answering));
             }

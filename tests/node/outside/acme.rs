@@ -46,8 +46,8 @@ impl Authority {
             "tlsPort": checked.port(), "certificateValidityPeriod": seconds,
         }});
         fs::write(&config, settings.to_string()).unwrap();
-        let (mut resolver, mut pebble) =
-            (Command::new("pebble-challtestsrv"), Command::new("pebble"));
+        let mut resolver = Command::new("pebble-challtestsrv");
+        let mut pebble = Command::new("pebble");
         resolver.args([
             "-defaultIPv6=",
             "-http01=",
@@ -164,10 +164,8 @@ impl Authority {
     }
 
     fn shown_for(&self, node: &Server, name: &str) -> Option<String> {
-        let (to, url) = (
-            format!("::{}", node.authority()),
-            format!("https://{name}/healthz"),
-        );
+        let to = format!("::{}", node.authority());
+        let url = format!("https://{name}/healthz");
         curl(
             &self.path("root.pem"),
             &[
@@ -291,10 +289,8 @@ fn a_node_that_gets_no_certificate_says_why_and_serves_plain_clients() {
 /// Passes the connections at a port to the nodes in turn, as DNS would, and skips those that are
 /// down. It closes all connections until the returned function has been given the nodes.
 fn rotate(port: u16) -> impl FnOnce(&[Node]) {
-    let (listener, (sender, added)) = (
-        TcpListener::bind(("127.0.0.1", port)).unwrap(),
-        std::sync::mpsc::channel::<String>(),
-    );
+    let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
+    let (sender, added) = std::sync::mpsc::channel::<String>();
     std::thread::spawn(move || {
         let mut nodes = Vec::new();
         for (turn, client) in listener.incoming().map_while(Result::ok).enumerate() {
@@ -325,7 +321,8 @@ fn rotate(port: u16) -> impl FnOnce(&[Node]) {
 
 #[test]
 fn three_nodes_share_one_certificate_for_each_name_and_renew_it_while_one_is_down() {
-    let (authority, names) = (Authority::start(30), ["a.example.test", "b.example.test"]);
+    let authority = Authority::start(30);
+    let names = ["a.example.test", "b.example.test"];
     let point_at = rotate(authority.checked);
     let mut nodes = vec![authority.member(&["--no-bootstrap"])];
     nodes.extend([(); 2].map(|()| authority.member(&["--join", &nodes[0].invitation()])));
@@ -422,7 +419,8 @@ fn public_key(certificates: &str, folder: &Path) -> Vec<u8> {
 
 #[test]
 fn an_expulsion_and_a_new_secret_each_give_the_sites_new_tls_keys() {
-    let (authority, old) = (Authority::start(90 * 24 * 3600), Peers::of(3));
+    let authority = Authority::start(90 * 24 * 3600);
+    let old = Peers::of(3);
     let flags = ["--tls-name", NAME, "--acme-directory", &authority.directory];
     let start = |index| {
         Node::start_with(Start {
@@ -475,10 +473,8 @@ fn the_printed_link_of_a_preview_opens_over_https() {
         variables: authority.trusted_beside(root_key_variables(ROOT)),
         ..Start::default()
     };
-    let (node, draft) = (
-        Node::start_with(start),
-        Folder::with(&[("index.html", "draft")]),
-    );
+    let node = Node::start_with(start);
+    let draft = Folder::with(&[("index.html", "draft")]);
     let link = admin(
         &node,
         &[

@@ -64,10 +64,8 @@ fn is_known(node: &Node, path: &str) -> bool {
 #[test]
 fn a_disk_that_copies_have_filled_still_takes_every_record() {
     let folder = tempfile::tempdir().unwrap();
-    let (small, other) = (
-        on_small_disk(&folder, "40m", &["--no-bootstrap"]),
-        Node::alone(),
-    );
+    let small = on_small_disk(&folder, "40m", &["--no-bootstrap"]);
+    let other = Node::alone();
     small.introduce(&other);
     // Each kind of payload takes what the larger kind has left.
     for (size, count) in [(2 * MIB, 12), (100_000, 30), (50_000, 30)] {
@@ -260,10 +258,8 @@ fn a_disk_that_is_full_at_the_first_message_is_written_again_when_there_is_room(
 #[test]
 fn what_there_is_no_room_for_is_passed_on_to_readers_and_not_kept() {
     let folder = tempfile::tempdir().unwrap();
-    let (small, other) = (
-        on_small_disk(&folder, "48m", &["--no-bootstrap", "--reserve", "8MiB"]),
-        Node::alone(),
-    );
+    let small = on_small_disk(&folder, "48m", &["--no-bootstrap", "--reserve", "8MiB"]);
+    let other = Node::alone();
     small.introduce(&other);
     let bytes = noise(60 * MIB, 2);
     let path = other.upload("large.bin?copies=1", &bytes);
@@ -285,7 +281,8 @@ fn what_there_is_no_room_for_is_passed_on_to_readers_and_not_kept() {
 
 #[test]
 fn a_node_that_was_killed_starts_on_a_full_disk_and_gives_what_it_has() {
-    let (disk, logs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let disk = tempfile::tempdir().unwrap();
+    let logs = tempfile::tempdir().unwrap();
     // The script runs in a mount namespace of its own, where another program fills the disk.
     let script = r#"
         mount -t tmpfs -o size=64m none "$2"

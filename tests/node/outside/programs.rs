@@ -12,7 +12,8 @@ use crate::storage::durability::try_upload;
 
 #[test]
 fn unzip_gets_the_files_of_a_folder_and_no_others() {
-    let (node, folder) = (Node::alone(), tempfile::tempdir().unwrap());
+    let node = Node::alone();
+    let folder = tempfile::tempdir().unwrap();
     let files = [
         ("..%5Cup", ".._up", vec![1]),
         ("deep/large", "deep/large", noise(3 << 20, 1)),
@@ -56,7 +57,8 @@ fn unzip_gets_the_files_of_a_folder_and_no_others() {
 
 #[test]
 fn unzip_gets_every_file_although_keys_clash_as_paths() {
-    let (node, folder) = (Node::alone(), tempfile::tempdir().unwrap());
+    let node = Node::alone();
+    let folder = tempfile::tempdir().unwrap();
     let files = [
         ("/a", "_/a"),
         ("a:b", "a_b"),
@@ -126,7 +128,8 @@ fn promtool_accepts_the_metrics_and_each_has_a_help_text_of_its_own() {
 #[test]
 fn every_reply_to_a_lone_upload_comes_after_an_fsync() {
     let folder = tempfile::TempDir::new().unwrap();
-    let (trace, data) = (folder.path().join("trace"), folder.path().join("data"));
+    let trace = folder.path().join("trace");
+    let data = folder.path().join("data");
     let mut command = Command::new("strace");
     // With -D the node is the child process, so it ends with the test, and the tracer ends with it.
     let calls = "trace=openat,pwrite64,fsync,fdatasync,write,writev,sendto,sendmsg";

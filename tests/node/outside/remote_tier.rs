@@ -12,7 +12,8 @@ use crate::storage::shards::await_pieces;
 const PREFIX: &str = "s3://tier/one";
 
 fn start(store: &Node, flags: &[&str]) -> Start {
-    let (url, secret) = (store.server.url.as_str(), "gossip-cdn");
+    let url = store.server.url.as_str();
+    let secret = "gossip-cdn";
     let all = [
         ("AWS_ENDPOINT_URL", url),
         ("AWS_ALLOW_HTTP", "true"),
@@ -56,16 +57,15 @@ fn await_sent(node: &Node) {
 
 #[test]
 fn a_node_keeps_more_than_its_space_and_outlives_its_object_store_being_away() {
-    let (mut store, folder) = (
-        Node::start(&["--no-bootstrap", "--s3-bucket", "tier"]),
-        tempfile::tempdir().unwrap(),
-    );
+    let mut store = Node::start(&["--no-bootstrap", "--s3-bucket", "tier"]);
+    let folder = tempfile::tempdir().unwrap();
     let mut node = Node::start_as(
         folder.path(),
         start(&store, &["--payloads", PREFIX, "--space", "9MB"]),
     );
     // The first is sent in parts, and has to make way for the second.
-    let (large, small) = (noise(8_500_000, 1), noise(900_000, 3));
+    let large = noise(8_500_000, 1);
+    let small = noise(900_000, 3);
     let first = node.upload("large", &large);
     await_sent(&node);
 
@@ -147,10 +147,8 @@ fn an_object_store_that_lags_makes_nodes_busy_but_never_full() {
 
 #[test]
 fn a_backup_has_what_is_only_in_the_object_store_and_is_restored_without_it() {
-    let (store, folder) = (
-        Node::start(&["--no-bootstrap", "--s3-bucket", "tier"]),
-        tempfile::tempdir().unwrap(),
-    );
+    let store = Node::start(&["--no-bootstrap", "--s3-bucket", "tier"]);
+    let folder = tempfile::tempdir().unwrap();
     let [backup, data] = ["backup", "data"].map(|name| folder.path().join(name));
     let node = Node::start_with(start(&store, &["--payloads", PREFIX, "--space", "2MB"]));
     // The first has to make way for the second.
@@ -165,10 +163,8 @@ fn a_backup_has_what_is_only_in_the_object_store_and_is_restored_without_it() {
 
 #[test]
 fn a_folder_and_its_prefix_belong_together() {
-    let (store, folder) = (
-        Node::start(&["--no-bootstrap", "--s3-bucket", "tier"]),
-        tempfile::tempdir().unwrap(),
-    );
+    let store = Node::start(&["--no-bootstrap", "--s3-bucket", "tier"]);
+    let folder = tempfile::tempdir().unwrap();
     let mut node = Node::start_as(
         &folder.path().join("one"),
         start(&store, &["--payloads", PREFIX]),

@@ -20,11 +20,10 @@ struct Slow {
 impl Slow {
     /// Stops the disk, and uploads a blob at another node. Returns the blob's path too.
     fn with_fresh_link() -> (Self, String) {
-        let (writer, folder) = (Node::alone(), TempDir::new().unwrap());
-        let (library, hold) = (
-            folder.path().join("slow_disk.so"),
-            folder.path().join("hold"),
-        );
+        let writer = Node::alone();
+        let folder = TempDir::new().unwrap();
+        let library = folder.path().join("slow_disk.so");
+        let hold = folder.path().join("hold");
         let source = concat!(
             env!("CARGO_MANIFEST_DIR"),
             "/tests/node/outside/slow_disk.c"

@@ -7,11 +7,10 @@ use crate::commands::cli::{at, run_with};
 
 #[test]
 fn pictures_are_uploaded_with_thumbnails_and_a_damaged_one_without() {
-    let (node, folder) = (Node::alone(), tempfile::tempdir().unwrap());
-    let (path, picture) = (
-        folder.path().to_str().unwrap(),
-        include_bytes!("../../../docs/console.webp"),
-    );
+    let node = Node::alone();
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().to_str().unwrap();
+    let picture = include_bytes!("../../../docs/console.webp");
     for (name, bytes) in [
         ("a.webp", &picture[..]),
         ("misnamed.JPG", picture),

@@ -41,15 +41,15 @@ impl FakePeer {
     pub fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let voice = Voice::new([7; 32]);
-        let (url, id) = (
-            voice.before(&listener.local_addr().unwrap().to_string()),
-            voice.id,
-        );
+        let url = voice.before(&listener.local_addr().unwrap().to_string());
+        let id = voice.id;
         let manners = Arc::new(Mutex::new(Manners::default()));
-        let (served, member) = (Arc::clone(&manners), member(&voice, &url));
+        let served = Arc::clone(&manners);
+        let member = member(&voice, &url);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (manners, member) = (Arc::clone(&served), member.clone());
+                let manners = Arc::clone(&served);
+                let member = member.clone();
                 std::thread::spawn(move || drop(serve(stream, &manners, id, &member)));
             }
         });
@@ -70,10 +70,8 @@ impl FakePeer {
     }
 
     fn post(&self, node: &Node, kind: &str, message: &Value) -> Answer {
-        let (url, body) = (
-            format!("{}/gossip/{kind}", self.voice.to(node)),
-            message.to_string(),
-        );
+        let url = format!("{}/gossip/{kind}", self.voice.to(node));
+        let body = message.to_string();
         send(
             "POST",
             &url,
@@ -129,7 +127,9 @@ fn serve(
     let mut reader = BufReader::new(stream.try_clone()?);
     let mut writer = stream;
     loop {
-        let (mut first, mut line, mut length) = (String::new(), String::new(), 0);
+        let mut first = String::new();
+        let mut line = String::new();
+        let mut length = 0;
         if reader.read_line(&mut first)? == 0 {
             return Ok(());
         }
@@ -201,7 +201,8 @@ fn frame(bytes: &[u8]) -> Vec<u8> {
 
 #[test]
 fn wrong_bytes_are_never_served_and_are_counted() {
-    let (node, fake) = (Node::alone(), FakePeer::start());
+    let node = Node::alone();
+    let fake = FakePeer::start();
     let hash = ContentHash::of(b"what was promised");
     fake.behave(Manners {
         payload: frame(b"something else 17"),
@@ -231,7 +232,9 @@ fn wrong_bytes_are_never_served_and_are_counted() {
 
 #[test]
 fn wrong_bytes_of_a_large_payload_are_found_and_another_holder_is_asked() {
-    let (node, holder, fake) = (Node::alone(), Node::alone(), FakePeer::start());
+    let node = Node::alone();
+    let holder = Node::alone();
+    let fake = FakePeer::start();
     let bytes = noise(3 << 20, 5);
     let hash = ContentHash::of(&bytes);
     fake.behave(Manners {
@@ -255,7 +258,8 @@ fn wrong_bytes_of_a_large_payload_are_found_and_another_holder_is_asked() {
 #[test]
 fn a_short_body_is_counted_and_nothing_of_it_is_served() {
     for size in [17, 3 << 20] {
-        let (node, fake) = (Node::alone(), FakePeer::start());
+        let node = Node::alone();
+        let fake = FakePeer::start();
         let hash = ContentHash::of(&noise(size, 9));
         fake.behave(Manners {
             payload: frame(b"short")[..8].to_vec(),
@@ -277,7 +281,8 @@ fn a_short_body_is_counted_and_nothing_of_it_is_served() {
 
 #[test]
 fn junk_in_an_answer_is_counted_and_changes_nothing() {
-    let (node, fake) = (Node::alone(), FakePeer::start());
+    let node = Node::alone();
+    let fake = FakePeer::start();
     node.upload("a.txt", b"a");
     let root = node.root();
     // A node seldom calls an address that has never answered, so the fake peer answers one exchange
@@ -316,7 +321,8 @@ fn junk_in_an_answer_is_counted_and_changes_nothing() {
 
 #[test]
 fn bad_messages_are_refused_each_in_its_way_and_change_nothing() {
-    let (node, fake) = (Node::alone(), FakePeer::start());
+    let node = Node::alone();
+    let fake = FakePeer::start();
     node.upload("a.txt", b"a");
     let root = node.root();
     let hash = ContentHash::of(b"x");
@@ -434,7 +440,8 @@ fn a_bucket_whose_access_block_does_not_parse_is_refused_and_does_not_become_pub
 
 #[test]
 fn the_next_version_is_understood_whatever_fields_it_adds() {
-    let (node, fake) = (Node::alone(), FakePeer::start());
+    let node = Node::alone();
+    let fake = FakePeer::start();
     let post = |kind: &str, version: u32, mut body: Value| {
         body["new"] = true.into();
         fake.post(
@@ -468,8 +475,10 @@ fn the_next_version_is_understood_whatever_fields_it_adds() {
 
 #[test]
 fn doctor_names_a_member_that_has_skipped_a_version_until_it_is_put_back() {
-    let (node, fake) = (Node::alone(), FakePeer::start());
-    let (id, skipped) = (fake.id.to_string(), VERSION + 2);
+    let node = Node::alone();
+    let fake = FakePeer::start();
+    let id = fake.id.to_string();
+    let skipped = VERSION + 2;
     let run = |command: &str| {
         node_command()
             .args([command, "--node", &node.url("")])
@@ -518,7 +527,8 @@ fn doctor_names_a_member_that_has_skipped_a_version_until_it_is_put_back() {
 
 #[test]
 fn a_caller_speaks_for_itself_alone_and_needs_a_key() {
-    let (node, fake) = (Node::alone(), FakePeer::start());
+    let node = Node::alone();
+    let fake = FakePeer::start();
     // A node does not listen to itself.
     let message = envelope(
         node.id().parse().unwrap(),

@@ -28,7 +28,8 @@ fn a_record_that_lies_about_its_size_is_503_and_never_other_bytes() {
         (3 << 20, 4 << 20),
         (3 << 20, 17),
     ] {
-        let (node, fake) = (Node::alone(), FakePeer::start());
+        let node = Node::alone();
+        let fake = FakePeer::start();
         let bytes = noise(length, 3);
         let path = node.upload("true.bin", &bytes);
         fake.meet(&node);
@@ -46,7 +47,8 @@ fn a_record_that_lies_about_its_size_is_503_and_never_other_bytes() {
 
 #[test]
 fn fetches_that_bring_nothing_keep_no_file_open() {
-    let (node, fake) = (Node::alone(), FakePeer::start());
+    let node = Node::alone();
+    let fake = FakePeer::start();
     fake.meet(&node);
     fake.tell(&node, ContentHash::of(b"nowhere"), 3 << 20);
     eventually("the record is here", || {
@@ -60,7 +62,8 @@ fn fetches_that_bring_nothing_keep_no_file_open() {
 
 #[test]
 fn a_member_whose_address_another_server_took_is_not_alive() {
-    let (node, mut gone) = (Node::alone(), Node::alone());
+    let node = Node::alone();
+    let mut gone = Node::alone();
     node.introduce(&gone);
     assert_eq!(alive(&node), 2);
     gone.server.kill();

@@ -72,10 +72,8 @@ fn who_has_left_is_forgotten_everywhere_and_comes_back_by_itself() {
 #[test]
 fn the_dead_is_forgotten_from_the_command_line_and_nobody_else() {
     let mut network = Network::of(2);
-    let (dead, own) = (
-        network.nodes[1].id().to_owned(),
-        network.nodes[0].id().to_owned(),
-    );
+    let dead = network.nodes[1].id().to_owned();
+    let own = network.nodes[0].id().to_owned();
     network.nodes[1].server.kill();
     let node = &network.nodes[0];
     eventually("it is dead", || state(node, &dead) == "dead");

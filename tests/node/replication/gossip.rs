@@ -54,7 +54,8 @@ fn a_delete_is_410_at_every_node_and_stays_so_for_a_node_that_was_away() {
 
 #[test]
 fn nodes_that_wrote_the_same_blob_apart_agree_on_the_winner_and_keep_the_loser() {
-    let (a, b) = (Node::alone(), Node::alone());
+    let a = Node::alone();
+    let b = Node::alone();
     let path = "/blobs/67e55044-10b1-426f-9247-bb680e5fe0c8";
     assert_eq!(
         a.put_with(path, &[("content-type", "text/plain")], b"from a")
@@ -133,7 +134,8 @@ fn nodes_that_wrote_the_same_blob_apart_agree_on_the_winner_and_keep_the_loser()
 
 #[test]
 fn the_loser_of_a_conflict_can_be_made_the_winner() {
-    let (a, b) = (Node::alone(), Node::alone());
+    let a = Node::alone();
+    let b = Node::alone();
     let path = "/blobs/67e55044-10b1-426f-9247-bb680e5fe0c8";
     let first = a.put(path, b"from a");
     b.put(path, b"from b");
@@ -200,10 +202,8 @@ fn without_the_bootstrap_node_writes_go_on_and_a_restarted_node_rejoins_from_its
 #[test]
 fn a_node_that_stops_says_so_and_one_that_dies_is_found_out() {
     let mut network = Network::of(3);
-    let (stopped, died) = (
-        network.nodes[1].id().to_owned(),
-        network.nodes[2].id().to_owned(),
-    );
+    let stopped = network.nodes[1].id().to_owned();
+    let died = network.nodes[2].id().to_owned();
     let state = |node: &Node, id: &str| {
         let members = node.get("/-/members").json();
         let found = members["members"]

@@ -71,7 +71,8 @@ fn the_files_of_a_dead_node_are_unavailable_until_it_is_forgotten_and_lost_after
     );
 
     let gone = network.nodes.remove(2).id().to_owned();
-    let (node, other) = (&network.nodes[0], &network.nodes[1]);
+    let node = &network.nodes[0];
+    let other = &network.nodes[1];
     eventually("it is dead", || is_dead(node, &gone));
     let missing = listed(node, "--lost");
     let count = |state: &str| {
@@ -207,14 +208,10 @@ fn salvage_replaces_lost_files_with_the_older_versions_that_any_node_has() {
     // The third node has no space, so it only passes records on.
     let mut network = Network::placed(2, &[SPACE, SPACE, 0]);
     eventually("all vote", || network.nodes[0].voters().len() == 3);
-    let (old, new) = (
-        |n: u64| noise(100_000, 2 * n + 1),
-        |n: u64| noise(100_000, 2 * n + 11),
-    );
-    let (link, headers) = (
-        format!("/blobs/{GUID}"),
-        [("content-type", "text/old"), ("x-amz-meta-age", "old")],
-    );
+    let old = |n: u64| noise(100_000, 2 * n + 1);
+    let new = |n: u64| noise(100_000, 2 * n + 11);
+    let link = format!("/blobs/{GUID}");
+    let headers = [("content-type", "text/old"), ("x-amz-meta-age", "old")];
     assert_eq!(
         network.nodes[1]
             .put_with("/app/key", &headers, &old(0))
@@ -267,7 +264,8 @@ fn salvage_replaces_lost_files_with_the_older_versions_that_any_node_has() {
     let gone = network.nodes.remove(1).id().to_owned();
     network.nodes[0].restart();
     network.add(&["--space", &SPACE.to_string()]);
-    let (holder, newcomer) = (&network.nodes[0], &network.nodes[2]);
+    let holder = &network.nodes[0];
+    let newcomer = &network.nodes[2];
     eventually("the files are unavailable", || {
         files(newcomer)["unavailable"] == 3 && newcomer.get("/readyz?strong").status == 200
     });

@@ -36,7 +36,8 @@ fn assert_one_version(answer: &Answer, skipped: usize) {
         "{}",
         answer.text()
     );
-    let (number, whole) = (answer.body[0], version(answer.body[0]));
+    let number = answer.body[0];
+    let whole = version(answer.body[0]);
     assert!(answer.body == whole[skipped..]);
     assert_eq!(
         answer.header("content-type"),
@@ -118,7 +119,8 @@ fn a_hot_key_is_read_without_errors_where_every_node_keeps_everything() {
 #[test]
 fn a_slow_download_outlives_an_overwrite_at_a_keeper_and_at_a_node_that_passes_it_on() {
     // The payload is larger than the buffers between a node and its client.
-    let (network, old) = (Network::placed(1, &[1 << 50, MIB]), noise(24 << 20, 1));
+    let network = Network::placed(1, &[1 << 50, MIB]);
+    let old = noise(24 << 20, 1);
     assert_eq!(network.nodes[0].put(KEY, &old).status, 201);
     network.converge();
     let begin = |node: &Node| {
@@ -163,7 +165,8 @@ fn a_reader_whose_version_is_gone_gets_the_new_one_with_its_own_headers_and_cond
     let [holder, reader, _] = &mut network.nodes[..] else {
         panic!("there are three nodes")
     };
-    let (reader, old_tag) = (&*reader, holder.head(KEY).header("etag").to_owned());
+    let reader = &*reader;
+    let old_tag = holder.head(KEY).header("etag").to_owned();
     // The readers wait for the frozen holder until their version is overwritten.
     holder.server.signal("STOP");
     thread::scope(|scope| {

@@ -54,10 +54,8 @@ fn a_folder_that_was_copied_makes_two_nodes_and_neither_loses_anything() {
     network.nodes[2].restart();
     let copied = Node::start_in(&data, &flags);
     // These uploads may happen before the two nodes know of each other.
-    let (one, other) = (
-        network.nodes[2].upload("one.txt", b"one"),
-        copied.upload("other.txt", b"other"),
-    );
+    let one = network.nodes[2].upload("one.txt", b"one");
+    let other = copied.upload("other.txt", b"other");
     let everybody = || network.nodes.iter().chain([&copied]);
     eventually("they are two", || id(&copied) != id(&network.nodes[2]));
     for node in everybody() {

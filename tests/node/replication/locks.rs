@@ -45,12 +45,11 @@ fn insist(
     condition: (&str, &str),
     name: &str,
 ) -> Answer {
-    let (mut nodes, mut decided) = (nodes.iter().cycle().skip(first), None);
+    let mut nodes = nodes.iter().cycle().skip(first);
+    let mut decided = None;
     eventually("the request is decided", || {
-        let (url, body) = (
-            nodes.next().unwrap().url(path),
-            (method == "PUT").then_some(name.as_bytes()),
-        );
+        let url = nodes.next().unwrap().url(path);
+        let body = (method == "PUT").then_some(name.as_bytes());
         decided = try_send(method, &url, &[condition, ("idempotency-key", name)], body)
             .ok()
             .filter(|answer| !matches!(answer.status, 503 | 504));
@@ -61,7 +60,8 @@ fn insist(
 
 #[test]
 fn of_32_clients_at_three_nodes_one_creates_each_blob_though_a_node_is_killed() {
-    let (mut network, keys) = (Network::voting(3), rounds(6));
+    let mut network = Network::voting(3);
+    let keys = rounds(6);
     let statuses = clients(32, |client| {
         let create = |key| {
             if (client, key) == (0, keys / 2) {
@@ -102,11 +102,9 @@ fn of_32_clients_at_three_nodes_one_creates_each_blob_though_a_node_is_killed() 
 
 #[test]
 fn two_clients_never_hold_a_lock_at_once_though_each_release_is_sent_twice() {
-    let (network, taken, is_held) = (
-        Network::voting(3),
-        AtomicUsize::new(0),
-        AtomicBool::new(false),
-    );
+    let network = Network::voting(3);
+    let taken = AtomicUsize::new(0);
+    let is_held = AtomicBool::new(false);
     clients(8, |client| {
         for turn in (client..).take_while(|_| taken.load(SeqCst) < rounds(10)) {
             let name = format!("{client} {turn}");
@@ -262,12 +260,12 @@ fn conditional_writes_are_no_messages_and_leave_no_gap_between_them() {
 fn another_node_serves_and_lists_a_visible_write_at_once() {
     let network = Network::of(3);
     for turn in 0..rounds(40) {
-        let (path, body, deletes) = (path(turn / 4), turn.to_string(), turn % 4 == 3);
-        let (writer, reader, visibly) = (
-            &network.nodes[turn % 3],
-            &network.nodes[(turn + 1) % 3],
-            format!("{path}?visible"),
-        );
+        let path = path(turn / 4);
+        let body = turn.to_string();
+        let deletes = turn % 4 == 3;
+        let writer = &network.nodes[turn % 3];
+        let reader = &network.nodes[(turn + 1) % 3];
+        let visibly = format!("{path}?visible");
         let written = if deletes {
             writer.delete(&visibly)
         } else {

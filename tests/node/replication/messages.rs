@@ -122,7 +122,8 @@ fn who_was_answered_reads_the_message_at_once_as_delivered() {
 #[test]
 fn many_messages_that_grow_on_their_way_are_delivered_too_and_learned_by_a_newcomer() {
     let (nodes, bootstrap, _folder) = founded(3);
-    let (zeros, count) = ("\0".repeat(64 << 10), 48);
+    let zeros = "\0".repeat(64 << 10);
+    let count = 48;
     thread::scope(|scope| {
         for (n, channel) in ["causal", "ordered"]
             .into_iter()
@@ -130,7 +131,8 @@ fn many_messages_that_grow_on_their_way_are_delivered_too_and_learned_by_a_newco
             .take(count)
             .enumerate()
         {
-            let (node, zeros) = (&nodes[n % nodes.len()], &zeros);
+            let node = &nodes[n % nodes.len()];
+            let zeros = &zeros;
             scope.spawn(move || {
                 let said = say(node, zeros, &format!("?channel={channel}&timeout=0"));
                 assert!(matches!(said.status, 201 | 202), "{}", said.text());
@@ -159,7 +161,8 @@ fn many_messages_that_grow_on_their_way_are_delivered_too_and_learned_by_a_newco
 #[test]
 fn large_messages_reach_a_newcomer_over_a_slow_link() {
     let road = Road::new();
-    let (first, newcomer) = (road.node(), Node::alone());
+    let first = road.node();
+    let newcomer = Node::alone();
     eventually("a write has founded the history", || {
         first.put("/app/key", b"x").status < 300
     });
@@ -369,7 +372,8 @@ fn pending_messages_are_listed_in_pages() {
                 .to_owned()
         })
         .collect();
-    let (mut listed, mut after) = (Vec::new(), String::new());
+    let mut listed = Vec::new();
+    let mut after = String::new();
     loop {
         let page = node
             .get(&format!("/-/messages?status=pending&limit=3{after}"))

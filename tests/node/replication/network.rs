@@ -32,7 +32,8 @@ fn every_node_shows_what_every_member_has_and_with_whom_it_exchanged() {
     for at in &network.nodes {
         for of in &network.nodes {
             eventually("what it has is shown", || {
-                let (node, status) = (shown(at, of.id()), of.status());
+                let node = shown(at, of.id());
+                let status = of.status();
                 let same = |name: &str| node[name] == status[name];
                 [
                     "version",

@@ -100,11 +100,9 @@ fn copies_come_back_after_a_loss_and_a_drain_ends_only_when_others_can_keep_them
 #[test]
 fn a_small_node_serves_everything_within_its_space_and_caches_what_is_read() {
     let network = Network::placed(1, &[1 << 50, MIB / 2]);
-    let (mut blobs, small, huge) = (
-        upload(&network.nodes[0]),
-        &network.nodes[1],
-        noise(600_000, 99),
-    );
+    let mut blobs = upload(&network.nodes[0]);
+    let small = &network.nodes[1];
+    let huge = noise(600_000, 99);
     assert!(small.put("/huge", &huge).problem(507).contains("--space"));
     blobs.push((network.nodes[0].upload("huge", &huge), huge));
     network.converge();
@@ -139,11 +137,10 @@ fn a_small_node_serves_everything_within_its_space_and_caches_what_is_read() {
 
 #[test]
 fn ranges_of_a_block_are_passed_on_until_an_eighth_of_it_was_asked_for() {
-    let (network, large) = (
-        Network::placed(1, &[1 << 50, 256 * MIB]),
-        noise(24 << 20, 1),
-    );
-    let (path, reader) = (network.nodes[0].upload("large", &large), &network.nodes[1]);
+    let network = Network::placed(1, &[1 << 50, 256 * MIB]);
+    let large = noise(24 << 20, 1);
+    let path = network.nodes[0].upload("large", &large);
+    let reader = &network.nodes[1];
     network.converge();
     let read = |range: Range<usize>| {
         let answer = reader.get_with(
@@ -176,10 +173,8 @@ fn ranges_of_a_block_are_passed_on_until_an_eighth_of_it_was_asked_for() {
 
 #[test]
 fn a_node_without_room_passes_on_a_large_blob_to_more_readers_than_can_read_ahead() {
-    let (network, large) = (
-        Network::placed(1, &[1 << 50, MIB]),
-        noise((12 << 20) + 5, 1),
-    );
+    let network = Network::placed(1, &[1 << 50, MIB]);
+    let large = noise((12 << 20) + 5, 1);
     let url = network.nodes[1].url(&network.nodes[0].upload("large", &large));
     network.converge();
     std::thread::scope(|scope| {
@@ -189,13 +184,12 @@ fn a_node_without_room_passes_on_a_large_blob_to_more_readers_than_can_read_ahea
 
 #[test]
 fn a_passed_on_download_outlasts_the_restart_of_its_only_holder() {
-    let (mut network, large) = (Network::placed(1, &[1 << 50, MIB]), noise(32 << 20, 1));
+    let mut network = Network::placed(1, &[1 << 50, MIB]);
+    let large = noise(32 << 20, 1);
     let path = network.nodes[0].upload("large", &large);
     network.converge();
-    let (mut stream, mut answer) = (
-        TcpStream::connect(network.nodes[1].server.authority()).unwrap(),
-        Vec::new(),
-    );
+    let mut stream = TcpStream::connect(network.nodes[1].server.authority()).unwrap();
+    let mut answer = Vec::new();
     write!(
         stream,
         "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
@@ -211,13 +205,13 @@ fn a_passed_on_download_outlasts_the_restart_of_its_only_holder() {
 
 #[test]
 fn a_passed_on_download_goes_on_after_its_client_has_paused() {
-    let (network, large) = (Network::placed(1, &[1 << 50, MIB]), noise(32 << 20, 1));
-    let (path, reader) = (network.nodes[0].upload("large", &large), &network.nodes[1]);
+    let network = Network::placed(1, &[1 << 50, MIB]);
+    let large = noise(32 << 20, 1);
+    let path = network.nodes[0].upload("large", &large);
+    let reader = &network.nodes[1];
     network.converge();
-    let (mut stream, mut answer) = (
-        TcpStream::connect(reader.server.authority()).unwrap(),
-        Vec::new(),
-    );
+    let mut stream = TcpStream::connect(reader.server.authority()).unwrap();
+    let mut answer = Vec::new();
     write!(
         stream,
         "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
@@ -256,7 +250,8 @@ fn a_guest_publishes_no_more_than_it_gives_and_changes_no_setting() {
 
 #[test]
 fn a_repair_pauses_inside_a_blob_but_delays_neither_uploads_nor_readers() {
-    let (mut network, large) = (Network::placed(2, &[64 * MIB, 0, 0]), noise(16 << 20, 1));
+    let mut network = Network::placed(2, &[64 * MIB, 0, 0]);
+    let large = noise(16 << 20, 1);
     let path = network.nodes[0].upload("large", &large);
     network.converge();
     network.nodes[1].server.kill();

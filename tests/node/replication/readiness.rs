@@ -103,10 +103,8 @@ fn assert_refused(node: &Node) {
 fn a_node_that_its_network_refuses_is_not_ready_and_takes_no_writes() {
     let founder = Node::locked();
     let invitation = founder.invitation();
-    let (mut restored, expelled) = (
-        Node::start(&["--join", &invitation]),
-        founder.add_member(&[]),
-    );
+    let mut restored = Node::start(&["--join", &invitation]);
+    let expelled = founder.add_member(&[]);
     eventually("the invited nodes are ready", || {
         is_ready(&restored) && is_ready(&expelled)
     });

@@ -48,7 +48,8 @@ fn await_copy(node: &Node, path: &str) {
 #[test]
 fn after_two_of_three_nodes_are_destroyed_only_buckets_stop_and_one_recovery_brings_them_back() {
     let founder = Node::locked();
-    let (second, third) = (founder.add_member(&[]), founder.add_member(&[]));
+    let second = founder.add_member(&[]);
+    let third = founder.add_member(&[]);
     let mut nodes = vec![second, founder, third];
     await_voters(&nodes, 3);
     let objects = Vec::from_iter((0..6).map(|n| {
@@ -193,7 +194,8 @@ fn a_recovery_is_refused_while_a_majority_answers() {
     let mut network = Network::voting(3);
     network.nodes.pop();
     await_voters(&network.nodes, 3);
-    let (node, before) = (&network.nodes[1], history(&network.nodes[1]));
+    let node = &network.nodes[1];
+    let before = history(&network.nodes[1]);
     assert!(
         run(at(node), &["recover", "--yes"])
             .expect(4)

@@ -50,10 +50,8 @@ fn upload_part(node: &Node, key: &str, bytes: &[u8]) -> (String, String) {
 /// Starts a node that its peers reach through a relay, which delays both directions.
 fn distant_node() -> Node {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (url, authority) = (
-        format!("http://{}", listener.local_addr().unwrap()),
-        Arc::new(OnceLock::<String>::new()),
-    );
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let authority = Arc::new(OnceLock::<String>::new());
     let upstream = Arc::clone(&authority);
     thread::spawn(move || {
         for caller in listener.incoming().flatten() {
@@ -154,10 +152,8 @@ fn concurrent_overwrites_of_one_key_all_succeed() {
 /// bucket of that mode, while the only other node cannot store their bytes.
 fn write_beside_a_full_peer(mode: &str, expected: [u16; 5]) {
     // While the network keeps all copies, a node does not tell the others that it is full.
-    let (node, mut full) = (
-        Node::start(&[&FLAGS[..], &["--copies", "all"]].concat()),
-        Node::start(&["--no-bootstrap", "--space", "1000"]),
-    );
+    let node = Node::start(&[&FLAGS[..], &["--copies", "all"]].concat());
+    let mut full = Node::start(&["--no-bootstrap", "--space", "1000"]);
     assert_eq!(
         node.put(&format!("/-/buckets/photos?consistency={mode}"), b"")
             .json()["consistency"],

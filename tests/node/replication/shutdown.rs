@@ -67,7 +67,8 @@ fn with_sole_copy(log: &Path, bytes: &[u8]) -> (Node, Node, Middleman, String) {
         log: Some(log.to_owned()),
         ..Start::default()
     };
-    let (mut source, peer) = (Node::start_with(start), Node::alone());
+    let mut source = Node::start_with(start);
+    let peer = Node::alone();
     let relay = Middleman::start(&source, Hold::After(1 << 20));
     source.server.kill();
     source.restart_with(&["--no-bootstrap", "--advertise", &relay.url]);
@@ -116,7 +117,8 @@ fn a_stopping_node_finishes_its_requests_and_refuses_new_ones() {
 
 #[test]
 fn a_stopping_node_serves_its_peer_until_its_last_upload_is_copied() {
-    let (log, bytes) = (tempfile::NamedTempFile::new().unwrap(), noise(24 << 20, 1));
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let bytes = noise(24 << 20, 1);
     let (mut source, peer, relay, path) = with_sole_copy(log.path(), &bytes);
     source.server.signal("TERM");
     eventually("it is stopping", || is_stopping(&source));
@@ -146,10 +148,8 @@ fn a_stopping_node_logs_the_files_that_only_it_has() {
 #[test]
 fn a_part_waits_for_the_node_of_its_upload_until_that_node_is_forgotten() {
     let mut network = Network::voting(3);
-    let (upload, abandoned) = (
-        begin_upload(&network.nodes[2]),
-        begin_upload(&network.nodes[2]),
-    );
+    let upload = begin_upload(&network.nodes[2]);
+    let abandoned = begin_upload(&network.nodes[2]);
     let [node, _, home] = &mut network.nodes[..] else {
         unreachable!()
     };
@@ -185,7 +185,9 @@ fn a_part_waits_for_the_node_of_its_upload_until_that_node_is_forgotten() {
 #[test]
 fn parts_count_for_the_space_and_end_with_their_bucket() {
     let node = Node::start(&["--no-bootstrap", "--space", "3MiB"]);
-    let (url, bytes, upload) = (&node.server.url, noise(2 << 20, 1), begin_upload(&node));
+    let url = &node.server.url;
+    let bytes = noise(2 << 20, 1);
+    let upload = begin_upload(&node);
     assert_eq!(
         [1, 2].map(|number| put_part(url, &upload, number, &bytes).status),
         [200, 507]
@@ -216,8 +218,10 @@ fn parts_count_for_the_space_and_end_with_their_bucket() {
 #[test]
 fn a_drain_names_unfinished_uploads_and_damaged_files() {
     let network = Network::placed(1, &[1 << 50, 1 << 24]);
-    let (node, url) = (&network.nodes[0], &network.nodes[0].server.url);
-    let (upload, path) = (begin_upload(node), node.upload("a.bin", &noise(200_000, 1)));
+    let node = &network.nodes[0];
+    let url = &network.nodes[0].server.url;
+    let upload = begin_upload(node);
+    let path = node.upload("a.bin", &noise(200_000, 1));
     assert!(
         run(url, &["drain"])
             .expect(1)

@@ -232,10 +232,8 @@ fn a_minority_answers_503_but_stale_and_public_reads_loose_blobs_and_eventual_bu
     succeed(node, "PATCH", "/-/buckets/app?public=true&prefix=www/", b"");
     succeed(node, "PUT", "/app/www/a", b"public");
     succeed(node, "PUT", "/-/buckets/logs?consistency=eventual", b"");
-    let (link, by_guid) = (
-        share(node, &node.admin_key(), "bucket=app&key=a"),
-        guid("app", "a"),
-    );
+    let link = share(node, &node.admin_key(), "bucket=app&key=a");
+    let by_guid = guid("app", "a");
     nodes[1..].iter_mut().for_each(|node| node.server.kill());
     let node = &nodes[0];
     eventually("it misses the others", || alive(node) == 1);
@@ -382,7 +380,8 @@ fn the_public_link_of_a_new_object_opens_at_every_node_right_after_its_upload() 
     let nodes = locked_voters();
     succeed(&nodes[0], "PATCH", "/-/buckets/app?public=true", b"");
     for turn in 0..30 {
-        let (key, body) = (format!("{turn}/index.html"), turn.to_string());
+        let key = format!("{turn}/index.html");
+        let body = turn.to_string();
         let written = nodes[turn % 3].write(&format!("/app/{key}"), body.as_bytes());
         assert_eq!(
             (written.status, written.header("durable-copies")),
@@ -441,10 +440,8 @@ fn a_plain_write_is_never_undone_by_a_conditional_one_that_races_with_it() {
 fn of_an_upload_and_the_removal_of_its_bucket_exactly_one_succeeds() {
     let nodes = &open_voters().nodes;
     for turn in 0..20 {
-        let (bucket, [one, other, third]) = (
-            format!("/bucket-{turn}"),
-            [0, 1, 2].map(|step| &nodes[(turn + step) % 3]),
-        );
+        let bucket = format!("/bucket-{turn}");
+        let [one, other, third] = [0, 1, 2].map(|step| &nodes[(turn + step) % 3]);
         assert_eq!(third.put_with(&bucket, &[S3], b"").status, 200);
         let statuses = race(
             || ask(one, "DELETE", &bucket, &[S3], b""),
@@ -519,9 +516,8 @@ fn a_repeated_plain_write_with_a_name_does_not_undo_a_later_one_and_names_belong
 #[test]
 fn a_completion_can_be_repeated_at_any_node_even_if_its_own_is_gone() {
     let nodes = &mut open_voters().nodes;
-    let (bytes, tag) = (noise(200_000, 1), |answer: Answer| {
-        answer.text().split("ETag>").nth(1).map(str::to_owned)
-    });
+    let bytes = noise(200_000, 1);
+    let tag = |answer: Answer| answer.text().split("ETag>").nth(1).map(str::to_owned);
     let upload = upload_part(&nodes[0], "/app/a", &bytes);
     succeed(&nodes[0], "PUT", "/app/a", b"in the way");
     assert_eq!(complete(&nodes[1], &upload, &[ONLY_NEW]).status, 412);

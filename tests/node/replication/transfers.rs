@@ -35,21 +35,18 @@ impl Road {
             rate: Arc::new(u64::MAX.into()),
             passed: Arc::default(),
         };
-        let (node, rate, passed) = (
-            Arc::clone(&road.node),
-            Arc::clone(&road.rate),
-            Arc::clone(&road.passed),
-        );
+        let node = Arc::clone(&road.node);
+        let rate = Arc::clone(&road.rate);
+        let passed = Arc::clone(&road.passed);
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let Some(Ok(node)) = node.get().map(TcpStream::connect) else {
                     continue;
                 };
-                let (asking, answering) = (
-                    (client.try_clone().unwrap(), node.try_clone().unwrap()),
-                    (node, client),
-                );
-                let (rate, passed) = (Arc::clone(&rate), Arc::clone(&passed));
+                let asking = (client.try_clone().unwrap(), node.try_clone().unwrap());
+                let answering = (node, client);
+                let rate = Arc::clone(&rate);
+                let passed = Arc::clone(&passed);
                 std::thread::spawn(move || {
                     carry(asking, &AtomicU64::new(u64::MAX), &AtomicU64::new(0))
                 });
@@ -123,9 +120,8 @@ fn a_newcomer_takes_each_byte_once_from_several_holders_though_one_is_killed() {
     let mut holders = [roads[0].node(), roads[1].node(), roads[2].node()];
     // Two holders are asked for two blocks each, before a third one is sought.
     let size = 5 * BLOCK_SIZE;
-    let (bytes, holds) = (noise(usize::try_from(size).unwrap(), 7), |node: &Node| {
-        node.status()["payload_bytes"] == size
-    });
+    let bytes = noise(usize::try_from(size).unwrap(), 7);
+    let holds = |node: &Node| node.status()["payload_bytes"] == size;
     let path = holders[0].upload("large.bin", &bytes);
     holders[0].introduce(&holders[1]);
     holders[0].introduce(&holders[2]);
@@ -182,7 +178,8 @@ fn a_node_killed_in_the_middle_fetches_only_what_is_missing() {
     node.restart();
     eventually("it is here", || holds(&node));
     assert!(node.get(&path).body == bytes);
-    let (missing, received) = (SIZE - kept, counted(&node, "bytes_received"));
+    let missing = SIZE - kept;
+    let received = counted(&node, "bytes_received");
     assert!(
         counted(&node, "bytes_kept") <= missing,
         "some of the first {kept} bytes were not found again"
@@ -254,7 +251,8 @@ fn many_readers_of_what_is_on_its_way_cost_one_transfer_of_each_block() {
 #[test]
 fn a_flood_of_small_payloads_costs_requests_per_batch() {
     const COUNT: usize = 600;
-    let (holder, node) = (Node::alone(), Node::alone());
+    let holder = Node::alone();
+    let node = Node::alone();
     (0..COUNT).for_each(|n| drop(holder.upload("small.bin", &n.to_be_bytes())));
     node.introduce(&holder);
     eventually("all are here", || node.status()["payloads"] == COUNT);
@@ -265,10 +263,8 @@ fn a_flood_of_small_payloads_costs_requests_per_batch() {
         "{} requests for {COUNT} payloads",
         fetches(&node)
     );
-    let (kept, received) = (
-        counted(&node, "bytes_kept"),
-        counted(&node, "bytes_received"),
-    );
+    let kept = counted(&node, "bytes_kept");
+    let received = counted(&node, "bytes_received");
     assert_eq!(
         (kept, received),
         (

@@ -45,7 +45,8 @@ fn check(node: &Node) {
                 .stdout
                 == script().as_bytes()
         );
-        let (accept, plain) = (("accept-encoding", accepted), visit(node, "/a.js"));
+        let accept = ("accept-encoding", accepted);
+        let plain = visit(node, "/a.js");
         let answer = visit_with(node, "/a.js", &[accept]);
         assert!(
             answer.body.len() < plain.body.len() / 4

@@ -7,7 +7,8 @@ use crate::access::tls::{certify, curl};
 
 #[test]
 fn a_site_speaks_http2_and_such_a_connection_does_not_reach_the_api() {
-    let (keys, large) = (tempfile::tempdir().unwrap(), "a".repeat(3 << 20));
+    let keys = tempfile::tempdir().unwrap();
+    let large = "a".repeat(3 << 20);
     let [certificate, key] = ["certificate.pem", "key.pem"].map(|name| keys.path().join(name));
     certify(&certificate, &key);
     let node = Node::locked_with(&[
@@ -21,10 +22,8 @@ fn a_site_speaks_http2_and_such_a_connection_does_not_reach_the_api() {
     Folder::with(&[("index.html", "page"), ("large", &large)])
         .publish(&node, &[])
         .expect(0);
-    let (to, format) = (
-        format!("::{}", node.server.authority()),
-        " %{http_version} %{http_code} %header{strict-transport-security}",
-    );
+    let to = format!("::{}", node.server.authority());
+    let format = " %{http_version} %{http_code} %header{strict-transport-security}";
     let ask = |url: &str, flags: &[&str]| {
         curl(
             &certificate,

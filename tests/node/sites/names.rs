@@ -187,7 +187,8 @@ fn a_key_for_previews_cannot_read_or_replace_the_live_release() {
 
 #[test]
 fn a_name_reaches_a_node_that_joins_later_and_can_be_removed() {
-    let (node, folder) = (Node::locked(), Folder::with(&[("index.html", "live")]));
+    let node = Node::locked();
+    let folder = Folder::with(&[("index.html", "live")]);
     folder.publish(&node, &[]).expect(0);
     let later = node.add_member(&[]);
     eventually("the new node serves the site", || {
@@ -207,11 +208,9 @@ fn a_name_reaches_a_node_that_joins_later_and_can_be_removed() {
 
 #[test]
 fn only_an_admin_makes_a_site_and_no_site_takes_a_name_that_is_in_use() {
-    let (node, folder) = (
-        Node::locked_with(&["--host", "api.example.org"])
-            .caching("shop.example.net", "http://127.0.0.1:9"),
-        Folder::with(&[("index.html", "live")]),
-    );
+    let node = Node::locked_with(&["--host", "api.example.org"])
+        .caching("shop.example.net", "http://127.0.0.1:9");
+    let folder = Folder::with(&[("index.html", "live")]);
     folder.publish(&node, &[]).expect(0);
     for (name, why) in [
         (NAME, "belongs to the site"),
@@ -267,10 +266,8 @@ fn a_node_with_a_site_or_an_origin_serves_its_apis_only_under_its_own_names() {
         "--public-url",
         "https://public.example.org",
     ];
-    let (with_site, with_origin) = (
-        Node::locked_with(&flags),
-        Node::locked_with(&flags).caching("shop.example.net", "http://127.0.0.1:9"),
-    );
+    let with_site = Node::locked_with(&flags);
+    let with_origin = Node::locked_with(&flags).caching("shop.example.net", "http://127.0.0.1:9");
     let ask = |node: &Node, host: &str, path: &str| {
         node.ask_with(ROOT, "GET", path, &[("host", host)], None)
     };

@@ -18,7 +18,8 @@ fn api() -> Origin {
 
 #[test]
 fn the_bare_domain_redirects_one_path_goes_to_an_origin_and_the_rest_to_a_release() {
-    let (origin, node) = (api(), Node::locked());
+    let origin = api();
+    let node = Node::locked();
     node.apply_site(
         "site",
         &format!(
@@ -56,7 +57,8 @@ fn the_bare_domain_redirects_one_path_goes_to_an_origin_and_the_rest_to_a_releas
 
 #[test]
 fn the_cors_rules_of_a_bucket_apply_to_its_files_and_not_to_its_origins() {
-    let (origin, node) = (api(), Node::alone());
+    let origin = api();
+    let node = Node::alone();
     let folder = Folder::with(&[("index.html", "page")]);
     folder.publish(&node, &[]).expect(0);
     let site =
@@ -96,7 +98,8 @@ fn the_cors_rules_of_a_bucket_apply_to_its_files_and_not_to_its_origins() {
 
 #[test]
 fn a_proxy_rule_works_only_towards_a_server_that_an_admin_has_named() {
-    let (origin, node) = (api(), Node::locked());
+    let origin = api();
+    let node = Node::locked();
     let folder = Folder::with(&[
         ("index.html", "page"),
         (
@@ -161,10 +164,8 @@ fn a_proxy_rule_works_only_towards_a_server_that_an_admin_has_named() {
 
 #[test]
 fn the_rules_of_a_site_and_the_passwords_of_its_release_hold_on_every_way_to_an_origin() {
-    let (origin, node) = (
-        Origin::start(|_, wire| wire.respond(200, "cache-control: max-age=60", "page")),
-        Node::locked(),
-    );
+    let origin = Origin::start(|_, wire| wire.respond(200, "cache-control: max-age=60", "page"));
+    let node = Node::locked();
     let site =
         "origins.app.proxy_paths = ['/']\n".to_owned() + &origin.site().replace("'/*'", "'/api/*'");
     node.apply_site(

@@ -27,7 +27,8 @@ fn stored(node: &Node) -> usize {
 
 #[test]
 fn a_release_sends_only_what_has_changed_and_a_rollback_sends_nothing() {
-    let (node, first) = (Node::locked(), build(1));
+    let node = Node::locked();
+    let first = build(1);
     first.write("old.html", "old");
     first.write(".env", "secret");
     first.write(".well-known/security.txt", "contact");
@@ -99,7 +100,8 @@ fn a_folder_that_cannot_be_published_changes_nothing() {
     let node = Node::locked();
     build(1).publish(&node, &[]).expect(0);
     admin(&node, &["bucket", "quota", "site", "--objects", "7"]).expect(0);
-    let (before, linked) = (stored(&node), build(2));
+    let before = stored(&node);
+    let linked = build(2);
     std::os::unix::fs::symlink("index.html", format!("{}/link", linked.path())).unwrap();
     for (folder, why) in [
         (
@@ -158,7 +160,8 @@ fn a_release_is_refused_if_somebody_has_deleted_a_file_that_it_would_reuse() {
 
 #[test]
 fn releases_and_plain_files_do_not_share_a_bucket() {
-    let (node, folder) = (Node::locked(), build(1));
+    let node = Node::locked();
+    let folder = build(1);
     admin(&node, &["put", folder.path(), "--to", "plain"]).expect(0);
     folder.publish(&node, &[]).expect(0);
     assert!(
@@ -184,7 +187,8 @@ fn a_page_finds_its_files_at_every_node_while_two_publishers_compete() {
     eventually("all nodes serve the site", || {
         nodes.iter().all(|node| visit(node, "/").text() == "/0.js")
     });
-    let (nodes, is_done) = (&nodes, &AtomicBool::new(false));
+    let nodes = &nodes;
+    let is_done = &AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for turn in (0..).take_while(|_| !is_done.load(Ordering::SeqCst)) {

@@ -85,7 +85,8 @@ fn a_release_follows_its_rules_and_does_not_show_them() {
 
 #[test]
 fn a_plain_bucket_follows_the_same_rules_once_it_is_public() {
-    let (node, folder) = (Node::locked().serving(NAME, "site"), application());
+    let node = Node::locked().serving(NAME, "site");
+    let folder = application();
     admin(&node, &["put", folder.path(), "--to", "site"]).expect(0);
     assert_eq!(
         ["/", "/about", "/old/a", "/app/a"].map(|path| visit(&node, path).status),
@@ -198,7 +199,8 @@ fn the_same_redirects_have_the_meaning_of_the_host_that_they_were_written_for() 
         ("b.js", "b"),
         ("_redirects", redirects),
     ];
-    let (node, folder) = (Node::locked(), Folder::with(&files));
+    let node = Node::locked();
+    let folder = Folder::with(&files);
     for (flags, statuses, script) in [
         (&[][..], [301, 200, 301], "a"),
         (&["--cloudflare-pages"], [302, 307, 200], "page"),
@@ -225,14 +227,12 @@ fn the_same_redirects_have_the_meaning_of_the_host_that_they_were_written_for() 
 #[test]
 fn a_later_block_replaces_a_header_at_netlify_and_adds_to_it_at_cloudflare_pages() {
     let headers = "/*\n  X-Robots-Tag: nosnippet\n/page\n  X-Robots-Tag: noindex";
-    let (node, folder) = (
-        Node::locked(),
-        Folder::with(&[
-            ("index.html", "shell"),
-            ("page.html", "page"),
-            ("_headers", headers),
-        ]),
-    );
+    let node = Node::locked();
+    let folder = Folder::with(&[
+        ("index.html", "shell"),
+        ("page.html", "page"),
+        ("_headers", headers),
+    ]);
     for (flags, first_value) in [(&[][..], "noindex"), (&["--cloudflare-pages"], "nosnippet")] {
         folder.publish(&node, flags).expect(0);
         assert_eq!(

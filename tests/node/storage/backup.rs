@@ -57,15 +57,14 @@ fn refused_start(data: &Path) -> String {
 /// Passes on connections to a node, and cuts each one after that many bytes of the response.
 /// Returns its URL.
 fn cutting_proxy(node: &Node, bytes: u64) -> String {
-    let (listener, target) = (
-        TcpListener::bind("127.0.0.1:0").unwrap(),
-        node.server.authority().to_owned(),
-    );
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let target = node.server.authority().to_owned();
     let url = format!("http://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
             let mut server = TcpStream::connect(&target).unwrap();
-            let (from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+            let from = server.try_clone().unwrap();
+            let mut to = client.try_clone().unwrap();
             std::thread::spawn(move || {
                 std::io::copy(&mut from.take(bytes), &mut to)
                     .and_then(|_| to.flush())
@@ -80,7 +79,8 @@ fn cutting_proxy(node: &Node, bytes: u64) -> String {
 
 #[test]
 fn a_later_run_copies_only_what_is_new_and_an_interrupted_one_spoils_nothing() {
-    let (node, folder) = (Node::alone(), TempDir::new().unwrap());
+    let node = Node::alone();
+    let folder = TempDir::new().unwrap();
     let [dir, data] = ["backup", "data"].map(|name| folder.path().join(name));
     let [small, large, deleted, new_small, new_large] = [
         (100, 3),
@@ -143,7 +143,8 @@ fn a_later_run_copies_only_what_is_new_and_an_interrupted_one_spoils_nothing() {
 
 #[test]
 fn damage_in_a_backup_is_reported_by_a_restore_and_repaired_by_verify() {
-    let (node, folder) = (Node::alone(), TempDir::new().unwrap());
+    let node = Node::alone();
+    let folder = TempDir::new().unwrap();
     let [dir, damaged, repaired] =
         ["backup", "damaged", "repaired"].map(|name| folder.path().join(name));
     let contents = [noise(100, 3), noise(200_000, 5), noise(100, 7)];
@@ -194,7 +195,9 @@ fn damage_in_a_backup_is_reported_by_a_restore_and_repaired_by_verify() {
 
 #[test]
 fn a_backup_is_private_and_no_command_writes_into_the_wrong_folder() {
-    let (node, other, folder) = (Node::locked(), Node::alone(), TempDir::new().unwrap());
+    let node = Node::locked();
+    let other = Node::alone();
+    let folder = TempDir::new().unwrap();
     let [dir, data] = ["backup", "data"].map(|name| folder.path().join(name));
     node.upload("a.txt", b"a");
     let as_root = run_with(
@@ -270,7 +273,8 @@ fn a_backup_is_private_and_no_command_writes_into_the_wrong_folder() {
     assert_eq!(files(folder.path()), before);
 
     // The restore stops at a piece that it cannot read.
-    let (path, aside) = (piece(&dir, b"a"), folder.path().join("aside"));
+    let path = piece(&dir, b"a");
+    let aside = folder.path().join("aside");
     std::fs::rename(&path, &aside)
         .and_then(|()| std::fs::create_dir(&path))
         .unwrap();
@@ -316,10 +320,8 @@ fn a_backup_of_an_older_format_is_refused_and_nothing_is_written() {
 
 #[test]
 fn one_backup_brings_back_a_whole_network_unless_it_is_local() {
-    let (network, folder) = (
-        Network::placed(1, &[0, 10_000_000]),
-        TempDir::new().unwrap(),
-    );
+    let network = Network::placed(1, &[0, 10_000_000]);
+    let folder = TempDir::new().unwrap();
     let [dir, data] = ["backup", "data"].map(|name| folder.path().join(name));
     let contents = [noise(100, 3), noise(1_500_000, 5)];
     let paths = contents
@@ -353,7 +355,8 @@ fn one_backup_brings_back_a_whole_network_unless_it_is_local() {
 
 #[test]
 fn a_run_that_lacks_contents_keeps_the_backup_before_it() {
-    let (mut node, folder) = (Node::alone(), TempDir::new().unwrap());
+    let mut node = Node::alone();
+    let folder = TempDir::new().unwrap();
     let [dir, latest, earlier] =
         ["backup", "latest", "earlier"].map(|name| folder.path().join(name));
     let [old, new] = [1, 2].map(|seed| noise(200_000, seed));

@@ -70,7 +70,8 @@ pub(super) fn all_hold(nodes: &[Node], payloads: u64) -> bool {
 #[test]
 fn damage_to_a_large_and_a_small_payload_reaches_no_reader_and_is_repaired_from_another_node() {
     let mut network = Network::of(3);
-    let (large, small) = (noise(LARGE, 1), noise(3000, 2));
+    let large = noise(LARGE, 1);
+    let small = noise(3000, 2);
     let paths = [
         network.nodes[0].upload("large.bin", &large),
         network.nodes[1].upload("small.bin", &small),
@@ -185,11 +186,9 @@ fn payload_files_that_vanish_are_fetched_again_without_a_reader() {
 #[test]
 fn a_single_node_starts_without_its_payload_folder_and_takes_it_back() {
     let mut node = Node::alone();
-    let (bytes, folder, away) = (
-        noise(LARGE, 7),
-        node.data.join("payloads"),
-        node.data.join("away"),
-    );
+    let bytes = noise(LARGE, 7);
+    let folder = node.data.join("payloads");
+    let away = node.data.join("away");
     let paths = [
         node.upload("large.bin", &bytes),
         node.upload("small.txt", b"small"),
@@ -300,7 +299,8 @@ fn scrub(node: &Node) -> (Option<i32>, serde_json::Value) {
 #[test]
 fn a_scrub_reads_everything_once_finds_what_rotted_behind_the_nodes_back_and_has_it_replaced() {
     let network = Network::of(2);
-    let (large, small) = (noise(LARGE, 4), noise(3000, 5));
+    let large = noise(LARGE, 4);
+    let small = noise(3000, 5);
     let path = network.nodes[0].upload("large.bin", &large);
     network.nodes[1].upload("small.bin", &small);
     eventually("both hold both", || all_hold(&network.nodes, 2));

@@ -173,7 +173,8 @@ fn at_port(node: &Node) -> &str {
 #[test]
 fn a_wrong_disk_in_the_settings_is_refused_before_anything_is_created() {
     let (parent, [disk]) = folders();
-    let (data, absent) = (parent.path().join("data"), format!("{disk}/absent"));
+    let data = parent.path().join("data");
+    let absent = format!("{disk}/absent");
     for (disks, why) in [
         (vec!["relative"], "absolute"),
         (vec![&disk, &disk], "twice"),

@@ -102,7 +102,8 @@ fn try_say(url: &str, query: &str, body: &str) -> Option<serde_json::Value> {
 /// Everything that a node has delivered, read page by page: each body with its number, if it has
 /// one.
 fn delivered(node: &Node) -> Vec<(String, Option<u64>)> {
-    let (mut all, mut after) = (Vec::new(), String::new());
+    let mut all = Vec::new();
+    let mut after = String::new();
     loop {
         let page = node.get(&format!("/-/messages?limit=1000{after}")).json();
         let messages = page["messages"].as_array().unwrap();
@@ -134,7 +135,8 @@ fn a_node_killed_in_the_middle_of_messages_has_every_acknowledged_one_once() {
         let said = Mutex::new(BTreeMap::new());
         std::thread::scope(|scope| {
             for client in 0..8 {
-                let (said, url) = (&said, &url);
+                let said = &said;
+                let url = &url;
                 scope.spawn(move || {
                     // Half of the clients wait for the number, the others only for the disk. Some
                     // messages fill several blocks.

@@ -23,10 +23,8 @@ struct Promises {
 
 impl Promises {
     fn of(nodes: &[&Node]) -> Self {
-        let (key, blob) = (
-            nodes[0].issue(&["read,write"]),
-            nodes[0].upload("shared.txt", b"shared"),
-        );
+        let key = nodes[0].issue(&["read,write"]);
+        let blob = nodes[0].upload("shared.txt", b"shared");
         let lock = put_if(nodes[0], &key, "/app/lock", ("if-none-match", "*"));
         assert_eq!(lock.status, 201);
         eventually("every node has the blob", || {
@@ -55,7 +53,8 @@ impl Promises {
                 ),
             )
         };
-        let (written, has_ended) = (AtomicU64::new(0), AtomicBool::new(false));
+        let written = AtomicU64::new(0);
+        let has_ended = AtomicBool::new(false);
         let (before, ended) = std::thread::scope(|scope| {
             scope.spawn(|| {
                 for number in (0..1000).take_while(|_| !has_ended.load(Ordering::SeqCst)) {
@@ -159,14 +158,16 @@ fn is_forgotten(node: &Node, id: &str) -> bool {
 
 #[test]
 fn a_single_node_is_restored_with_its_files_keys_links_and_conditional_writes() {
-    let (mut node, folder) = (Node::locked(), TempDir::new().unwrap());
+    let mut node = Node::locked();
+    let folder = TempDir::new().unwrap();
     let mut promises = Promises::of(&[&node]);
     let by_root = share_blob(&node, ROOT, &node.upload("shared.txt", b"shared"));
     promises.links.push(by_root.clone());
     run(at(&node), &["say", "hello", "--wait"]).expect(0);
     // The second round restores a restored node.
     for round in ["first", "second"] {
-        let (backup, old_id) = (folder.path().join(round), node.id().to_owned());
+        let backup = folder.path().join(round);
+        let old_id = node.id().to_owned();
         promises.back_up_under_load(&node, &backup);
         lose_and_restore(&mut node, &backup);
         node.restart_with(&[]);
@@ -197,18 +198,15 @@ fn a_single_node_is_restored_with_its_files_keys_links_and_conditional_writes() 
 
 #[test]
 fn one_node_of_three_is_restored_and_serves_nothing_that_was_revoked_or_deleted_since() {
-    let (founder, backup) = (
-        Node::start(&["--closed", "--public-blobs"]),
-        TempDir::new().unwrap(),
-    );
-    let (second, mut third) = (founder.add_member(&[]), founder.add_member(&[]));
+    let founder = Node::start(&["--closed", "--public-blobs"]);
+    let backup = TempDir::new().unwrap();
+    let second = founder.add_member(&[]);
+    let mut third = founder.add_member(&[]);
     await_voters(&[&founder, &second, &third], 3);
     let mut promises = Promises::of(&[&founder, &third]);
-    let (revoked, deleted, old_id) = (
-        founder.issue(&["admin"]),
-        founder.upload("public.txt", b"public"),
-        third.id().to_owned(),
-    );
+    let revoked = founder.issue(&["admin"]);
+    let deleted = founder.upload("public.txt", b"public");
+    let old_id = third.id().to_owned();
     eventually("the node knows both", || {
         third.ask(&revoked, "GET", "/-/status").status == 200 && third.get(&deleted).status == 200
     });
@@ -248,14 +246,13 @@ fn one_node_of_three_is_restored_and_serves_nothing_that_was_revoked_or_deleted_
 
 #[test]
 fn all_three_nodes_are_restored_and_one_recovery_brings_the_network_back() {
-    let (founder, folder) = (Node::locked(), TempDir::new().unwrap());
+    let founder = Node::locked();
+    let folder = TempDir::new().unwrap();
     let [second, third] = [(); 2].map(|()| founder.add_peer());
     let mut nodes = [founder, second, third];
     await_voters(&nodes.each_ref(), 3);
-    let (mut promises, old_ids) = (
-        Promises::of(&nodes.each_ref()),
-        nodes.each_ref().map(|node| node.id().to_owned()),
-    );
+    let mut promises = Promises::of(&nodes.each_ref());
+    let old_ids = nodes.each_ref().map(|node| node.id().to_owned());
     nodes
         .iter()
         .for_each(|node| promises.back_up_under_load(node, &folder.path().join(node.id())));
@@ -292,7 +289,8 @@ fn all_three_nodes_are_restored_and_one_recovery_brings_the_network_back() {
 
 #[test]
 fn a_node_that_was_alone_at_its_backup_joins_its_grown_network_even_after_a_write() {
-    let (founder, folder) = (Node::locked(), TempDir::new().unwrap());
+    let founder = Node::locked();
+    let folder = TempDir::new().unwrap();
     let [backup, data] = ["backup", "data"].map(|name| folder.path().join(name));
     assert_eq!(founder.write("/app/before", b"before").status, 201);
     back_up(&founder, &backup, &[]).expect(0);
@@ -327,7 +325,8 @@ fn a_node_that_was_alone_at_its_backup_joins_its_grown_network_even_after_a_writ
 
 #[test]
 fn a_founder_that_was_alone_at_its_backup_rejoins_at_a_peer_and_accepts_no_revoked_key_meanwhile() {
-    let (mut founder, folder) = (Node::locked(), TempDir::new().unwrap());
+    let mut founder = Node::locked();
+    let folder = TempDir::new().unwrap();
     let [backup, data] = ["backup", "data"].map(|name| folder.path().join(name));
     let key = founder.issue(&["read", "write"]);
     assert_eq!(founder.write("/app/before", b"before").status, 201);

@@ -167,12 +167,10 @@ fn no_view_breaks_a_rule_of_access_light_or_dark_wide_or_narrow() {
 
 #[test]
 fn no_view_or_dialog_of_a_locked_node_breaks_a_rule_of_access() {
-    let (rules, node) = (
-        rules(),
-        Node::locked()
-            .serving("site.localhost", "photos")
-            .caching("shop.localhost", "http://127.0.0.1:9"),
-    );
+    let rules = rules();
+    let node = Node::locked()
+        .serving("site.localhost", "photos")
+        .caching("shop.localhost", "http://127.0.0.1:9");
     node.write("/photos/trip/dot.svg", PICTURE.as_bytes());
     node.issue(&["read,write:photos"]);
     for glass in [

@@ -118,7 +118,8 @@ fn several_blobs_are_selected_and_deleted_after_one_question() {
 
 #[test]
 fn a_replacement_keeps_the_link() {
-    let (node, folder) = (Node::alone(), tempfile::tempdir().unwrap());
+    let node = Node::alone();
+    let folder = tempfile::tempdir().unwrap();
     let path = node.upload("report.txt", b"first");
     let other = folder.path().join("report-2.txt");
     std::fs::write(&other, b"second").unwrap();

@@ -8,7 +8,8 @@ use crate::browser::Browser;
 
 #[test]
 fn a_conflict_made_by_two_nodes_is_seen_at_both_and_settled_by_a_press() {
-    let (one, two) = (Node::alone(), Node::alone());
+    let one = Node::alone();
+    let two = Node::alone();
     let path = "/blobs/67e55044-10b1-426f-9247-bb680e5fe0c8";
     for (node, text) in [(&one, "by one"), (&two, "by two")] {
         node.put_with(
@@ -58,7 +59,8 @@ fn a_conflict_made_by_two_nodes_is_seen_at_both_and_settled_by_a_press() {
 
 /// Two nodes with a conflict that both know.
 fn quarrel() -> (Node, Node) {
-    let (one, two) = (Node::alone(), Node::alone());
+    let one = Node::alone();
+    let two = Node::alone();
     for (node, text) in [(&one, "by one"), (&two, "by two")] {
         node.put_with(
             "/blobs/67e55044-10b1-426f-9247-bb680e5fe0c8?name=plan.txt",

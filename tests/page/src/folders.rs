@@ -32,7 +32,8 @@ fn holds(node: &Node, keys: &[&str]) {
 
 #[test]
 fn files_go_into_the_folder_shown_and_replace_nothing_unasked() {
-    let (node, folder) = (Node::locked(), tempfile::tempdir().unwrap());
+    let node = Node::locked();
+    let folder = tempfile::tempdir().unwrap();
     let browser = signed_in(&node, "/#/files");
     browser.press("New bucket");
     browser.answer("app");
@@ -186,7 +187,8 @@ fn a_move_keeps_what_somebody_writes_just_before_its_deletion() {
 
 #[test]
 fn a_file_with_concurrent_versions_is_not_moved() {
-    let (one, two) = (Node::alone(), Node::alone());
+    let one = Node::alone();
+    let two = Node::alone();
     for (node, text) in [(&one, b"one"), (&two, b"two")] {
         node.put("/-/buckets/app?consistency=eventual", b"");
         assert_eq!(node.put("/app/a.txt", text).status, 201);
@@ -244,8 +246,10 @@ fn a_folder_is_filtered_and_sorted_beyond_its_first_page() {
 
 #[test]
 fn a_large_upload_resumes_after_a_restart_of_the_node() {
-    let (mut node, folder) = (Node::locked(), tempfile::tempdir().unwrap());
-    let (bytes, file) = (noise(40 << 20, 1), folder.path().join("film.mp4"));
+    let mut node = Node::locked();
+    let folder = tempfile::tempdir().unwrap();
+    let bytes = noise(40 << 20, 1);
+    let file = folder.path().join("film.mp4");
     std::fs::write(&file, &bytes).unwrap();
     node.write("/app/other.txt", b"x");
     let browser = signed_in(&node, "/#/buckets/app/");

@@ -91,13 +91,11 @@ fn a_shared_album_loads_thumbnails_and_is_viewed_by_keys_and_swipes() {
 fn a_guest_enters_a_password_and_adds_photos_until_the_link_is_revoked_from_the_list() {
     let node = Node::locked();
     node.write("/photos/trip/a.png", b"mine");
-    let (owner, guest) = (
-        Browser::at(&node.url("/#/buckets/photos/trip/")),
-        Browser::through(Glass {
-            phone: true,
-            ..Glass::default()
-        }),
-    );
+    let owner = Browser::at(&node.url("/#/buckets/photos/trip/"));
+    let guest = Browser::through(Glass {
+        phone: true,
+        ..Glass::default()
+    });
     let check = |browser: &Browser, place: &str, text: &str| {
         browser.says(place, text);
         assert_eq!(violations(browser, &rules()), [""; 0], "{text}");

@@ -25,10 +25,8 @@ fn a_message_posted_here_is_seen_there_with_its_number() {
             .len()
             == 2
     });
-    let (here, there) = (
-        Browser::at(&other.url("/#/messages")),
-        Browser::at(&founder.url("/#/messages")),
-    );
+    let here = Browser::at(&other.url("/#/messages"));
+    let there = Browser::at(&founder.url("/#/messages"));
     for browser in [&here, &there] {
         browser.says("main", "2 voters");
         browser.says("main", "No messages yet");

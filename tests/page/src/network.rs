@@ -270,7 +270,8 @@ fn a_node_is_drained_only_if_the_others_can_hold_its_copies() {
 
 #[test]
 fn a_node_is_introduced_by_its_address() {
-    let (one, two) = (Node::alone(), Node::alone());
+    let one = Node::alone();
+    let two = Node::alone();
     let browser = Browser::at(&one.url("/#/network"));
     browser.says("main", "This node has no peers");
     browser.press("Add a node");

@@ -55,10 +55,8 @@ fn blob_id(number: u32) -> BlobId {
 
 /// The record of an empty blob that another node wrote, a millisecond after the one before.
 fn record(number: u32) -> RecordEntry {
-    let (origin, stamp) = (
-        NodeId::from_public_key(&[77; 32]),
-        Stamp::at(WallTime(1_767_225_600_000 + u64::from(number))),
-    );
+    let origin = NodeId::from_public_key(&[77; 32]);
+    let stamp = Stamp::at(WallTime(1_767_225_600_000 + u64::from(number)));
     let content = Content::Payload(Payload {
         hash: ContentHash::of(b""),
         sha256: Some(
@@ -126,7 +124,8 @@ fn until(browser: &Browser, act: &str, holds: &str) -> f64 {
 )]
 fn said(what: &str, mut took: Vec<f64>) {
     took.sort_by(f64::total_cmp);
-    let (middle, longest) = (took[took.len() / 2], took[took.len() - 1]);
+    let middle = took[took.len() / 2];
+    let longest = took[took.len() - 1];
     println!(
         "{BLOBS} blobs, {what}: {middle:.0} ms ({} times, {longest:.0} ms at most)",
         took.len()
@@ -174,9 +173,13 @@ fn the_list_of_a_hundred_thousand_blobs_opens_and_is_searched() {
              order.dispatchEvent(new Event('change'))"
         )
     };
-    let (mut by_name, mut by_id, mut sorted, mut more) = (vec![], vec![], vec![], vec![]);
+    let mut by_name = vec![];
+    let mut by_id = vec![];
+    let mut sorted = vec![];
+    let mut more = vec![];
     for number in [99_999_u32, 50_000, 7, 33_333, 81_234] {
-        let (name, id) = (format!("photo {number:06}"), blob_id(number).to_string());
+        let name = format!("photo {number:06}");
+        let id = blob_id(number).to_string();
         let only = |name: &str| {
             format!(
                 "document.querySelectorAll('table.blobs tbody tr').length === 1 && {}",

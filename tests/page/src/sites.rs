@@ -114,7 +114,8 @@ fn the_overview_leads_to_the_page_of_a_site_and_neither_breaks_a_rule_of_access(
 
 #[test]
 fn a_site_is_created_edited_rolled_back_and_removed() {
-    let (node, folder) = (Node::alone(), tempfile::tempdir().unwrap());
+    let node = Node::alone();
+    let folder = tempfile::tempdir().unwrap();
     let visit = |host: &str| send("GET", &node.url("/"), &[("host", host)], None).text();
     let browser = Browser::at(&node.url("/#/sites"));
     browser.press("New site");

@@ -193,7 +193,8 @@ impl Checker {
         change: &RecordChange,
         cause: Cause<'_>,
     ) {
-        let (blob, record) = (change.key.blob, &change.record);
+        let blob = change.key.blob;
+        let record = &change.record;
         if is_wild(blob) {
             return self.wild.extend(record.blocks().map(|block| block.hash));
         }
@@ -348,7 +349,8 @@ impl Checker {
     pub(crate) fn on_claims(&mut self, host: usize, claims: &[Member]) {
         for claim in claims {
             let issued = self.issued.get(&claim.id).copied().unwrap_or_default();
-            let (node, incarnation) = (claim.id, claim.incarnation);
+            let node = claim.id;
+            let incarnation = claim.incarnation;
             self.require(incarnation <= issued, || {
                 format!(
                     "n{host} believes in incarnation {incarnation} of {node}, which had {issued}"
@@ -433,7 +435,8 @@ impl Checker {
         here: (&'a Disk, Record),
         mut others: Vec<(usize, &'a Disk, Record)>,
     ) {
-        let (blob, id) = (written.blob, written.version);
+        let blob = written.blob;
+        let id = written.version;
         self.acknowledged += 1;
         if self.is_subverted {
             return;
@@ -566,7 +569,8 @@ impl Checker {
                 "n{host} keeps the tombstone of {blob} below its floor"
             ));
         }
-        let (mut named, mut waiting) = (BTreeSet::new(), BTreeSet::new());
+        let mut named = BTreeSet::new();
+        let mut waiting = BTreeSet::new();
         for (blob, live) in expected {
             let versions = found.get(blob).map_or(&[][..], |record| record.versions());
             let ids: BTreeSet<VersionId> = versions.iter().map(Version::id).collect();

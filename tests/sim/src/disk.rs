@@ -166,7 +166,9 @@ pub(crate) struct Platter {
 
 impl Platter {
     fn apply(&mut self, queued: Queued) -> Committed {
-        let (mut dropped, mut fresh, mut handed_off) = (Vec::new(), Vec::new(), Vec::new());
+        let mut dropped = Vec::new();
+        let mut fresh = Vec::new();
+        let mut handed_off = Vec::new();
         match &queued {
             Queued::File { name, bytes } => drop(self.files.insert(*name, *bytes)),
             Queued::Row {
@@ -746,15 +748,13 @@ impl Disk {
         transfer: Option<TransferId>,
         is_cache: bool,
     ) {
-        let (file, row) = (
-            Queued::File { name, bytes },
-            Queued::Row {
-                name,
-                size: bytes.size,
-                transfer,
-                is_cache,
-            },
-        );
+        let file = Queued::File { name, bytes };
+        let row = Queued::Row {
+            name,
+            size: bytes.size,
+            transfer,
+            is_cache,
+        };
         let (first, second) = if self.plant == Some(Plant::RowBeforeFile) {
             (row, file)
         } else {

@@ -136,7 +136,8 @@ fn many(loss: u32) -> World {
 
 fn spread(table: &mut Table) {
     for (loss, goals) in [(0, [500, 1500, 4000]), (200, [700, 3000, 6000])] {
-        let (mut world, writes) = (many(loss), 5);
+        let mut world = many(loss);
+        let writes = 5;
         for n in 0..writes {
             world.write(
                 usize::try_from(n * 97).unwrap_or(0),
@@ -197,7 +198,8 @@ fn detection(table: &mut Table) {
 /// A silent host answers nothing. A host whose process was killed refuses connections, so the
 /// others notice it sooner.
 fn detect(table: &mut Table, silent: bool) {
-    let (mut world, kills) = (many(0), 20);
+    let mut world = many(0);
+    let kills = 20;
     for n in 0..kills {
         if silent {
             world.split([n * 47]);
@@ -220,7 +222,8 @@ fn detect(table: &mut Table, silent: bool) {
         ("known to all", &report.known, 13_000),
     ] {
         table.time(&format!("{what}, median"), samples.percentile(50), goal);
-        let (most, all) = (seconds(samples.percentile(99)), seconds(samples.greatest()));
+        let most = seconds(samples.percentile(99));
+        let all = seconds(samples.greatest());
         table.line(format_args!(
             "  p99 {most} s, all {all} s, noticed {} of {kills}",
             samples.count()
@@ -458,7 +461,8 @@ fn cut(table: &mut Table) {
         bootstrap: false,
         ..Model::default()
     };
-    let (nodes, writes) = (20, 10_000);
+    let nodes = 20;
+    let writes = 10_000;
     let mut world = World::modelled(1, model);
     world.acquainted(nodes);
     world.run_for(secs(10));

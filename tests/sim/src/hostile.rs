@@ -97,11 +97,13 @@ fn live_once(seed: u64) -> Survived {
 /// Runs generations from the seed `first` on, on `threads` threads, until `lies` lies were told. If
 /// a generation hangs, it ends early and leaves the generation's thread behind.
 pub fn outlive(first: u64, lies: u64, threads: usize) -> Survived {
-    let (seeds, lie_count) = (Arc::new(AtomicU64::new(first)), Arc::new(AtomicU64::new(0)));
+    let seeds = Arc::new(AtomicU64::new(first));
+    let lie_count = Arc::new(AtomicU64::new(0));
     let (sender, lives) = mpsc::channel();
     for thread in 0..threads.max(1) {
-        let (seeds, lie_count, sender) =
-            (Arc::clone(&seeds), Arc::clone(&lie_count), sender.clone());
+        let seeds = Arc::clone(&seeds);
+        let lie_count = Arc::clone(&lie_count);
+        let sender = sender.clone();
         let work = move || {
             while lie_count.load(Ordering::Relaxed) < lies {
                 let seed = seeds.fetch_add(1, Ordering::Relaxed);
@@ -123,7 +125,8 @@ pub fn outlive(first: u64, lies: u64, threads: usize) -> Survived {
         drop(std::thread::spawn(work));
     }
     drop(sender);
-    let (mut all, mut running) = (Survived::default(), std::collections::BTreeMap::new());
+    let mut all = Survived::default();
+    let mut running = std::collections::BTreeMap::new();
     loop {
         match lives.recv_timeout(HANGS) {
             Ok((thread, seed, None)) => _ = running.insert(thread, seed),

@@ -132,12 +132,10 @@ pub(crate) struct Network {
 
 impl Network {
     pub(crate) fn new(weather: Weather) -> Self {
-        let (cuts, latest, slow, uplinks) = (
-            BTreeMap::new(),
-            BTreeMap::new(),
-            BTreeMap::new(),
-            BTreeMap::new(),
-        );
+        let cuts = BTreeMap::new();
+        let latest = BTreeMap::new();
+        let slow = BTreeMap::new();
+        let uplinks = BTreeMap::new();
         Self {
             weather,
             cuts,

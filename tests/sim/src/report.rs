@@ -208,11 +208,9 @@ pub fn summary(outcomes: &[Outcome], replay: &str) -> String {
         );
         debug_assert!(written.is_ok(), "writing to a string cannot fail");
     }
-    let (events, tried, acknowledged) = (
-        total(|outcome| outcome.events),
-        total(|outcome| outcome.tried),
-        total(|outcome| outcome.acknowledged),
-    );
+    let events = total(|outcome| outcome.events);
+    let tried = total(|outcome| outcome.tried);
+    let acknowledged = total(|outcome| outcome.acknowledged);
     if let handed_off @ 1.. = total(|outcome| outcome.handed_off) {
         text += &format!("copies handed off {handed_off}\n");
     }

@@ -54,7 +54,8 @@ fn blob(n: u128) -> BlobId {
 /// Two nodes meet at the bootstrap node; one stores a blob on both; the other deletes it; the first
 /// is killed and comes back.
 fn two_nodes(world: &mut World) {
-    let (first, second) = (world.add(), world.add());
+    let first = world.add();
+    let second = world.add();
     world.start(first);
     world.run_for(millis(100));
     world.start(second);

@@ -51,7 +51,8 @@ impl Transcript {
         if !self.on {
             return;
         }
-        let (seconds, micros) = (now / 1_000_000, now % 1_000_000);
+        let seconds = now / 1_000_000;
+        let micros = now % 1_000_000;
         let who = host.map_or("--".into(), |host| format!("n{host}"));
         // Writing to a string cannot fail.
         let written = writeln!(self.text, "{seconds:>4}.{micros:06} {who}  {what}");

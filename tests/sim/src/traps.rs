@@ -305,7 +305,8 @@ fn put(world: &mut World, host: usize, key: usize, seed: u64) {
 
 /// Host 2 misses a write and the slots after it, and is reachable again when they are cut.
 fn miss_a_write(world: &mut World, key: usize) {
-    let (cut, skips) = (world.split([2]), world.coverage().skips);
+    let cut = world.split([2]);
+    let skips = world.coverage().skips;
     put(world, 0, key, key as u64);
     outlast_the_tail(world, 0);
     world.mend(cut);

@@ -84,7 +84,9 @@ fn survives<A, T: Clone + PartialEq + Serialize + DeserializeOwned>(
         incarnation,
         body: _,
     } = envelope;
-    let (version, sender, incarnation) = (*version, *sender, *incarnation);
+    let version = *version;
+    let sender = *sender;
+    let incarnation = *incarnation;
     let sent = Envelope {
         version,
         cluster: cluster.clone(),

@@ -7,7 +7,8 @@ use gossip_cdn_sim::base::Base;
 
 #[test]
 fn every_record_is_found_by_its_key_and_in_its_place() {
-    let (base, hasher) = (Base::new("test", 1000), ItemHasher::new("test"));
+    let base = Base::new("test", 1000);
+    let hasher = ItemHasher::new("test");
     let first = RecordKey {
         hash: KeyHash(0),
         blob: BlobId(uuid::Uuid::nil()),

@@ -66,7 +66,8 @@ fn rounds(broadcasts: &Broadcasts) -> [Vec<u64>; 2] {
 
 #[test]
 fn a_round_is_a_call_and_a_page_costs_three() {
-    let (mut broadcasts, id) = (one_sent(), message().id);
+    let mut broadcasts = one_sent();
+    let id = message().id;
     send(
         &mut broadcasts,
         [1, 2],
@@ -102,7 +103,8 @@ fn a_round_is_a_call_and_a_page_costs_three() {
 
 #[test]
 fn a_message_is_delivered_with_the_news_that_was_missing() {
-    let (mut broadcasts, id) = (one_sent(), message().id);
+    let mut broadcasts = one_sent();
+    let id = message().id;
     send(
         &mut broadcasts,
         [1, 0],

@@ -71,7 +71,8 @@ fn a_node_without_an_invitation_enters_no_list_and_reads_no_record() {
     world.leave_out(stranger);
     world.start(stranger);
     world.run_for(seconds(5));
-    let (inside, outside) = (write(&mut world, 0), write(&mut world, stranger));
+    let inside = write(&mut world, 0);
+    let outside = write(&mut world, stranger);
     world.run_for(seconds(60));
     for host in 0..3 {
         assert_eq!(live(&world, host), [0, 1, 2]);
@@ -170,7 +171,8 @@ fn a_third_node_joins_while_the_founder_and_the_bootstrap_node_are_off() {
     world.stop_bootstrap();
     let third = world.add();
     world.start(third);
-    let (address, id) = (world.address(1), world.id(1));
+    let address = world.address(1);
+    let id = world.id(1);
     let call = world
         .ask(third, Command::Introduce(address))
         .expect("the host runs");

@@ -227,7 +227,8 @@ fn a_newcomer_takes_the_decisions_from_the_log() {
 fn a_visible_write_is_on_every_disk_and_a_silent_member_costs_a_second() {
     let mut world = voters();
     for number in 0..30 {
-        let (host, put) = (number % 3, ClientRequest::put_key("a", number as u64, 10));
+        let host = number % 3;
+        let put = ClientRequest::put_key("a", number as u64, 10);
         let written = write(
             &mut world,
             host,
@@ -245,7 +246,8 @@ fn a_visible_write_is_on_every_disk_and_a_silent_member_costs_a_second() {
         ));
     }
     world.split([2]);
-    let (began, call) = (world.now(), world.make_visible(0, key("a")));
+    let began = world.now();
+    let call = world.make_visible(0, key("a"));
     assert_eq!(reply(&mut world, call), Reply::Visible(false));
     assert_eq!(world.now() - began, 1_000_000);
 }

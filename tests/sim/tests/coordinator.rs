@@ -53,10 +53,8 @@ fn dies(
     after: usize,
     unsynced: Unsynced,
 ) -> bool {
-    let (mut calls, running): (Vec<ClientCall>, Vec<usize>) = (
-        vec![],
-        (0..VOTERS).filter(|host| world.voters(*host) > 0).collect(),
-    );
+    let mut calls: Vec<ClientCall> = vec![];
+    let running: Vec<usize> = (0..VOTERS).filter(|host| world.voters(*host) > 0).collect();
     for host in &running {
         calls.push(say(&mut world, *host));
     }

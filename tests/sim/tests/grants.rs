@@ -20,11 +20,9 @@ fn change(world: &mut World, host: usize, change: LedgerChange) {
 
 /// Issues a key that says how many expulsions came before it.
 fn issue(world: &mut World, host: usize, expulsions: usize) -> KeyId {
-    let (id, issuer, scope) = (
-        KeyId(world.now()),
-        world.id(host),
-        KeyScope::parse(["write:photos"]).expect("a permission"),
-    );
+    let id = KeyId(world.now());
+    let issuer = world.id(host);
+    let scope = KeyScope::parse(["write:photos"]).expect("a permission");
     let key = IssuedKey {
         chosen_id: None,
         id,
@@ -68,7 +66,8 @@ fn a_revocation_reaches_nodes_that_were_off_or_cut_off_and_outlives_all_restarts
 
 #[test]
 fn a_revoked_link_is_known_on_every_node_after_a_partition() {
-    let (mut world, link) = (closed(3), KeyId(u64::MAX));
+    let mut world = closed(3);
+    let link = KeyId(u64::MAX);
     let cut = world.split([2]);
     change(
         &mut world,

@@ -340,7 +340,8 @@ fn in_an_idle_network_the_voters_are_not_asked_much_more_than_others() {
     let handled: Vec<u64> = (0..100)
         .map(|host| world.handled(host) - before[host])
         .collect();
-    let (least, most) = (handled.iter().min().unwrap(), handled.iter().max().unwrap());
+    let least = handled.iter().min().unwrap();
+    let most = handled.iter().max().unwrap();
     assert!(
         *least > 60 && *most <= 5 * least,
         "{least} to {most} calls in two minutes"

@@ -14,7 +14,8 @@ fn samples(values: impl IntoIterator<Item = u64>) -> Samples {
 fn a_percentile_is_at_most_one_part_in_64_too_great() {
     let samples = samples(1..=100_000);
     for percent in [1, 50, 90, 99] {
-        let (exact, found) = (percent * 1000, samples.percentile(percent));
+        let exact = percent * 1000;
+        let found = samples.percentile(percent);
         assert!(
             found >= exact && found <= exact + exact / 64,
             "{percent}: {found}"
@@ -67,7 +68,8 @@ fn reports_add_up_in_any_order() {
             ..Report::default()
         }
     };
-    let (mut one, mut other) = (run(1), run(2));
+    let mut one = run(1);
+    let mut other = run(2);
     one.merge(&run(2));
     other.merge(&run(1));
     assert_eq!(one.to_string(), other.to_string());

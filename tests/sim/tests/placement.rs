@@ -61,7 +61,8 @@ fn kept_at(world: &World, host: usize) -> u64 {
 #[test]
 fn others_take_over_from_a_node_only_after_its_time_and_give_back_when_it_returns_after_weeks() {
     let mut world = filled(network(5, 3));
-    let (had, at_writer) = (kept_at(&world, 4), kept_at(&world, 0));
+    let had = kept_at(&world, 4);
+    let at_writer = kept_at(&world, 0);
     world.crash(4, Unsynced::KeepAll);
     world.reset_report();
     world.run_for(seconds(50));
@@ -209,7 +210,8 @@ fn a_guest_neither_changes_the_settings_nor_gets_the_founders_last_copy() {
 fn others_keep_nothing_new_for_an_overdrawn_guest_but_still_move_what_they_have() {
     // With four copies, every node would keep everything.
     for copies in [2, 4] {
-        let (mut world, guest) = (World::calm(1, false), OwnerId(7));
+        let mut world = World::calm(1, false);
+        let guest = OwnerId(7);
         let [early, late] = [1, 2].map(|n| BlobId::random(guest, [n; 16]));
         world.close();
         (0..3).for_each(|_| _ = world.add());

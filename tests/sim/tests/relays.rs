@@ -44,14 +44,13 @@ fn assert_works(world: &mut World, hosts: impl IntoIterator<Item = usize>) {
     for host in hosts {
         let mut wish = ClientRequest::put(None, world.now() + host as u64, 5000);
         (wish.write.copies, wish.write.timeout) = (3, seconds(2));
-        let (write, say) = (
-            world.write(host, wish).expect("the host runs"),
-            world
-                .say(host, Channel::Ordered, Some(seconds(4)))
-                .expect("the host runs"),
-        );
+        let write = world.write(host, wish).expect("the host runs");
+        let say = world
+            .say(host, Channel::Ordered, Some(seconds(4)))
+            .expect("the host runs");
         world.run_for(seconds(5));
-        let (written, said) = (world.reply(write), world.reply(say));
+        let written = world.reply(write);
+        let said = world.reply(say);
         assert!(
             matches!(&written, Some(Reply::Write(Ok(written))) if written.copies >= 3),
             "n{host}: {written:?}"

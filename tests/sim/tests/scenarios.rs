@@ -439,7 +439,8 @@ fn assert_filled(world: &World, host: usize, blobs: u64) {
 
 #[cfg_attr(feature = "long", test)]
 fn a_newcomer_takes_each_record_about_once_from_several_peers() {
-    let (hosts, blobs) = (5, 4000);
+    let hosts = 5;
+    let blobs = 4000;
     let mut world = network(hosts);
     fill(&mut world, hosts, blobs);
     let before: Vec<u64> = (0..hosts)
@@ -479,7 +480,8 @@ fn a_newcomer_takes_each_record_about_once_from_several_peers() {
 
 #[cfg_attr(feature = "long", test)]
 fn a_newcomer_gets_everything_though_a_giver_dies() {
-    let (hosts, blobs) = (3, 3000);
+    let hosts = 3;
+    let blobs = 3000;
     let mut world = network(hosts);
     fill(&mut world, hosts, blobs);
     let newcomer = world.add();
@@ -507,7 +509,8 @@ fn a_newcomer_gets_everything_though_a_giver_dies() {
 
 #[cfg_attr(feature = "long", test)]
 fn a_newcomer_that_crashes_goes_on_where_it_was() {
-    let (hosts, blobs) = (3, 8000);
+    let hosts = 3;
+    let blobs = 8000;
     let mut world = network(hosts);
     fill(&mut world, hosts, blobs);
     let newcomer = world.add();
@@ -544,12 +547,14 @@ fn a_newcomer_that_crashes_goes_on_where_it_was() {
 
 #[cfg_attr(feature = "long", test)]
 fn a_newcomer_misses_nothing_of_what_its_peers_write_and_delete_meanwhile() {
-    let (hosts, blobs) = (3, 6000);
+    let hosts = 3;
+    let blobs = 6000;
     let mut world = network(hosts);
     fill(&mut world, hosts, blobs);
     let newcomer = world.add();
     world.start(newcomer);
-    let (mut taking, mut fresh) = (0, blobs);
+    let mut taking = 0;
+    let mut fresh = blobs;
     for step in 0..20_000 {
         world.run_for(Duration::from_micros(200));
         let counted = counters(&mut world, newcomer);

@@ -72,8 +72,9 @@ fn another_node_keeps_the_payload_at_the_reply_whether_or_not_the_writer_is_a_ke
 
 #[test]
 fn nothing_is_awaited_if_no_other_node_would_keep_the_payload() {
-    let (mut draining, mut full, mut with_guest) =
-        (network(2, 3), network(2, 3), World::calm(1, false));
+    let mut draining = network(2, 3);
+    let mut full = network(2, 3);
+    let mut with_guest = World::calm(1, false);
     draining.drain(1, true);
     full.give(1, 1000);
     with_guest.close();

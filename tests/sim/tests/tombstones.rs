@@ -83,7 +83,8 @@ fn a_node_does_not_wait_for_ever_for_an_archived_version_that_was_destroyed() {
     );
     let [destroyed, kept] = [0, 1].map(|key| write(&mut world, STRONG[0].put(key, key as u64)));
     world.run_for(Duration::from_secs(1));
-    let (cut, mut destroy) = (world.split([2]), STRONG[0].delete(0));
+    let cut = world.split([2]);
+    let mut destroy = STRONG[0].delete(0);
     let action = Action::Destroy(ObjectVersionId::Stamp(destroyed.version.stamp));
     destroy.write.change = Change::Edit(Box::new(Edit {
         bucket: STRONG[0].name.into(),

@@ -52,14 +52,10 @@ fn seeds_pass_and_take_blocks_over_in_every_way() {
 fn a_part_whose_heir_was_lost_stays_until_its_holder_sweeps_it() {
     let mut world = World::calm(1, false);
     three_voters(&mut world, Retention::default());
-    let (upload, target) = (
-        world.new_upload(0, false),
-        BlobId::random(OwnerId::FOUNDER, [1; 16]),
-    );
-    let (part, blob) = (
-        ClientRequest::put(None, 1, 1000).into_part(upload, 1, target),
-        upload.part(OwnerId::FOUNDER, 1),
-    );
+    let upload = world.new_upload(0, false);
+    let target = BlobId::random(OwnerId::FOUNDER, [1; 16]);
+    let part = ClientRequest::put(None, 1, 1000).into_part(upload, 1, target);
+    let blob = upload.part(OwnerId::FOUNDER, 1);
     world.deafen(1);
     world.write(0, part.clone());
     world.run_for(5 * SECOND);

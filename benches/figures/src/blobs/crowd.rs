@@ -90,11 +90,9 @@ pub(crate) fn measure(count: usize, seconds: u64) -> Result<Report, Broken> {
 
 /// Writes at all nodes in turn, while a third of them dies and comes back.
 fn write(network: &mut Network, urls: &[String], duration: Duration) -> Result<Written, Broken> {
-    let (acknowledged, unanswered, over) = (
-        Mutex::new(BTreeMap::new()),
-        AtomicU64::new(0),
-        AtomicBool::new(false),
-    );
+    let acknowledged = Mutex::new(BTreeMap::new());
+    let unanswered = AtomicU64::new(0);
+    let over = AtomicBool::new(false);
     let next = AtomicU64::new(0);
     let write = || {
         while !over.load(Ordering::Relaxed) {

@@ -45,7 +45,8 @@ pub(crate) fn measure(writes: u64, seconds: u64) -> Result<Report, Broken> {
         introduce(&mut clients[0], &place.address())?;
     }
     acquainted(&mut clients, 4)?;
-    let (deletes, shared) = (writes / DELETES, 2 * (writes / DELETES) + DISPUTED);
+    let deletes = writes / DELETES;
+    let shared = 2 * (writes / DELETES) + DISPUTED;
     let common = upload(|| places.all()[0].client(), 0..shared, SIZE)?;
     wait("all have the common blobs", PATIENCE, || {
         settled(&mut clients)

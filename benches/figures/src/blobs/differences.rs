@@ -37,12 +37,11 @@ pub(crate) fn measure(records: u64, differences: &[u64]) -> Result<Report, Broke
             next += count;
         }
         costs.sort_by(|one, other| one.finding.total_cmp(&other.finding));
-        let (median, worst) = (&costs[TIMES / 2], &costs[TIMES - 1]);
+        let median = &costs[TIMES / 2];
+        let worst = &costs[TIMES - 1];
         let what = format!("finding {count} differences in {records} records, median of {TIMES}");
-        let (bytes, each) = (
-            Amount::Bytes(median.finding),
-            Amount::Bytes(median.finding / (*count).max(1) as f64),
-        );
+        let bytes = Amount::Bytes(median.finding);
+        let each = Amount::Bytes(median.finding / (*count).max(1) as f64);
         match count {
             1 => report.row(&what, bytes, Amount::Bytes(2048.0)),
             100 => report.row(&what, bytes, Amount::Bytes(12_288.0)),

@@ -25,7 +25,8 @@ pub(crate) fn listen(
 ) -> Result<f64, Broken> {
     let before = (pair.traffic()?, exchanges(pair)?);
     pause(Duration::from_secs(seconds))?;
-    let (traffic, count) = (pair.traffic()?.since(before.0), exchanges(pair)? - before.1);
+    let traffic = pair.traffic()?.since(before.0);
+    let count = exchanges(pair)? - before.1;
     let each = |bytes: u64| bytes as f64 / count.max(1) as f64;
     let what = format!("an idle exchange at {records} records, both ways, HTTP heads included");
     report.row(

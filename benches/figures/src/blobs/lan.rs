@@ -19,7 +19,8 @@ const LOOK: Duration = Duration::from_millis(2);
 const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(crate) fn measure(times: u64) -> Result<Report, Broken> {
-    let (mut meetings, mut suspicions) = (Vec::new(), Vec::new());
+    let mut meetings = Vec::new();
+    let mut suspicions = Vec::new();
     for _ in 0..times {
         let places = Places::of(&[NODES])?;
         let folder = TempDir::new()?;

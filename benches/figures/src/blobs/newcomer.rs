@@ -62,7 +62,8 @@ pub(crate) fn measure(records: u64) -> Result<Report, Broken> {
         PATIENCE,
         || Ok(self::root(&mut client)? == root),
     )?;
-    let (before, after) = (Amount::Time(before), Amount::Time(again.elapsed()));
+    let before = Amount::Time(before);
+    let after = Amount::Time(again.elapsed());
     report.note(
         "the same, killed with -9 halfway",
         &format!("{before}; then {kept} records were on disk; {after} more"),

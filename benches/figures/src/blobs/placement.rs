@@ -46,7 +46,8 @@ fn received(network: &Network) -> u64 {
 
 /// The size and the kept copies of each blob, as a node counts them.
 fn counted(node: &Node) -> Vec<(u64, u64)> {
-    let (mut counted, mut after) = (Vec::new(), String::new());
+    let mut counted = Vec::new();
+    let mut after = String::new();
     loop {
         let page = node.get(&format!("/blobs?copies&limit=1000{after}")).json();
         counted.extend(
@@ -106,11 +107,9 @@ fn traffic(
 }
 
 pub(crate) fn repair(bytes: u64) -> Result<Report, Broken> {
-    let (mut report, mut network, mut written) = (
-        Report::default(),
-        Network::placed(COPIES, &[bytes * 2; 5]),
-        0,
-    );
+    let mut report = Report::default();
+    let mut network = Network::placed(COPIES, &[bytes * 2; 5]);
+    let mut written = 0;
     network.nodes[0].post_with("/-/placement?away=10", &[], b"");
     let blobs = stock(&network.nodes, bytes, bytes / 10)?;
     settle(&network)?;
@@ -122,7 +121,8 @@ pub(crate) fn repair(bytes: u64) -> Result<Report, Broken> {
     settle(&network)?;
 
     let lost = network.nodes.pop().map_or(0, |node| kept_bytes(&node));
-    let (before, start) = (received(&network), Instant::now());
+    let before = received(&network);
+    let start = Instant::now();
     let is_whole = || {
         counted(&network.nodes[0])
             .iter()
@@ -152,12 +152,11 @@ pub(crate) fn repair(bytes: u64) -> Result<Report, Broken> {
 }
 
 pub(crate) fn small(bytes: u64) -> Result<Report, Broken> {
-    let (folder, begun) = (tempfile::tempdir()?, Instant::now());
-    let (mut report, mut network, log) = (
-        Report::default(),
-        Network::placed(COPIES, &[bytes * 4; 3]),
-        folder.path().join("log"),
-    );
+    let folder = tempfile::tempdir()?;
+    let begun = Instant::now();
+    let mut report = Report::default();
+    let mut network = Network::placed(COPIES, &[bytes * 4; 3]);
+    let log = folder.path().join("log");
     let flags = [
         "--bootstrap",
         &network.bootstrap.url,
@@ -179,10 +178,8 @@ pub(crate) fn small(bytes: u64) -> Result<Report, Broken> {
     })?;
     pause(Duration::from_secs(5))?;
     let of_start = std::fs::read_to_string(&log)?.lines().count();
-    let (blobs, small) = (
-        stock(&network.nodes[..3], bytes, bytes / 10)?,
-        &network.nodes[3],
-    );
+    let blobs = stock(&network.nodes[..3], bytes, bytes / 10)?;
+    let small = &network.nodes[3];
     settle(&network)?;
     let mut most = 0;
     for blob in &blobs {
@@ -202,7 +199,8 @@ pub(crate) fn small(bytes: u64) -> Result<Report, Broken> {
     let mut times = [Vec::new(), Vec::new()];
     for _ in 0..21 {
         for (node, times) in [small, &network.nodes[0]].into_iter().zip(&mut times) {
-            let (mut client, start) = (Client::new(&node.server.url)?, Instant::now());
+            let mut client = Client::new(&node.server.url)?;
+            let start = Instant::now();
             hot.iter()
                 .cycle()
                 .take(200)
@@ -231,11 +229,10 @@ pub(crate) fn small(bytes: u64) -> Result<Report, Broken> {
 
 pub(crate) fn fill(bytes: u64) -> Result<Report, Broken> {
     let spaces = [40, 40, 40, 20, 10, 5].map(|hundredths| bytes * hundredths / 100);
-    let (mut report, possible) = (
-        Report::default(),
-        spaces.iter().sum::<u64>() / COPIES as u64,
-    );
-    let (network, mut blobs) = (Network::placed(COPIES, &spaces), Vec::new());
+    let mut report = Report::default();
+    let possible = spaces.iter().sum::<u64>() / COPIES as u64;
+    let network = Network::placed(COPIES, &spaces);
+    let mut blobs = Vec::new();
     for (number, size) in (0..).zip(sizes(bytes / 400)) {
         // The client waits for the network before each large blob, and tries every node before it
         // gives up.
@@ -310,11 +307,13 @@ fn fewest(node: &Node) -> u64 {
 }
 
 pub(crate) fn drain(bytes: u64) -> Result<Report, Broken> {
-    let (mut report, mut network) = (Report::default(), Network::placed(COPIES, &[bytes * 2; 5]));
+    let mut report = Report::default();
+    let mut network = Network::placed(COPIES, &[bytes * 2; 5]);
     let blobs = stock(&network.nodes, bytes, bytes / 10)?;
     settle(&network)?;
     network.nodes[2].server.signal("STOP");
-    let (drained, start) = (network.nodes.remove(4), Instant::now());
+    let drained = network.nodes.remove(4);
+    let start = Instant::now();
     drained.post_with("/-/placement?drain=true", &[], b"");
     pause(Duration::from_millis(500))?;
     network.nodes[1].server.kill();

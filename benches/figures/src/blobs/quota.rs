@@ -16,8 +16,10 @@ const COST: usize = 1024 + "00-000-00000000".len() + "application/octet-stream".
 
 pub(crate) fn measure(objects: usize, clients: usize) -> Result<Report, Broken> {
     let first = Node::locked();
-    let (second, third) = (first.add_member(&[]), first.add_member(&[]));
-    let (key, nodes) = (first.issue(&["read,write:app"]), [&first, &second, &third]);
+    let second = first.add_member(&[]);
+    let third = first.add_member(&[]);
+    let key = first.issue(&["read,write:app"]);
+    let nodes = [&first, &second, &third];
     first.as_admin("PUT", "/-/buckets/app");
     first.as_admin(
         "PATCH",
@@ -33,7 +35,8 @@ pub(crate) fn measure(objects: usize, clients: usize) -> Result<Report, Broken> 
         nodes.iter().all(is_ready)
     });
 
-    let (begin, key) = (Instant::now(), key.as_str());
+    let begin = Instant::now();
+    let key = key.as_str();
     let mut accepted = std::thread::scope(|scope| {
         let places = nodes.iter().enumerate().flat_map(|(at, node)| {
             (0..clients).map(move |client| (at, client, node.server.url.as_str()))
@@ -62,11 +65,11 @@ pub(crate) fn measure(objects: usize, clients: usize) -> Result<Report, Broken> 
         nodes.into_iter().map(usage).all(is_counted)
     });
 
-    let (full, last, excess) = (accepted[objects - 1], accepted[count - 1], count - objects);
-    let (rate, mut report) = (
-        objects as f64 / (full - begin).as_secs_f64(),
-        Report::default(),
-    );
+    let full = accepted[objects - 1];
+    let last = accepted[count - 1];
+    let excess = count - objects;
+    let rate = objects as f64 / (full - begin).as_secs_f64();
+    let mut report = Report::default();
     report.note(
         &format!("3 nodes, {clients} clients each, room for {objects} objects of 1 KiB"),
         &format!("{rate:.0} writes a second"),
@@ -87,7 +90,8 @@ pub(crate) fn measure(objects: usize, clients: usize) -> Result<Report, Broken> 
 
 /// Writes objects until the node refuses one. Returns when each was acknowledged.
 fn fill(url: &str, key: &str, name: &str) -> Result<Vec<Instant>, Broken> {
-    let (mut client, mut accepted) = (Client::new(url)?, Vec::new());
+    let mut client = Client::new(url)?;
+    let mut accepted = Vec::new();
     let headers =
         format!("Authorization: Bearer {key}\r\nContent-Type: application/octet-stream\r\n");
     loop {

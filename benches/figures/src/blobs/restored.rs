@@ -40,7 +40,8 @@ fn put_back(told: bool, report: &mut Report) -> Result<(), Broken> {
             .map(|url| Client::new(url))
             .collect::<Result<Vec<_>, _>>()
     };
-    let (copies, data) = (tempfile::TempDir::new()?, network.nodes[0].data.clone());
+    let copies = tempfile::TempDir::new()?;
+    let data = network.nodes[0].data.clone();
     let old = upload(|| Ok(Client::new(&urls[0])?), 0..4 * BLOBS, SIZE)?;
     let mut clients = connect()?;
     wait("all have the first blobs", PATIENCE, || {

@@ -22,7 +22,9 @@ pub(crate) fn measure(writes: u64) -> Result<Report, Broken> {
         .iter()
         .map(|node| Client::new(&node.server.url))
         .collect::<Result<Vec<_>, _>>()?;
-    let (mut written, mut spread, mut read) = (Vec::new(), Vec::new(), Vec::new());
+    let mut written = Vec::new();
+    let mut spread = Vec::new();
+    let mut read = Vec::new();
     for number in 0..writes {
         go_on()?;
         let body = bytes(number, 1024);
@@ -69,10 +71,8 @@ pub(crate) fn measure(writes: u64) -> Result<Report, Broken> {
         "of that the GET that succeeds, p50",
         &format!("{last}, looks {LOOK:?} apart"),
     );
-    let (p50, p99) = (
-        Amount::Time(quantile(&mut written, 500)),
-        Amount::Time(quantile(&mut written, 990)),
-    );
+    let p50 = Amount::Time(quantile(&mut written, 500));
+    let p99 = Amount::Time(quantile(&mut written, 990));
     report.note("the write itself", &format!("p50 {p50}, p99 {p99}"));
     Ok(report)
 }

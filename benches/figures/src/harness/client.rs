@@ -59,7 +59,8 @@ impl Client {
 
     /// Connects to the same server.
     pub(crate) fn way(&self) -> impl Fn() -> io::Result<TcpStream> + Clone + Send + use<> {
-        let (connect, authority) = (Arc::clone(&self.connect), self.authority.clone());
+        let connect = Arc::clone(&self.connect);
+        let authority = self.authority.clone();
         move || connect(&authority)
     }
 
@@ -82,7 +83,8 @@ impl Client {
         body: &[u8],
     ) -> io::Result<Answer> {
         self.request.clear();
-        let (host, length) = (&self.authority, body.len());
+        let host = &self.authority;
+        let length = body.len();
         write!(
             self.request,
             "{method} {path} HTTP/1.1\r\nHost: {host}\r\n{headers}Content-Length: {length}\r\n\r\n"

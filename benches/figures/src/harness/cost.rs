@@ -63,7 +63,8 @@ impl Cost {
 
 impl Display for Cost {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (user, system) = (self.user.as_secs_f64(), self.system.as_secs_f64());
+        let user = self.user.as_secs_f64();
+        let system = self.system.as_secs_f64();
         write!(
             f,
             "{user:.1} s and {system:.1} s; {} MB; {} MB",
@@ -87,7 +88,8 @@ mod tests {
             "Name:\tx\nVmHWM:\t    2000 kB\n",
         )
         .unwrap();
-        let (user, system) = (Duration::from_millis(12_340), Duration::from_millis(560));
+        let user = Duration::from_millis(12_340);
+        let system = Duration::from_millis(560);
         assert_eq!(
             cost,
             Cost {

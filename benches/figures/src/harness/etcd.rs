@@ -55,7 +55,9 @@ fn free_ports(count: usize) -> Result<Vec<u16>, Broken> {
 impl Etcd {
     /// Starts `count` processes and waits until each of them accepts a put.
     pub(crate) fn of(count: usize) -> Result<Self, Broken> {
-        let (folder, ports, peers) = (TempDir::new()?, free_ports(count)?, free_ports(count)?);
+        let folder = TempDir::new()?;
+        let ports = free_ports(count)?;
+        let peers = free_ports(count)?;
         let cluster: Vec<String> = peers
             .iter()
             .enumerate()
@@ -72,10 +74,8 @@ impl Etcd {
             _folder: folder,
         };
         for (n, (port, peer)) in etcd.ports.clone().into_iter().zip(peers).enumerate() {
-            let (client, peer) = (
-                format!("http://127.0.0.1:{port}"),
-                format!("http://127.0.0.1:{peer}"),
-            );
+            let client = format!("http://127.0.0.1:{port}");
+            let peer = format!("http://127.0.0.1:{peer}");
             let process = Command::new("etcd")
                 .args(["--name", &format!("n{n}"), "--data-dir"])
                 .arg(etcd._folder.path().join(n.to_string()))

@@ -50,7 +50,8 @@ pub(crate) fn upload<F>(
 where
     F: Fn() -> Result<Client, Broken> + Sync,
 {
-    let (start, next) = (Instant::now(), AtomicU64::new(numbers.start));
+    let start = Instant::now();
+    let next = AtomicU64::new(numbers.start);
     let written = Mutex::new(Vec::new());
     let work = || -> Result<(), Broken> {
         let mut client = connect()?;
@@ -125,9 +126,11 @@ impl Giver {
         client: &mut Client,
         numbers: std::ops::Range<u64>,
     ) -> Result<u64, Broken> {
-        let (start, mut json) = (Instant::now(), 0);
+        let start = Instant::now();
+        let mut json = 0;
         let mut speaking = Client::new(&self.voice.towards(client.way()))?;
-        let (mut first, before) = (numbers.start, number(client, "records")?);
+        let mut first = numbers.start;
+        let before = number(client, "records")?;
         let step = MESSAGES * MAX_RECORDS as u64;
         while first < numbers.end {
             let end = numbers.end.min(first + step);
@@ -200,7 +203,8 @@ fn author() -> NodeId {
 fn record(number: u64) -> RecordEntry {
     let mut random = [0; 16];
     random.copy_from_slice(&ContentHash::of(&number.to_le_bytes()).0[..16]);
-    let (origin, stamp) = (author(), Stamp::at(WallTime(DAY + number)));
+    let origin = author();
+    let stamp = Stamp::at(WallTime(DAY + number));
     let sha256 = SHA256_OF_NOTHING
         .parse::<Sha256Digest>()
         .unwrap_or(Sha256Digest([0; 32]));

@@ -28,7 +28,8 @@ pub(crate) fn under_load<T: Send, C>(
 ) -> Result<T, Broken> {
     let progress = Progress::default();
     std::thread::scope(|scope| {
-        let (progress, ask) = (&progress, &ask);
+        let progress = &progress;
+        let ask = &ask;
         let watching = scope.spawn(move || {
             let seen = meanwhile(&progress.answered);
             progress.over.store(true, Ordering::Relaxed);

@@ -95,7 +95,8 @@ impl Report {
     /// Adds a figure, its goal and their ratio, which is at most 1 if the goal is met. Only a
     /// figure of 0 meets a goal of 0, and it has no ratio.
     pub(crate) fn row(&mut self, what: &str, figure: Amount, goal: Amount) {
-        let (measured, wanted) = (figure.value(), goal.value());
+        let measured = figure.value();
+        let wanted = goal.value();
         let ratio = if wanted > 0.0 {
             format!("{:.2}", measured / wanted)
         } else {

@@ -29,7 +29,8 @@ fn piece(number: u64, size: u64) -> Vec<u8> {
 
 impl Stocked {
     pub(crate) fn write(node: &Node, number: u64, size: u64) -> io::Result<Self> {
-        let (mut file, piece) = (tempfile::tempfile()?, piece(number, size));
+        let mut file = tempfile::tempfile()?;
+        let piece = piece(number, size);
         (0..size.div_ceil(PIECE)).try_for_each(|_| file.write_all(&piece))?;
         Ok(Self {
             path: Client::new(&node.server.url)?.write_from(&mut file, size)?,

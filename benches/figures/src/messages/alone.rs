@@ -23,9 +23,11 @@ const REST: Duration = Duration::from_secs(2);
 /// Measures this many networks one after the other, because chance decides which threads of two
 /// nodes meet, and that stays so while the nodes run.
 pub(crate) fn measure(networks: usize) -> Result<Report, Broken> {
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for _ in 0..networks {
-        let (assembly, etcd) = (Assembly::of(NODES)?, Etcd::of(NODES)?);
+        let assembly = Assembly::of(NODES)?;
+        let etcd = Etcd::of(NODES)?;
         rustix::fs::sync();
         pause(REST)?;
         ours.extend(take_turn(&assembly)?);

@@ -37,7 +37,8 @@ struct Turn {
 
 pub(crate) fn measure(clients: usize, duration: Duration, turns: usize) -> Result<Report, Broken> {
     let mut report = Report::default();
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for _ in 0..turns {
         theirs.push(etcd(clients, duration)?);
         ours.push(our_own(clients, duration)?);
@@ -124,21 +125,15 @@ fn watch(
             .map(|pid| processor_time(*pid))
             .sum::<Result<Duration, Broken>>()
     };
-    let (used_before, commits_before, done_before, begin) = (
-        used()?,
-        commits()?,
-        done.load(Ordering::Relaxed),
-        Instant::now(),
-    );
+    let used_before = used()?;
+    let commits_before = commits()?;
+    let done_before = done.load(Ordering::Relaxed);
+    let begin = Instant::now();
     pause(duration)?;
-    let (made, took) = (
-        (done.load(Ordering::Relaxed) - done_before).max(1) as f64,
-        begin.elapsed().as_secs_f64(),
-    );
-    let (cost, commits) = (
-        (used()? - used_before).as_secs_f64() / made,
-        (commits()? - commits_before) as f64 / made,
-    );
+    let made = (done.load(Ordering::Relaxed) - done_before).max(1) as f64;
+    let took = begin.elapsed().as_secs_f64();
+    let cost = (used()? - used_before).as_secs_f64() / made;
+    let commits = (commits()? - commits_before) as f64 / made;
     Ok(Turn {
         rate: made / took,
         cost,

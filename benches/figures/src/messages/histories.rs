@@ -89,7 +89,8 @@ pub(crate) fn page(client: &mut Client, cursor: &mut Option<String>) -> Result<V
 
 /// A node's whole history, in its order of delivery.
 pub(crate) fn read(client: &mut Client) -> Result<Vec<Entry>, Broken> {
-    let (mut history, mut cursor) = (Vec::new(), None);
+    let mut history = Vec::new();
+    let mut cursor = None;
     loop {
         go_on()?;
         let page = page(client, &mut cursor)?;
@@ -188,7 +189,8 @@ pub(crate) fn check(histories: &[Vec<Entry>], posted: &[Posted]) -> Result<(), B
 /// The position of each message. Fails if one comes twice, or if the numbers do not run from 1
 /// without a gap.
 fn places(node: usize, history: &[Entry]) -> Result<BTreeMap<&str, usize>, Broken> {
-    let (mut places, mut number) = (BTreeMap::new(), 0);
+    let mut places = BTreeMap::new();
+    let mut number = 0;
     for (place, entry) in history.iter().enumerate() {
         claim(places.insert(entry.id.as_str(), place).is_none(), || {
             format!("node {node} delivered {} twice", entry.id)

@@ -33,7 +33,8 @@ pub(crate) fn measure(alone: Duration) -> Result<Report, Broken> {
     settle(&mut assembly.clients()?, before as u64)?;
     (0..KILLED).for_each(|node| assembly.nodes[node].server.kill());
 
-    let (begin, mut looks) = (Instant::now(), 0);
+    let begin = Instant::now();
+    let mut looks = 0;
     while begin.elapsed() < alone {
         looks += 1;
         posted.push(post(&mut client, "causal", looks)?);
@@ -149,7 +150,8 @@ fn look(client: &mut Client, before: usize, waiting: &[Posted]) -> Result<(), Br
 
 /// The ids of all messages that are listed as pending.
 fn pending(client: &mut Client) -> Result<BTreeSet<String>, Broken> {
-    let (mut names, mut after) = (BTreeSet::new(), String::new());
+    let mut names = BTreeSet::new();
+    let mut after = String::new();
     loop {
         let answer = client.send(
             "GET",

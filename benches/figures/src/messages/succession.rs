@@ -35,7 +35,8 @@ pub(crate) fn measure(rounds: u64) -> Result<Report, Broken> {
         answers: 5,
         waits: 3,
     };
-    let (mut took, mut killed) = (Vec::new(), [0_u64; NODES]);
+    let mut took = Vec::new();
+    let mut killed = [0_u64; NODES];
     let mut own = Vec::new();
     let mut posted = speak_all(CLIENTS, manner, connect, &tally, u64::MAX, || {
         for round in 0..rounds {
@@ -78,10 +79,8 @@ pub(crate) fn measure(rounds: u64) -> Result<Report, Broken> {
              {settled} after the last"
         ),
     );
-    let (median, worst) = (
-        Amount::Time(quantile(&mut took, 500)),
-        Amount::Time(quantile(&mut took, 1000)),
-    );
+    let median = Amount::Time(quantile(&mut took, 500));
+    let worst = Amount::Time(quantile(&mut took, 1000));
     report.note(
         "from the kill to the delivery of a message given to another node then",
         &format!("median {median}, worst {worst}"),

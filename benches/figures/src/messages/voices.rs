@@ -87,7 +87,10 @@ fn speak<C>(
 where
     C: Fn(usize) -> Result<Client, Broken>,
 {
-    let (mut posted, mut connection, mut cursor, mut accepted) = (Vec::new(), None, None, 0);
+    let mut posted = Vec::new();
+    let mut connection = None;
+    let mut cursor = None;
+    let mut accepted = 0;
     let mut turn = 0;
     while accepted < most && !tally.over.load(Ordering::Relaxed) {
         go_on()?;

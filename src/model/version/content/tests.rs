@@ -89,13 +89,11 @@ fn upload_id() -> UploadId {
 }
 
 fn upload() -> Upload {
-    let (checksum, charged_to) = (
-        Some((Algorithm::Crc32, ChecksumType::Composite)),
-        Some(ChargedKey {
-            key: 1,
-            is_presigned: true,
-        }),
-    );
+    let checksum = Some((Algorithm::Crc32, ChecksumType::Composite));
+    let charged_to = Some(ChargedKey {
+        key: 1,
+        is_presigned: true,
+    });
     Upload {
         id: upload_id(),
         object: object(),

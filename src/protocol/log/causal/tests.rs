@@ -158,10 +158,8 @@ impl Net {
 
     /// Two nodes compare what they have delivered, as exchanges do.
     fn meet(&mut self) {
-        let (here, there) = (
-            self.rng.random_range(0..self.places.len()),
-            self.rng.random_range(0..self.places.len()),
-        );
+        let here = self.rng.random_range(0..self.places.len());
+        let there = self.rng.random_range(0..self.places.len());
         let Some(known) = self.places[here]
             .machine
             .as_ref()
@@ -369,7 +367,9 @@ fn who_votes_alone_delivers_what_it_kept_from_before_its_start() {
         channel: Channel::Causal,
         sequence: 1,
     };
-    let (frontier, media_type, body) = (Frontier::default(), "text/plain".into(), Body::of(vec![]));
+    let frontier = Frontier::default();
+    let media_type = "text/plain".into();
+    let body = Body::of(vec![]);
     let pending = vec![Message {
         id: kept,
         frontier,
@@ -468,7 +468,9 @@ fn stored(me: usize, sender: usize) -> (Causal, MessageId, Vec<(Whom, CausalRepo
         channel: Channel::Causal,
         sequence: 1,
     };
-    let (frontier, media_type, body) = (Frontier::default(), "text/plain".into(), Body::of(vec![]));
+    let frontier = Frontier::default();
+    let media_type = "text/plain".into();
+    let body = Body::of(vec![]);
     let message = Message {
         id: name,
         frontier,
@@ -536,7 +538,8 @@ fn what_was_withheld_is_told_as_soon_as_the_silence_ends() {
     };
     let mut machine = Causal::new(id(0), epoch, CausalMemory::default(), Instant(0));
     machine.fall_silent();
-    let (now, mut out) = (Instant(1), Vec::new());
+    let now = Instant(1);
+    let mut out = Vec::new();
     let name = machine
         .on_local(
             "text/plain".into(),
@@ -575,7 +578,8 @@ fn what_does_not_fit_into_one_call_is_sent_at_the_next_retransmission() {
         voters: (0..2).map(id).collect(),
     };
     let mut machine = Causal::new(id(0), epoch, CausalMemory::default(), Instant(0));
-    let (mut now, mut out) = (Instant(1), Vec::new());
+    let mut now = Instant(1);
+    let mut out = Vec::new();
     let body = || Body::of(vec![b'x'; crate::log::message::MAX_BODY]);
     let count = 3 * REPORT_BUDGET / crate::log::message::MAX_BODY;
     for _ in 0..count {
@@ -666,10 +670,8 @@ fn messages_that_wait_for_one_that_never_comes_take_nobodys_place() {
         number: 1,
         voters: [0, 1, 2].map(id).into(),
     };
-    let (mut machine, mut out) = (
-        Causal::new(id(0), epoch, CausalMemory::default(), Instant(0)),
-        Vec::new(),
-    );
+    let mut machine = Causal::new(id(0), epoch, CausalMemory::default(), Instant(0));
+    let mut out = Vec::new();
     for messages in stranded(20_000).chunks(MAX_REPORTED) {
         let holds = messages.iter().map(|message| message.id).collect();
         machine.on_report(
@@ -746,18 +748,16 @@ fn first_of(sender: u64, newest: &[MessageId]) -> Message {
 
 #[test]
 fn however_many_senders_there_are_the_next_message_can_name_what_comes_before_it() {
-    let (mut machine, mut out) = (
-        Causal::new(
-            id(0),
-            Epoch {
-                number: 1,
-                voters: [id(0)].into(),
-            },
-            CausalMemory::default(),
-            Instant(0),
-        ),
-        vec![],
+    let mut machine = Causal::new(
+        id(0),
+        Epoch {
+            number: 1,
+            voters: [id(0)].into(),
+        },
+        CausalMemory::default(),
+        Instant(0),
     );
+    let mut out = vec![];
     let taken = stranded(12_000).into_iter().filter(|message| {
         machine.on_fetched(
             Message {
@@ -804,10 +804,8 @@ fn what_waits_for_nothing_but_its_majority_is_taken_by_a_node_that_is_full() {
         number: 1,
         voters: [0, 1, 2].map(id).into(),
     };
-    let (mut machine, mut out) = (
-        Causal::new(id(0), epoch, CausalMemory::default(), Instant(0)),
-        vec![],
-    );
+    let mut machine = Causal::new(id(0), epoch, CausalMemory::default(), Instant(0));
+    let mut out = vec![];
     let mut report = |message: &Message| {
         machine.on_report(
             Instant(0),

@@ -192,7 +192,8 @@ impl Ordered {
         if !self.epoch.is_majority(received) && !is_planted(Bug::VoteTakenForMajority) {
             return;
         }
-        let (slot, batch) = (*slot, batch.clone());
+        let slot = *slot;
+        let batch = batch.clone();
         self.step = self.step.max(now.since(coordinator.asked));
         // Readers and writers at other nodes wait for the Commit of outcomes.
         coordinator.unannounced = Some((
@@ -255,8 +256,11 @@ impl Ordered {
             node: self.me,
         };
         let phase = Phase::Starting(BTreeSet::new());
-        let (epoch, reported, decided) = (self.epoch.number, BTreeMap::new(), self.decided);
-        let (lagging, until) = (BTreeMap::new(), now + MAX_ELECTION_TIMEOUT);
+        let epoch = self.epoch.number;
+        let reported = BTreeMap::new();
+        let decided = self.decided;
+        let lagging = BTreeMap::new();
+        let until = now + MAX_ELECTION_TIMEOUT;
         self.coordinator = Some(Coordinator {
             ballot,
             epoch,
@@ -350,7 +354,8 @@ impl Ordered {
         let Some(coordinator) = &mut self.coordinator else {
             return;
         };
-        let (ballot, slot) = (coordinator.ballot, self.decided + 1);
+        let ballot = coordinator.ballot;
+        let slot = self.decided + 1;
         let commit = coordinator
             .unannounced
             .take()
@@ -391,7 +396,8 @@ impl Ordered {
     /// if there is one to propose.
     pub(super) fn form(&self, ready: Ready<'_>) -> Batch {
         let mut entries = Vec::new();
-        let (mut bytes, mut ordered) = (0, BTreeMap::new());
+        let mut bytes = 0;
+        let mut ordered = BTreeMap::new();
         for message in self.waiting.values() {
             let last = ordered
                 .entry(message.id.sender)

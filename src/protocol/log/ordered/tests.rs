@@ -421,18 +421,14 @@ fn without_faults_a_coordinator_starts_once() {
 
 #[test]
 fn after_a_silence_a_message_is_handed_over_and_not_fought_for() {
-    let (epoch, at) = (
-        Epoch {
-            number: 1,
-            voters: (0..3).map(id).collect(),
-        },
-        |millis: u64| Instant(millis * 1000),
-    );
-    let (mut machine, mut rng, mut out) = (
-        Ordered::new(id(1), epoch, Remembered::default(), at(0)),
-        ChaCha8Rng::seed_from_u64(1),
-        vec![],
-    );
+    let epoch = Epoch {
+        number: 1,
+        voters: (0..3).map(id).collect(),
+    };
+    let at = |millis: u64| Instant(millis * 1000);
+    let mut machine = Ordered::new(id(1), epoch, Remembered::default(), at(0));
+    let mut rng = ChaCha8Rng::seed_from_u64(1);
+    let mut out = vec![];
     let ballot = Ballot {
         round: 1,
         node: id(0),
@@ -505,7 +501,8 @@ fn who_does_not_take_what_is_handed_over_is_followed_no_more() {
         voters: (0..3).map(id).collect(),
     };
     let mut machine = Ordered::new(id(5), epoch, Remembered::default(), at(0));
-    let (mut out, mut rng) = (Vec::new(), ChaCha8Rng::seed_from_u64(1));
+    let mut out = Vec::new();
+    let mut rng = ChaCha8Rng::seed_from_u64(1);
     let ballot = Ballot {
         round: 1,
         node: id(0),
@@ -658,10 +655,8 @@ fn what_nobody_hands_over_any_more_takes_no_place_for_long() {
         number: 1,
         voters: [0, 1].map(id).into(),
     };
-    let (mut machine, mut rng) = (
-        Ordered::new(id(0), epoch, Remembered::default(), Instant(0)),
-        ChaCha8Rng::seed_from_u64(1),
-    );
+    let mut machine = Ordered::new(id(0), epoch, Remembered::default(), Instant(0));
+    let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut hand = |from: u8, first: u64, now: Duration| {
         // None of them can be ordered, because the first message of their sender never comes.
         let messages: Vec<Message> = (first..first + 1024)
@@ -691,10 +686,8 @@ fn a_message_that_cannot_be_ordered_ends_where_its_sender_does() {
     // The sender skipped its first number, and is gone.
     let lost = message(7, Channel::Ordered, 2, &[]);
     let hands_on = |from: usize, rng: &mut ChaCha8Rng| {
-        let (mut machine, mut out) = (
-            Ordered::new(id(0), epoch.clone(), Remembered::default(), at(0)),
-            Vec::new(),
-        );
+        let mut machine = Ordered::new(id(0), epoch.clone(), Remembered::default(), at(0));
+        let mut out = Vec::new();
         let ballot = Ballot {
             round: 1,
             node: id(1),

@@ -112,7 +112,8 @@ impl Forks {
             return;
         };
         self.found.retain(|node, _| world.network.is_live(*node));
-        let (slot, before) = (theirs.slot, self.found.get(&from).copied());
+        let slot = theirs.slot;
+        let before = self.found.get(&from).copied();
         let has_place = self.found.len() < MAX_FORKS && world.network.has_met(from);
         let mut after = match (before, ours == theirs) {
             (None, false) if has_place => Bisection {

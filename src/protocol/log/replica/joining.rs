@@ -114,7 +114,8 @@ impl Replica {
         // is recognised.
         let mut next: BTreeMap<(NodeId, Channel), u64> = BTreeMap::new();
         let own: Vec<Message> = self.own().cloned().collect();
-        let (mut changes, mut renamed) = (vec![LogChange::Join(founding)], BTreeMap::new());
+        let mut changes = vec![LogChange::Join(founding)];
+        let mut renamed = BTreeMap::new();
         changes.push(LogChange::Own(Owner {
             node: self.me,
             before: BTreeMap::new(),

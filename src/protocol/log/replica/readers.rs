@@ -76,9 +76,11 @@ impl Replica {
             .waiting()
             .filter(|message| is_its(message.id.sender))
             .collect();
-        let (mut taken, mut room) = (Vec::new(), MAX_WAITING.saturating_sub(waiting.len()));
+        let mut taken = Vec::new();
+        let mut room = MAX_WAITING.saturating_sub(waiting.len());
         for message in messages {
-            let (sender, is_new) = (message.id.sender, self.ordered.known(message.id).is_none());
+            let sender = message.id.sender;
+            let is_new = self.ordered.known(message.id).is_none();
             let before = waiting
                 .iter()
                 .copied()

@@ -67,7 +67,8 @@ impl Replica {
         out: &mut Vec<Effect>,
         act: impl FnOnce(&mut Ordered, Instant, Ready<'_>, &mut Vec<ordered::OrderedEffect>),
     ) {
-        let (causal, mut effects) = (&self.causal, Vec::new());
+        let causal = &self.causal;
+        let mut effects = Vec::new();
         act(
             &mut self.ordered,
             world.now.instant,

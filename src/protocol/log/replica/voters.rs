@@ -61,7 +61,8 @@ impl Replica {
 
     /// What this node's disk has, or will have when the writes under way are done.
     pub(super) fn holdings(&self) -> Holdings {
-        let (epoch, slot) = (self.causal.epoch().number, self.ordered.decided());
+        let epoch = self.causal.epoch().number;
+        let slot = self.ordered.decided();
         Holdings {
             epoch,
             slot,
@@ -189,7 +190,8 @@ impl Replica {
 
     /// A learner asks to become a voter. A voter arranges the next epoch.
     pub(super) fn reconfigure(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) {
-        let (now, epoch) = (world.now.instant, self.causal.epoch().clone());
+        let now = world.now.instant;
+        let epoch = self.causal.epoch().clone();
         if self.seeks() && self.seek_at <= now {
             self.ask_for_vote(world, &epoch, out);
         }

@@ -393,7 +393,8 @@ mod tests {
 
     #[test]
     fn no_number_is_greater_than_anybody_can_have_reached() {
-        let (far, node) = (u64::MAX - 1, message(1, Channel::Causal, 1, &[]).id.sender);
+        let far = u64::MAX - 1;
+        let node = message(1, Channel::Causal, 1, &[]).id.sender;
         let ballot = Ballot { round: far, node };
         let known = Known {
             senders: BTreeMap::from([(node, far)]),

@@ -24,10 +24,8 @@ const TOO_NEW: Incompatible = Incompatible {
 const FIRST_GUEST: u8 = 10;
 
 fn invitation(number: u8) -> Invitation {
-    let (founder, until) = (
-        OwnerKey::of_founder([100; 32], crate::model::fixture::NETWORK),
-        WallTime(1000),
-    );
+    let founder = OwnerKey::of_founder([100; 32], crate::model::fixture::NETWORK);
+    let until = WallTime(1000);
     if number < FIRST_GUEST {
         return founder.invite([101; 32], until, 10, vec![]);
     }
@@ -57,7 +55,8 @@ fn credentials(number: u8) -> Credentials {
 }
 
 fn member(number: u8) -> Member {
-    let (credentials, address) = (credentials(number), format!("http://127.0.0.1:{number}"));
+    let credentials = credentials(number);
+    let address = format!("http://127.0.0.1:{number}");
     let key = credentials.node.first;
     let id = NodeId::from_public_key(&key.0);
     credentials.sign_claim(Member {
@@ -76,13 +75,11 @@ fn node(others: &[u8]) -> Node<MemoryStore> {
         credentials: Some(credentials(1)),
         ..Config::new("c", member(1).address)
     };
-    let (identity, others) = (
-        Identity {
-            key: member(1).key,
-            incarnation: 1,
-        },
-        others.iter().copied().map(member).collect(),
-    );
+    let identity = Identity {
+        key: member(1).key,
+        incarnation: 1,
+    };
+    let others = others.iter().copied().map(member).collect();
     Node::new(
         config,
         identity,
@@ -98,7 +95,8 @@ fn node(others: &[u8]) -> Node<MemoryStore> {
 /// The node calls that member, which is two versions ahead, and so refuses that call and all that
 /// follow from it.
 fn call_newer(node: &mut Node<MemoryStore>, number: u8) {
-    let (mut out, id) = (Vec::new(), member(number).id);
+    let mut out = Vec::new();
+    let id = member(number).id;
     node.begin_exchange(NOW, id, &mut out);
     while let Some(output) = out.pop() {
         if let Output::Call(call, target, _) = output
@@ -119,16 +117,14 @@ fn be_called(node: &mut Node<MemoryStore>, number: u8, version: u32) -> Result<u
         id: member(1).id,
         address: member(1).address,
     });
-    let (request, mut out) = (
-        Envelope {
-            version,
-            cluster: "c".into(),
-            sender: member(number).id,
-            incarnation: 1,
-            body,
-        },
-        Vec::new(),
-    );
+    let request = Envelope {
+        version,
+        cluster: "c".into(),
+        sender: member(number).id,
+        incarnation: 1,
+        body,
+    };
+    let mut out = Vec::new();
     node.handle(NOW, Input::Request(PeerCall(1), request), &mut out);
     let answer = out.into_iter().find_map(|output| {
         if let Output::Answer(_, answer) = output {

@@ -16,7 +16,8 @@ use crate::store::memory::MemoryStore;
 use crate::wire::{Envelope, Introduction, MembersRequest, RecordEntry, Request, Rumors, VERSION};
 
 fn deleted(n: u8, stamp: u64) -> Record {
-    let (writer, stamp) = (member(n, 1, n).id, Stamp(stamp));
+    let writer = member(n, 1, n).id;
+    let stamp = Stamp(stamp);
     let clock: VectorClock = [(writer, stamp)].into_iter().collect();
     Record::from(vec![Version::new(stamp, writer, Content::Tombstone, clock)])
 }
@@ -308,7 +309,8 @@ fn put() -> crate::model::condition::Change {
 
 #[test]
 fn a_core_that_follows_goes_on_counting_and_keeps_its_key_though_it_is_slandered() {
-    let (first, mut node) = (given(&mut node(), 0, Input::Tick), node());
+    let first = given(&mut node(), 0, Input::Tick);
+    let mut node = node();
     assert!(!first.is_empty());
     let counters = crate::io::Counters {
         keys_taken: 1,

@@ -18,10 +18,8 @@ fn at(millis: u64) -> Now {
 
 fn heartbeat(n: u8, incarnation: u64) -> Heartbeat {
     let key = PublicKey([n; 32]);
-    let (id, address) = (
-        NodeId::from_public_key(&key.0),
-        format!("http://127.0.0.1:{n}"),
-    );
+    let id = NodeId::from_public_key(&key.0);
+    let address = format!("http://127.0.0.1:{n}");
     Heartbeat {
         version: VERSION,
         cluster: "c".into(),

@@ -133,7 +133,8 @@ fn the_size_of_payloads_decides_how_many_are_in_flight_from_one_peer_and_from_al
 
 #[test]
 fn a_busy_peer_is_asked_again_when_a_transfer_ends_and_smaller_payloads_do_not_overtake() {
-    let (members, mut transfers) = (members(1), Transfers::default());
+    let members = members(1);
+    let mut transfers = Transfers::default();
     (0..20).for_each(|n| {
         _ = transfers.want(
             missing(n, if n == 16 { MEDIUM } else { SMALL + 1 }),
@@ -162,7 +163,8 @@ fn a_busy_peer_is_asked_again_when_a_transfer_ends_and_smaller_payloads_do_not_o
 
 #[test]
 fn large_payloads_leave_room_for_smaller_ones_and_for_readers() {
-    let (members, mut transfers) = (members(1), Transfers::default());
+    let members = members(1);
+    let mut transfers = Transfers::default();
     (0..3).for_each(|n| _ = transfers.want(missing(n, MEDIUM + 1), &[node(1)], None, Instant(0)));
     assert_eq!(start_due(&mut transfers, &members).len(), 2);
     (3..6).for_each(|n| _ = transfers.want(missing(n, 10), &[node(1)], None, Instant(0)));
@@ -316,7 +318,8 @@ fn a_candidate_that_is_back_is_asked_at_once() {
 
 #[test]
 fn the_blocks_of_a_file_are_spread_over_its_likely_holders_and_then_over_strangers() {
-    let (members, mut transfers) = (members(3), Transfers::default());
+    let members = members(3);
+    let mut transfers = Transfers::default();
     (0..9).for_each(|n| {
         _ = transfers.want(
             missing(n, BLOCK_SIZE),
@@ -335,7 +338,8 @@ fn the_blocks_of_a_file_are_spread_over_its_likely_holders_and_then_over_strange
 
 #[test]
 fn a_block_that_a_stranger_lacks_waits_for_its_busy_holder() {
-    let (members, mut transfers) = (members(2), Transfers::default());
+    let members = members(2);
+    let mut transfers = Transfers::default();
     (0..3).for_each(|n| _ = transfers.want(missing(n, BLOCK_SIZE), &[node(1)], None, Instant(0)));
     let [first, _, absent] = &start_due(&mut transfers, &members)[..] else {
         panic!("each block has a transfer")
@@ -356,7 +360,9 @@ fn a_block_that_a_stranger_lacks_waits_for_its_busy_holder() {
 
 #[test]
 fn repairs_leave_room_for_uploads_and_a_payload_that_others_want_is_not_throttled() {
-    let (members, mut transfers, rate) = (members(5), Transfers::default(), NonZeroU64::MIN);
+    let members = members(5);
+    let mut transfers = Transfers::default();
+    let rate = NonZeroU64::MIN;
     let rates = |transfers: &mut Transfers| {
         Vec::from_iter(
             std::iter::from_fn(|| start(transfers, &members, Instant(0))).map(|fetch| fetch.rate),
@@ -378,7 +384,8 @@ fn repairs_leave_room_for_uploads_and_a_payload_that_others_want_is_not_throttle
         "both come from a peer that sends a repair"
     );
 
-    let (running, waiting) = (ContentHash([0; 32]), ContentHash([19; 32]));
+    let running = ContentHash([0; 32]);
+    let waiting = ContentHash([19; 32]);
     [running, waiting]
         .into_iter()
         .for_each(|hash| transfers.drop_planned(hash, Instant(0)));
@@ -387,8 +394,9 @@ fn repairs_leave_room_for_uploads_and_a_payload_that_others_want_is_not_throttle
 
 #[test]
 fn one_repair_leaves_room_for_another_and_is_hurried_when_an_upload_wants_it() {
-    let (members, mut transfers, payload) =
-        (members(4), Transfers::default(), missing(1, BLOCK_SIZE));
+    let members = members(4);
+    let mut transfers = Transfers::default();
+    let payload = missing(1, BLOCK_SIZE);
     transfers.want_as_repair(
         payload.clone(),
         &[1, 2, 3, 4].map(node),

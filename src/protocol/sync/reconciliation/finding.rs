@@ -203,7 +203,8 @@ impl Finding {
     /// How many cells there should be after the next call; `None` if the difference is too large
     /// for those that the peer keeps.
     fn more_cells(&self) -> Option<usize> {
-        let (length, estimate) = (self.decoder.length(), self.decoder.estimate());
+        let length = self.decoder.length();
+        let estimate = self.decoder.estimate();
         if length <= FIRST_CELLS {
             // The first estimate errs by a quarter, so three quarters of it are hardly ever too
             // much.
@@ -249,7 +250,8 @@ impl Finding {
     /// Asks for a sketch of a partition, or for its items if they cost no more.
     fn search_partition(&mut self, partition: u8, cells: usize) {
         let size = self.size(partition);
-        let (of_cells, of_items) = (26 * cells as u64, 16 * size);
+        let of_cells = 26 * cells as u64;
+        let of_items = 16 * size;
         let by_items = cells > MAX_CELLS || size > MAX_SCANNED as u64 || of_cells >= of_items;
         let kind = if by_items {
             SearchKind::Items { from: 0 }
@@ -409,7 +411,8 @@ mod tests {
 
     #[test]
     fn cells_of_two_instants_are_counted_and_fall_back() {
-        let (mut finding, mut counters) = (finding(0), Counters::default());
+        let mut finding = finding(0);
+        let mut counters = Counters::default();
         let mut theirs = sketch(256, 0..60);
         assert_eq!(finding.on_cells(&theirs.cells()[..32], &mut counters), []);
         assert_eq!(

@@ -177,7 +177,8 @@ pub fn sketches_of<S: Store>(
     request: &SketchesRequest,
     records: &Records<S>,
 ) -> Result<SketchesAnswer, StoreError> {
-    let (mut cells, mut scanned): (Vec<Cell>, u64) = (Vec::new(), 0);
+    let mut cells: Vec<Cell> = Vec::new();
+    let mut scanned: u64 = 0;
     for partition in &request.partitions {
         scanned =
             scanned.saturating_add(records.summary().partitions()[usize::from(*partition)].count);
@@ -299,7 +300,8 @@ pub fn fill<S: Store>(
     keys: &mut VecDeque<RecordKey>,
     records: &Records<S>,
 ) -> Result<Vec<RecordEntry>, StoreError> {
-    let (mut entries, mut bytes) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut bytes = 0;
     while let Some(key) = keys.front() {
         if let Some(record) = records.shareable(*key)? {
             let entry = RecordEntry {
@@ -325,7 +327,9 @@ pub fn records_of<S: Store>(
     ask: &[KeyHash],
     records: &Records<S>,
 ) -> Result<RecordsAnswer, StoreError> {
-    let (mut give, mut bytes, mut seen) = (Vec::new(), 0, 0);
+    let mut give = Vec::new();
+    let mut bytes = 0;
+    let mut seen = 0;
     for hash in ask.iter().take(wire::MAX_RECORDS) {
         let mut entries = Vec::new();
         for key in records.keys(*hash)? {
@@ -368,7 +372,8 @@ mod tests {
 
     #[test]
     fn the_cells_of_a_number_are_those_of_one_instant() {
-        let (mut served, mut kept) = (Served::default(), sketch(64, [1, 2]));
+        let mut served = Served::default();
+        let mut kept = sketch(64, [1, 2]);
         assert!(served.open((node(1), true), 7, &kept, Instant(0)));
         let before = kept.clone();
         kept.insert(3);
@@ -415,7 +420,8 @@ mod tests {
 
     #[test]
     fn a_fifth_peer_waits_until_a_session_is_free_or_idle() {
-        let (mut served, kept) = (Served::default(), sketch(64, []));
+        let mut served = Served::default();
+        let kept = sketch(64, []);
         (1..5).for_each(|n| assert!(served.open((node(n), true), 1, &kept, Instant(0))));
         assert!(!served.open((node(5), true), 1, &kept, Instant(SECOND)));
         assert_eq!(served.enter((node(5), true), Instant(SECOND)), Err(BUSY));
@@ -439,7 +445,8 @@ mod tests {
 
     #[test]
     fn half_of_the_sessions_are_reserved_for_verified_members() {
-        let (mut served, now) = (Served::default(), Instant(0));
+        let mut served = Served::default();
+        let now = Instant(0);
         assert_eq!(
             [1, 2, 3].map(|n| served.enter((node(n), false), now).is_ok()),
             [true, true, false]

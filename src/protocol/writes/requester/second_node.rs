@@ -116,15 +116,13 @@ impl Requester {
             let Some((hash, size)) = client.bytes().map(|block| (block.hash, block.size)) else {
                 continue;
             };
-            let (pin, alone) = (
-                WantedPin {
-                    request: client.request.id,
-                    period: client.request.period,
-                    hash,
-                    size,
-                },
-                client.is_large(),
-            );
+            let pin = WantedPin {
+                request: client.request.id,
+                period: client.request.period,
+                hash,
+                size,
+            };
+            let alone = client.is_large();
             match self.choose(cx, &client.attempts, pin) {
                 Choice::Ask(_) if pin.period < cx.log.tail().period() => self.begin_again(call),
                 Choice::Ask(peer) => {

@@ -297,16 +297,15 @@ impl Service {
         &self,
         principal: &Principal,
     ) -> Result<impl Fn(&StoredLink) -> bool + use<>, Error> {
-        let (creator, is_admin) = (
-            self.creator(principal)?,
-            self.allows(principal, Right::Admin, Resource::Node),
-        );
+        let creator = self.creator(principal)?;
+        let is_admin = self.allows(principal, Right::Admin, Resource::Node);
         Ok(move |link: &StoredLink| is_admin || link.creator == creator)
     }
 
     /// All links, each with the result of checking it now.
     async fn checked_links(&self) -> Result<Vec<(StoredLink, Result<(), Invalid>)>, Error> {
-        let (store, owner) = (self.store.clone(), self.buckets.owner);
+        let store = self.store.clone();
+        let owner = self.buckets.owner;
         let links = spawn_blocking(move || store.links(owner))
             .await
             .map_err(|_| Error::Stopped)??;
@@ -320,7 +319,8 @@ impl Service {
 
     /// Rule 3.
     async fn make_room_for_link(&self, principal: &Principal) -> Result<(), Error> {
-        let (links, creator) = (self.checked_links().await?, self.creator(principal)?);
+        let links = self.checked_links().await?;
+        let creator = self.creator(principal)?;
         // Neither a wrong clock nor a node that lags behind a new network secret may remove a link
         // that works.
         let has_ended = |(link, validity): &&(StoredLink, _)| {

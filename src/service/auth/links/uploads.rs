@@ -143,10 +143,8 @@ impl Service {
             .await?;
         drop(permit);
 
-        let (key, cost) = (
-            object.key.clone(),
-            record_cost("", Some(&object)) + kept.extent.size,
-        );
+        let key = object.key.clone();
+        let cost = record_cost("", Some(&object)) + kept.extent.size;
         self.private_bucket(&object)?;
         self.change_use(id, |link| {
             if cost <= link.bytes_left() {

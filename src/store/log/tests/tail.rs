@@ -82,7 +82,8 @@ fn every_verdict_reads_back_and_a_truncated_slot_is_an_error() {
 
 #[tokio::test]
 async fn outcomes_that_were_accepted_are_not_written_again_when_they_are_decided() {
-    let (fixture, batch) = (Fixture::new(), verdicts(usize::MAX));
+    let fixture = Fixture::new();
+    let batch = verdicts(usize::MAX);
     let accepted = Accepted {
         ballot: Ballot {
             round: 1,
@@ -137,7 +138,8 @@ async fn the_tail_of_a_log_is_deleted_when_the_node_leaves_it() {
 async fn renew(fixture: &Fixture, slots: std::ops::Range<u64>, tail: u64) {
     let mut record = fixture.store.blob(blob(1)).unwrap().unwrap_or_default();
     for slot in slots {
-        let (mut persist, mut stored) = (Persist::default(), None);
+        let mut persist = Persist::default();
+        let mut stored = None;
         let mut verdict = Verdict::Rejected(Rejection::Unexpected(record.winning_hash()));
         if slot % 2 == 1 {
             let bytes = format!("the lease, as renewed in slot {slot}");
@@ -161,7 +163,8 @@ async fn renew(fixture: &Fixture, slots: std::ops::Range<u64>, tail: u64) {
 
 #[tokio::test]
 async fn the_database_reuses_the_room_of_slots_that_are_cut() {
-    let (round, tail) = (1000, 500);
+    let round = 1000;
+    let tail = 500;
     let mut fixture = Fixture::new();
     change(&fixture, vec![LogChange::Join(founding(1))]).await;
     let mut pages = Vec::new();

@@ -74,7 +74,8 @@ impl Batch<'_> {
             else {
                 break;
             };
-            let (hash, size) = (ContentHash(*hash.value()), size.value());
+            let hash = ContentHash(*hash.value());
+            let size = size.value();
             *hand = hash.0;
             if disk.is_some() && disk != Some(self.disk_of(hash)?) {
                 continue;

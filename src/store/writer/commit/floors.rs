@@ -35,10 +35,8 @@ impl Batch<'_> {
         {
             return Ok(());
         }
-        let (floors, mut ended) = (
-            self.rows.meta(tables::FLOORS)?.unwrap_or_default(),
-            Vec::new(),
-        );
+        let floors = self.rows.meta(tables::FLOORS)?.unwrap_or_default();
+        let mut ended = Vec::new();
         for row in self.rows.range(tables::RETAINED_VERSIONS, ..)? {
             let (key, covered) = row.map(|(key, row)| {
                 (
@@ -62,10 +60,8 @@ impl Batch<'_> {
         change: &RecordChange,
         now: WallTime,
     ) -> Result<(), Error> {
-        let (key, old) = (
-            tables::key_bytes(change.key),
-            self.rows.record(change.key)?.unwrap_or_default(),
-        );
+        let key = tables::key_bytes(change.key);
+        let old = self.rows.record(change.key)?.unwrap_or_default();
         let Some(version) = retention::removed_versions(&old, &change.record)
             .find(|version| version.object().is_some())
         else {

@@ -182,11 +182,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_deferred_payload_outlives_its_claim_and_a_crash_until_it_is_collected() {
-        let (fixture, hash) = (Fixture::new(), ContentHash::of(BYTES));
-        let (stored, live) = (
-            fixture.upload(BYTES).await,
-            write(&Record::default(), 1, 1, content(BYTES, None)),
-        );
+        let fixture = Fixture::new();
+        let hash = ContentHash::of(BYTES);
+        let stored = fixture.upload(BYTES).await;
+        let live = write(&Record::default(), 1, 1, content(BYTES, None));
         fixture.persist(&[(blob(1), &live)]).await;
         drop(stored);
         let keeping = [hash, ContentHash::of(b"absent")]
@@ -249,7 +248,8 @@ mod tests {
 
     #[tokio::test]
     async fn cache_pins_do_not_hold_up_a_handoff() {
-        let (fixture, hash) = (Fixture::new(), ContentHash::of(BYTES));
+        let fixture = Fixture::new();
+        let hash = ContentHash::of(BYTES);
         let stored = fixture.upload(BYTES).await;
         name(&fixture, 1).await;
         let _lasting = fixture.store.pin_as_cache(hash);
@@ -264,10 +264,8 @@ mod tests {
     #[tokio::test]
     async fn covered_bytes_go_when_the_covering_ones_are_waived() {
         let fixture = Fixture::new();
-        let (stored, old) = (
-            fixture.upload(b"old").await,
-            write(&Record::default(), 1, 1, content(b"old", None)),
-        );
+        let stored = fixture.upload(b"old").await;
+        let old = write(&Record::default(), 1, 1, content(b"old", None));
         fixture.persist(&[(blob(1), &old)]).await;
         drop(stored);
         fixture

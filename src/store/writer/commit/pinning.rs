@@ -115,7 +115,8 @@ mod tests {
 
     /// Transfers a payload as the runtime does, from a store that has it only by a pin.
     async fn transfer(fixture: &Fixture, bytes: &[u8], is_cache: bool) {
-        let (hash, size) = (ContentHash::of(bytes), bytes.len() as u64);
+        let hash = ContentHash::of(bytes);
+        let size = bytes.len() as u64;
         let source = Fixture::new();
         let stored = source.upload(bytes).await;
         commit(&source, adding(pin(bytes, 1))).await;
@@ -135,7 +136,8 @@ mod tests {
     }
 
     fn assert_kept_after_a_crash(fixture: &Fixture, bytes: &[u8]) {
-        let (crashed, hash) = (fixture.after_a_crash(), ContentHash::of(bytes));
+        let crashed = fixture.after_a_crash();
+        let hash = ContentHash::of(bytes);
         assert!(
             crashed.bytes(hash).as_deref() == Some(bytes),
             "{}",
@@ -147,7 +149,8 @@ mod tests {
     #[tokio::test]
     async fn an_upload_stays_until_its_last_pin_is_removed() {
         for bytes in SIZES.map(|size| noise(size, 1)) {
-            let (fixture, pins) = (Fixture::new(), [pin(&bytes, 1), pin(&bytes, 2)]);
+            let fixture = Fixture::new();
+            let pins = [pin(&bytes, 1), pin(&bytes, 2)];
             let stored = fixture.upload(&bytes).await;
             for pin in [
                 Pin {
@@ -209,7 +212,8 @@ mod tests {
     #[tokio::test]
     async fn a_transfer_may_end_before_its_pin_is_written() {
         for bytes in SIZES.map(|size| noise(size, 1)) {
-            let (fixture, persist) = (Fixture::new(), adding(pin(&bytes, 1)));
+            let fixture = Fixture::new();
+            let persist = adding(pin(&bytes, 1));
             let ahead = fixture.store.pin_ahead(&persist);
             transfer(&fixture, &bytes, false).await;
             fixture.drain().await;
@@ -223,7 +227,8 @@ mod tests {
     #[tokio::test]
     async fn a_pin_turns_cache_into_a_kept_copy_that_outlives_its_record() {
         for bytes in SIZES.map(|size| noise(size, 1)) {
-            let (fixture, hash) = (Fixture::new(), ContentHash::of(&bytes));
+            let fixture = Fixture::new();
+            let hash = ContentHash::of(&bytes);
             let record = write(&Record::default(), 1, 5, content(&bytes, None));
             fixture.persist(&[(blob(2), &record)]).await;
             transfer(&fixture, &bytes, true).await;
@@ -251,7 +256,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_partial_transfer_lasts_as_long_as_its_pin() {
-        let (fixture, source, bytes) = (Fixture::new(), Fixture::new(), noise(300_000, 1));
+        let fixture = Fixture::new();
+        let source = Fixture::new();
+        let bytes = noise(300_000, 1);
         let stored = source.upload(&bytes).await;
         source.drain().await;
         let record = write(&Record::default(), 1, 5, content(&bytes, None));

@@ -349,7 +349,8 @@ impl Checker {
         period: u64,
         outcome: &Outcome,
     ) -> Result<(), &'static str> {
-        let (blob, verdict) = (outcome.request.blob, &outcome.verdict);
+        let blob = outcome.request.blob;
+        let verdict = &outcome.verdict;
         let Some(attempts) = self.orders.requests.get_mut(&outcome.request) else {
             // The hostile guest may ask for anything, as long as it is refused.
             return if verdict.version().is_none() {

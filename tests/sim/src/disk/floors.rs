@@ -22,7 +22,8 @@ impl Platter {
             return;
         }
         for key in Vec::from_iter(self.retained.keys().copied()) {
-            let (record, floors) = (self.record(key), self.floors.clone());
+            let record = self.record(key);
+            let floors = self.floors.clone();
             self.stop_retaining(key, |covered| {
                 let Some(archived) = retention::awaited_until_caught_up(key.blob, covered, &floors)
                 else {

@@ -127,10 +127,8 @@ impl Platter {
     }
 
     pub(super) fn space(&self) -> Space {
-        let (given, cached) = (
-            self.space.unwrap_or(PLENTY),
-            self.cache.iter().map(|hash| self.rows[hash]).sum::<u64>(),
-        );
+        let given = self.space.unwrap_or(PLENTY);
+        let cached = self.cache.iter().map(|hash| self.rows[hash]).sum::<u64>();
         let room = if self.is_short {
             0
         } else {

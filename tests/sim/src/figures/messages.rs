@@ -63,7 +63,8 @@ fn delivered<'a>(
 }
 
 pub(super) fn broadcast(table: &mut Table) {
-    let (mut world, messages) = (assembled(MANY, MAX_VOTERS, FAR), 20);
+    let mut world = assembled(MANY, MAX_VOTERS, FAR);
+    let messages = 20;
     for n in 0..messages {
         world.say(n * 97 % MANY, Channel::Causal, None);
         world.run_for(secs(8));
@@ -97,7 +98,8 @@ pub(super) fn broadcast(table: &mut Table) {
             ));
         }
         let times = samples(broadcasts.times());
-        let (median, worst) = (seconds(times.percentile(50)), seconds(times.greatest()));
+        let median = seconds(times.percentile(50));
+        let worst = seconds(times.greatest());
         table.line(format_args!(
             "until the last node has delivered it: median {median} s, worst {worst} s"
         ));
@@ -146,7 +148,8 @@ fn batch(table: &mut Table, voters: usize, has_goals: bool) {
         .map(|broadcasts| samples(broadcasts.times()))
         .unwrap_or_default();
     let each = sent(&report) * 100 / (2 * BROADCASTS as u64);
-    let (median, most) = (times.percentile(50), times.greatest());
+    let median = times.percentile(50);
+    let most = times.greatest();
     if has_goals {
         table.at_most(
             "calls and answers between nodes for each operation, idle exchanges too",
@@ -162,7 +165,9 @@ fn batch(table: &mut Table, voters: usize, has_goals: bool) {
         );
         table.time("the same, greatest", most, 600);
     } else {
-        let (each, median, most) = (ratio(each, 100), seconds(median), seconds(most));
+        let each = ratio(each, 100);
+        let median = seconds(median);
+        let most = seconds(most);
         table.line(format_args!(
             "the usual number of voters: {each} for each operation, median {median} s, greatest \
              {most} s"

@@ -75,7 +75,8 @@ impl Table {
     /// Lists the calls by kind.
     pub(super) fn calls(&mut self, report: &Report) {
         for (kind, traffic) in &report.calls {
-            let (calls, bytes) = (traffic.calls, traffic.bytes());
+            let calls = traffic.calls;
+            let bytes = traffic.bytes();
             self.line(format_args!(
                 "  {}: {calls} calls, {bytes} B, {} B a call",
                 kind.name(),

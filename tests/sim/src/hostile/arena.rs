@@ -193,7 +193,8 @@ impl Arena {
     }
 
     fn give(&mut self, number: usize, input: Input) {
-        let (now, mut out) = (self.time(), Vec::new());
+        let now = self.time();
+        let mut out = Vec::new();
         self.hosts[number].core.handle(now, input, &mut out);
         let used = processor_time();
         // The work between two inputs counts too. It is little.
@@ -371,7 +372,8 @@ impl Arena {
 
 impl Host {
     fn start(number: usize, mut disk: Disk, now: Now, rng: &mut ChaCha8Rng) -> Self {
-        let (mut key, mut seed) = (PublicKey([0; 32]), [0; 32]);
+        let mut key = PublicKey([0; 32]);
+        let mut seed = [0; 32];
         rng.fill_bytes(&mut key.0);
         rng.fill_bytes(&mut seed);
         let (incarnation, members, contacts) = disk.open();

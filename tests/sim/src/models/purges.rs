@@ -108,10 +108,8 @@ fn target(url: usize) -> PurgeTarget {
 
 impl Run {
     fn step(&mut self, step: u64) -> Result<(), String> {
-        let (node, url) = (
-            self.rng.random_range(0..NODES),
-            self.rng.random_range(0..URLS),
-        );
+        let node = self.rng.random_range(0..NODES);
+        let url = self.rng.random_range(0..URLS);
         match self.rng.random_range(0..200) {
             0..50 => {
                 return self.request(node, url, Waiter::Client(self.oldest_allowed(node, url)));
@@ -170,8 +168,8 @@ impl Run {
     }
 
     fn request(&mut self, node: usize, url: usize, waiter: Waiter) -> Result<(), String> {
-        let (Cache { purges, entries }, is_of_home) =
-            (&self.caches[node], matches!(waiter, Waiter::Fetch(_)));
+        let Cache { purges, entries } = &self.caches[node];
+        let is_of_home = matches!(waiter, Waiter::Fetch(_));
         if let Some((version, _)) = entries
             .get(&url)
             .filter(|(_, number)| !purges.cover(*number, &[target(url)]))

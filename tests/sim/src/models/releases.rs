@@ -43,14 +43,11 @@ struct Publisher {
 
 /// Runs one seed. Returns how many releases there were, or how the invariant was broken.
 pub fn simulate(seed: u64, without: Option<Rule>) -> Result<u64, String> {
-    let (mut rng, has) = (ChaCha8Rng::seed_from_u64(seed), |rule| {
-        without != Some(rule)
-    });
-    let (mut head, mut files, mut publishers) = (
-        Head::default(),
-        BTreeSet::new(),
-        <[Publisher; 3]>::default(),
-    );
+    let mut rng = ChaCha8Rng::seed_from_u64(seed);
+    let has = |rule| without != Some(rule);
+    let mut head = Head::default();
+    let mut files = BTreeSet::new();
+    let mut publishers = <[Publisher; 3]>::default();
     for time in 1..=STEPS {
         let publisher = &mut publishers[rng.random_range(0..3)];
         publisher.step += 1;
@@ -58,10 +55,8 @@ pub fn simulate(seed: u64, without: Option<Rule>) -> Result<u64, String> {
             _ if rng.random_bool(0.03) => *publisher = Publisher::default(),
             1 => publisher.read = head.clone(),
             2 => {
-                let (known, name) = (
-                    publisher.read.releases.concat(),
-                    if has(Rule::FreshNames) { time } else { 0 },
-                );
+                let known = publisher.read.releases.concat();
+                let name = if has(Rule::FreshNames) { time } else { 0 };
                 let release = [0, 1].map(|path| {
                     let new = (name, path, rng.random_range(0..4));
                     let kept = known

@@ -79,7 +79,8 @@ pub(super) fn an_abort_overtakes_a_completion(world: &mut World) {
 /// Host 2 has the parts of a plain file, and hears of their removal before it hears of the file.
 pub(super) fn gossip_brings_the_end_of_a_part_first(world: &mut World) {
     three_voters(world, Retention::default());
-    let (upload, (target, file)) = (world.new_upload(0, false), loose_file());
+    let upload = world.new_upload(0, false);
+    let (target, file) = loose_file();
     let parts = two_parts(world, upload, target, 10);
     world.deafen(2);
     write(world, file.joining(&parts));
@@ -91,11 +92,9 @@ pub(super) fn gossip_brings_the_end_of_a_part_first(world: &mut World) {
 /// but not of the file.
 pub(super) fn gossip_brings_the_ends_of_two_parts_first(world: &mut World) {
     three_voters(world, Retention::default());
-    let (upload, staging, (target, file)) = (
-        world.new_upload(0, false),
-        world.new_upload(0, false),
-        loose_file(),
-    );
+    let upload = world.new_upload(0, false);
+    let staging = world.new_upload(0, false);
+    let (target, file) = loose_file();
     let staged = two_parts(world, staging, upload.part(OwnerId::FOUNDER, 1), 10);
     world.deafen(2);
     let part = ClientRequest::put(None, 0, 0)
@@ -113,7 +112,8 @@ pub(super) fn gossip_brings_the_ends_of_two_parts_first(world: &mut World) {
 /// uploaded again.
 pub(super) fn a_part_is_replaced_after_its_completion(world: &mut World) {
     three_voters(world, Retention::default());
-    let (upload, (target, file)) = (world.new_upload(0, false), loose_file());
+    let upload = world.new_upload(0, false);
+    let (target, file) = loose_file();
     let parts = two_parts(world, upload, target, 10);
     world.deafen(2);
     write(world, file.joining(&parts));

@@ -98,7 +98,8 @@ impl World {
         if !is_strong || core.needs_no_barrier() {
             return self.on_barrier(number, read, Ok(core.counters().early_versions));
         }
-        let (call, kind) = (self.client_call(), read.kind);
+        let call = self.client_call();
+        let kind = read.kind;
         self.promises.insert(call, Promise::Read(read));
         self.hosts[number].clients.insert(call, None);
         self.input(number, Input::Command(call, Command::Barrier(kind)));
@@ -173,26 +174,20 @@ impl World {
         let Some(host) = self.any_own_host() else {
             return;
         };
-        let (is_brief, key) = (
-            self.rng.random_ratio(1, 4),
-            self.rng.random_range(0..KEYS.len()),
-        );
+        let is_brief = self.rng.random_ratio(1, 4);
+        let key = self.rng.random_range(0..KEYS.len());
         // The second bucket has one key in use, so that it is often empty.
         let (bucket, key) = if is_brief {
             (&STRONG[1], 0)
         } else {
             (&STRONG[0], key)
         };
-        let (log, age, payload) = (
-            self.log_writer_id(host),
-            usize::from(self.rng.random_ratio(1, 4)),
-            self.fresh_payload(),
-        );
+        let log = self.log_writer_id(host);
+        let age = usize::from(self.rng.random_ratio(1, 4));
+        let payload = self.fresh_payload();
         let value = |blob, age| log.and_then(|log| self.checker.value(log, blob, age));
-        let (exists, seen) = (
-            value(bucket.settings, 0).is_some(),
-            value(bucket.keys[key], age),
-        );
+        let exists = value(bucket.settings, 0).is_some();
+        let seen = value(bucket.keys[key], age);
         let mut wish = match self.rng.random_range(0..20) {
             0..6 => return self.read_by_dice(host, bucket, key),
             6..16 if !exists => bucket.make(),
@@ -223,10 +218,8 @@ impl World {
     /// Like a node's service, it first checks that two disks keep the bytes.
     fn rename(&mut self, host: usize, bucket: &Bucket, key: usize) {
         let from = self.rng.random_range(0..KEYS.len());
-        let (source, record) = (
-            STRONG[0].keys[from],
-            self.record(host, STRONG[0].keys[from]),
-        );
+        let source = STRONG[0].keys[from];
+        let record = self.record(host, STRONG[0].keys[from]);
         let Some(copy) = bucket
             .copy(key, source, &record)
             .filter(|_| self.is_safe_to_copy(&record))

@@ -207,7 +207,8 @@ impl World {
         let Some(number) = event.handled_by() else {
             return self.happen(event);
         };
-        let (now, host) = (self.now, &mut self.hosts[number]);
+        let now = self.now;
+        let host = &mut self.hosts[number];
         if host.core.is_none() || host.held_until() <= now && host.inbox.is_empty() {
             return self.happen(event);
         }
@@ -217,7 +218,8 @@ impl World {
         }
         host.inbox.push_back(event);
         if host.inbox.len() == 1 {
-            let (at, generation) = (host.held_until(), host.this_generation());
+            let at = host.held_until();
+            let generation = host.this_generation();
             self.at(at, Event::Wake(generation));
         }
         if paused {

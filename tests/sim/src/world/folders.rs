@@ -69,10 +69,8 @@ impl World {
     }
 
     pub(super) fn spend_voter_loss(&mut self, number: usize) -> bool {
-        let (id, founding) = (
-            self.hosts[number].id,
-            self.hosts[number].disk.log().founding(),
-        );
+        let id = self.hosts[number].id;
+        let founding = self.hosts[number].disk.log().founding();
         let disks = self.hosts.iter().map(|host| host.disk.log());
         let epochs = disks
             .filter(|disk| disk.founding() == founding)
@@ -142,12 +140,11 @@ impl World {
     /// Adds a host on a copy of another's disk without starting it, and returns its number.
     pub fn copy_disk(&mut self, number: usize, again: Again) -> usize {
         let copy = self.add();
-        let (of, key, id) = (
-            &self.hosts[number],
-            self.hosts[number].key.clone(),
-            self.hosts[number].id,
-        );
-        let (image, horizon) = (of.disk.image(), self.checker.horizon(id));
+        let of = &self.hosts[number];
+        let key = self.hosts[number].key.clone();
+        let id = self.hosts[number].id;
+        let image = of.disk.image();
+        let horizon = self.checker.horizon(id);
         self.chronicle.on_copy(image.log(), self.may_leave_log());
         let host = &mut self.hosts[copy];
         (host.key, host.id) = (key, id);

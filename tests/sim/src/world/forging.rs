@@ -60,7 +60,8 @@ pub(super) struct Forger {
 /// A new node that has that owner's key.
 fn node_of(owner: &OwnerKey, rng: &mut ChaCha8Rng) -> (Member, Credentials) {
     let secret = SecretKey::from(rng.random::<[u8; 32]>());
-    let (key, address) = (secret.public(), FORGED_ADDRESS.to_owned());
+    let key = secret.public();
+    let address = FORGED_ADDRESS.to_owned();
     let credentials = Credentials {
         node: Enrolment::Found(owner.clone())
             .node_credentials(&secret)
@@ -311,10 +312,8 @@ impl World {
     fn forge_claim(&mut self, victim: usize) -> Option<Request> {
         let real = self.honest_member(victim)?;
         Some(Request::Rumors(if self.rng.random_ratio(1, 4) {
-            let (id, incarnation) = (
-                real.id,
-                real.incarnation + self.rng.random_range(0..2) * 1000,
-            );
+            let id = real.id;
+            let incarnation = real.incarnation + self.rng.random_range(0..2) * 1000;
             Rumors {
                 suspicions: self
                     .hosts
@@ -339,11 +338,9 @@ impl World {
     fn forge_version(&mut self, victim: usize) -> Option<Request> {
         let unused = BlobId::random(OwnerId::FOUNDER, self.rng.random());
         let blob = self.client.choose(&mut self.rng).unwrap_or(unused);
-        let (held, honest, stamp) = (
-            self.pending(victim, blob),
-            self.honest_member(victim)?.id,
-            self.any_stamp(victim),
-        );
+        let held = self.pending(victim, blob);
+        let honest = self.honest_member(victim)?.id;
+        let stamp = self.any_stamp(victim);
         let forger = self.forger.as_ref()?;
         let (id, version) = match (self.rng.random_range(0..4), held.winner().cloned()) {
             (0, Some(real)) => (unused, real),
@@ -374,7 +371,8 @@ impl World {
     /// Versions of a wild blob. Their clocks name writes that neither the victim nor any other node
     /// has made.
     fn forge_wild(&mut self, victim: usize, count: usize) -> Option<Request> {
-        let (mut bytes, is_single) = ([0; 16], count == 1);
+        let mut bytes = [0; 16];
+        let is_single = count == 1;
         bytes[..4].copy_from_slice(&WILD);
         let blob = if is_single && self.rng.random() {
             BlobId(Uuid::from_bytes(bytes))
@@ -417,21 +415,15 @@ impl World {
         let blob = honest
             .filter(|_| self.rng.random_ratio(3, 4))
             .unwrap_or(wild);
-        let (held, writer, stamp) = (
-            self.pending(victim, blob),
-            self.honest_member(victim)?.id,
-            self.any_stamp(victim),
-        );
-        let (forger, log_id, replica) = (
-            self.forger.as_ref()?,
-            self.log_writer_id(victim)?,
-            self.hosts[victim].core.as_ref()?.log(),
-        );
-        let (log, period, adversary) = (
-            replica.founding()?.id,
-            replica.tail().period(),
-            forger.adversary.id,
-        );
+        let held = self.pending(victim, blob);
+        let writer = self.honest_member(victim)?.id;
+        let stamp = self.any_stamp(victim);
+        let forger = self.forger.as_ref()?;
+        let log_id = self.log_writer_id(victim)?;
+        let replica = self.hosts[victim].core.as_ref()?.log();
+        let log = replica.founding()?.id;
+        let period = replica.tail().period();
+        let adversary = forger.adversary.id;
         let mut version = forger.version(blob, log_id, stamp, held.join(), &mut self.rng);
         if let (Content::Payload(forged), Some(real)) =
             (&mut version.content, held.payloads().next())
@@ -509,13 +501,11 @@ impl World {
                 is_over: false,
             }),
             _ => {
-                let (requester, seen) = (
-                    if self.rng.random() { writer } else { adversary },
-                    vec![RecordEntry {
-                        id: blob,
-                        versions: vec![version.clone()].into(),
-                    }],
-                );
+                let requester = if self.rng.random() { writer } else { adversary };
+                let seen = vec![RecordEntry {
+                    id: blob,
+                    versions: vec![version.clone()].into(),
+                }];
                 let request = WriteRequest {
                     cause: None,
                     edit: None,
@@ -555,10 +545,8 @@ impl World {
     /// Slots, epochs, ballots and messages of others; or a message of its own, under a name that it
     /// uses elsewhere too.
     fn forge_log(&mut self, victim: usize) -> Option<Request> {
-        let (honest, adversary) = (
-            self.honest_member(victim)?.id,
-            self.forger.as_ref()?.adversary.id,
-        );
+        let honest = self.honest_member(victim)?.id;
+        let adversary = self.forger.as_ref()?.adversary.id;
         let log = self.hosts[victim].core.as_ref()?.log();
         let message = |sender, channel, body| {
             let id = (1..)
@@ -578,14 +566,12 @@ impl World {
         };
         let forged = |channel| message(honest, channel, Body::Text("forged".into()));
         let number = 1 << self.rng.random_range(0..64);
-        let (slot, epoch, ballot) = (
-            log.decided() + 1,
-            log.epoch(),
-            Ballot {
-                round: number,
-                node: honest,
-            },
-        );
+        let slot = log.decided() + 1;
+        let epoch = log.epoch();
+        let ballot = Ballot {
+            round: number,
+            node: honest,
+        };
         let batch = Batch::of(vec![
             ordered::Entry::Message(forged(Channel::Ordered)?),
             ordered::Entry::Epoch(epoch.with(adversary)),

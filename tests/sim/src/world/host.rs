@@ -217,10 +217,8 @@ impl Host {
 
     /// A deadline of the core, in the world's time.
     pub(super) fn world_time(&self, instant: Instant) -> u64 {
-        let (scaled, rate) = (
-            i128::from(instant.0) * i128::from(SECOND),
-            i128::from(SECOND + self.drift),
-        );
+        let scaled = i128::from(instant.0) * i128::from(SECOND);
+        let rate = i128::from(SECOND + self.drift);
         self.born
             .saturating_add(u64::try_from((scaled + rate - 1) / rate).unwrap_or(u64::MAX))
     }
@@ -237,7 +235,9 @@ impl Host {
 
     /// Its claim about itself at its first start.
     pub(super) fn member(&self) -> Member {
-        let (id, address, key) = (self.id, self.address.clone(), self.key.public());
+        let id = self.id;
+        let address = self.address.clone();
+        let key = self.key.public();
         Member {
             id,
             address,
@@ -326,8 +326,10 @@ impl World {
         let host = &mut self.hosts[number];
         host.generation += 1;
         host.born = now;
-        let (address, bootstraps) = (host.address.clone(), self.bootstraps.clone());
-        let (found, voters) = (self.founders.contains(&number), self.max_voters);
+        let address = host.address.clone();
+        let bootstraps = self.bootstraps.clone();
+        let found = self.founders.contains(&number);
+        let voters = self.max_voters;
         let invitation = host
             .invitation
             .as_ref()
@@ -354,13 +356,12 @@ impl World {
             key: host.key.public(),
             incarnation,
         };
-        let (announced, again, id, generation) = (
-            host.announced,
-            host.generation > 1,
-            host.id,
-            host.generation,
-        );
-        let (long_away, follows) = (std::mem::take(&mut host.long_away), host.follows.take());
+        let announced = host.announced;
+        let again = host.generation > 1;
+        let id = host.id;
+        let generation = host.generation;
+        let long_away = std::mem::take(&mut host.long_away);
+        let follows = host.follows.take();
         match Node::new(
             config,
             identity,
@@ -437,12 +438,10 @@ impl World {
             .core
             .as_ref()
             .map_or(0, |core| core.counters().decode_failures);
-        let (tick, id, leaving, ran) = (
-            host.tick.take(),
-            host.id,
-            host.leaving,
-            host.ran(self.counted_from, self.now),
-        );
+        let tick = host.tick.take();
+        let id = host.id;
+        let leaving = host.leaving;
+        let ran = host.ran(self.counted_from, self.now);
         host.forget_process();
         self.watch.on_end(id, !leaving, self.now);
         self.report.node_seconds += ran;

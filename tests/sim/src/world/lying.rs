@@ -140,10 +140,8 @@ impl World {
         for _ in 0..INVENTED {
             let mut key = PublicKey([0; 32]);
             self.rng.fill_bytes(&mut key.0);
-            let (id, address) = (
-                NodeId::from_public_key(&key.0),
-                format!("http://invented-{}:7700", self.rng.random_range(0..1000)),
-            );
+            let id = NodeId::from_public_key(&key.0);
+            let address = format!("http://invented-{}:7700", self.rng.random_range(0..1000));
             members.push(Member {
                 id,
                 address,

@@ -246,12 +246,14 @@ impl World {
 
     /// Fails if a host's disk lacks a version of a slot that it has applied.
     pub(super) fn check_applied(&mut self, number: usize) {
-        let (host, hasher) = (&self.hosts[number], &self.ordering.hasher);
+        let host = &self.hosts[number];
+        let hasher = &self.ordering.hasher;
         let platter = host.disk.platter();
         let Some(founding) = platter.log().founding().filter(|_| !host.is_hostile()) else {
             return;
         };
-        let (log, slot) = (founding.writer_id(host.network), platter.log().decided());
+        let log = founding.writer_id(host.network);
+        let slot = platter.log().decided();
         self.checker.on_visible(log, slot);
         if !platter.log().is_incomplete() {
             let none = Record::default();

@@ -239,11 +239,9 @@ impl World {
             pinned = Some(restored.hash);
         }
         self.hosts[number].clients.insert(call, pinned);
-        let (condition, sources, disks) = (
-            wish.write.condition.clone(),
-            wish.write.sources.clone(),
-            self.disks_promised(number),
-        );
+        let condition = wish.write.condition.clone();
+        let sources = wish.write.sources.clone();
+        let disks = self.disks_promised(number);
         let named = wish
             .write
             .blob
@@ -280,10 +278,8 @@ impl World {
         if self.transcript.is_on() {
             let text = match &reply {
                 Reply::Write(Ok(written)) => {
-                    let (blob, version) = (
-                        transcript::blob(written.blob),
-                        self.transcript.version_id(written.version),
-                    );
+                    let blob = transcript::blob(written.blob);
+                    let version = self.transcript.version_id(written.version);
                     format!("{blob} is {version}, on {} nodes", written.copies)
                 }
                 Reply::Write(Err(error)) => format!("not written: {error:?}"),
@@ -410,10 +406,8 @@ impl World {
                 .unwrap_or_else(|| host.disk.record(change.key));
             self.checker.on_change(number, own, &before, change, cause);
             if self.transcript.is_on() {
-                let (blob, record) = (
-                    transcript::blob(change.key.blob),
-                    self.transcript.record(&change.record),
-                );
+                let blob = transcript::blob(change.key.blob);
+                let record = self.transcript.record(&change.record);
                 self.note(Some(number), format_args!("persists {blob}={record}"));
             }
             self.hosts[number]
@@ -531,7 +525,8 @@ impl World {
         self.checker.on_sent(number, said.entries());
         self.check_relays(number, said.members());
         let host = &mut self.hosts[number];
-        let (durable, id) = (host.disk.incarnation(), host.id);
+        let durable = host.disk.incarnation();
+        let id = host.id;
         host.announced = host.announced.max(incarnation);
         let own = said.members().iter().filter(|member| member.id == id);
         let announced = own
@@ -559,10 +554,8 @@ impl World {
             return;
         };
         let records = core.records();
-        let (after, next) = (
-            range.after.map(|after| records.key(after)),
-            page.next.map(|next| records.key(next)),
-        );
+        let after = range.after.map(|after| records.key(after));
+        let next = page.next.map(|next| records.key(next));
         let covers = |key: &RecordKey| {
             (range.first..=range.last).contains(&key.hash.partition())
                 && after.is_none_or(|after| *key > after)
@@ -604,10 +597,8 @@ impl World {
         if self.settings.plant == Some(Plant::SiblingsStayHome) {
             said.winners_only();
         }
-        let (to, kind) = (
-            self.addresses.get(&target.address).copied(),
-            request.body.kind(),
-        );
+        let to = self.addresses.get(&target.address).copied();
+        let kind = request.body.kind();
         let attacks = to.is_some_and(|to| self.attacks(number, to));
         if let Request::Pin(pins) = &mut request.body {
             self.enclose(number, attacks, pins);
@@ -624,10 +615,8 @@ impl World {
         }
         request.sender = self.hosts[number].key_id;
         if self.transcript.is_on() {
-            let (whom, text) = (
-                to.map_or_else(|| "nowhere".into(), |to| format!("n{to}")),
-                self.transcript.request(&request.body),
-            );
+            let whom = to.map_or_else(|| "nowhere".into(), |to| format!("n{to}"));
+            let text = self.transcript.request(&request.body);
             self.note(Some(number), format_args!("-> {whom}  {text}"));
         }
         let bytes = if self.weighs() {

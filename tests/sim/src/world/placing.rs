@@ -276,10 +276,8 @@ impl World {
         } else {
             least
         };
-        let (copies, away) = (
-            self.rng.random_range(least..4),
-            self.rng.random_range(0..10),
-        );
+        let copies = self.rng.random_range(least..4);
+        let away = self.rng.random_range(0..10);
         self.set_copies(host, copies, away);
     }
 
@@ -297,10 +295,8 @@ impl World {
                 },
             );
         self.at(next, Event::Stir);
-        let (host, other) = (
-            self.rng.random_range(0..self.hosts.len()),
-            self.rng.random_range(0..self.hosts.len()),
-        );
+        let host = self.rng.random_range(0..self.hosts.len());
+        let other = self.rng.random_range(0..self.hosts.len());
         if self.settings.shards {
             self.stir_code(host);
         }

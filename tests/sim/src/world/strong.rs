@@ -166,10 +166,8 @@ impl World {
             self.acted(FaultKind::LoneNodes);
             self.stand_alone();
             for host in 0..count {
-                let (cut, at) = (
-                    self.split([host]),
-                    self.rng.random_range(3 * SECOND..6 * SECOND),
-                );
+                let cut = self.split([host]);
+                let at = self.rng.random_range(3 * SECOND..6 * SECOND);
                 self.at(at, Event::Mend(cut));
             }
             return;
@@ -187,8 +185,10 @@ impl World {
 
     /// Lets clients come in bursts, while faults begin.
     pub(super) fn keep_busy(&mut self, seconds: u64) {
-        let (begin, end) = (self.now + SECOND / 4, self.now + seconds * SECOND);
-        let (mut at, bursts) = (begin, self.rng.random_range(1..6));
+        let begin = self.now + SECOND / 4;
+        let end = self.now + seconds * SECOND;
+        let mut at = begin;
+        let bursts = self.rng.random_range(1..6);
         for _ in 0..self.settings.writes {
             let is_burst = self.rng.random_ratio(bursts, 8);
             at = if is_burst {
@@ -218,7 +218,8 @@ impl World {
 
     /// Fails unless every host of the founder writes and lists again within so many microseconds.
     pub(super) fn serve_at_last(&mut self, patience: u64) {
-        let (end, mut look) = (self.now + patience, self.now + OPERATOR);
+        let end = self.now + patience;
+        let mut look = self.now + OPERATOR;
         let mut waiting: Vec<usize> = self
             .hosts
             .iter()
@@ -251,7 +252,8 @@ impl World {
     }
 
     fn serve_once(&mut self, host: usize) -> Result<(), String> {
-        let (bucket, payload) = (&STRONG[0], self.fresh_payload());
+        let bucket = &STRONG[0];
+        let payload = self.fresh_payload();
         let listed = self.list_and_wait(host, bucket);
         let Some(Ok(found)) = &listed else {
             return Err(format!("a list ends with {listed:?}"));

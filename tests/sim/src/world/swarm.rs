@@ -524,10 +524,8 @@ impl World {
         // A pin keeps its bytes until the second period after its own. In an idle log a period ends
         // only with an empty slot, for which the pin's node asks every half period. So each of the
         // two takes up to one and a half.
-        let (healed, last_pin) = (
-            self.now,
-            self.now + RECOVERY + 3 * micros(self.retention.period),
-        );
+        let healed = self.now;
+        let last_pin = self.now + RECOVERY + 3 * micros(self.retention.period);
         let mut end = healed + HEALING;
         while self.now < end && self.checker.failure().is_none() && self.any_gap().is_some() {
             if self.now < last_pin

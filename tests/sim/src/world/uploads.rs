@@ -128,10 +128,8 @@ impl World {
     /// a condition.
     fn file_by_dice(&mut self, host: usize, is_ordered: bool) -> ClientRequest {
         let (seed, size) = self.bytes_by_dice();
-        let (key, roll) = (
-            self.rng.random_range(0..KEYS.len()),
-            self.rng.random_range(0..6),
-        );
+        let key = self.rng.random_range(0..KEYS.len());
+        let roll = self.rng.random_range(0..6);
         let loose = BlobId::random(OwnerId::FOUNDER, [[1, 2, 3][key]; 16]);
         match (is_ordered, roll) {
             (true, 0) => ClientRequest::put(Some(loose), seed, size)

@@ -195,7 +195,8 @@ impl World {
     /// archived record.
     pub(crate) fn overwrite_on_the_losing_side(&mut self) {
         self.make_versioned_bucket();
-        let (mut clients, first) = (Clients::default(), STRONG[0].put(0, 1));
+        let mut clients = Clients::default();
+        let first = STRONG[0].put(0, 1);
         let blocks = first.blocks();
         clients
             .waiting
@@ -216,7 +217,8 @@ impl World {
     /// A version is restored and then destroyed. One host hears by gossip only of the second step.
     pub(crate) fn restore_and_destroy(&mut self) {
         self.make_versioned_bucket();
-        let (mut clients, first) = (Clients::default(), STRONG[0].put(0, 1));
+        let mut clients = Clients::default();
+        let first = STRONG[0].put(0, 1);
         let blocks = first.blocks();
         let Some(Ok(written)) = self.write_and_wait(0, first) else {
             panic!("the first write has failed")
@@ -317,10 +319,8 @@ impl World {
 
     /// One host crashes, is cut off, or gets the record of a key before the log.
     fn disturb(&mut self, clients: &mut Clients, until: WallTime) {
-        let (host, end) = (
-            self.rng.random_range(0..HOSTS),
-            self.now + self.rng.random_range(SECOND / 2..3 * SECOND),
-        );
+        let host = self.rng.random_range(0..HOSTS);
+        let end = self.now + self.rng.random_range(SECOND / 2..3 * SECOND);
         match self.rng.random_range(0..4) {
             0 => {
                 self.kill(host, usize::MAX);
@@ -350,7 +350,8 @@ impl World {
         let Some(host) = self.any_own_host() else {
             return;
         };
-        let (key, payload) = (self.rng.random_range(0..KEYS.len()), self.fresh_payload());
+        let key = self.rng.random_range(0..KEYS.len());
+        let payload = self.fresh_payload();
         let newest = if self.rng.random() { 2 } else { usize::MAX };
         let known = clients
             .versions
@@ -419,13 +420,11 @@ impl World {
             (5, _) => (edit(key, Action::Mark, Clearance::default()), vec![], false),
             (6, _) => (STRONG[0].delete(key), vec![], false),
             (roll, _) => {
-                let (put, lock) = (
-                    STRONG[0].put(key, payload),
-                    Retention {
-                        mode: LockMode::Compliance,
-                        until,
-                    },
-                );
+                let put = STRONG[0].put(key, payload);
+                let lock = Retention {
+                    mode: LockMode::Compliance,
+                    until,
+                };
                 let put = if roll < 9 {
                     put.with_object(|object| object.retention = Some(lock))
                 } else {

@@ -192,13 +192,11 @@ fn a_node_that_begins_votes_on_nothing_and_says_nothing_before_a_majority_told_i
     }
     let replica = net.replica(0);
     assert!(replica.is_silent());
-    let (log, ballot) = (
-        replica.founding().expect("founded").id,
-        Ballot {
-            round: 1000,
-            node: id(1),
-        },
-    );
+    let log = replica.founding().expect("founded").id;
+    let ballot = Ballot {
+        round: 1000,
+        node: id(1),
+    };
     let update = Step::Update {
         ballot,
         slot: 1000,
@@ -237,10 +235,8 @@ fn a_node_that_begins_votes_on_nothing_and_says_nothing_before_a_majority_told_i
 fn what_a_disk_that_was_put_back_forgot_is_shown_by_the_answers_of_others() {
     let mut net = cut_off(13);
     net.sides[2] = 0;
-    let (backup, voters) = (
-        net.hosts[2].disk.0.clone(),
-        net.replica(2).epoch().voters.len(),
-    );
+    let backup = net.hosts[2].disk.0.clone();
+    let voters = net.replica(2).epoch().voters.len();
     assert_eq!(voters, 3);
     let said = say_both(&mut net, 2);
     net.until("all have it", |net| {

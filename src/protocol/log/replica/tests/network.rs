@@ -202,7 +202,8 @@ impl Net {
             wall: crate::model::time::WallTime(self.now.0 / 1000),
         };
         let host = &mut self.hosts[place];
-        let (replica, mut out) = (host.replica.as_mut()?, Vec::new());
+        let replica = host.replica.as_mut()?;
+        let mut out = Vec::new();
         let result = act(
             replica,
             &mut World {
@@ -276,10 +277,8 @@ impl Net {
                         .chain(accepted.get(&order.slot).map(|accepted| &accepted.batch))
                         .any(is_it)
                 };
-                let (holders, voters) = (
-                    self.hosts.iter().filter(holds).count(),
-                    self.replica(from).epoch().voters.len(),
-                );
+                let holders = self.hosts.iter().filter(holds).count();
+                let voters = self.replica(from).epoch().voters.len();
                 // The batch itself may have added or removed a voter.
                 assert!(
                     2 * holders > voters - 1,
@@ -419,7 +418,8 @@ impl Net {
             }
             11..18 => self.sync(place, true),
             18 => {
-                let (from, to) = (place, self.rng.random_range(0..self.hosts.len()));
+                let from = place;
+                let to = self.rng.random_range(0..self.hosts.len());
                 let shown = self.hosts[from]
                     .replica
                     .as_ref()
@@ -472,7 +472,8 @@ impl Net {
             .max_by_key(Vec::len)
             .expect("some");
         for host in &self.hosts {
-            let (mut before, mut number) = (BTreeSet::new(), 0);
+            let mut before = BTreeSet::new();
+            let mut number = 0;
             for (place, message) in host.disk.0.delivered() {
                 assert!(before.insert(place.id), "delivered once");
                 assert!(

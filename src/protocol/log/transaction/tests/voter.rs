@@ -114,7 +114,8 @@ impl Voter {
     /// Waits until a deadline makes the voter send or persist something, or changes its state.
     /// Messages that it hands over do not count.
     fn waits(&mut self) -> Vec<OrderedEffect> {
-        let (before, persisted) = (self.state(), self.persisted.len());
+        let before = self.state();
+        let persisted = self.persisted.len();
         for _ in 0..64 {
             self.now = self
                 .now
@@ -268,7 +269,8 @@ fn update_received_is_stored_durably_and_acknowledged() {
 #[test]
 fn commit_received_fixes_the_slot() {
     let mut voter = Voter::participating(State::UpdatedByRemote);
-    let (of, ballot) = (batch(OTHER, 1), ballot(1, OTHER));
+    let of = batch(OTHER, 1);
+    let ballot = ballot(1, OTHER);
     let did = voter.hears(OTHER, Step::Commit { ballot, slot: 1 });
     assert!(is_decided(&did, &of) && did.contains(&OrderedEffect::Answer(CALL, Vote::Taken)));
     assert_eq!(
@@ -280,7 +282,8 @@ fn commit_received_fixes_the_slot() {
 #[test]
 fn an_update_may_come_behind_its_commit() {
     let mut voter = Voter::participating(State::InTransaction);
-    let (of, ballot) = (batch(OTHER, 1), ballot(1, OTHER));
+    let of = batch(OTHER, 1);
+    let ballot = ballot(1, OTHER);
     let did = voter.hears(OTHER, Step::Commit { ballot, slot: 1 });
     assert_eq!(
         did,
@@ -630,7 +633,8 @@ fn an_older_ballot_is_refused_in_every_state_and_changes_nothing() {
     let coordinating = COORDINATING.into_iter().skip(1).map(Voter::coordinating);
     let participating = PARTICIPATING.into_iter().skip(1).map(Voter::participating);
     for mut voter in coordinating.chain(participating) {
-        let (state, persisted) = (voter.state(), voter.persisted.len());
+        let state = voter.state();
+        let persisted = voter.persisted.len();
         let promised = if COORDINATING.contains(&state) {
             ballot(1, ME)
         } else {

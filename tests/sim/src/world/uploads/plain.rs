@@ -51,7 +51,8 @@ impl World {
         host: usize,
         wish: ClientRequest,
     ) -> Option<ClientCall> {
-        let (blob, sources) = (wish.write.blob?, wish.write.sources.clone());
+        let blob = wish.write.blob?;
+        let sources = wish.write.sources.clone();
         let before = self.pending(host, blob);
         let call = self.write(host, wish);
         let after = self.pending(host, blob);
@@ -164,7 +165,8 @@ impl World {
     /// Checks both rules for a block that a host has let go.
     pub(in crate::world) fn check_plain_release(&mut self, number: usize, hash: ContentHash) {
         self.check_plain_copies(hash);
-        let (host, stored) = (&self.hosts[number], &self.uploads.plain.stored);
+        let host = &self.hosts[number];
+        let stored = &self.uploads.plain.stored;
         let platter = host.disk.platter();
         let record = |blob: BlobId| {
             platter

@@ -248,7 +248,8 @@ impl World {
 
     /// Returns the call to wait for; `None` if the request ends here.
     fn begin_step(&mut self, client: &mut Client) -> Option<ClientCall> {
-        let (host, lock) = (client.process.0, client.steps.front()?.lock());
+        let host = client.process.0;
+        let lock = client.steps.front()?.lock();
         if lock.is_some_and(|upload| self.is_in_use(upload)) {
             let pause = self.client_call();
             self.at(self.now + SECOND / 20, Event::Proceed(pause));
@@ -301,7 +302,8 @@ impl World {
     /// Joins the parts that the host has. The same write may arrive at other hosts too, now or much
     /// later.
     fn complete(&mut self, host: usize, Multipart { id, file }: Multipart) -> Option<ClientCall> {
-        let (record, parts) = (id.record(OwnerId::FOUNDER), self.parts(host, id));
+        let record = id.record(OwnerId::FOUNDER);
+        let parts = self.parts(host, id);
         if parts.is_empty() || !self.record(host, record).is_live() {
             return None;
         }
