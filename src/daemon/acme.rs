@@ -127,8 +127,8 @@ pub(crate) async fn run(
     let mut running = BTreeMap::<String, JoinHandle<()>>::new();
     let mut generation = Generation::default();
     loop {
-        // The core does not answer while the store is being reopened.
-        if let Ok((owner_key, expulsions)) = service.key_generation().await {
+        // This fails only while the node is stopping.
+        if let Ok((owner_key, expulsions)) = service.key_generation() {
             let has_changed = std::mem::replace(
                 &mut generation,
                 Generation {

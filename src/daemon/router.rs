@@ -47,9 +47,7 @@ pub(super) async fn route(
     if let Some(call) = gossip::owner_call_of(request.request()) {
         return Box::pin(serve_own_node(call, worker, &sites, &https, request)).await;
     }
-    if request.conn_data::<Relayed>().is_some()
-        && !Box::pin(is_between_nodes(request.request())).await
-    {
+    if request.conn_data::<Relayed>().is_some() && !is_between_nodes(request.request()) {
         return Ok(request.error_response(Problem::new(
             StatusCode::FORBIDDEN,
             "relayed",
@@ -162,7 +160,7 @@ async fn serve_own_node(
     let service = request.extract::<Data<Service>>().await?;
     let body = request.extract::<Payload>().await?;
     let (request, _) = request.into_parts();
-    let answer = match peers.admit(call, &request).await {
+    let answer = match peers.admit(call, &request) {
         Ok(caller) => match call {
             OwnerCall::Cache => {
                 cache::answer_as_home(worker, &request, caller, |site, name| {
@@ -250,22 +248,22 @@ async fn dispatch(
 
 /// Whether a request is one that members send to each other. A relay must not open the clients'
 /// APIs of a hidden node.
-async fn is_between_nodes(request: &HttpRequest) -> bool {
+fn is_between_nodes(request: &HttpRequest) -> bool {
     let (Some(service), Some(caller)) = (
         request.app_data::<Data<Service>>(),
         gossip::caller_of(request),
     ) else {
         return false;
     };
-    let trusts = async || service.trusts(caller).await.ok().flatten();
+    let trusts = || service.trusts(caller).ok().flatten();
     match (request.method(), request.path()) {
         _ if site_of(request).is_some() => false,
-        _ if s3::is_s3(request) => s3::may_be_forwarded(request) && trusts().await == Some(true),
+        _ if s3::is_s3(request) => s3::may_be_forwarded(request) && trusts() == Some(true),
         // These routes check the caller themselves, and let a newcomer show its admission.
         (&Method::POST, path) => path
             .strip_prefix("/gossip/")
             .is_some_and(|name| gossip::route_names().any(|route| route == name)),
-        (&Method::GET, "/-/status" | "/readyz") => trusts().await.is_some(),
+        (&Method::GET, "/-/status" | "/readyz") => trusts().is_some(),
         _ => false,
     }
 }

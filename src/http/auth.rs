@@ -402,7 +402,7 @@ async fn authenticate(
 }
 
 /// Whether a request that is meant for another server has a key of a network like this one.
-pub(crate) async fn has_own_key(request: &HttpRequest, service: &Service) -> Result<bool, Error> {
+pub(crate) fn has_own_key(request: &HttpRequest, service: &Service) -> Result<bool, Error> {
     if request.headers().get_all(header::AUTHORIZATION).count() > MAX_CREDENTIALS {
         return Err(Error::Invalid(
             "bad-request",
@@ -429,7 +429,7 @@ pub(crate) async fn has_own_key(request: &HttpRequest, service: &Service) -> Res
     };
     let address = request::sender_of(request).address;
     for credential in possible_credentials(request.headers()) {
-        if is_root_token(&credential) || Box::pin(service.is_own_key(&credential, address)).await? {
+        if is_root_token(&credential) || service.is_own_key(&credential, address)? {
             return Ok(true);
         }
     }

@@ -41,15 +41,12 @@ impl KeyPath {
     }
 
     /// Reads the path of a request; `None` if it leads into no bucket.
-    pub(crate) async fn parse(
-        request: &HttpRequest,
-        service: &Service,
-    ) -> Result<Option<Self>, Error> {
+    pub(crate) fn parse(request: &HttpRequest, service: &Service) -> Result<Option<Self>, Error> {
         let Some((owner, bucket, key)) = split(request.path()) else {
             return Ok(None);
         };
         let owner = match owner {
-            Some(name) => service.owner_named(name.to_owned()).await?,
+            Some(name) => service.owner_named(name)?,
             None => service.buckets.owner,
         };
         Self::new(owner, bucket, key).map(Some)

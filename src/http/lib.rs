@@ -359,7 +359,7 @@ pub async fn admit(
 /// preconditions on anything but a file, because no other route evaluates them.
 async fn examine(request: &HttpRequest) -> Result<(), Error> {
     let service = auth::service_of(request)?;
-    let key = KeyPath::parse(request, service).await?;
+    let key = KeyPath::parse(request, service)?;
     operations::note_subject(request, service, key.as_ref());
     // This is the path as the router sees it: `/%62lobs` is `/blobs`.
     auth::admit(

@@ -9,6 +9,7 @@ mod writes;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::counters::Counters;
@@ -179,7 +180,7 @@ pub struct Persist {
     /// Changes of what this node keeps.
     pub keeping: Vec<(ContentHash, KeepingChange)>,
     /// The whole ledger of access keys, if it changed.
-    pub ledger: Option<Ledger>,
+    pub ledger: Option<Arc<Ledger>>,
     /// What this node remembers of the time, if it is to be replaced.
     pub time: Option<Box<TimeMemory>>,
     /// Changes of the log, in this order.

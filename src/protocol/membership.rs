@@ -83,7 +83,7 @@ const ALL_INTERVAL: Duration = RECENT;
 pub const MAX_MEMBERS: usize = crate::wire::MAX_MEMBERS - 1;
 /// Up to so many members, all of them are checked after every input. With more, the checks that
 /// walk over all are skipped.
-const MAX_WALKED: usize = 32;
+pub(crate) const MAX_WALKED: usize = 32;
 
 /// What this node knows of another one.
 #[derive(Debug, Clone)]
@@ -193,6 +193,8 @@ pub struct Membership {
     refuted: u64,
     /// Sum of the hashes of all claims, this node's included.
     fingerprint: u64,
+    /// See [`Self::revision`].
+    revision: u64,
     hasher: ItemHasher,
 }
 
@@ -219,6 +221,7 @@ impl Membership {
             zones: BTreeMap::new(),
             refuted: me.incarnation,
             fingerprint: hash_of(&hasher, &me),
+            revision: 0,
             me,
             hasher,
         };
@@ -295,6 +298,13 @@ impl Membership {
     /// order does not matter.
     pub fn fingerprint(&self) -> u64 {
         self.fingerprint
+    }
+
+    /// A number that grows whenever the result of [`Self::member`] or [`Self::target`] changes for
+    /// any node. Unlike the fingerprint, it covers keys and suspicions, and means nothing to other
+    /// nodes.
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision
     }
 
     /// Merges the claims of another node. Suspicions come by [`Self::doubt`], with the name of the
@@ -375,6 +385,7 @@ impl Membership {
         let Some(peer) = self.peers.remove(&id) else {
             return;
         };
+        self.revision += 1;
         self.fingerprint = self.fingerprint.wrapping_sub(peer.hash);
         self.live.remove(id);
         self.trusted.remove(id);
@@ -449,6 +460,7 @@ impl Membership {
     /// Replaces the claim held about a member, ends any suspicion, and puts the member into the
     /// lists of its new state.
     fn believe(&mut self, claim: Member, now: Instant) {
+        self.revision += 1;
         let id = claim.id;
         let state = claim.state;
         if claim.key_id() != id {
@@ -524,7 +536,10 @@ impl Membership {
             return Heard::Usual;
         };
         peer.last_heard = Some(now);
-        peer.address_taken = false;
+        if peer.address_taken {
+            peer.address_taken = false;
+            self.revision += 1;
+        }
         self.pings.end(id);
         let state = peer.member.state;
         let same_generation = incarnation == peer.member.incarnation;
@@ -634,6 +649,7 @@ impl Membership {
             return Doubt::Known;
         }
         peer.member.state = MemberState::Suspect;
+        self.revision += 1;
         self.deaths.set(id, suspected.ends());
         doubt
     }
@@ -741,6 +757,7 @@ impl Membership {
     pub fn on_address_taken(&mut self, id: NodeId, now: Instant) -> Option<Member> {
         let peer = self.peers.get_mut(&id)?;
         peer.address_taken = true;
+        self.revision += 1;
         self.absent.remove(id);
         if peer.member.state.is_live() {
             self.believe_state(id, MemberState::Dead, now)
@@ -822,6 +839,7 @@ impl Membership {
         let after = hash_of(&self.hasher, &me);
         self.fingerprint = self.fingerprint.wrapping_sub(before).wrapping_add(after);
         self.me = me;
+        self.revision += 1;
     }
 
     /// The live member to exchange with next. At least every other one is trusted, however many

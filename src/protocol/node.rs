@@ -16,6 +16,7 @@
 //! 5. The node's ordered messages are sent while the disk is still writing them. If a crash loses
 //!    these messages, their ids are not reused.
 
+mod access;
 mod apart;
 mod catch_up;
 mod commands;
@@ -41,11 +42,13 @@ mod work;
 mod writes;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 
+pub use self::access::AccessSnapshot;
 use self::commands::refuse;
 use self::membership::ending;
 pub use self::missed::MissedRestrictions;
@@ -261,7 +264,8 @@ pub struct Node<S> {
     timed_epoch: Option<(uuid::Uuid, u64)>,
     membership: Membership,
     contacts: Contacts,
-    ledger: Ledger,
+    /// Shared with snapshots and persists, and copied on write.
+    ledger: Arc<Ledger>,
     log: Replica,
     /// Persists and clients' answers that follow from the log and are not finished.
     log_clients: LogClients,
@@ -406,7 +410,7 @@ impl<S: Store> Node<S> {
             unanswered: vec![],
             placement: Placement::new(config.placement, store.layout()?),
             zoned_layout: None,
-            ledger: store.ledger()?,
+            ledger: Arc::new(store.ledger()?),
             missed: MissedRestrictions::default(),
             has_started_full: !store.has_room(0),
             clocks: Clocks::new(me.id, now, store.time_memory()?),

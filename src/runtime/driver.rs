@@ -16,6 +16,9 @@
 //!    bytes may have been lost.
 //! 6. Payload transfers run on another thread ([`crate::peers::Transfers`]), so that bulk data
 //!    never delays the response to a probe of the failure detector.
+//! 7. After each input, the driver publishes what handles read without a message, and only then
+//!    sends the replies. So a client that has revoked a key finds the revocation in
+//!    [`Handle::access`].
 //!
 //! [`Standing::Ordered`]: gossip_cdn_protocol::io::Standing::Ordered
 
@@ -328,12 +331,18 @@ impl Driver {
 
 #[cfg(test)]
 mod tests {
+    use std::task::{Context, Wake, Waker};
+
     use gossip_cdn_platform::tls::OwnKey;
     use gossip_cdn_protocol::io::{Barrier, Say, SayError};
     use gossip_cdn_protocol::log::message::{Body, Channel};
+    use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
+    use gossip_cdn_protocol::model::grant::scope::KeyScope;
+    use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, KeyId, NEVER, Secret};
     use gossip_cdn_protocol::node::{Config, Identity};
     use gossip_cdn_protocol::{Node, PublicKey};
     use gossip_cdn_store::{Options, Writer};
+    use parking_lot::Mutex;
     use tokio::task::unconstrained;
 
     use super::*;
@@ -387,6 +396,105 @@ mod tests {
             body: Body::Text("x".into()),
             wait: None,
         }
+    }
+
+    const KEY: KeyId = KeyId(1);
+
+    /// Lets the core make a change of the ledger, without waiting for the disk.
+    fn change_ledger(driver: &mut Driver, handle: &Handle, change: LedgerChange) {
+        assert!(handle.change_ledger(change).now_or_never().is_none());
+        let message = driver.messages.try_recv().unwrap();
+        driver.on_messages(message);
+    }
+
+    fn issue_key(driver: &mut Driver, handle: &Handle) {
+        let key = IssuedKey {
+            id: KEY,
+            chosen_id: None,
+            secret: Secret::new("secret"),
+            name: String::new(),
+            scope: KeyScope::parse(["write:photos"]).unwrap(),
+            until: NEVER,
+            bytes: Some(100),
+            issuer: driver.core.node.id(),
+            expulsions: 0,
+            owner_key: 0,
+        };
+        change_ledger(driver, handle, LedgerChange::Issue(Box::new(key)));
+    }
+
+    fn check_key(handle: &Handle) -> Result<(), Invalid> {
+        let access = handle.access().unwrap();
+        access.check_key(&access.ledger().entry(KEY)?.key, handle.now())
+    }
+
+    /// A waker that notes the published use of [`KEY`] at the instant at which a reply is sent.
+    struct ReplyObserver {
+        handle: Handle,
+        used_bytes: Mutex<Option<u64>>,
+    }
+
+    impl Wake for ReplyObserver {
+        fn wake(self: Arc<Self>) {
+            let access = self.handle.access().unwrap();
+            *self.used_bytes.lock() = Some(access.ledger().entry(KEY).unwrap().used_bytes());
+        }
+    }
+
+    #[actix_web::test]
+    async fn keys_are_checked_without_a_message_until_the_driver_ends() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut driver, handle, _writer) = driver(dir.path(), false);
+        assert_eq!(check_key(&handle), Err(Invalid::Unknown));
+        issue_key(&mut driver, &handle);
+        assert_eq!(check_key(&handle), Ok(()));
+        change_ledger(&mut driver, &handle, LedgerChange::RevokeKey(KEY));
+        assert_eq!(check_key(&handle), Err(Invalid::Revoked));
+        assert!(driver.messages.is_empty());
+        drop(driver);
+        assert_eq!(handle.access().err(), Some(Stopped));
+    }
+
+    #[actix_web::test]
+    async fn a_change_is_published_before_its_reply_is_sent() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut driver, handle, _writer) = driver(dir.path(), false);
+        issue_key(&mut driver, &handle);
+        let observer = Arc::new(ReplyObserver {
+            handle: handle.clone(),
+            used_bytes: Mutex::new(None),
+        });
+        let waker = Waker::from(Arc::clone(&observer));
+        // A charge does not wait for the disk, so one input causes both the change and the reply.
+        let mut reply = Box::pin(handle.change_ledger(LedgerChange::Charge(KEY, 30)));
+        let poll = reply.poll_unpin(&mut Context::from_waker(&waker));
+        assert!(poll.is_pending());
+        let message = driver.messages.try_recv().unwrap();
+        driver.on_messages(message);
+        assert_eq!(*observer.used_bytes.lock(), Some(30));
+        assert_eq!(reply.await, Ok(Ok(())));
+    }
+
+    #[actix_web::test]
+    async fn an_input_that_changes_nothing_copies_no_ledger() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut driver, handle, _writer) = driver(dir.path(), false);
+        issue_key(&mut driver, &handle);
+        let before = handle.access().unwrap();
+        driver.core.handle(Input::Tick);
+        assert!(driver.core.node.access_if_changed(&before).is_none());
+        assert!(std::ptr::eq(before.ledger(), driver.core.node.ledger()));
+    }
+
+    #[actix_web::test]
+    async fn a_new_core_publishes_only_the_keys_on_its_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut driver, handle, _writer) = driver(dir.path(), false);
+        // The writer does not run, so the key never reaches the disk.
+        issue_key(&mut driver, &handle);
+        let node = (driver.build)().unwrap();
+        driver.core.succeed(node, driver.store.generation());
+        assert_eq!(check_key(&handle), Err(Invalid::Unknown));
     }
 
     #[actix_web::test]

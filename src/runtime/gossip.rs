@@ -104,7 +104,7 @@ impl PeerContext {
     /// Checks a call between the nodes of one owner, and returns the caller. Fails with 403 unless
     /// the caller is a member that may make the call, and then with 426 if its protocol version is
     /// incompatible.
-    pub async fn admit(&self, call: OwnerCall, request: &HttpRequest) -> Result<Target, Problem> {
+    pub fn admit(&self, call: OwnerCall, request: &HttpRequest) -> Result<Target, Problem> {
         let row = call.row();
         note(request, |details| {
             details.kind = RequestKind {
@@ -114,9 +114,8 @@ impl PeerContext {
         });
         let refusal = || errors::other_owner(row.refusal);
         let key = caller_of(request).ok_or_else(refusal)?;
-        let Ok(Some(caller)) = self.driver.own_caller(key, row.is_secret).await else {
-            return Err(refusal());
-        };
+        let access = self.driver.access().map_err(|_| refusal())?;
+        let caller = access.own_caller(key, row.is_secret).ok_or_else(refusal)?;
         identify(request, (Client::Node(key), None));
         let version = version_in(request.query_string())
             .ok_or_else(|| malformed(request.head(), self, &"the query has no protocol version"))?;
@@ -272,15 +271,15 @@ fn caller(request: &HttpRequest, context: &PeerContext) -> Result<Caller, Proble
 }
 
 /// Whether this node trusts a caller; an error if that is no member.
-async fn is_trusted(caller: Caller, context: &PeerContext) -> Result<bool, Problem> {
+fn is_trusted(caller: Caller, context: &PeerContext) -> Result<bool, Problem> {
     if !context.is_closed {
         return Ok(true);
     }
     context
         .driver
-        .trusts(caller.0)
-        .await
+        .access()
         .map_err(|stopped| errors::unable(&stopped))?
+        .trusts(caller.0)
         .map_err(|fault| errors::refused(&fault.into()))
 }
 
@@ -309,7 +308,7 @@ where
         .and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
     let is_small = length.is_some_and(|length| length <= bodies::SMALL)
         && !request.headers.contains_key(TRANSFER_ENCODING);
-    let from = if is_small || is_trusted(caller, context).await? {
+    let from = if is_small || is_trusted(caller, context)? {
         request.peer_addr.map(|address| address.ip())
     } else {
         None
@@ -428,7 +427,7 @@ async fn ask<T: DeserializeOwned>(
         caller,
         with_head(&json, serde_json::from_slice::<Envelope<T>>(&json)),
     )?;
-    let sending = if is_trusted(caller, context).await? {
+    let sending = if is_trusted(caller, context)? {
         &context.sending
     } else {
         &context.sending_to_guests

@@ -89,7 +89,7 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
         document: Cell::new(None),
         answer: Cell::new(None),
     });
-    let subject = subject_of(&call).await;
+    let subject = subject_of(&call);
     request::note(&call.request, |details| details.counted_for = subject);
     if let Some(answer) = preflight(&call) {
         return Ok(request.into_response(answer));
@@ -117,10 +117,10 @@ pub async fn serve(mut request: ServiceRequest) -> actix_web::Result<ServiceResp
 
 /// What the statistics count a request for, even if it is refused. One that another node forwards
 /// is counted there.
-async fn subject_of(call: &Call) -> Option<Subject> {
+fn subject_of(call: &Call) -> Option<Subject> {
     if let Some(caller) =
         caller_of(&call.request).filter(|_| validation::may_be_forwarded(&call.request))
-        && matches!(Box::pin(call.service.trusts(caller)).await, Ok(Some(true)))
+        && matches!(call.service.trusts(caller), Ok(Some(true)))
     {
         return None;
     }

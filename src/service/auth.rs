@@ -57,7 +57,7 @@ pub use gossip_cdn_server::exposure::Exposure;
 pub use self::aliases::LinkAliases;
 pub use self::credentials::{AuthState, DEMO_KEY, DEMO_SECRET, KnownKey, RootKey};
 pub use self::denial::Denial;
-pub use self::keys::{ChosenKey, KeyRequest};
+pub use self::keys::{CheckedKey, ChosenKey, KeyRequest};
 pub use self::links::{LinkOptions, LinkVisit};
 pub(crate) use self::principal::{ADMIN, ROOT};
 pub use self::principal::{LinkAccess, Principal, Shared};

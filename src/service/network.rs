@@ -47,8 +47,8 @@ impl Service {
 
     /// Whether this node trusts the member that has connected with that key; `None` if no member
     /// has it.
-    pub async fn trusts(&self, key: NodeId) -> Result<Option<bool>, Error> {
-        Ok(self.driver.trusts(key).await?.ok())
+    pub fn trusts(&self, key: NodeId) -> Result<Option<bool>, Error> {
+        Ok(self.driver.access()?.trusts(key).ok())
     }
 
     /// Whether this node tells that member the secrets of its owner, and takes them from it.
@@ -61,27 +61,15 @@ impl Service {
 
     /// The fingerprint of the owner's key, and the number of expulsions under it. A secret that the
     /// owner's nodes share is exposed when either changes.
-    pub async fn key_generation(&self) -> Result<(u32, usize), Error> {
-        Ok(self
-            .driver
-            .look(|node, _| (node.owner_fingerprint(), node.expulsions()))
-            .await?)
+    pub fn key_generation(&self) -> Result<(u32, usize), Error> {
+        Ok(self.driver.access()?.key_generation())
     }
 
     /// The owner of that name. Fails with [`Error::UnknownPath`] if it has no node that is still a
     /// member.
-    pub async fn owner_named(&self, name: String) -> Result<OwnerId, Error> {
-        let found = self.driver.look(move |node, _| {
-            let mut members = node
-                .membership()
-                .others()
-                .map(|(member, _)| member)
-                .chain([node.membership().me()]);
-            members
-                .find(|member| !member.is_expelled() && member.owner_name() == Some(&name))
-                .map(|member| member.owner())
-        });
-        found.await?.ok_or(Error::UnknownPath)
+    pub fn owner_named(&self, name: &str) -> Result<OwnerId, Error> {
+        let access = self.driver.access()?;
+        access.owner_named(name).ok_or(Error::UnknownPath)
     }
 
     /// The other live nodes of this node's owner, or only that one of them.

@@ -117,14 +117,11 @@ impl Quotas {
         }
         let mut limits = Vec::new();
         if let Some(key) = limited_key(author) {
-            let left = self
-                .driver
-                .look(move |node, _| {
-                    node.ledger()
-                        .entry(key)
-                        .map_or(Some(0), LedgerEntry::bytes_left)
-                })
-                .await?;
+            let access = self.driver.access()?;
+            let left = access
+                .ledger()
+                .entry(key)
+                .map_or(Some(0), LedgerEntry::bytes_left);
             limits
                 .extend(left.map(|left| (left.saturating_sub(RECORD_OVERHEAD), Limit::Key(left))));
         }

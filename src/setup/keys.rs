@@ -22,8 +22,7 @@ pub(crate) async fn issued(service: &Service) -> Result<BTreeMap<String, HeldKey
     }
     service.await_ledger().await?;
     Ok(service
-        .issued_keys()
-        .await?
+        .issued_keys()?
         .into_iter()
         .map(|(entry, validity)| (entry.key.public_id(), (entry.key, validity)))
         .collect())
@@ -45,7 +44,6 @@ impl Plan<'_> {
         let mut held = issued(self.service).await?;
         for (id, wanted) in &self.setup.keys {
             self.check_secret(id, wanted, &held)
-                .await
                 .map_err(|error| in_entry("key", id, error))?;
         }
         for (id, wanted) in self.setup.keys.clone() {
@@ -63,7 +61,7 @@ impl Plan<'_> {
 
     /// A secret that was revoked or replaced may have leaked, so a file that still has it must not
     /// bring it back.
-    async fn check_secret(
+    fn check_secret(
         &self,
         id: &str,
         wanted: &KeySetup,
@@ -88,9 +86,7 @@ impl Plan<'_> {
                 )));
             }
         }
-        self.service
-            .check_chosen_secret(id.to_owned(), secret.clone())
-            .await
+        self.service.check_chosen_secret(id, secret)
     }
 
     fn plan_key(

@@ -38,7 +38,7 @@ pub trait Files {
 
     /// Admits a request that goes to an origin. Unless `has_site_password`, it fails if that has a
     /// key of the network.
-    fn admit_for_origin(&self, has_site_password: bool) -> impl Future<Output = Result<(), Error>>;
+    fn admit_for_origin(&self, has_site_password: bool) -> Result<(), Error>;
 
     /// Admits a request for the files of a series, which everybody may read.
     fn admit_for_release(&self, series: Series) -> Result<(), Error>;
@@ -238,7 +238,6 @@ impl<F: Files> Visit<'_, F> {
     ) -> Result<HttpResponse, Problem> {
         self.files
             .admit_for_origin(destination.has_site_password)
-            .await
             .map_err(|error| self.files.problem(error))?;
         gossip_cdn_cache::serve(Data::clone(self.worker), destination, self.request, body).await
     }

@@ -107,7 +107,7 @@ pub(crate) async fn list_access_keys(
     _may: MayAdmin,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let issued = service.issued_keys().await?;
+    let issued = service.issued_keys()?;
     let keys = issued
         .iter()
         .map(|(entry, validity)| describe(&entry.key, entry.used_bytes(), *validity))

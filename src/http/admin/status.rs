@@ -33,7 +33,7 @@ pub(crate) async fn status(
     }
     // Other members may read the status too. They authenticate with their node keys.
     match (may_read, gossip::caller_of(&request)) {
-        (Err(_), Some(node)) if service.trusts(node).await?.is_some() => {
+        (Err(_), Some(node)) if service.trusts(node)?.is_some() => {
             auth::allow(&request, Exposure::Private)
         }
         (Err(denied), _) => return Err(denied),

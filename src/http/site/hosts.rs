@@ -75,7 +75,7 @@ impl Files for SiteBucket<'_> {
         errors::shared(error).0
     }
 
-    async fn admit_for_origin(&self, has_site_password: bool) -> Result<(), Error> {
+    fn admit_for_origin(&self, has_site_password: bool) -> Result<(), Error> {
         note(self.request, |details| {
             details.kind = operations::on_file("cache", self.request.method())
         });
@@ -83,7 +83,7 @@ impl Files for SiteBucket<'_> {
         if !self.request.extensions().contains::<Principal>() {
             auth::admit_visitor(self.request, self.service)?;
         }
-        if !has_site_password && auth::has_own_key(self.request, self.service).await? {
+        if !has_site_password && auth::has_own_key(self.request, self.service)? {
             let why = "This host name belongs to another server, which must not get a key of this \
                        network. Use the node's own address.";
             return Err(Error::Invalid("key-for-origin", why.to_owned()));

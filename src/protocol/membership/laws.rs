@@ -144,6 +144,19 @@ proptest! {
     }
 
     #[test]
+    fn no_member_changes_without_the_revision(steps in proptest::collection::vec(step(), 0..60)) {
+        let mut list = knowing((2..5).map(|n| member(n, 1, MemberState::Alive)).collect());
+        let mut now = Instant(0);
+        let targets = |list: &Membership| Vec::from_iter((1..9).map(|n| list.target(id(n))));
+        for step in steps {
+            let revision = list.revision();
+            let before = (list.list(), targets(&list));
+            take(&mut list, step, &mut now);
+            prop_assert!(list.revision() > revision || before == (list.list(), targets(&list)));
+        }
+    }
+
+    #[test]
     fn nobody_is_declared_dead_within_five_seconds_of_being_suspected(steps in proptest::collection::vec(step(), 0..60)) {
         let mut list = knowing((2..7).map(|n| member(n, 1, MemberState::Alive)).collect());
         let mut now = Instant(0);

@@ -97,6 +97,12 @@ impl Membership {
         self.member(self.rotated.get(&key).copied().unwrap_or(key))
     }
 
+    /// All keys that [`Self::caller`] may know, each named by the id made from it.
+    pub(crate) fn caller_keys(&self) -> impl Iterator<Item = NodeId> {
+        let first_keys = self.peers.keys().chain([&self.me.id]);
+        first_keys.chain(self.rotated.keys()).copied()
+    }
+
     /// All members of an owner, the expelled and this node included. This passes over all members.
     pub(crate) fn nodes_of(&self, owner: OwnerId) -> impl Iterator<Item = &Member> {
         self.others()

@@ -15,6 +15,25 @@ use crate::model::member::Member;
 use crate::node::Node;
 use crate::store::Store;
 
+/// The latest generations of access keys and links. A generation is the fingerprint of the owner's
+/// key, and the number of expulsions under that key.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct KeyGenerations {
+    pub(super) current: (u32, usize),
+    /// The latest generation under the old secret, while the configuration still has that secret.
+    former: Option<(u32, usize)>,
+}
+
+impl KeyGenerations {
+    /// Whether a node that is no longer a member knows the secrets of that generation.
+    pub(super) fn is_exposed(&self, (owner_key, expulsions): (u32, usize)) -> bool {
+        let latest = std::iter::once(self.current)
+            .chain(self.former)
+            .find(|(key, _)| *key == owner_key);
+        latest.is_none_or(|(_, latest_expulsions)| expulsions < latest_expulsions)
+    }
+}
+
 /// What counts of a member from the disk, which may have been stored under another key of the
 /// network.
 pub(super) fn still_admitted(own: &NodeCredentials, stored: Member) -> Option<Member> {
@@ -85,17 +104,15 @@ impl<S: Store> Node<S> {
             .filter(|member| member.is_expelled())
     }
 
-    /// Whether a node that is no longer a member knows the secrets of that generation of access
-    /// keys and links.
-    pub(super) fn is_exposed(&self, (owner_key, expulsions): (u32, usize)) -> bool {
-        if owner_key == self.owner_fingerprint() {
-            return expulsions < self.expulsions();
-        }
+    pub(super) fn key_generations(&self) -> KeyGenerations {
         let former = self
             .credentials
             .as_ref()
             .and_then(|credentials| credentials.node.former.as_ref());
-        former.is_none_or(|(network, _)| network.key.fingerprint() != owner_key)
-            || expulsions < self.expelled_nodes().count()
+        KeyGenerations {
+            current: (self.owner_fingerprint(), self.expulsions()),
+            former: former
+                .map(|(network, _)| (network.key.fingerprint(), self.expelled_nodes().count())),
+        }
     }
 }

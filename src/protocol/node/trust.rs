@@ -1,6 +1,6 @@
 //! Enforces access control between the nodes of a closed network: who may join, who is expelled,
-//! who may write a blob, and which keys and links are valid. In an open network every node is a
-//! member and nothing is signed.
+//! who may write a blob, and who gets the access keys. In an open network every node is a member
+//! and nothing is signed.
 //!
 //! - Every node of a closed network belongs to an **owner**. The **founder** is the owner who
 //!   created the network. A node trusts the nodes of its own owner and those of the founder.
@@ -18,6 +18,7 @@
 //!    other difference.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::calls::{ClientCall, Target};
@@ -25,11 +26,8 @@ use crate::io::{Event, ForgetError, Outbox, Output, Persist, Reply};
 use crate::membership::allowance;
 use crate::model::admission::{Expulsion, MAX_NODES_OF_GUEST, Network, NotAdmitted, Scope};
 use crate::model::grant::ledger::{Ledger, LedgerChange};
-use crate::model::grant::link::SignedLink;
-use crate::model::grant::stored_link::StoredLink;
-use crate::model::grant::{Invalid, IssuedKey};
 use crate::model::horizon::MODEST;
-use crate::model::ids::{BlobId, NodeId, PublicKey};
+use crate::model::ids::{BlobId, NodeId};
 use crate::model::member::{Member, MemberState};
 use crate::model::owner::OwnerId;
 use crate::model::time::Now;
@@ -449,57 +447,6 @@ impl<S: Store> Node<S> {
         &self.ledger
     }
 
-    /// The public keys with which a node may have signed shared links that are valid here.
-    pub fn signer_keys(&self, signer: NodeId) -> Result<Vec<PublicKey>, Invalid> {
-        match self.membership.member(signer) {
-            Some(member) if self.is_own(signer) => Ok(member.admitted_keys().collect()),
-            Some(member) if member.is_expelled() => Err(Invalid::Exposed),
-            Some(_) | None => Err(Invalid::Foreign),
-        }
-    }
-
-    /// Checks that a key from the ledger is valid now. The caller checks the client's secret.
-    pub fn check_key(&self, key: &IssuedKey, now: Now) -> Result<(), Invalid> {
-        if now.wall >= key.until {
-            return Err(Invalid::Expired(key.until));
-        }
-        if self.is_exposed((key.owner_key, key.expulsions)) {
-            Err(Invalid::Exposed)
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Checks that a link has not expired, and that neither it nor its creator is revoked. The
-    /// caller checks the rest.
-    pub fn check_link(&self, token: &SignedLink, now: Now) -> Result<(), Invalid> {
-        let until = token.claims.until;
-        if now.wall >= until {
-            return Err(Invalid::Expired(until));
-        }
-        let is_revoked = self.ledger.is_revoked(token.id(), until)
-            || self.ledger.is_revoked(token.claims.creator.id(), until);
-        if is_revoked {
-            Err(Invalid::Revoked)
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Checks that a stored link has not ended with its creator, an expulsion or its time. The
-    /// caller checks the rest.
-    pub fn check_stored_link(&self, link: &StoredLink, now: Now) -> Result<(), Invalid> {
-        if now.wall >= link.until {
-            Err(Invalid::Expired(link.until))
-        } else if self.ledger.is_revoked(link.creator.id(), link.until) {
-            Err(Invalid::Revoked)
-        } else if self.is_exposed(link.generation) {
-            Err(Invalid::Exposed)
-        } else {
-            Ok(())
-        }
-    }
-
     /// Whether a node belongs to this node's owner, and is neither expelled nor outdated. An open
     /// network has no owners.
     pub(super) fn is_own(&self, node: NodeId) -> bool {
@@ -515,11 +462,12 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) {
         let is_charge = matches!(change, LedgerChange::Charge(..));
-        if let Err(error) = self.ledger.apply(change, self.id(), now.wall) {
+        let me = self.id();
+        if let Err(error) = Arc::make_mut(&mut self.ledger).apply(change, me, now.wall) {
             return out.push(Output::Reply(call, Reply::Ledger(Err(error))));
         }
         let persist = Persist {
-            ledger: Some(self.ledger.clone()),
+            ledger: Some(Arc::clone(&self.ledger)),
             may_wait: is_charge,
             ..Persist::default()
         };
@@ -557,7 +505,7 @@ impl<S: Store> Node<S> {
             self.call(
                 target,
                 Request::Grants(Grants {
-                    ledger: self.ledger.clone(),
+                    ledger: self.ledger().clone(),
                 }),
                 Purpose::Grants(peer),
                 out,
@@ -571,11 +519,11 @@ impl<S: Store> Node<S> {
             return Grants::default();
         }
         self.merge_ledger(peer, theirs.ledger.clone(), out);
-        if self.ledger == theirs.ledger {
+        if *self.ledger == theirs.ledger {
             Grants::default()
         } else {
             Grants {
-                ledger: self.ledger.clone(),
+                ledger: self.ledger().clone(),
             }
         }
     }
@@ -592,12 +540,13 @@ impl<S: Store> Node<S> {
         let owner_key = self.owner_fingerprint();
         theirs.retain(|key| key.expulsions <= expulsions || key.owner_key != owner_key);
         self.readiness.has_compared_ledger = true;
-        let before = self.ledger.clone();
-        self.ledger.merge(theirs);
-        if self.ledger != before {
+        let mut merged = self.ledger().clone();
+        merged.merge(theirs);
+        if merged != *self.ledger {
+            self.ledger = Arc::new(merged);
             self.persist(
                 Persist {
-                    ledger: Some(self.ledger.clone()),
+                    ledger: Some(Arc::clone(&self.ledger)),
                     ..Persist::default()
                 },
                 After::default(),

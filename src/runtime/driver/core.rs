@@ -84,8 +84,7 @@ impl Core {
         changes: Changes,
         outlets: Outlets,
     ) -> Self {
-        outlets.published.routes.update(node.membership());
-        *outlets.published.missed.write() = node.missed_restrictions();
+        outlets.published.on_new_core(&node);
         Self {
             node,
             clock,
@@ -166,7 +165,7 @@ impl Core {
     /// Replaces the core with one that was built from what is on disk.
     pub(super) fn succeed(&mut self, node: Node<Store>, generation: Generation) {
         self.changes.me = node.id();
-        self.outlets.published.routes.update(node.membership());
+        self.outlets.published.on_new_core(&node);
         (self.node, self.generation, self.failed, self.key_taken) =
             (node, generation, false, false);
         self.handle(Input::Tick);
@@ -264,6 +263,7 @@ impl Core {
             needs_no_barrier,
             early_versions,
             missed,
+            access,
             time: _,
             names: _,
         } = &*self.outlets.published;
@@ -287,6 +287,13 @@ impl Core {
         let restrictions = self.node.missed_restrictions();
         if !restrictions.is_empty() || !missed.read().is_empty() {
             *missed.write() = restrictions;
+        }
+        let changed = access
+            .read()
+            .as_ref()
+            .and_then(|previous| self.node.access_if_changed(previous));
+        if changed.is_some() {
+            *access.write() = changed;
         }
     }
 

@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use gossip_cdn_platform::clock::Clock;
-use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::{
     AdoptError, Barrier, CallError, ConfirmTimeError, Counting, ForgetError, Holders, MemberView,
     NoHolder, RecoverError, Refusal, Said, Say, SayError, Status, Unavailable, Write, WriteError,
@@ -14,11 +13,10 @@ use gossip_cdn_protocol::io::{
 };
 use gossip_cdn_protocol::log::disk::Founding;
 use gossip_cdn_protocol::log::message::{self, MessageId};
-use gossip_cdn_protocol::model::admission::{Expulsion, NotAdmitted};
-use gossip_cdn_protocol::model::grant::Invalid;
-use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerEntry, LedgerError};
+use gossip_cdn_protocol::model::admission::Expulsion;
+use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerError};
 use gossip_cdn_protocol::model::layout::{CopyCounts, LayoutChange, LayoutError, PlacementStatus};
-use gossip_cdn_protocol::node::{Acceptance, MissedRestrictions};
+use gossip_cdn_protocol::node::{Acceptance, AccessSnapshot, MissedRestrictions};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::{Ack, Answer, Envelope, MAX_COUNTED, Request};
 use gossip_cdn_protocol::{
@@ -200,6 +198,15 @@ impl Handle {
     pub fn missed_restrictions(&self) -> Option<MissedRestrictions> {
         let missed = self.published.missed.read();
         (!missed.is_empty()).then(|| missed.clone())
+    }
+
+    /// The access keys and members, with every change that the core has replied to. This sends no
+    /// message. It fails once the driver has ended, because no revocation would arrive any more.
+    pub fn access(&self) -> Result<AccessSnapshot, Stopped> {
+        if self.messages.is_closed() {
+            return Err(Stopped);
+        }
+        self.published.access.read().clone().ok_or(Stopped)
     }
 
     /// The names of the members.
@@ -448,17 +455,6 @@ impl Handle {
         self.look(|node, _| node.placement()).await
     }
 
-    /// The access keys of this node's owner, each with the result of checking it now.
-    pub async fn access_keys(&self) -> Result<Vec<(LedgerEntry, Result<(), Invalid>)>, Stopped> {
-        self.look(|node, now| {
-            node.ledger()
-                .entries()
-                .map(|entry| (entry.clone(), node.check_key(&entry.key, now)))
-                .collect()
-        })
-        .await
-    }
-
     /// The members that this node knows, itself included.
     pub async fn members(&self) -> Result<Vec<MemberView>, Stopped> {
         self.look(Node::members).await
@@ -493,30 +489,6 @@ impl Handle {
             return Err(Stopped);
         };
         Ok(result)
-    }
-
-    /// Whether this node trusts the member with that key; an error if no member has it.
-    pub async fn trusts(&self, key: NodeId) -> Result<Result<bool, NotAdmitted>, Stopped> {
-        self.look(move |node, _| node.member_with(key).map(|id| node.membership().trusts(id)))
-            .await
-    }
-
-    /// The node that has connected with that key, if it is a member and belongs to this node's
-    /// owner.
-    pub(crate) async fn own_caller(
-        &self,
-        key: NodeId,
-        for_secrets: bool,
-    ) -> Result<Option<Target>, Stopped> {
-        self.look(move |node, _| {
-            let id = node
-                .member_with(key)
-                .ok()
-                .filter(|id| node.membership().is_own(*id))?;
-            let id = Some(id).filter(|id| !for_secrets || node.membership().shares_secrets(*id))?;
-            node.membership().target(id)
-        })
-        .await
     }
 
     /// Moves this node from its log to the one with that id, durably.

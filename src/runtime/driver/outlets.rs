@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use gossip_cdn_platform::clock::Clock;
+use gossip_cdn_protocol::Node;
 use gossip_cdn_protocol::model::time::{NetworkTime, Now, TOLERANCE};
-use gossip_cdn_protocol::node::MissedRestrictions;
+use gossip_cdn_protocol::node::{AccessSnapshot, MissedRestrictions};
+use gossip_cdn_store::Store;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
@@ -41,8 +43,20 @@ pub(super) struct Published {
     pub(super) early_versions: AtomicU64,
     /// The changes of access that the store lacks.
     pub(super) missed: RwLock<MissedRestrictions>,
+    /// The access keys and members; `None` until the first core is built.
+    pub(super) access: RwLock<Option<AccessSnapshot>>,
     /// `None` until the core's first input.
     pub(super) time: RwLock<Option<KnownTime>>,
+}
+
+impl Published {
+    /// Publishes the parts that the driver otherwise updates only when they change. A new core does
+    /// not know what its predecessor has published.
+    pub(super) fn on_new_core(&self, node: &Node<Store>) {
+        self.routes.update(node.membership());
+        *self.missed.write() = node.missed_restrictions();
+        *self.access.write() = Some(node.access());
+    }
 }
 
 /// What the core knew of the time at one of its inputs.

@@ -110,7 +110,7 @@ pub(super) async fn on_unverified(
         _permit,
     ) = ask(&request, body, &context, length).await?;
     // A faulty disk may have put the bytes of any other file into this one.
-    if !is_trusted(caller(&request, &context)?, &context).await? {
+    if !is_trusted(caller(&request, &context)?, &context)? {
         return Err(errors::other_owner(
             "only trusted nodes may read bytes that are not verified",
         ));
@@ -144,7 +144,7 @@ pub(super) async fn on_witness(
         },
         _,
     ) = ask(&request, body, &context, |_| 0).await?;
-    if !is_trusted(caller(&request, &context)?, &context).await? {
+    if !is_trusted(caller(&request, &context)?, &context)? {
         return Err(errors::other_owner("only the founder's nodes keep shards"));
     }
     if witness != context.store.identity().id {

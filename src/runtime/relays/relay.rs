@@ -140,7 +140,7 @@ impl Relay {
 
     async fn try_serve(&self, mut stream: Stream) -> io::Result<()> {
         let key = tls::peer(&stream).ok_or(io::ErrorKind::PermissionDenied)?;
-        let (account, _permit) = self.admit(key).await?;
+        let (account, _permit) = self.admit(key)?;
         let standbys = &self.driver.routes().standbys;
         match timeout(CONNECT_TIMEOUT, RelayRequest::read(&mut stream)).await?? {
             RelayRequest::Standby => {
@@ -167,13 +167,10 @@ impl Relay {
     }
 
     /// The account of the member that has this key, and a permit for one of its connections.
-    async fn admit(&self, key: NodeId) -> io::Result<(NodeId, Permit)> {
-        let account = self
-            .driver
-            .look(move |node, _| node.account_of(key))
-            .await
-            .map_err(io::Error::other)?;
-        let account = account
+    fn admit(&self, key: NodeId) -> io::Result<(NodeId, Permit)> {
+        let access = self.driver.access().map_err(io::Error::other)?;
+        let account = access
+            .account_of(key)
             .ok_or_else(|| io::Error::other("the caller is not a member of this closed network"))?;
         let permit = self.connections.take(Client::Node(account), 1);
         Ok((

@@ -7,9 +7,9 @@
 //! | `session/` and five more parts | a session, which stands in for one of the other keys |
 //! | any other | the root key in the node's configuration, or else an issued key with that chosen id |
 //!
-//! The ledger is consulted for every request, so a revocation takes effect immediately. An open
-//! node has no keys. For S3 clients, which must sign with something, it accepts the well-known
-//! [`DEMO_KEY`].
+//! Every request reads the ledger from the driver's latest snapshot, so a revocation takes effect
+//! immediately, and no request waits for the driver. An open node has no keys. For S3 clients,
+//! which must sign with something, it accepts the well-known [`DEMO_KEY`].
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,7 +18,6 @@ use std::time::Duration;
 use gossip_cdn_platform::address::is_private;
 use gossip_cdn_protocol::model::grant::ledger::{Ledger, LedgerEntry};
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, KeyId, Secret, is_chosen_id};
-use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_server::passwords::Passwords;
 use gossip_cdn_server::request::Sender;
 use prometheus_client::metrics::counter::Counter;
@@ -192,9 +191,8 @@ impl Service {
         if id.parse::<KeyId>().is_err() && !is_chosen_id(id) {
             return Ok(Err(Invalid::Unknown));
         }
-        let id = id.to_owned();
         Ok(self
-            .issued_key(move |ledger| ledger.find(&id))
+            .issued_key(|ledger| ledger.find(id))
             .await?
             .and_then(|(key, validity)| match validity {
                 Ok(()) => Ok(KnownKey {
@@ -219,7 +217,7 @@ impl Service {
     /// Checks that an issued key is still valid.
     pub(super) async fn check_key(&self, id: KeyId) -> Result<Result<(), Invalid>, Error> {
         Ok(self
-            .issued_key(move |ledger| ledger.entry(id))
+            .issued_key(|ledger| ledger.entry(id))
             .await?
             .and_then(|(_, validity)| validity))
     }
@@ -227,18 +225,16 @@ impl Service {
     /// A key from the ledger, and whether it is valid now.
     async fn issued_key(
         &self,
-        find: impl Fn(&Ledger) -> Result<&LedgerEntry, Invalid> + Clone + Send + 'static,
+        find: impl Fn(&Ledger) -> Result<&LedgerEntry, Invalid>,
     ) -> Result<Result<(IssuedKey, Result<(), Invalid>), Invalid>, Error> {
         self.settings.unconfirmed.check()?;
         self.settings.unfilled.check()?;
         let mut pauses = PAUSES.into_iter();
         loop {
-            let find = find.clone();
-            let found = self.driver.look(move |node, now| {
-                find(node.ledger())
-                    .map(|entry| (entry.key.clone(), node.check_key(&entry.key, now)))
-            });
-            match (found.await?, pauses.next()) {
+            let access = self.driver.access()?;
+            let found = find(access.ledger())
+                .map(|entry| (entry.key.clone(), access.check_key(&entry.key, self.now())));
+            match (found, pauses.next()) {
                 (Err(Invalid::Unknown), Some(pause)) => {
                     self.await_ledger().await?;
                     tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -253,13 +249,7 @@ impl Service {
     /// again after a 401.
     pub async fn await_ledger(&self) -> Result<(), Error> {
         for _ in 0..LEDGER_CHECKS {
-            if self
-                .driver
-                .look(|node, _| {
-                    node.acceptance() != Acceptance::Pending && node.has_compared_ledger()
-                })
-                .await?
-            {
+            if self.driver.access()?.knows_all_keys() {
                 return Ok(());
             }
             tokio::time::sleep(LEDGER_PAUSE).await;

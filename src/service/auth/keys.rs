@@ -20,6 +20,9 @@ const SECRET_LENGTH: usize = 40;
 /// The shortest chosen secret, in bytes, as in MinIO.
 const MIN_SECRET: usize = 8;
 
+/// A key from the ledger, and whether it is valid now.
+pub type CheckedKey = (LedgerEntry, Result<(), Invalid>);
+
 /// The key that a client asks for.
 pub struct KeyRequest {
     /// What the key is for; may be empty.
@@ -110,11 +113,8 @@ impl Service {
 
     /// Fails if [`Self::issue_key`] would refuse a chosen secret, because it was revoked or
     /// replaced.
-    pub async fn check_chosen_secret(&self, id: String, secret: Secret) -> Result<(), Error> {
-        Ok(self
-            .driver
-            .look(move |node, _| node.ledger().check_secret(&id, &secret))
-            .await??)
+    pub fn check_chosen_secret(&self, id: &str, secret: &Secret) -> Result<(), Error> {
+        Ok(self.driver.access()?.ledger().check_secret(id, secret)?)
     }
 
     /// Issues a key. Returns when it is durable on this node, and on its way to the owner's other
@@ -128,7 +128,7 @@ impl Service {
             ContentHash(clock::entropy().map_err(Error::internal)?).to_string()
         ));
         if let Some(chosen) = &request.chosen {
-            let (held, next_id) = self.look_up_chosen(chosen.id.clone()).await?;
+            let (held, next_id) = self.look_up_chosen(&chosen.id).await?;
             match held {
                 Ok(key) if request.is_met_by(&key) => return Ok(key),
                 Err(Invalid::Unknown) => {}
@@ -152,7 +152,7 @@ impl Service {
             chosen,
         } = request;
         let chosen_id = chosen.map(|chosen| chosen.id);
-        let (owner_key, expulsions) = self.key_generation().await?;
+        let (owner_key, expulsions) = self.key_generation()?;
         let key = IssuedKey {
             id,
             chosen_id,
@@ -172,26 +172,27 @@ impl Service {
     }
 
     /// The valid key with a chosen id, and the [`KeyId`] of its successor.
-    async fn look_up_chosen(
-        &self,
-        id: String,
-    ) -> Result<(Result<IssuedKey, Invalid>, KeyId), Error> {
+    async fn look_up_chosen(&self, id: &str) -> Result<(Result<IssuedKey, Invalid>, KeyId), Error> {
         self.await_ledger().await?;
-        let found = self.driver.look(move |node, now| {
-            let held = node
-                .ledger()
-                .find(&id)
-                .and_then(|entry| node.check_key(&entry.key, now).map(|()| entry.key.clone()));
-            (held, node.ledger().next_id(&id))
+        let access = self.driver.access()?;
+        let held = access.ledger().find(id).and_then(|entry| {
+            access.check_key(&entry.key, self.now())?;
+            Ok(entry.key.clone())
         });
-        Ok(found.await?)
+        Ok((held, access.ledger().next_id(id)))
     }
 
     /// The keys that have not been revoked, in the order of their names, each with the result of
     /// checking it now.
-    pub async fn issued_keys(&self) -> Result<Vec<(LedgerEntry, Result<(), Invalid>)>, Error> {
+    pub fn issued_keys(&self) -> Result<Vec<CheckedKey>, Error> {
         self.require_locked()?;
-        let mut keys = self.driver.access_keys().await?;
+        let access = self.driver.access()?;
+        let now = self.now();
+        let mut keys: Vec<_> = access
+            .ledger()
+            .entries()
+            .map(|entry| (entry.clone(), access.check_key(&entry.key, now)))
+            .collect();
         keys.sort_by(|(one, _), (other, _)| one.key.name.cmp(&other.key.name));
         Ok(keys)
     }
@@ -199,12 +200,8 @@ impl Service {
     /// Revokes a key permanently, and with it all links that it has created.
     pub async fn revoke_key(&self, public_id: String) -> Result<(), Error> {
         self.require_locked()?;
-        let id = match self
-            .driver
-            .look(move |node, _| node.ledger().find(&public_id).map(|entry| entry.key.id))
-            .await?
-        {
-            Ok(id) => id,
+        let id = match self.driver.access()?.ledger().find(&public_id) {
+            Ok(entry) => entry.key.id,
             Err(Invalid::Revoked) => return Ok(()),
             Err(_) => return Err(LedgerError::Unknown.into()),
         };

@@ -66,7 +66,7 @@ struct Comparison {
 impl Service {
     /// Whether a credential that a client at that address has sent for another server is a key of a
     /// network like this one. It may be `ID:SECRET`, or a secret alone.
-    pub async fn is_own_key(&self, credential: &str, address: IpAddr) -> Result<bool, Error> {
+    pub fn is_own_key(&self, credential: &str, address: IpAddr) -> Result<bool, Error> {
         let is_own_id = |id: &str| {
             id.parse::<KeyId>().is_ok()
                 || AdminKey::node_of(id).is_some()
@@ -82,13 +82,9 @@ impl Service {
         if let Some(admin) = &self.settings.admin_key {
             comparison.add_key(None, &admin.secret);
         }
-        let comparing = self.driver.look(move |node, _| {
-            for entry in node.ledger().entries() {
-                comparison.add_key(entry.key.chosen_id.as_deref(), &entry.key.secret);
-            }
-            comparison
-        });
-        let comparison = comparing.await?;
+        for entry in self.driver.access()?.ledger().entries() {
+            comparison.add_key(entry.key.chosen_id.as_deref(), &entry.key.secret);
+        }
         Ok(comparison.has_generated_secret || self.auth.leaks.recognizes(&comparison, address))
     }
 }

@@ -222,27 +222,17 @@ impl Service {
     /// revoked.
     async fn check_token(&self, token: SignedLink) -> Result<Result<(), Invalid>, Error> {
         let claims = token.claims;
-        let look = || {
-            self.driver.look(move |node, now| {
-                (
-                    node.signer_keys(claims.signer),
-                    node.check_link(&token, now),
-                )
-            })
-        };
-        let (mut keys, mut validity) = look().await?;
-        if keys.is_err() {
+        let mut access = self.driver.access()?;
+        if access.signer_keys(claims.signer).is_err() {
             self.await_ledger().await?;
-            (keys, validity) = look().await?;
+            access = self.driver.access()?;
         }
-        match (
-            keys.and_then(|keys| {
-                self.auth
-                    .verify(&keys, &claims.signed_bytes(), token.signature)
-            })
-            .and(validity),
-            claims.creator,
-        ) {
+        let verdict = access.signer_keys(claims.signer).and_then(|keys| {
+            self.auth
+                .verify(keys, &claims.signed_bytes(), token.signature)?;
+            access.check_link(&token, self.now())
+        });
+        match (verdict, claims.creator) {
             (Ok(()), Creator::Issued(id)) => self.check_key(id).await,
             (verdict, _) => Ok(verdict),
         }

@@ -145,14 +145,12 @@ impl Service {
         if self.now() >= session.until {
             return Ok(Err(Invalid::Expired(session.until)));
         }
-        let ledger_id = session.ledger_id();
-        let until = session.until;
         let is_exposed = self.may_have_hosted(session.host, session.began);
+        let access = self.driver.access()?;
         if is_exposed
-            || self
-                .driver
-                .look(move |node, _| node.ledger().is_revoked(ledger_id, until))
-                .await?
+            || access
+                .ledger()
+                .is_revoked(session.ledger_id(), session.until)
         {
             return Ok(Err(Invalid::Revoked));
         }

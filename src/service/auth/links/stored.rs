@@ -112,7 +112,7 @@ impl Service {
             path,
             name,
             creator: self.creator(principal)?,
-            generation: self.key_generation().await?,
+            generation: self.key_generation()?,
             created: self.now(),
             until,
             password: match password {
@@ -236,10 +236,9 @@ impl Service {
 
     /// Fails if a link has expired, or has ended with its creator.
     pub(super) async fn check_stored_link(&self, link: &StoredLink) -> Result<(), Error> {
-        let copy = link.clone();
         self.driver
-            .look(move |node, now| node.check_stored_link(&copy, now))
-            .await?
+            .access()?
+            .check_stored_link(link, self.now())
             .map_err(Denial::Link)?;
         if let Creator::Issued(key) = link.creator {
             self.check_key(key).await?.map_err(Denial::Link)?;
@@ -309,12 +308,13 @@ impl Service {
         let links = spawn_blocking(move || store.links(owner))
             .await
             .map_err(|_| Error::Stopped)??;
-        let checked = self.driver.look(move |node, now| {
-            let results =
-                Vec::from_iter(links.iter().map(|link| node.check_stored_link(link, now)));
-            links.into_iter().zip(results).collect()
+        let access = self.driver.access()?;
+        let now = self.now();
+        let checked = links.into_iter().map(|link| {
+            let validity = access.check_stored_link(&link, now);
+            (link, validity)
         });
-        Ok(checked.await?)
+        Ok(checked.collect())
     }
 
     /// Rule 3.

@@ -1,0 +1,270 @@
+//! An immutable snapshot of a node's access keys and members, and the checks of keys, shared links
+//! and calling nodes against it. The runtime publishes the snapshot, so that any thread can
+//! authenticate a request without the core.
+//!
+//! 1. A snapshot contains nothing that depends on the time. Checks of expiry take the time as an
+//!    argument.
+//! 2. A snapshot shares the ledger with the core. So the core has to copy the ledger to change it,
+//!    and a comparison of two pointers finds every change.
+//! 3. The part about members is made again only when its `Revision` has changed. Debug builds
+//!    check that nothing else changes it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::calls::Target;
+use crate::membership::MAX_WALKED;
+use crate::model::admission::NotAdmitted;
+use crate::model::grant::ledger::Ledger;
+use crate::model::grant::link::SignedLink;
+use crate::model::grant::stored_link::StoredLink;
+use crate::model::grant::{Invalid, IssuedKey};
+use crate::model::ids::{NodeId, PublicKey};
+use crate::model::member::Member;
+use crate::model::owner::OwnerId;
+use crate::model::time::WallTime;
+use crate::node::secret::KeyGenerations;
+use crate::node::{Acceptance, Node};
+use crate::store::Store;
+
+/// The access keys and members that a node knew after one of its inputs. Cloning it is cheap.
+#[derive(Debug, Clone)]
+pub struct AccessSnapshot {
+    ledger: Arc<Ledger>,
+    members: Arc<MemberAccess>,
+}
+
+/// The part of a snapshot that follows from the member list.
+#[derive(Debug, PartialEq, Eq)]
+struct MemberAccess {
+    revision: Revision,
+    is_closed: bool,
+    /// An entry for each key that a member has or had. A key is named by the id made from it.
+    callers: BTreeMap<NodeId, Result<Caller, NotAdmitted>>,
+    /// The result of [`AccessSnapshot::signer_keys`] for each member.
+    signers: BTreeMap<NodeId, Result<Vec<PublicKey>, Invalid>>,
+    /// The owners that have a node which is not expelled, by name.
+    owners: BTreeMap<String, OwnerId>,
+    generations: KeyGenerations,
+    /// See [`AccessSnapshot::knows_all_keys`].
+    knows_all_keys: bool,
+}
+
+/// Stands for all changeable state from which a [`MemberAccess`] is made, and is cheap to compare.
+#[derive(Debug, PartialEq, Eq)]
+struct Revision {
+    membership: u64,
+    acceptance: Acceptance,
+    is_expelled: bool,
+    has_compared_ledger: bool,
+}
+
+/// What a member may do when it calls this node.
+#[derive(Debug, PartialEq, Eq)]
+struct Caller {
+    is_trusted: bool,
+    shares_secrets: bool,
+    /// See [`Node::account_of`].
+    account: Option<NodeId>,
+    /// Where to reach the member, if it belongs to this node's owner.
+    own_target: Option<Target>,
+}
+
+impl AccessSnapshot {
+    /// The access keys and revocations.
+    pub fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
+    /// Whether this node has had the ledger of another node since its start, or has no node to ask.
+    /// Until then it cannot tell a wrong credential from a new one.
+    pub fn knows_all_keys(&self) -> bool {
+        self.members.knows_all_keys
+    }
+
+    /// The fingerprint of the owner's key, and the number of expulsions under it. A secret that the
+    /// owner's nodes share is exposed when either changes.
+    pub fn key_generation(&self) -> (u32, usize) {
+        self.members.generations.current
+    }
+
+    /// Checks that a key from the ledger is valid at `now`. The caller checks the client's secret.
+    pub fn check_key(&self, key: &IssuedKey, now: WallTime) -> Result<(), Invalid> {
+        let generation = (key.owner_key, key.expulsions);
+        if now >= key.until {
+            Err(Invalid::Expired(key.until))
+        } else if self.members.generations.is_exposed(generation) {
+            Err(Invalid::Exposed)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Checks that a link has not expired, and that neither it nor its creator is revoked. The
+    /// caller checks the rest.
+    pub fn check_link(&self, token: &SignedLink, now: WallTime) -> Result<(), Invalid> {
+        let until = token.claims.until;
+        if now >= until {
+            return Err(Invalid::Expired(until));
+        }
+        let is_revoked = self.ledger.is_revoked(token.id(), until)
+            || self.ledger.is_revoked(token.claims.creator.id(), until);
+        if is_revoked {
+            Err(Invalid::Revoked)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Checks that a stored link has not ended with its creator, an expulsion or its time. The
+    /// caller checks the rest.
+    pub fn check_stored_link(&self, link: &StoredLink, now: WallTime) -> Result<(), Invalid> {
+        if now >= link.until {
+            Err(Invalid::Expired(link.until))
+        } else if self.ledger.is_revoked(link.creator.id(), link.until) {
+            Err(Invalid::Revoked)
+        } else if self.members.generations.is_exposed(link.generation) {
+            Err(Invalid::Exposed)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The public keys with which a node may have signed shared links that are valid here.
+    pub fn signer_keys(&self, signer: NodeId) -> Result<&[PublicKey], Invalid> {
+        match self.members.signers.get(&signer) {
+            Some(Ok(keys)) => Ok(keys),
+            Some(Err(why)) => Err(*why),
+            None => Err(Invalid::Foreign),
+        }
+    }
+
+    /// The owner of that name, if it has a node that is not expelled.
+    pub fn owner_named(&self, name: &str) -> Option<OwnerId> {
+        self.members.owners.get(name).copied()
+    }
+
+    /// Whether this node trusts the member with that key; an error if no member has it. An open
+    /// network trusts every node.
+    pub fn trusts(&self, key: NodeId) -> Result<bool, NotAdmitted> {
+        if self.members.is_closed {
+            Ok(self.caller(key)?.is_trusted)
+        } else {
+            Ok(true)
+        }
+    }
+
+    /// The node that has connected with that key, if it is a member and belongs to this node's
+    /// owner. With `for_secrets`, it must also be one that may know the owner's secrets.
+    pub fn own_caller(&self, key: NodeId, for_secrets: bool) -> Option<Target> {
+        let caller = self.caller(key).ok()?;
+        if for_secrets && !caller.shares_secrets {
+            return None;
+        }
+        caller.own_target.clone()
+    }
+
+    /// The account of the member with that key: see [`Node::account_of`].
+    pub fn account_of(&self, key: NodeId) -> Option<NodeId> {
+        self.caller(key).ok()?.account
+    }
+
+    fn caller(&self, key: NodeId) -> Result<&Caller, NotAdmitted> {
+        match self.members.callers.get(&key) {
+            Some(Ok(caller)) => Ok(caller),
+            Some(Err(why)) => Err(*why),
+            None => Err(NotAdmitted::Uninvited),
+        }
+    }
+}
+
+impl<S: Store> Node<S> {
+    /// Takes a snapshot of the access keys and members. This passes over all members.
+    pub fn access(&self) -> AccessSnapshot {
+        AccessSnapshot {
+            ledger: Arc::clone(&self.ledger),
+            members: Arc::new(self.member_access()),
+        }
+    }
+
+    /// The snapshot that replaces `previous`, which this core has taken earlier. Returns `None`,
+    /// and copies nothing, if nothing has changed.
+    pub fn access_if_changed(&self, previous: &AccessSnapshot) -> Option<AccessSnapshot> {
+        if previous.members.revision != self.access_revision() {
+            return Some(self.access());
+        }
+        debug_assert!(
+            previous.members.signers.len() > MAX_WALKED
+                || *previous.members == self.member_access(),
+            "the revision must change with everything that a snapshot says about members"
+        );
+        if Arc::ptr_eq(&previous.ledger, &self.ledger) {
+            return None;
+        }
+        Some(AccessSnapshot {
+            ledger: Arc::clone(&self.ledger),
+            members: Arc::clone(&previous.members),
+        })
+    }
+
+    fn access_revision(&self) -> Revision {
+        Revision {
+            membership: self.membership.revision(),
+            acceptance: self.acceptance(),
+            is_expelled: self.expelled.is_some(),
+            has_compared_ledger: self.readiness.has_compared_ledger,
+        }
+    }
+
+    fn member_access(&self) -> MemberAccess {
+        let others = self.membership.others().map(|(member, _)| member);
+        let members: Vec<&Member> = others.chain([self.membership.me()]).collect();
+        let mut owners = BTreeMap::new();
+        for member in &members {
+            if let Some(name) = member.owner_name()
+                && !member.is_expelled()
+            {
+                owners.entry(name.to_owned()).or_insert(member.owner());
+            }
+        }
+        let callers = self
+            .membership
+            .caller_keys()
+            .map(|key| (key, self.caller_with(key)))
+            .collect();
+        let signers = members
+            .iter()
+            .map(|member| (member.id, self.signer_keys(member)))
+            .collect();
+        MemberAccess {
+            revision: self.access_revision(),
+            is_closed: self.credentials.is_some(),
+            callers,
+            signers,
+            owners,
+            generations: self.key_generations(),
+            knows_all_keys: self.acceptance() != Acceptance::Pending && self.has_compared_ledger(),
+        }
+    }
+
+    fn caller_with(&self, key: NodeId) -> Result<Caller, NotAdmitted> {
+        let id = self.member_with(key)?;
+        let is_own = self.membership.is_own(id);
+        Ok(Caller {
+            is_trusted: self.membership.trusts(id),
+            shares_secrets: self.membership.shares_secrets(id),
+            account: self.account_of(key),
+            own_target: self.membership.target(id).filter(|_| is_own),
+        })
+    }
+
+    fn signer_keys(&self, signer: &Member) -> Result<Vec<PublicKey>, Invalid> {
+        if self.is_own(signer.id) {
+            Ok(signer.admitted_keys().collect())
+        } else if signer.is_expelled() {
+            Err(Invalid::Exposed)
+        } else {
+            Err(Invalid::Foreign)
+        }
+    }
+}
