@@ -1,34 +1,21 @@
 """Starts origins and caches on loopback. Each is a context manager, and writes no access log unless it is an origin."""
 
-import contextlib
 import http.client
 import http.server
 import shutil
-import socket
 import subprocess
 import tempfile
 import threading
 import time
 from pathlib import Path
 
+import peer_servers
 from harness import Node, wait_until
+from peer_servers import free_port, is_listening
 
 NAME = "www.example.org"
 KEY = "root:a-secret-for-measurements"
 ADMIN = {"Authorization": f"Bearer {KEY}", "Accept": "application/json"}
-PORTS = iter(range(20_000, 30_000))
-
-
-def free_port():
-    """A port below those that the system gives to outgoing connections, so it stays free while its node is down."""
-    for port in PORTS:
-        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
-            return port
-
-
-def is_listening(port):
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 class Connection(http.client.HTTPConnection):
@@ -85,13 +72,8 @@ class Server:
             self.process.wait()
 
     def nginx(self, http, server, workers="auto", listen=""):
-        paths = "".join(f"{kind}_temp_path {self.folder}/{kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-        (self.folder / "nginx.conf").write_text(
-            f"daemon off; worker_processes {workers}; pid {self.folder}/pid; events {{ worker_connections 8000; }}"
-            f"http {{ {paths} sendfile on; keepalive_requests 100000000; access_log off; {http}"
-            f"server {{ listen 127.0.0.1:{self.ports[0]} {listen}; {server} }} }}"
-        )
-        self.spawn("nginx", "-e", "/dev/null", "-c", self.folder / "nginx.conf")
+        nginx = peer_servers.Nginx(self.folder, self.ports[0], server, http, listen, workers)
+        self.process = nginx.start().process
 
 
 class Files(Server):

@@ -2,7 +2,7 @@
 
 Each scenario has several rounds. In a round, every product gets a turn with a new cluster, and the order is reversed
 from round to round. The table shows the medians, and the median ratio of the nodes' figure to each peer's. All
-settings are defaults, except for those in products.py. The client is beside one server. Every answer is checked, and
+settings are defaults, except for those in products.py and peer_servers.py. The client is beside one server. Every answer is checked, and
 a failed request ends the run.
 """
 

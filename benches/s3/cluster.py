@@ -1,6 +1,6 @@
 """Measures strong buckets: three nodes of the release binary beside four servers of MinIO, in turn.
 
-Needs wrk, `minio` and `cargo build-release`. Both clusters have their default settings, answer a
+Needs wrk, MinIO (`benches/install`) and `cargo build-release`. Both clusters have their default settings, answer a
 write when it survives the loss of a disk, and are linearizable. The load is spread over all servers of a cluster. A
 missed goal is only a figure; a failed request is an error.
 """
@@ -16,6 +16,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from harness import wait_until
 from load import BUCKET, fill, presigned, rate, start_wrk
 from nodes import FOLDER, KEY, SECRET, Node, client, network
+from peer_servers import LocalHost, Minio
 
 SIZE, SECONDS = 4096, 4
 # It is divisible by three and by four.
@@ -33,14 +34,9 @@ def has_bucket(server):
 
 
 def minio():
-    servers = [f"{HOST}:{port}" for port in range(9001, 9005)]
-    drives = [f"http://{server}{FOLDER}/minio{number}" for number, server in enumerate(servers)]
-    # MinIO refuses drives on the system's disk unless it runs in CI.
-    environment = os.environ | {"MINIO_ROOT_USER": KEY, "MINIO_ROOT_PASSWORD": SECRET, "MINIO_BROWSER": "off", "CI": "true"}
-    for server in servers:
-        command = ["minio", "server", "--quiet", "--address", server, *drives]
-        atexit.register(subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL).kill)
-    return servers
+    cluster = Minio(FOLDER, [LocalHost(HOST)] * 4, (KEY, SECRET), BUCKET).start()
+    atexit.register(cluster.stop)
+    return cluster.authorities
 
 
 def nodes(binary):

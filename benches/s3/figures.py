@@ -1,6 +1,6 @@
 """Measures the S3 API of the release binary, one node beside one of Garage, in turn.
 
-Needs wrk, nginx, Garage (`cargo install garage`) and `cargo build-release`. Both servers log every
+Needs wrk, nginx, Garage (`benches/install`) and `cargo build-release`. Both servers log every
 request into a file, and answer a write when the disk has it. A missed goal is only a figure; a failed request is an
 error.
 """
@@ -9,7 +9,6 @@ import argparse
 import atexit
 import os
 import re
-import socket
 import subprocess
 import tempfile
 import time
@@ -18,9 +17,10 @@ from pathlib import Path
 from statistics import median
 from urllib.parse import urlencode
 
-from harness import peak_mib, wait_until
-from load import BUCKET, CONNECTIONS, SCRIPTS, fill, free_address, presigned, rate, start_wrk
+from harness import peak_mib
+from load import BUCKET, CONNECTIONS, fill, presigned, rate, start_wrk
 from nodes import FOLDER, KEY, MIB, SECRET, Node, client, send
+from peer_servers import Garage, LocalHost, Nginx, free_port
 
 SECONDS = 4
 FILES, FILE_SIZE = 10_000, 10 * 1024
@@ -32,24 +32,19 @@ def node():
 
 def sink():
     """Shows what a client needs for itself: nginx drops the uploads, and serves the files and the list of `sync`."""
-    address = free_address()
-    answers = "root .; if ($request_method = PUT) { return 200; } rewrite /([0-9]+)$ /files/$1 break; rewrite ^ /list break;"
-    server = "listen %s:%d; access_log off; " % address + answers
-    (FOLDER / "nginx.conf").write_text("daemon off; master_process off; pid nginx.pid; events {} http { server { %s } }" % server)
-    atexit.register(subprocess.Popen(["nginx", "-e", "stderr", "-p", FOLDER, "-c", "nginx.conf"]).terminate)
-    wait_until("nginx listens", lambda: socket.socket().connect_ex(address) == 0)
-    return "%s:%d" % address
+    answers = """
+        root .; if ($request_method = PUT) { return 200; }
+        rewrite /([0-9]+)$ /files/$1 break; rewrite ^ /list break;
+    """
+    server = Nginx(FOLDER, free_port(), answers, workers=1).start()
+    atexit.register(server.stop)
+    return server.authority
 
 
 def garage():
-    address = free_address()
-    settings = (SCRIPTS / "garage.toml").read_text().format(at=FOLDER, secret=SECRET, authority="%s:%d" % address)
-    (FOLDER / "garage.toml").write_text(settings)
-    os.environ.update(GARAGE_DEFAULT_ACCESS_KEY=KEY, GARAGE_DEFAULT_SECRET_KEY=SECRET, GARAGE_DEFAULT_BUCKET=BUCKET)
-    command = ["garage", "-c", FOLDER / "garage.toml", "server", "--single-node", "--default-bucket"]
-    atexit.register(subprocess.Popen(command, stderr=open(FOLDER / "garage.log", "w")).kill)
-    wait_until("Garage listens", lambda: socket.socket().connect_ex(address) == 0)
-    return "%s:%d" % address
+    cluster = Garage(FOLDER, [LocalHost()], (KEY, SECRET), BUCKET).start()
+    atexit.register(cluster.stop)
+    return cluster.authorities[0]
 
 
 def wrk(server, script, *arguments):

@@ -5,6 +5,7 @@ import os
 import subprocess
 
 from harness import wait_until
+from peer_servers import tls_directives
 from servers import KEY, NAME, Nodes, Server, get
 
 
@@ -55,5 +56,5 @@ class Peer(Server):
         self.site, self.settings, self.listen = site, settings, listen
 
     def start(self):
-        keys = f"ssl_certificate {self.site.options[1]}; ssl_certificate_key {self.site.options[3]}; ssl_protocols TLSv1.3;"
+        keys = tls_directives(self.site.options[1], self.site.options[3])
         self.nginx(keys, f"root {self.site.root}; {self.settings}", listen=self.listen)

@@ -14,7 +14,8 @@ from statistics import median
 
 from harness import peak_mib, wait_until
 from hosts import Peer, Site
-from servers import NAME, free_port, get
+from peer_servers import free_port
+from servers import NAME, get
 
 
 def compressed():

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 use crate::garage::{self, Garage};
 use crate::load::Load;
-use crate::nginx::Nginx;
+use crate::peers::Nginx;
 use crate::rows::{ROWS, SMALL, Work};
 use crate::served::Served;
 use crate::table::{Failed, Row, Table, Unit, median, remark};
@@ -126,7 +126,7 @@ impl Gets {
         let node = Served::start(&folder.join("node"), how.node, certificate.as_ref())?;
         let nginx = Nginx::start(&folder.join("nginx"), certificate.as_ref())?;
         if tls {
-            check_alike(node.server.authority(), &nginx.authority)?;
+            check_alike(node.server.authority(), &nginx.server.authority)?;
         }
         // Several uploads run at once, because each waits for the disk.
         const UPLOADERS: usize = 32;
@@ -161,7 +161,7 @@ impl Gets {
 
     fn measure(&self, how: &Bytes) -> Result<Measured, Failed> {
         let [ours, theirs] = &self.paths;
-        let [node, nginx] = &[self.node.server.authority(), &self.nginx.authority]
+        let [node, nginx] = &[self.node.server.authority(), &self.nginx.server.authority]
             .map(|authority| format!("{}://{authority}", self.scheme));
         // The first run only warms up and is not counted.
         ours.load(how, 1, node)?;
@@ -268,7 +268,7 @@ impl GetLarge {
 
     fn measure(&self, how: &Bytes) -> Result<Measured, Failed> {
         let ours = || plain::get(self.node.server.authority(), &self.path, self.size);
-        let theirs = || plain::get(&self.nginx.authority, "/large", self.size);
+        let theirs = || plain::get(&self.nginx.server.authority, "/large", self.size);
         ours()?;
         theirs()?;
         self.node.forget_peak()?;
@@ -339,14 +339,14 @@ fn puts(folder: &Path, how: &Bytes, size: u64, garage: bool) -> Result<Measured,
     let of_nginx = |turn| {
         let folder = Turn::new(folder, size)?;
         let nginx = Nginx::start(&folder.path, None)?;
-        put(&nginx.authority, turn, None, None)
+        put(&nginx.server.authority, turn, None, None)
     };
     let of_garage = |turn| {
         let folder = Turn::new(folder, size)?;
         let garage = Garage::start(&folder.path)?;
         let signed = folder.path.join("signed");
         garage.sign(&signed, how.seconds)?;
-        put(&garage.authority, turn, None, Some(&signed))
+        put(&garage.server.authority, turn, None, Some(&signed))
     };
     let mut garages = Vec::new();
     let theirs = |turn| {

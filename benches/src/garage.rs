@@ -1,24 +1,20 @@
-//! Runs Garage, another S3-compatible store, for comparison. Install it with
-//! `cargo install garage`.
+//! Runs Garage, another S3-compatible store, for comparison. `benches/install` installs it.
 //!
-//! 1. Garage is configured to acknowledge an upload only when it is durable, as a node does: it
-//!    uses LMDB, with fsync for metadata and data.
-//! 2. All other settings are defaults, including compression. This saves Garage disk writes,
-//!    because the uploaded bodies are almost identical.
-//! 3. Garage accepts only signed requests. The load generator cannot sign, so each upload gets a
+//! 1. Garage acknowledges an upload only when it is durable, as a node does. Its default
+//!    compression saves it disk writes, because the uploaded bodies are almost identical.
+//! 2. Garage accepts only signed requests. The load generator cannot sign, so each upload gets a
 //!    presigned URL.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{BufWriter, Write};
-use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 
 use crate::load::THREADS;
-use crate::nginx::listens;
+use crate::peers::Peer;
 use crate::table::Failed;
 
 /// Paths for each second of each thread of the load: several times what Garage uses. The load fails
@@ -45,43 +41,15 @@ pub(crate) fn installed() -> Option<String> {
 /// A running Garage with an empty bucket. It ends when this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Garage {
-    process: Child,
-    /// Host and port.
-    pub(crate) authority: String,
+    pub(crate) server: Peer,
 }
 
 impl Garage {
-    /// Starts it in that folder.
+    /// Starts one server in `folder`.
     pub(crate) fn start(folder: &Path) -> Result<Self, Failed> {
-        let authority = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
-        let configuration = folder.join("garage.toml");
-        let log = folder.join("log");
-        fs::write(
-            &configuration,
-            configured(&folder.canonicalize()?, &authority),
-        )?;
-        let process = Command::new("garage")
-            .arg("-c")
-            .arg(&configuration)
-            // These flags make what a cluster needs before it listens: the layout, and a key with a
-            // bucket that it may write to.
-            .args(["server", "--single-node", "--default-bucket"])
-            .env("GARAGE_DEFAULT_ACCESS_KEY", KEY)
-            .env("GARAGE_DEFAULT_SECRET_KEY", SECRET)
-            .env("GARAGE_DEFAULT_BUCKET", BUCKET)
-            .env_remove("RUST_LOG")
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(File::create(&log)?)
-            .spawn()?;
-        let garage = Self { process, authority };
-        listens("Garage", &garage.authority).map_err(|Failed(why)| {
-            Failed(format!(
-                "{why}: {}",
-                fs::read_to_string(&log).unwrap_or_default()
-            ))
-        })?;
-        Ok(garage)
+        let options = ["--key", KEY, SECRET, "--bucket", BUCKET];
+        let server = Peer::start("garage", folder, &options)?;
+        Ok(Self { server })
     }
 
     /// Signs as many paths as can be used in `seconds`, into a file for each thread of the load.
@@ -89,7 +57,7 @@ impl Garage {
     pub(crate) fn sign(&self, begin: &Path, seconds: u64) -> Result<(), Failed> {
         for thread in 0..THREADS {
             let mut list = BufWriter::new(File::create(format!("{}{thread}", begin.display()))?);
-            for path in signed(&self.authority, thread, seconds * PATHS)? {
+            for path in signed(&self.server.authority, thread, seconds * PATHS)? {
                 writeln!(list, "{path}")?;
             }
             // With this, the disk has nothing left to write when the load begins.
@@ -98,14 +66,6 @@ impl Garage {
                 .sync_all()?;
         }
         Ok(())
-    }
-}
-
-impl Drop for Garage {
-    fn drop(&mut self) {
-        // It may have ended already.
-        drop(self.process.kill());
-        drop(self.process.wait());
     }
 }
 
@@ -129,15 +89,6 @@ fn signed(
             .sign(VALID);
         format!("{}?{}", url.path(), url.query().unwrap_or_default())
     }))
-}
-
-fn configured(folder: &Path, authority: &str) -> String {
-    format!(
-        include_str!("garage.toml"),
-        at = folder.display(),
-        secret = SECRET,
-        authority = authority
-    )
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ mod connections;
 mod garage;
 mod load;
 mod memory;
-mod nginx;
+mod peers;
 mod plain;
 mod rows;
 mod served;
@@ -47,7 +47,7 @@ struct Arguments {
 #[derive(Debug, Subcommand)]
 enum What {
     /// Downloads and uploads, beside nginx of the system's package, `dd`, and Garage if it is
-    /// installed (`cargo install garage`). Needs wrk, nginx, openssl, and 16 GB of disk.
+    /// installed (`benches/install`). Needs wrk, nginx, openssl, Python, and 16 GB of disk.
     Bytes(Bytes),
     /// Ten thousand idle connections, slow readers and slow writers, and how long others wait
     /// meanwhile. Needs twice as many open files, half of them in another process.

@@ -1,0 +1,86 @@
+//! Runs nginx and Garage through `benches/peer_servers.py`, which has their settings for all
+//! benchmarks.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use crate::table::Failed;
+use crate::tls::Certificate;
+
+/// A running server of another project. It ends when this value is dropped.
+#[derive(Debug)]
+pub(crate) struct Peer {
+    script: Child,
+    /// Host and port.
+    pub(crate) authority: String,
+}
+
+impl Peer {
+    /// Starts `program` in an existing folder, and returns when it answers.
+    pub(crate) fn start(
+        program: &str,
+        folder: &Path,
+        options: &[impl AsRef<OsStr>],
+    ) -> Result<Self, Failed> {
+        let benches = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let script = Command::new("python3")
+            .env("PYTHONPATH", benches.join("../tests"))
+            .arg("-B")
+            .arg(benches.join("peer_servers.py"))
+            .arg(folder)
+            .arg(program)
+            .args(options)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .map_err(|error| Failed(format!("python3: {error}: install the package python3")))?;
+        let mut peer = Self {
+            script,
+            authority: String::new(),
+        };
+
+        if let Some(output) = peer.script.stdout.take()
+            && let Some(line) = BufReader::new(output).lines().next()
+        {
+            peer.authority = line?;
+            return Ok(peer);
+        }
+        Err(Failed(format!("{program} did not start")))
+    }
+}
+
+impl Drop for Peer {
+    fn drop(&mut self) {
+        // `wait` first closes the script's standard input, which tells it to stop the server.
+        drop(self.script.wait());
+    }
+}
+
+/// A running nginx that serves a folder, and stores uploads there without fsync.
+#[derive(Debug)]
+pub(crate) struct Nginx {
+    pub(crate) server: Peer,
+    /// The folder that it serves.
+    pub(crate) files: PathBuf,
+}
+
+impl Nginx {
+    /// Starts nginx in `folder`. With a certificate it accepts only TLS.
+    pub(crate) fn start(folder: &Path, certificate: Option<&Certificate>) -> Result<Self, Failed> {
+        let files = folder.join("files");
+        fs::create_dir_all(&files)?;
+        let mut options = Vec::new();
+        if let Some(Certificate { chain, key }) = certificate {
+            options = vec![
+                OsStr::new("--certificate"),
+                chain.as_os_str(),
+                key.as_os_str(),
+            ];
+        }
+        let server = Peer::start("nginx", folder, &options)?;
+        Ok(Self { server, files })
+    }
+}
