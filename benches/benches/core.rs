@@ -52,7 +52,9 @@ fn items(from: u128, count: usize) -> impl Iterator<Item = u128> {
 
 fn sketch(items: impl Iterator<Item = u128>) -> Sketch {
     let mut sketch = Sketch::new(SketchHasher::new("bench"), 4096);
-    items.for_each(|item| sketch.insert(item));
+    for item in items {
+        sketch.insert(item);
+    }
     sketch
 }
 
@@ -98,7 +100,11 @@ fn sketches(criterion: &mut Criterion) {
     group.bench_function("insert", |bench| {
         bench.iter_batched_ref(
             || sketch(items(0, 10)),
-            |sketch| items(1_000_000, 1000).for_each(|item| sketch.insert(item)),
+            |sketch| {
+                for item in items(1_000_000, 1000) {
+                    sketch.insert(item);
+                }
+            },
             BatchSize::LargeInput,
         );
     });

@@ -107,7 +107,7 @@ pub(crate) fn measure(how: &Connections) -> Result<(), Failed> {
         ));
         rounds.push(round);
     }
-    print(how, (files, memory), &rounds)
+    print(how, files, memory, &rounds)
 }
 
 /// All connections come, are slow, are cut, and go.
@@ -160,7 +160,8 @@ fn round(
     })
 }
 
-fn print(how: &Connections, (files, memory): (usize, u64), rounds: &[Round]) -> Result<(), Failed> {
+/// Prints the rounds, beside the open `files` and the resident `memory` before the first.
+fn print(how: &Connections, files: usize, memory: u64, rounds: &[Round]) -> Result<(), Failed> {
     let mut out = io::stdout().lock();
     let held = |is| if is { "yes" } else { "**no**" };
     writeln!(
@@ -478,12 +479,11 @@ impl Slow {
         self.last = Instant::now();
         let open = open_at_servers()?;
         for laggard in self.all.iter_mut().filter(|laggard| laggard.cut.is_none()) {
-            let ports = (
-                laggard.stream.peer_addr().ok(),
-                laggard.stream.local_addr().ok(),
-            );
-            // Without an address, the connection is closed at this end too.
-            let is_open = matches!(ports, (Some(peer), Some(local)) if open.contains(&(peer.port(), local.port())));
+            let is_open = match (laggard.stream.peer_addr(), laggard.stream.local_addr()) {
+                (Ok(peer), Ok(local)) => open.contains(&(peer.port(), local.port())),
+                // Without an address, the connection is closed at this end too.
+                _ => false,
+            };
             if !is_open {
                 laggard.cut = Some(self.begin.elapsed());
             } else if laggard.reads {

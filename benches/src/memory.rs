@@ -117,7 +117,7 @@ fn at_once(how: &Memory) -> Result<(u64, u64), Failed> {
     plain::put_made(node, &path(0), size, 0)?;
     node.forget_peak()?;
     remark(&format!("{} uploads and as many downloads begin", how.many));
-    scope(|scope| {
+    scope(|scope| -> Result<(), Failed> {
         let uploads = (1..=how.many)
             .map(|number| scope.spawn(move || plain::put_made(node, &path(number), size, number)));
         let downloads =
@@ -127,7 +127,10 @@ fn at_once(how: &Memory) -> Result<(u64, u64), Failed> {
             .into_iter()
             .chain(downloads.collect::<Vec<_>>())
             .collect();
-        all.into_iter().try_for_each(|one| ended(one).map(drop))
+        for transfer in all {
+            ended(transfer)?;
+        }
+        Ok(())
     })?;
     Ok((idle, node.peak()?))
 }

@@ -117,9 +117,9 @@ impl Table {
             "| load | node | peer | ratio | goal | held | node's memory \
              |\n|---|---|---|---|---|---|---|"
         )?;
-        self.0
-            .iter()
-            .try_for_each(|row| writeln!(out, "{}", row.line()))?;
+        for row in &self.0 {
+            writeln!(out, "{}", row.line())?;
+        }
         Ok(())
     }
 }

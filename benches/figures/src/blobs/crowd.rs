@@ -111,7 +111,9 @@ fn write(network: &mut Network, urls: &[String], duration: Duration) -> Result<W
         }
     };
     let killed = std::thread::scope(|scope| {
-        (0..WRITERS).for_each(|_| drop(scope.spawn(write)));
+        for _ in 0..WRITERS {
+            scope.spawn(write);
+        }
         let killed = kill(network, duration);
         over.store(true, Ordering::Relaxed);
         killed

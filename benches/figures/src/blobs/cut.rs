@@ -26,7 +26,6 @@ const DISPUTED: u64 = 100;
 const DISPUTE: u64 = 1 << 40;
 
 pub(crate) fn measure(writes: u64, seconds: u64) -> Result<Report, Broken> {
-    let mut report = Report::default();
     let places = Places::of(&[2, 2])?;
     let folder = TempDir::new()?;
     let data = |number: usize| folder.path().join(number.to_string());
@@ -83,35 +82,8 @@ pub(crate) fn measure(writes: u64, seconds: u64) -> Result<Report, Broken> {
     pause(Duration::from_secs(seconds).saturating_sub(parted.elapsed()))?;
     let apart = Amount::Time(parted.elapsed());
 
-    let before = clients
-        .iter_mut()
-        .map(root)
-        .collect::<Result<Vec<_>, _>>()?;
-    places.cable(true)?;
-    let begin = wait("the halves exchange", PATIENCE, || {
-        let roots = clients
-            .iter_mut()
-            .map(root)
-            .collect::<Result<Vec<_>, _>>()?;
-        Ok(roots != before)
-    })?;
-    let what =
-        format!("2 + 2 nodes cut for {apart}, {writes} writes and deletes a side: exchange begins");
-    report.row(&what, Amount::Time(begin), Amount::seconds(60));
-    let merged = wait("all have the same records", PATIENCE, || {
-        same_records(&mut clients)
-    })?;
-    report.row(
-        "records merged, from then",
-        Amount::Time(merged),
-        Amount::seconds(10),
-    );
-    let fetched = wait("all have all bytes", PATIENCE, || settled(&mut clients))?;
-    report.row(
-        "payloads everywhere, from then",
-        Amount::Time(fetched),
-        Amount::seconds(10),
-    );
+    let scenario = format!("2 + 2 nodes cut for {apart}, {writes} writes and deletes a side");
+    let mut report = heal(&places, &mut clients, &scenario)?;
     check(&mut clients, &expected)?;
     check_winners(&mut clients, disputed)?;
     report.row(
@@ -125,6 +97,44 @@ pub(crate) fn measure(writes: u64, seconds: u64) -> Result<Report, Broken> {
         Amount::Count(0),
     );
     Ok(report)
+}
+
+/// Reconnects the two sides, and reports how long each step of their convergence takes. `scenario`
+/// begins the first row.
+fn heal(places: &Places, clients: &mut [Client], scenario: &str) -> Result<Report, Broken> {
+    let mut report = Report::default();
+    let before = roots(clients)?;
+    places.cable(true)?;
+    let begin = wait("the halves exchange", PATIENCE, || {
+        Ok(roots(clients)? != before)
+    })?;
+    report.row(
+        &format!("{scenario}: exchange begins"),
+        Amount::Time(begin),
+        Amount::seconds(60),
+    );
+
+    let merged = wait("all have the same records", PATIENCE, || {
+        same_records(clients)
+    })?;
+    report.row(
+        "records merged, from then",
+        Amount::Time(merged),
+        Amount::seconds(10),
+    );
+
+    let fetched = wait("all have all bytes", PATIENCE, || settled(clients))?;
+    report.row(
+        "payloads everywhere, from then",
+        Amount::Time(fetched),
+        Amount::seconds(10),
+    );
+    Ok(report)
+}
+
+/// Returns the hash of all records at each node.
+fn roots(clients: &mut [Client]) -> Result<Vec<String>, Broken> {
+    clients.iter_mut().map(root).collect()
 }
 
 /// Deletes and overwrites blobs on one side while it is alone. Returns the answers that every node

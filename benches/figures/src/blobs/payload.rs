@@ -1,6 +1,7 @@
 //! Measures how two new nodes fetch a large payload while one source node is killed and one new
 //! node restarts.
 
+use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
 
 use gossip_cdn_cluster::interruption::go_on;
@@ -20,10 +21,7 @@ pub(crate) fn measure(mebibytes: u64) -> Result<Report, Broken> {
     let mut report = Report::default();
     let size = mebibytes << 20;
     let folder = TempDir::new()?;
-    let mut file = tempfile::tempfile()?;
-    for piece in 0..mebibytes {
-        file.write_all(&noise(1 << 20, 2 * piece + 1))?;
-    }
+    let mut file = noise_file(mebibytes)?;
     let places = Places::of(&[u8::try_from(HOLDERS)? + NEWCOMERS])?;
     let data = |number: usize| folder.path().join(number.to_string());
     let start = |number: usize| places.all()[number].node(&data(number), &[]);
@@ -55,13 +53,13 @@ pub(crate) fn measure(mebibytes: u64) -> Result<Report, Broken> {
     for client in &mut arriving {
         introduce(client, &places.all()[0].address())?;
     }
-    let received = |place: &Place| -> Result<u64, Broken> { Ok(place.traffic()?.received.http()) };
     let half = wait("half of it is there", PATIENCE, || {
-        let most = places.all()[HOLDERS..]
-            .iter()
-            .map(received)
-            .try_fold(0, |most: u64, bytes| Ok::<u64, Broken>(most.max(bytes?)))?;
-        Ok(most >= size / 2)
+        for place in &places.all()[HOLDERS..] {
+            if received(place)? >= size / 2 {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     })?;
     let sent = places.all()[..HOLDERS]
         .iter()
@@ -82,6 +80,7 @@ pub(crate) fn measure(mebibytes: u64) -> Result<Report, Broken> {
             Ok(all && number(client, "payload_bytes")? == size)
         })
     })?;
+
     let shares = sent
         .iter()
         .map(|bytes| percent(*bytes, size))
@@ -116,6 +115,20 @@ pub(crate) fn measure(mebibytes: u64) -> Result<Report, Broken> {
     }
     report.row("wrong bytes", Amount::Count(0), Amount::Count(0));
     Ok(report)
+}
+
+/// Returns a temporary file of random bytes.
+fn noise_file(mebibytes: u64) -> Result<File, Broken> {
+    let mut file = tempfile::tempfile()?;
+    for mebibyte in 0..mebibytes {
+        file.write_all(&noise(1 << 20, 2 * mebibyte + 1))?;
+    }
+    Ok(file)
+}
+
+/// Returns the bytes of HTTP that the node at `place` has received.
+fn received(place: &Place) -> Result<u64, Broken> {
+    Ok(place.traffic()?.received.http())
 }
 
 fn percent(bytes: u64, of: u64) -> String {

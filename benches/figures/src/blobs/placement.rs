@@ -201,10 +201,9 @@ pub(crate) fn small(bytes: u64) -> Result<Report, Broken> {
         for (node, times) in [small, &network.nodes[0]].into_iter().zip(&mut times) {
             let mut client = Client::new(&node.server.url)?;
             let start = Instant::now();
-            hot.iter()
-                .cycle()
-                .take(200)
-                .try_for_each(|blob| blob.read(&mut client))?;
+            for blob in hot.iter().cycle().take(200) {
+                blob.read(&mut client)?;
+            }
             times.push(start.elapsed());
         }
     }
@@ -214,11 +213,11 @@ pub(crate) fn small(bytes: u64) -> Result<Report, Broken> {
         Amount::Time(at_small),
         Amount::Time(at_keeper * 10 / 9),
     );
-    let lines = std::fs::read_to_string(&log)?
-        .lines()
-        .skip(of_start)
-        .inspect(|line| remark(line))
-        .count() as u64;
+    let mut lines = 0;
+    for line in std::fs::read_to_string(&log)?.lines().skip(of_start) {
+        remark(line);
+        lines += 1;
+    }
     report.row(
         "lines that it logged; the goal is one a minute",
         Amount::Count(lines),

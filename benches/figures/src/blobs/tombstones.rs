@@ -19,23 +19,25 @@ pub(crate) fn measure(count: u64) -> Result<Report, Broken> {
     let pages: Vec<&[(u64, String)]> = written.chunks(written.len() / CLIENTS + 1).collect();
     let delete = |page: &[(u64, String)]| -> Result<(), Broken> {
         let mut client = Client::new(&node.server.url)?;
-        page.iter().try_for_each(|(_, path)| {
+        for (_, path) in page {
             let status = client.send("DELETE", path, &[])?.status;
             claim(status == 204, || {
                 format!("a delete was answered with {status}")
-            })
-        })
+            })?;
+        }
+        Ok(())
     };
-    std::thread::scope(|scope| {
+    std::thread::scope(|scope| -> Result<(), Broken> {
         let workers: Vec<_> = pages
             .iter()
             .map(|page| scope.spawn(|| delete(page)))
             .collect();
-        workers.into_iter().try_for_each(|worker| {
+        for worker in workers {
             worker
                 .join()
-                .map_err(|_| Broken::new("a client panicked"))?
-        })
+                .map_err(|_| Broken::new("a client panicked"))??;
+        }
+        Ok(())
     })?;
     claim(node.server.terminate().success(), || {
         "the node did not end as it should".into()

@@ -33,10 +33,9 @@ const SHA256_OF_NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934
 /// The bytes of a blob by its number. They differ for every number, unless `size` is 0.
 pub(crate) fn bytes(number: u64, size: usize) -> Vec<u8> {
     let mut bytes = noise(size, number << 1);
-    bytes
-        .iter_mut()
-        .zip(number.to_le_bytes())
-        .for_each(|(byte, from)| *byte = from);
+    for (byte, of_number) in bytes.iter_mut().zip(number.to_le_bytes()) {
+        *byte = of_number;
+    }
     bytes
 }
 
@@ -77,13 +76,14 @@ where
         Ok(())
     };
     let count = usize::try_from(numbers.end - numbers.start)?;
-    std::thread::scope(|scope| {
+    std::thread::scope(|scope| -> Result<(), Broken> {
         let workers: Vec<_> = (0..CLIENTS.min(count)).map(|_| scope.spawn(work)).collect();
-        workers.into_iter().try_for_each(|worker| {
+        for worker in workers {
             worker
                 .join()
-                .map_err(|_| Broken::new("a client panicked"))?
-        })
+                .map_err(|_| Broken::new("a client panicked"))??;
+        }
+        Ok(())
     })?;
     let mut written = written.into_inner().unwrap_or_else(PoisonError::into_inner);
     written.sort_unstable();
@@ -135,7 +135,8 @@ impl Giver {
         while first < numbers.end {
             let end = numbers.end.min(first + step);
             json += self.give_some(
-                (client, &mut speaking),
+                client,
+                &mut speaking,
                 first..end,
                 before + end - numbers.start,
             )?;
@@ -154,7 +155,8 @@ impl Giver {
     /// others wait for the disk.
     fn give_some(
         &self,
-        (client, speaking): (&mut Client, &mut Client),
+        client: &mut Client,
+        speaking: &mut Client,
         numbers: std::ops::Range<u64>,
         count: u64,
     ) -> Result<u64, Broken> {

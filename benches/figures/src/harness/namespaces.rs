@@ -4,7 +4,7 @@
 //! ```text
 //!  the hub's namespace:    bridge group0 ──── cable ──── bridge group1
 //!                             │     │                       │
-//!  a node's namespace:     gossip 10.77.0.N             gossip 10.77.0.N     and loopback, for this program's requests
+//!  a node's namespace:     gossip 10.77.0.N             gossip 10.77.0.N     and loopback
 //! ```
 //!
 //! 1. Each namespace is unnamed and held open by a child process that reads a pipe from this

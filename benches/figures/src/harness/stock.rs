@@ -31,7 +31,9 @@ impl Stocked {
     pub(crate) fn write(node: &Node, number: u64, size: u64) -> io::Result<Self> {
         let mut file = tempfile::tempfile()?;
         let piece = piece(number, size);
-        (0..size.div_ceil(PIECE)).try_for_each(|_| file.write_all(&piece))?;
+        for _ in 0..size.div_ceil(PIECE) {
+            file.write_all(&piece)?;
+        }
         Ok(Self {
             path: Client::new(&node.server.url)?.write_from(&mut file, size)?,
             number,
@@ -86,5 +88,8 @@ pub(crate) fn stock(nodes: &[Node], mut bytes: u64, largest: u64) -> Result<Vec<
 /// Fails unless a node answers with the right bytes of all blobs.
 pub(crate) fn check_all(node: &Node, blobs: &[Stocked]) -> Result<(), Broken> {
     let mut client = Client::new(&node.server.url)?;
-    blobs.iter().try_for_each(|blob| blob.check(&mut client))
+    for blob in blobs {
+        blob.check(&mut client)?;
+    }
+    Ok(())
 }

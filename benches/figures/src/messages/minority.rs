@@ -31,7 +31,9 @@ pub(crate) fn measure(alone: Duration) -> Result<Report, Broken> {
     ];
     let before = posted.len();
     settle(&mut assembly.clients()?, before as u64)?;
-    (0..KILLED).for_each(|node| assembly.nodes[node].server.kill());
+    for node in &mut assembly.nodes[..KILLED] {
+        node.server.kill();
+    }
 
     let begin = Instant::now();
     let mut looks = 0;
@@ -73,7 +75,9 @@ pub(crate) fn measure(alone: Duration) -> Result<Report, Broken> {
             Amount::Time(serving)
         ),
     );
-    (1..KILLED).for_each(|node| assembly.nodes[node].restart());
+    for node in &mut assembly.nodes[1..KILLED] {
+        node.restart();
+    }
     let mut clients = assembly.clients()?;
     settle(&mut clients, posted.len() as u64)?;
     let histories = clients
