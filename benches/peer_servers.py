@@ -195,7 +195,9 @@ class Minio(S3Cluster):
 
     def _can_spare_each_server(self):
         path = "/minio/health/cluster?maintenance=true"
-        return all(harness.Connection(at, 30).send("GET", path).status == 200 for at in self.authorities)
+        return all(
+            harness.Connection(at, 30).send("GET", path).status == 200 for at in self.authorities
+        )
 
 
 class Nginx:
@@ -227,7 +229,9 @@ class Nginx:
     def start(self):
         (self.folder / "nginx.conf").write_text(self.settings)
         command = ["nginx", "-e", os.devnull, "-p", self.folder, "-c", "nginx.conf"]
-        self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL)
+        self.process = subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL
+        )
         try:
             wait_until("nginx listens", lambda: is_listening(self.port))
         except BaseException:

@@ -12,13 +12,21 @@ from servers import NAME, Files, Nginx, Nodes, Varnish, get
 KIB, MIB = 1 << 10, 1 << 20
 FILES = 4000
 SCRIPT = f'function request() return wrk.format("GET", "/many/" .. math.random({FILES})) end'
-SETTINGS = "lifetime = '1m'", "bypass = true", "allow = ['192.0.2.0/24']", "redirect = '/'", "response_headers = { x-part = 'a' }"
+SETTINGS = (
+    "lifetime = '1m'",
+    "bypass = true",
+    "allow = ['192.0.2.0/24']",
+    "redirect = '/'",
+    "response_headers = { x-part = 'a' }",
+)
 
 
 class WithRules(Nodes):
     def site(self):
         paths = [f"/part-{number}/*" if number % 2 else f"/*.type{number}" for number in range(49)]
-        return super().site() + "".join(f"[[rules]]\npath = '{path}'\n{SETTINGS[at % 5]}\n" for at, path in enumerate(paths))
+        return super().site() + "".join(
+            f"[[rules]]\npath = '{path}'\n{SETTINGS[at % 5]}\n" for at, path in enumerate(paths)
+        )
 
 
 class SmallVarnish(Varnish):
@@ -31,30 +39,51 @@ def processor_seconds(process):
     """What a process and its living children have used."""
     fields = Path(f"/proc/{process}/stat").read_text().rsplit(")", 1)[1].split()
     children = Path(f"/proc/{process}/task/{process}/children").read_text().split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK") + sum(map(processor_seconds, children))
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK") + sum(
+        map(processor_seconds, children)
+    )
 
 
 def load(cache, path, *flags):
     """Returns the hits in a second, and the processor's milliseconds for one."""
     process = (cache.members[0] if isinstance(cache, Nodes) else cache).process.pid
     before = processor_seconds(process)
-    command = ["wrk", "-t1", "-d3s", "--timeout", "9s", "-H", f"Host: {NAME}", *flags, f"http://127.0.0.1:{cache.ports[0]}{path}"]
+    command = [
+        "wrk",
+        "-t1",
+        "-d3s",
+        "--timeout",
+        "9s",
+        "-H",
+        f"Host: {NAME}",
+        *flags,
+        f"http://127.0.0.1:{cache.ports[0]}{path}",
+    ]
     said = subprocess.check_output(command, text=True)
     assert "Non-2xx" not in said and "errors" not in said, said
     count = int(re.search(r"(\d+) requests in", said)[1])
-    return float(re.search(r"Requests/sec:\s*(\S+)", said)[1]), 1000 * (processor_seconds(process) - before) / count
+    return float(re.search(r"Requests/sec:\s*(\S+)", said)[1]), 1000 * (
+        processor_seconds(process) - before
+    ) / count
 
 
 def compare(what, caches, path, *flags):
     rounds = [[load(cache, path, *flags) for cache in caches] for _ in range(5)]
     for at, cache in enumerate(caches):
         rate, time = (median(results[at][part] for results in rounds) for part in (0, 1))
-        of_rate, of_time = (median(results[0][part] / results[at][part] for results in rounds) for part in (0, 1))
-        print(f"  {what}, {cache.name}: {rate:.0f} a second, {time:.3f} ms each; the nodes: {of_rate:.2f} and {of_time:.2f} of that")
+        of_rate, of_time = (
+            median(results[0][part] / results[at][part] for results in rounds) for part in (0, 1)
+        )
+        print(
+            f"  {what}, {cache.name}: {rate:.0f} a second, {time:.3f} ms each; "
+            f"the nodes: {of_rate:.2f} and {of_time:.2f} of that"
+        )
 
 
 def hits():
-    """Hits at one port, medians of five alternating rounds (goals: Varnish's rate at 1 KiB; 1.25 of its time from 1 MiB on)"""
+    """Hits at one port, medians of five alternating rounds
+    (goals: Varnish's rate at 1 KiB; 1.25 of its time from 1 MiB on)
+    """
     with Files() as origin, ExitStack() as stack:
         caches = [stack.enter_context(kind(origin)) for kind in (WithRules, Nginx, SmallVarnish)]
         for size in 1, 64, KIB, 10 * KIB:
@@ -64,11 +93,15 @@ def hits():
 
 
 def many():
-    """Hits on 4,000 files of 32 KiB, which do not fit into the memory for responses (goal: 0.8 of nginx's rate)"""
+    """Hits on 4,000 files of 32 KiB, which do not fit into the memory for responses
+    (goal: 0.8 of nginx's rate)
+    """
     with Files() as origin, WithRules(origin) as nodes, Nginx(origin) as nginx:
         (origin.root / "many").mkdir()
         for number in range(1, FILES + 1):
             (origin.root / f"many/{number}").write_bytes(content := os.urandom(32 * KIB))
-            assert all(get(cache.ports[0], f"/many/{number}").data == content for cache in (nodes, nginx))
+            assert all(
+                get(cache.ports[0], f"/many/{number}").data == content for cache in (nodes, nginx)
+            )
         (script := origin.folder / "many.lua").write_text(SCRIPT)
         compare("32 KiB", [nodes, nginx], "/", "-c64", "-s", script)

@@ -1,4 +1,6 @@
-"""Purges URLs, prefixes and groups under readers, while one node is killed and another is restored from an old copy."""
+"""Purges URLs, prefixes and groups under readers, while one node is killed and another is restored
+from an old copy.
+"""
 
 import http.client
 import json
@@ -20,7 +22,13 @@ class Run:
         self.versions = dict.fromkeys(PAGES, 0)
         # For each node, the oldest version of each page that it may still serve.
         self.oldest = [dict(self.versions) for _ in range(3)]
-        self.is_over, self.answers, self.old, self.fetching, self.during_fetch = False, [], [], set(), 0
+        self.is_over, self.answers, self.old, self.fetching, self.during_fetch = (
+            False,
+            [],
+            [],
+            set(),
+            0,
+        )
         self.failed = set()
 
     def answer(self, path):
@@ -29,7 +37,9 @@ class Run:
         self.fetching.add(page)
         time.sleep(random.uniform(0, 0.01))
         self.fetching.discard(page)
-        return {"Cache-Control": "max-age=3600", "Cache-Groups": f'"{page[1]}"'}, str(version).encode()
+        return {"Cache-Control": "max-age=3600", "Cache-Groups": f'"{page[1]}"'}, str(
+            version
+        ).encode()
 
     def read(self, number, port):
         connection = Connection(port)
@@ -70,17 +80,26 @@ class Run:
         if step == 6000:
             shutil.rmtree(data)
             copy.rename(data)
-            subprocess.run([nodes.binary, "restore", "--in-place", "--data", data], check=True, capture_output=True)
+            subprocess.run(
+                [nodes.binary, "restore", "--in-place", "--data", data],
+                check=True,
+                capture_output=True,
+            )
         if number := {2100: 1, 4000: 2, 6500: 2}.get(step):
             self.oldest[number].update(self.versions)
             nodes.members[number].start()
 
 
 def purges():
-    """10,000 purges of all three kinds (goals: no old answer, p99 at most twice that of a visible write, no records)"""
+    """10,000 purges of all three kinds
+    (goals: no old answer, p99 at most twice that of a visible write, no records)
+    """
     run, times, writes = Run(), [], []
     with Application(run.answer) as origin, Nodes(origin) as nodes:
-        readers = [threading.Thread(target=run.read, args=pair, daemon=True) for pair in [*enumerate(nodes.ports)] * 2]
+        readers = [
+            threading.Thread(target=run.read, args=pair, daemon=True)
+            for pair in [*enumerate(nodes.ports)] * 2
+        ]
         for reader in readers:
             reader.start()
         connection, records = Connection(nodes.ports[0]), nodes.members[0].status()["records"]
@@ -93,5 +112,11 @@ def purges():
                 writes.append(response.wait)
         run.is_over, added = True, nodes.members[0].status()["records"] - records - len(writes)
     assert 0 not in run.failed, "a request has failed at the node that never stopped"
-    print(f"  {len(run.old)} old answers of {len(run.old) + len(run.answers)}; {run.during_fetch} purges came during a fetch; {added} records")
-    print("  p99: %.1f ms; visible write: %.1f ms" % tuple(1000 * quantiles(all, n=100)[98] for all in (times, writes)))
+    print(
+        f"  {len(run.old)} old answers of {len(run.old) + len(run.answers)}; {run.during_fetch} "
+        f"purges came during a fetch; {added} records"
+    )
+    print(
+        "  p99: %.1f ms; visible write: %.1f ms"
+        % tuple(1000 * quantiles(all, n=100)[98] for all in (times, writes))
+    )

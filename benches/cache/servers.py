@@ -1,4 +1,6 @@
-"""Starts origins and caches on loopback. Each is a context manager, and writes no access log unless it is an origin."""
+"""Starts origins and caches on loopback. Each is a context manager, and writes no access log unless
+it is an origin.
+"""
 
 import http.client
 import http.server
@@ -77,20 +79,26 @@ class Server:
 
 
 class Files(Server):
-    """An origin. Files under /slow/ come at 1 MiB a second, and every path under /any/ has the same 1 KiB."""
+    """An origin. Files under /slow/ come at 1 MiB a second, and every path under /any/ has the same
+    1 KiB.
+    """
 
     def start(self):
         self.root = self.folder / "root"
         (self.root / "slow").mkdir(parents=True)
         self.nginx(
             "log_format bytes $body_bytes_sent;",
-            f"root {self.root}; access_log {self.folder}/log bytes; location / {{ expires 1h; }} location /mirror/ {{ autoindex on; }}"
-            f"location /slow/ {{ expires 1h; limit_rate 1m; }} location /any/ {{ access_log off; expires 1h; return 200 {'x' * 1024}; }}",
+            f"root {self.root}; access_log {self.folder}/log bytes; location / {{ expires 1h; }} "
+            f"location /mirror/ {{ autoindex on; }}"
+            f"location /slow/ {{ expires 1h; limit_rate 1m; }} location /any/ {{ access_log off; "
+            f"expires 1h; return 200 {'x' * 1024}; }}",
             workers=1,
         )
 
     def sent(self):
-        """The size of each body since the last call. A cache may still be fetching, so it waits for a quiet second."""
+        """The size of each body since the last call. A cache may still be fetching, so it waits for
+        a quiet second.
+        """
         log, size = self.folder / "log", None
         while size != (size := log.stat().st_size):
             time.sleep(1)
@@ -144,8 +152,10 @@ class Nginx(Cache):
 
     def start(self):
         self.nginx(
-            f"proxy_cache_path {self.folder}/cache keys_zone=all:16m; upstream origin {{ server {self.origin}; keepalive 32; }}",
-            "location / { proxy_pass http://origin; proxy_cache all; proxy_cache_lock on; proxy_http_version 1.1;"
+            f"proxy_cache_path {self.folder}/cache keys_zone=all:16m; "
+            f"upstream origin {{ server {self.origin}; keepalive 32; }}",
+            "location / { proxy_pass http://origin; proxy_cache all; proxy_cache_lock on; "
+            "proxy_http_version 1.1;"
             f"proxy_set_header Connection ''; {''.join(self.options)} }}",
         )
 
@@ -154,8 +164,20 @@ class Varnish(Cache):
     name, memory = "Varnish", "2g"
 
     def start(self):
-        flags = "-F", "-j", "none", "-n", self.folder, "-s", f"malloc,{self.memory}", "-b", self.origin
-        self.spawn("varnishd", "-a", f"127.0.0.1:{self.ports[0]}", *flags, stderr=subprocess.DEVNULL)
+        flags = (
+            "-F",
+            "-j",
+            "none",
+            "-n",
+            self.folder,
+            "-s",
+            f"malloc,{self.memory}",
+            "-b",
+            self.origin,
+        )
+        self.spawn(
+            "varnishd", "-a", f"127.0.0.1:{self.ports[0]}", *flags, stderr=subprocess.DEVNULL
+        )
 
 
 class Nodes(Cache):
@@ -172,14 +194,24 @@ class Nodes(Cache):
         for node in others:
             node.environment |= first.settings_for(*others)
             node.start()
-        wait_until("the nodes are ready", lambda: all(node.request("GET", "/readyz", check=False).status == 200 for node in self.members))
-        wait_until("the nodes know each other", lambda: all(node.status()["live_members"] == self.count for node in self.members))
+        wait_until(
+            "the nodes are ready",
+            lambda: all(
+                node.request("GET", "/readyz", check=False).status == 200 for node in self.members
+            ),
+        )
+        wait_until(
+            "the nodes know each other",
+            lambda: all(node.status()["live_members"] == self.count for node in self.members),
+        )
         self.create_site()
 
     def member(self, number):
         flags = "--log", "error", *self.options
         listen = f"127.0.0.1:{self.ports[number]}"
-        return Node(self.binary, self.folder / str(number), *flags, listen=listen, root_key=KEY.split(":"))
+        return Node(
+            self.binary, self.folder / str(number), *flags, listen=listen, root_key=KEY.split(":")
+        )
 
     def create_site(self):
         file = self.folder / "site.toml"
@@ -187,7 +219,10 @@ class Nodes(Cache):
         self.members[0].output("site", "apply", "site", file)
 
     def site(self):
-        return f"domains = ['{NAME}']\norigins.app.urls = ['http://{self.origin}']\n[[rules]]\npath = '/*'\norigin = 'app'\n"
+        return (
+            f"domains = ['{NAME}']\norigins.app.urls = ['http://{self.origin}']\n[[rules]]\n"
+            "path = '/*'\norigin = 'app'\n"
+        )
 
     def stop(self):
         for node in self.members:

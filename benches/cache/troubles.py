@@ -1,4 +1,6 @@
-"""Measures what other visitors notice of a greedy one, of an origin that hangs or moves, and of a paused node."""
+"""Measures what other visitors notice of a greedy one, of an origin that hangs or moves, and of a
+paused node.
+"""
 
 import contextlib
 import itertools
@@ -19,32 +21,50 @@ GREEDY = "127.0.0.2"
 
 
 class Busy(Files):
-    """An origin that also has slow pages, long polls and endless streams. Some server behind it has to keep them waiting."""
+    """An origin that also has slow pages, long polls and endless streams. Some server behind it has
+    to keep them waiting.
+    """
 
     def start(self):
-        self.root, self.waiting = self.folder / "root", socket.create_server(("127.0.0.1", 0), backlog=4096)
+        self.root, self.waiting = (
+            self.folder / "root",
+            socket.create_server(("127.0.0.1", 0), backlog=4096),
+        )
         self.root.mkdir()
-        silent = f"proxy_pass http://127.0.0.1:{self.waiting.getsockname()[1]}; error_page 504 = /any/; proxy_connect_timeout 3s;"
+        silent = (
+            f"proxy_pass http://127.0.0.1:{self.waiting.getsockname()[1]}; "
+            "error_page 504 = /any/; proxy_connect_timeout 3s;"
+        )
         self.nginx(
             "",
             f"root {self.root}; expires 1h; location /any/ {{ return 200 {'x' * 1024}; }}"
-            f"location /page {{ {silent} proxy_read_timeout 3s; }} location /poll {{ {silent} proxy_read_timeout 50s; }}"
-            "location /events { expires off; etag off; default_type text/event-stream; limit_rate 200; }",
+            f"location /page {{ {silent} proxy_read_timeout 3s; }} location /poll {{ {silent} "
+            f"proxy_read_timeout 50s; }}"
+            "location /events { expires off; etag off; default_type text/event-stream; "
+            "limit_rate 200; }",
             workers=1,
         )
 
 
 def send(port, request):
     connection = socket.create_connection(("127.0.0.1", port), source_address=(GREEDY, 0))
-    connection.sendall(f"{request} HTTP/1.1\r\nHost: {NAME}\r\nAccept-Encoding: br\r\n\r\n".encode())
+    connection.sendall(
+        f"{request} HTTP/1.1\r\nHost: {NAME}\r\nAccept-Encoding: br\r\n\r\n".encode()
+    )
     return connection
 
 
 def be_greedy(port):
     """Returns the connections that stay open."""
     kept = []
-    for target, count, stays in [("GET /video", 260, True), ("GET /poll", 300, True), ("GET /events", 300, False),
-                                 ("GET /page", 2000, True), ("HEAD /photo", 50, True), ("GET /script.js", 30, True)]:
+    for target, count, stays in [
+        ("GET /video", 260, True),
+        ("GET /poll", 300, True),
+        ("GET /events", 300, False),
+        ("GET /page", 2000, True),
+        ("HEAD /photo", 50, True),
+        ("GET /script.js", 30, True),
+    ]:
         connections = []
         for number in range(count):
             with contextlib.suppress(OSError):
@@ -55,16 +75,26 @@ def be_greedy(port):
 
 
 def percentiles(port, names):
-    """The 99th percentiles of misses and of hits in milliseconds, and the share of new URLs that were stored."""
+    """The 99th percentiles of misses and of hits in milliseconds, and the share of new URLs that
+    were stored.
+    """
     connection = Connection(port)
-    pairs = [time.sleep(0.02) or (connection.get(f"/any/{name}"), connection.get(f"/any/{name}")) for name in names]
+    pairs = [
+        time.sleep(0.02) or (connection.get(f"/any/{name}"), connection.get(f"/any/{name}"))
+        for name in names
+    ]
     assert all(response.status == 200 for pair in pairs for response in pair)
     miss, hit = (1000 * quantiles((pair[at].wait for pair in pairs), n=100)[98] for at in (0, 1))
-    return f"misses {miss:.0f} ms, hits {hit:.0f} ms, {sum('hit' in pair[1].headers['Cache-Status'] for pair in pairs)} of {len(pairs)} stored"
+    return (
+        f"misses {miss:.0f} ms, hits {hit:.0f} ms, "
+        f"{sum('hit' in pair[1].headers['Cache-Status'] for pair in pairs)} of {len(pairs)} stored"
+    )
 
 
 def greedy():
-    """One address stalls downloads, abandons streams, and asks for slow pages (goals: +100 ms for others, 256 MiB)"""
+    """One address stalls downloads, abandons streams, and asks for slow pages
+    (goals: +100 ms for others, 256 MiB)
+    """
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     with Busy() as origin, OneNode(origin) as cache, ThreadPoolExecutor() as pool:
         for name, size in {"video": 64 * MIB, "photo": 4 * MIB, "events": MIB}.items():
@@ -73,7 +103,10 @@ def greedy():
         print(f"  alone: {percentiles(cache.ports[0], range(500))}")
         connections = pool.submit(be_greedy, cache.ports[0])
         print(f"  beside it: {percentiles(cache.ports[0], range(500, 1500))}")
-        print(f"  at most {peak_mib(cache.members[0].process):.0f} MiB, with {len(connections.result())} of its connections")
+        print(
+            f"  at most {peak_mib(cache.members[0].process):.0f} MiB, "
+            f"with {len(connections.result())} of its connections"
+        )
 
 
 class WithBackup(Nodes):
@@ -86,13 +119,21 @@ class WithBackup(Nodes):
 
 
 def hanging():
-    """An origin stops answering (goals: after 10 s, stale pages within 100 ms, and the others from the backup)"""
+    """An origin stops answering
+    (goals: after 10 s, stale pages within 100 ms, and the others from the backup)
+    """
     answers = threading.Event()
     answers.set()
     origin = Application(lambda _: answers.wait() and ({"Cache-Control": "max-age=1"}, b"first"))
     for backup in None, Application(lambda _: ({}, b"backup")):
-        with origin, backup or contextlib.nullcontext(), WithBackup(origin, backup) if backup else Nodes(origin) as cache:
-            visit = lambda path: [get(port, f"{path}{number}") for number in range(10) for port in cache.ports]
+        with (
+            origin,
+            backup or contextlib.nullcontext(),
+            WithBackup(origin, backup) if backup else Nodes(origin) as cache,
+        ):
+            visit = lambda path: [
+                get(port, f"{path}{number}") for number in range(10) for port in cache.ports
+            ]
             visit("/old")
             time.sleep(2)
             answers.clear()
@@ -102,11 +143,16 @@ def hanging():
             later = visit("/old") + (visit("/new") if backup else [])
             answers.set()
             bodies = sorted({response.data.decode() for response in later})
-            print(f"  {'with' if backup else 'no'} backup: {first:.1f} s, later at most {1000 * max(r.wait for r in later):.0f} ms, from {bodies}")
+            print(
+                f"  {'with' if backup else 'no'} backup: {first:.1f} s, "
+                f"later at most {1000 * max(r.wait for r in later):.0f} ms, from {bodies}"
+            )
 
 
 def paused():
-    """Two of three nodes are asked for 12 slow files, and the third is paused (goal: no download stalls for 10 s)"""
+    """Two of three nodes are asked for 12 slow files, and the third is paused
+    (goal: no download stalls for 10 s)
+    """
     content = os.urandom(12 * MIB)
 
     def longest_stall(number):
@@ -138,7 +184,16 @@ class Named(OneNode):
         (self.folder / "hosts").write_text(f"{address} origin.test\n")
 
     def command(self, *words):
-        return ["unshare", "--map-root-user", "--mount", "sh", "-ec", 'mount --bind "$0" /etc/hosts; exec "$@"', self.folder / "hosts", *words]
+        return [
+            "unshare",
+            "--map-root-user",
+            "--mount",
+            "sh",
+            "-ec",
+            'mount --bind "$0" /etc/hosts; exec "$@"',
+            self.folder / "hosts",
+            *words,
+        ]
 
 
 class TwoAddresses(Files):
@@ -147,10 +202,17 @@ class TwoAddresses(Files):
 
 
 def moved():
-    """The origin's name gets a new address under steady requests, and the old one keeps answering (goal: 60 s)"""
+    """The origin's name gets a new address under steady requests, and the old one keeps answering
+    (goal: 60 s)
+    """
     with TwoAddresses() as origin, Named(origin) as cache:
         assert get(cache.ports[0], "/").data == b"127.0.0.1"
         cache.point_at("127.0.0.3")
         start = time.monotonic()
-        wait_until("it is used", lambda: {get(cache.ports[0], "/").data for _ in range(20)} == {b"127.0.0.3"}, seconds=600, pause=0.1)
+        wait_until(
+            "it is used",
+            lambda: {get(cache.ports[0], "/").data for _ in range(20)} == {b"127.0.0.3"},
+            seconds=600,
+            pause=0.1,
+        )
         print(f"  {time.monotonic() - start:.0f} s")

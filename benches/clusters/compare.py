@@ -1,11 +1,13 @@
 """Compares networks of nodes with clusters of Garage and MinIO.
 
-Each scenario has several rounds. In a round, every product gets a turn with a new cluster, and the order is reversed
-from round to round. The table shows the medians, and the median ratio of the nodes' figure to each peer's. All
-settings are defaults, except for those in products.py and peer_servers.py. The client is beside one server. Every answer is checked, and
-a failed request ends the run.
+Each scenario has several rounds. In a round, every product gets a turn with a new cluster, and the
+order is reversed from round to round. The table shows the medians, and the median ratio of the
+nodes' figure to each peer's. All settings are defaults, except for those in products.py and
+peer_servers.py. The client is beside one server. Every answer is checked, and a failed request ends
+the run.
 """
 
+import inspect
 import itertools
 import random
 import signal
@@ -59,16 +61,27 @@ def uploads(cluster, where, loads):
     Load(cluster).run(Load.put, files("warm", 64, 100 * KIB))
     stored = 64
     for name, count, size in loads:
-        seconds, began, stored = Load(cluster).run(Load.put, files(name, count, size)), now(), stored + count
+        seconds, began, stored = (
+            Load(cluster).run(Load.put, files(name, count, size)),
+            now(),
+            stored + count,
+        )
         cluster.await_copies(stored)
-        yield f"{where}: files of {name} with all copies, a second", count / (seconds + now() - began)
+        yield (
+            f"{where}: files of {name} with all copies, a second",
+            count / (seconds + now() - began),
+        )
 
 
 @scenario(Nodes, Garage, Minio)
 def nearby(turn):
     """three copies, 32 clients, no delay"""
     with turn.cluster(3, copies=3) as cluster:
-        yield from uploads(cluster, "no delay", [("4KiB", 600, 4 * KIB), ("100KiB", 400, 100 * KIB), ("1MiB", 128, MIB)])
+        yield from uploads(
+            cluster,
+            "no delay",
+            [("4KiB", 600, 4 * KIB), ("100KiB", 400, 100 * KIB), ("1MiB", 128, MIB)],
+        )
 
 
 @scenario(Nodes, Garage, Minio)
@@ -84,14 +97,20 @@ def small_distant(turn):
     with turn.cluster(3, copies=3, is_distant=True) as cluster:
         load = Load(cluster)
         load.run(Load.put, files("warm", 640, 4 * KIB))
-        yield "50 ms, one client: ms", 1000 * load.run(Load.put, files("alone", 40, 4 * KIB), 1) / 40
+        yield (
+            "50 ms, one client: ms",
+            1000 * load.run(Load.put, files("alone", 40, 4 * KIB), 1) / 40,
+        )
         yield "50 ms, 4 clients: a second", 160 / load.run(Load.put, files("few", 160, 4 * KIB), 4)
-        yield "50 ms, 32 clients: a second", 1280 / load.run(Load.put, files("together", 1280, 4 * KIB))
+        yield (
+            "50 ms, 32 clients: a second",
+            1280 / load.run(Load.put, files("together", 1280, 4 * KIB)),
+        )
 
 
 @scenario(Nodes)
 def small_cost(turn):
-    """three copies, 32 clients spread over all nodes; PUT of 4 KiB until all its copies are on disk"""
+    """three copies, 32 clients spread over all nodes; PUT of 4 KiB until all copies exist"""
     for servers in 3, 15:
         with turn.cluster(servers, copies=3) as cluster:
             load = Load(cluster, server=None)
@@ -100,12 +119,17 @@ def small_cost(turn):
             before = cluster.processor_seconds()
             load.run(Load.put, files("small", 3000, 4 * KIB))
             cluster.await_copies(4000)
-            yield f"{servers} nodes: processor time of all, ms", 1000 * (cluster.processor_seconds() - before) / 3000
+            yield (
+                f"{servers} nodes: processor time of all, ms",
+                1000 * (cluster.processor_seconds() - before) / 3000,
+            )
 
 
 @scenario(Nodes)
 def repair(turn):
-    """three nodes, two copies, 50 ms; a fourth node joins, and then another one is destroyed and forgotten"""
+    """three nodes, two copies, 50 ms; a fourth node joins, and then another one is destroyed and
+    forgotten
+    """
     for name, count, size in ("100KiB", 2400, 100 * KIB), ("1MiB", 600, MIB):
         with turn.cluster(3, copies=2) as cluster:
             Load(cluster).run(Load.put, files(name, count, size))
@@ -126,11 +150,17 @@ def repair(turn):
             gone = victim.status()["id"]
             victim.destroy()
             wait_until("the node is dead", lambda: newcomer.state_of(gone) == "dead")
-            fetched = lambda: sum(node.status()["transfers"]["payload_bytes_kept"] for node in cluster.cluster.running())
+            fetched = lambda: sum(
+                node.status()["transfers"]["payload_bytes_kept"]
+                for node in cluster.cluster.running()
+            )
             before, began = fetched(), now()
             newcomer.output("forget", gone, "--yes")
             cluster.await_copies(count)
-            yield f"50 ms: files of {name} fetched by a repair, a second", (fetched() - before) / size / (now() - began)
+            yield (
+                f"50 ms: files of {name} fetched by a repair, a second",
+                (fetched() - before) / size / (now() - began),
+            )
 
 
 @scenario(Nodes, GarageForReads)
@@ -176,7 +206,10 @@ def large_nearby(turn):
 def last_byte(turn):
     """three copies, 50 ms between the servers; one PUT of 96 MiB"""
     with turn.cluster(3, copies=3, is_distant=True) as cluster:
-        yield "the wait after the last byte, s", Load(cluster).run(Load.put_in_one_piece, "large", 96 * MIB)
+        yield (
+            "the wait after the last byte, s",
+            Load(cluster).run(Load.put_in_one_piece, "large", 96 * MIB),
+        )
 
 
 @scenario(Nodes)
@@ -184,7 +217,10 @@ def completion(turn):
     """three copies, no delay; parts of 5 to 8 MiB, which are sent in a random order"""
     with turn.cluster(3, copies=3) as cluster:
         for name, size, count in ("64 MiB", 64 * MIB, 5), ("4 GiB", 4 * GIB, 1):
-            seconds = [Load(cluster).run(Load.put_in_random_parts, f"{size}-{number}", size) for number in range(count)]
+            seconds = [
+                Load(cluster).run(Load.put_in_random_parts, f"{size}-{number}", size)
+                for number in range(count)
+            ]
             yield f"the completion of {name}, ms", median(seconds) * 1000
 
 
@@ -192,45 +228,76 @@ def completion(turn):
 def everyday(turn):
     """three copies, no delay; what lists of blocks must not slow down"""
     with turn.cluster(3, copies=3) as cluster:
-        load, small, medium = Load(cluster), files("4KiB", 3000, 4 * KIB), files("10MiB", 16, 10 * MIB)
+        load, small, medium = (
+            Load(cluster),
+            files("4KiB", 3000, 4 * KIB),
+            files("10MiB", 16, 10 * MIB),
+        )
         yield "PUT of 4 KiB, a second", len(small) / load.run(Load.put, small)
         yield "GET of 4 KiB, a second", len(small) / load.run(Load.get, small)
         load.run(Load.put, medium, 4)
         cluster.await_bytes(sum((small | medium).values()))
-        yield "GET of 10 MiB, a second", len(medium) / median(load.run(Load.get, medium) for _ in range(5))
+        yield (
+            "GET of 10 MiB, a second",
+            len(medium) / median(load.run(Load.get, medium) for _ in range(5)),
+        )
         load.run(Load.put_in_parts, "large", 256 * MIB)
         load.run(Load.copy_often, "large", 1000)
-        yield "listings of 1,000 large files, a second", 1 / median(load.run(Load.list_keys, "large-", 50))
+        yield (
+            "listings of 1,000 large files, a second",
+            1 / median(load.run(Load.list_keys, "large-", 50)),
+        )
 
 
 @scenario(Nodes, Garage)
 def elsewhere(turn):
-    """five servers, two copies; an object of 2 GiB is used at a node that lacks most of its blocks"""
+    """five servers, two copies; 2 GiB are used at a node that lacks most of their blocks"""
     with turn.cluster(5, copies=2) as cluster:
         Load(cluster).run(Load.put_in_parts, "large", LARGE)
         if not turn.is_ours:
-            yield "CopyObject of 2 GiB at another server, s", Load(cluster, server=4).run(Load.copy, "large")
+            yield (
+                "CopyObject of 2 GiB at another server, s",
+                Load(cluster, server=4).run(Load.copy, "large"),
+            )
             return
-        wait_until("the copies are in place", lambda: all(node.has_repaired() for node in cluster.nodes))
+        wait_until(
+            "the copies are in place", lambda: all(node.has_repaired() for node in cluster.nodes)
+        )
         holder, *_, reader, copier = cluster.nodes
-        yield "CopyObject of 2 GiB at another server, s", Load(cluster, copier.number).run(Load.copy, "large")
+        yield (
+            "CopyObject of 2 GiB at another server, s",
+            Load(cluster, copier.number).run(Load.copy, "large"),
+        )
         turn.separate(cluster.hosts)
         yield from read_ranges(Load(cluster, reader.number), reader)
         reader.stop(signal.SIGTERM)
         reader.start("--space", "1GiB")
-        wait_until("the node is ready", lambda: reader.client().send("GET", "/readyz?strong").status == 200)
+        wait_until(
+            "the node is ready", lambda: reader.client().send("GET", "/readyz?strong").status == 200
+        )
         rate = LARGE / Load(cluster, reader.number).run(Load.get_parts, "large", LARGE)
         yield "50 ms: the whole object without a cache, MB/s", rate / 1e6
-        yield "50 ms: the same, relative to one TCP connection", rate * tcp_seconds(holder.host, reader.host, GIB) / GIB
+        yield (
+            "50 ms: the same, relative to one TCP connection",
+            rate * tcp_seconds(holder.host, reader.host, GIB) / GIB,
+        )
 
 
 def read_ranges(load, reader):
-    starts = [part * PART + random.randrange(PART - 64 * KIB) for part in random.sample(range(LARGE // PART), 10)]
+    starts = [
+        part * PART + random.randrange(PART - 64 * KIB)
+        for part in random.sample(range(LARGE // PART), 10)
+    ]
     before = reader.received_bytes()
-    seconds = load.run(Load.get_ranges, "large", [range(start, start + 64 * KIB) for start in starts])
+    seconds = load.run(
+        Load.get_ranges, "large", [range(start, start + 64 * KIB) for start in starts]
+    )
     wait_until("no transfer runs", reader.has_repaired)
     yield "50 ms: a range of 64 KiB, median ms", median(seconds) * 1000
-    yield "50 ms: bytes that the node receives for a byte of a range", (reader.received_bytes() - before) / (640 * KIB)
+    yield (
+        "50 ms: bytes that the node receives for a byte of a range",
+        (reader.received_bytes() - before) / (640 * KIB),
+    )
 
 
 @scenario(Nodes)
@@ -243,7 +310,9 @@ def disk(turn):
         with turn.cluster(1, copies=1) as cluster:
             used = lambda: du(cluster.nodes[0].data)
             empty = used()
-            Load(cluster).run(Load.put, {f"files/{number}": size for number, size in enumerate(sizes)})
+            Load(cluster).run(
+                Load.put, {f"files/{number}": size for number, size in enumerate(sizes)}
+            )
             cluster.nodes[0].stop(signal.SIGTERM)
             yield f"bytes of disk for a byte of files of {name}", (used() - empty) / sum(sizes)
 
@@ -251,11 +320,17 @@ def disk(turn):
 @scenario(CodedNodes, Minio, Nodes)
 def coded(turn):
     """six servers that may lose two; random files of 1 to 500 MiB, which one client reads"""
-    sizes = {f"random/{number}": mib * MIB + number for number, mib in enumerate([1, 2, 3, 5] * 4 + [10, 20, 50, 100, 200, 500])}
+    sizes = {
+        f"random/{number}": mib * MIB + number
+        for number, mib in enumerate([1, 2, 3, 5] * 4 + [10, 20, 50, 100, 200, 500])
+    }
     total = sum(sizes.values())
     with turn.cluster(6, copies=3) as cluster:
         empty, reader = cluster.disk_bytes(), Load(cluster, server=1)
-        yield "uploads, MB/s", total / sum(Load(cluster).run(Load.put_unique, *file) for file in sizes.items()) / 1e6
+        yield (
+            "uploads, MB/s",
+            total / sum(Load(cluster).run(Load.put_unique, *file) for file in sizes.items()) / 1e6,
+        )
         yield "bytes of disk for a byte", (cluster.disk_bytes() - empty) / total
         yield "the folders of the empty servers, MB", empty / 1e6
         cluster.empty_caches()
@@ -266,12 +341,15 @@ def coded(turn):
         for server in 4, 5:
             cluster.kill(server)
         cluster.await_object("random/0", servers=4)
-        yield "the first read with two servers down, MB/s", total / Load(cluster, server=2).run(Load.get_unique, sizes) / 1e6
+        yield (
+            "the first read with two servers down, MB/s",
+            total / Load(cluster, server=2).run(Load.get_unique, sizes) / 1e6,
+        )
 
 
 @scenario(CodedNodes)
 def coded_ranges(turn):
-    """six nodes with empty caches; ranges of 64 KiB, of which every other one lies in two stripes"""
+    """six nodes with empty caches; ranges of 64 KiB, of which every other one spans two stripes"""
     with turn.cluster(6, copies=3) as cluster:
         Load(cluster).run(Load.put_in_parts, "large", 10 * PART)
         cluster.await_repair()
@@ -286,14 +364,21 @@ def coded_ranges(turn):
 
 @scenario(Nodes, GarageForReads, CodedNodes)
 def compressed(turn):
-    """three servers with three copies, or six with a code; the files of samples.py, which one client reads"""
+    """three servers with three copies, or six with a code; the files of samples.py, which one
+    client reads
+    """
     with turn.cluster(6 if turn.product is CodedNodes else 3, copies=3) as cluster:
         for path in samples():
             before, size = cluster.disk_bytes(), path.stat().st_size
             Load(cluster).run(Load.put_file, path)
             cluster.await_repair()
             cluster.await_object(path.name)
-            yield f"reads of {path.name}, MB/s", size / median(Load(cluster, server).run(Load.get_file, path) for server in range(3)) / 1e6
+            yield (
+                f"reads of {path.name}, MB/s",
+                size
+                / median(Load(cluster, server).run(Load.get_file, path) for server in range(3))
+                / 1e6,
+            )
             yield f"bytes of disk for a byte of {path.name}", (cluster.disk_bytes() - before) / size
 
 
@@ -305,8 +390,13 @@ def incompressible(turn):
             seconds = defaultdict(list)
             for number, setting in enumerate(["true", "false", "false", "true"] * 3):
                 cluster.nodes[0].output("bucket", "set", BUCKET, "--compression", setting)
-                seconds[setting].append(Load(cluster).run(Load.put, files(f"{name}-{number}", count, size), 4))
-            yield f"the upload rate of {name} with the attempt, as a share", median(seconds["false"]) / median(seconds["true"])
+                seconds[setting].append(
+                    Load(cluster).run(Load.put, files(f"{name}-{number}", count, size), 4)
+                )
+            yield (
+                f"the upload rate of {name} with the attempt, as a share",
+                median(seconds["false"]) / median(seconds["true"]),
+            )
 
 
 @scenario(Nodes)
@@ -314,7 +404,10 @@ def missing(turn):
     """one node; keys that do not exist, at the native API"""
     with turn.cluster(1, copies=1) as cluster:
         for name, folder in ("key", f"/{BUCKET}"), ("GUID", "/blobs"):
-            yield f"a missing {name}, median ms", median(Load(cluster).run(Load.miss, folder, 20)) * 1000
+            yield (
+                f"a missing {name}, median ms",
+                median(Load(cluster).run(Load.miss, folder, 20)) * 1000,
+            )
 
 
 def print_table(figures):
@@ -322,26 +415,42 @@ def print_table(figures):
         ours, *_ = of_products.values()
         cells = []
         for product, values in of_products.items():
-            ratios = [own / value for own, value in zip(ours, values) if value and values is not ours]
-            cells.append(f"{product} {median(values):.4g}" + (f" (ratio {median(ratios):.2f})" if ratios else ""))
+            ratios = [
+                own / value for own, value in zip(ours, values) if value and values is not ours
+            ]
+            cells.append(
+                f"{product} {median(values):.4g}"
+                + (f" (ratio {median(ratios):.2f})" if ratios else "")
+            )
         print(f"  {name}: {', '.join(cells)}")
 
 
 def main():
     parser = argument_parser(__doc__, "release")
-    parser.add_argument("names", nargs="*", metavar="SCENARIO", help=f"any of: {', '.join(SCENARIOS)} (default: all)")
+    parser.add_argument(
+        "names",
+        nargs="*",
+        metavar="SCENARIO",
+        help=f"any of: {', '.join(SCENARIOS)} (default: all)",
+    )
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--baseline", type=program, help="another build of the node, which gets turns like a peer")
+    parser.add_argument(
+        "--baseline", type=program, help="another build of the node, which gets turns like a peer"
+    )
     parser.add_argument("--no-peers", action="store_true", help="leave out Garage and MinIO")
     options, network = parser.parse_args(), Network()
     for name in set(options.names) - set(SCENARIOS):
         parser.error(f"there is no scenario {name}")
-    print("What an acknowledged upload means:", *(f"  {product.name}: {product.promise}" for product in (Nodes, Garage, Minio)), sep="\n")
+    print(
+        "What an acknowledged upload means:",
+        *(f"  {product.name}: {product.promise}" for product in (Nodes, Garage, Minio)),
+        sep="\n",
+    )
     for name in options.names or SCENARIOS:
         play, (ours, *peers) = SCENARIOS[name]
         products = [ours, *[Baseline] * bool(options.baseline), *peers * (not options.no_peers)]
         figures = defaultdict(lambda: defaultdict(list))
-        print(f"{name}: {play.__doc__}")
+        print(f"{name}: {inspect.getdoc(play)}")
         for number in range(options.rounds):
             for product in products[:: -1 if number % 2 else 1]:
                 for figure, value in play(Turn(product, network, options)):

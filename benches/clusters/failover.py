@@ -1,8 +1,8 @@
 """Measures how soon writes resume after one of three nodes is killed. The goal is 3 s.
 
-A client writes at each node. The time runs from the kill until both survivors have acknowledged a write that began
-after it. When only the process dies, its host refuses connections; when the host dies too, packets go unanswered.
-A missed goal is only a figure.
+A client writes at each node. The time runs from the kill until both survivors have acknowledged a
+write that began after it. When only the process dies, its host refuses connections; when the host
+dies too, packets go unanswered. A missed goal is only a figure.
 """
 
 import itertools
@@ -40,7 +40,11 @@ def measure(cluster, network, successes, is_coordinator, host_dies):
     time_to_write(cluster.nodes, successes, now())
     time.sleep(random.uniform(2, 3))
     coordinator = wait_until("a node coordinates", cluster.coordinator)
-    victim = coordinator if is_coordinator else random.choice([node for node in cluster.nodes if node is not coordinator])
+    victim = (
+        coordinator
+        if is_coordinator
+        else random.choice([node for node in cluster.nodes if node is not coordinator])
+    )
     survivors = [node for node in cluster.nodes if node is not victim]
     heal = network.impair([(victim.host, node.host) for node in survivors if host_dies], CUT)
     victim.stop()
@@ -60,8 +64,14 @@ def main():
         for node in cluster.nodes:
             threading.Thread(target=write, args=(node, successes[node]), daemon=True).start()
         for is_coordinator, host_dies in itertools.product([True, False], [False, True]):
-            times = [measure(cluster, network, successes, is_coordinator, host_dies) for _ in range(arguments.kills)]
-            who = f"the {'host' if host_dies else 'process'} of {'the coordinator' if is_coordinator else 'another node'}"
+            times = [
+                measure(cluster, network, successes, is_coordinator, host_dies)
+                for _ in range(arguments.kills)
+            ]
+            who = (
+                f"the {'host' if host_dies else 'process'} "
+                f"of {'the coordinator' if is_coordinator else 'another node'}"
+            )
             print(f"{who} dies: median {median(times):.2f} s, longest {max(times):.2f} s")
 
 

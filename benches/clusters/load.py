@@ -1,4 +1,6 @@
-"""The clients. They run in a process of their own, so that they do not hold up the packets of delayed links."""
+"""The clients. They run in a process of their own, so that they do not hold up the packets of
+delayed links.
+"""
 
 import itertools
 import multiprocessing
@@ -67,7 +69,9 @@ class Load:
 
     def get(self, sizes):
         """Reads what `put` has uploaded. Returns the seconds."""
-        get = lambda client, key: expect(checked(client.s3("GET", key)).body == small(key, sizes[key]), f"{key} has other bytes")
+        get = lambda client, key: expect(
+            checked(client.s3("GET", key)).body == small(key, sizes[key]), f"{key} has other bytes"
+        )
         return self._each(sizes, CLIENTS, get)[0]
 
     def put_in_one_piece(self, key, size):
@@ -78,12 +82,18 @@ class Load:
             yield from (content(number, PART) for number in range(size // PART))
             sent.append(now())
 
-        checked(Client(self.authority, 600, self.key).s3("PUT", key, body(), {"content-length": str(size)}))
+        checked(
+            Client(self.authority, 600, self.key).s3(
+                "PUT", key, body(), {"content-length": str(size)}
+            )
+        )
         return now() - sent[0]
 
     def put_in_parts(self, key, size):
         """Returns the seconds for the parts, and for the completion."""
-        return self._put_parts(key, {number: content(number, PART) for number in range(1, size // PART + 1)})
+        return self._put_parts(
+            key, {number: content(number, PART) for number in range(1, size // PART + 1)}
+        )
 
     def put_unique(self, key, size):
         """Uploads an object in parts that no other object has. Returns the seconds."""
@@ -105,7 +115,11 @@ class Load:
             status, _, response = client.s3("GET", key, streams=True)
             for number, chunk in enumerate(chunks, 1):
                 read = response.read(len(chunk))
-                expect(read == bytes(chunk), f"part {number} of {key} at {self.authority}: status {status}, and {len(read)} other bytes")
+                expect(
+                    read == bytes(chunk),
+                    f"part {number} of {key} at {self.authority}: status {status}, "
+                    f"and {len(read)} other bytes",
+                )
 
         return self._timed([key], get)[0]
 
@@ -113,7 +127,9 @@ class Load:
         """Returns the seconds for the completion."""
         parts = []
         while size:
-            parts.append((len(parts) + 1, content(f"{key}{size}", min(size, random.randint(5 * MIB, PART)))))
+            parts.append(
+                (len(parts) + 1, content(f"{key}{size}", min(size, random.randint(5 * MIB, PART))))
+            )
             size -= len(parts[-1][1])
         return self._put_parts(key, dict(random.sample(parts, len(parts))))[1]
 
@@ -122,42 +138,72 @@ class Load:
         (upload,) = checked(client.s3("POST", key, query={"uploads": ""})).elements("UploadId")
 
         def put(client, number):
-            return number, checked(client.s3("PUT", key, parts[number], query={"partNumber": number, "uploadId": upload})).headers["etag"]
+            return number, checked(
+                client.s3(
+                    "PUT", key, parts[number], query={"partNumber": number, "uploadId": upload}
+                )
+            ).headers["etag"]
 
         seconds, tags = self._each(parts, PARTS_AT_ONCE, put)
-        xml = "".join(f"<Part><PartNumber>{number}</PartNumber><ETag>{tag}</ETag></Part>" for number, tag in sorted(tags))
+        xml = "".join(
+            f"<Part><PartNumber>{number}</PartNumber><ETag>{tag}</ETag></Part>"
+            for number, tag in sorted(tags)
+        )
         xml = f"<CompleteMultipartUpload>{xml}</CompleteMultipartUpload>"
-        return seconds, *self._timed([xml], lambda client, xml: checked(client.s3("POST", key, xml, query={"uploadId": upload})))
+        return seconds, *self._timed(
+            [xml],
+            lambda client, xml: checked(client.s3("POST", key, xml, query={"uploadId": upload})),
+        )
 
     def copy_often(self, key, count):
-        copy = lambda client, number: checked(client.s3("PUT", f"{key}-{number}", headers={"x-amz-copy-source": f"/{BUCKET}/{key}"}))
+        copy = lambda client, number: checked(
+            client.s3("PUT", f"{key}-{number}", headers={"x-amz-copy-source": f"/{BUCKET}/{key}"})
+        )
         self._each(range(count), CLIENTS, copy)
 
     def list_keys(self, prefix, count):
         """Returns the seconds of each of so many listings."""
-        return self._timed(range(count), lambda client, _: checked(client.s3("GET", query={"list-type": 2, "prefix": prefix})))
+        return self._timed(
+            range(count),
+            lambda client, _: checked(client.s3("GET", query={"list-type": 2, "prefix": prefix})),
+        )
 
     def copy(self, key):
-        copy = lambda client, key: checked(client.s3("PUT", f"{key}-copy", headers={"x-amz-copy-source": f"/{BUCKET}/{key}"}))
+        copy = lambda client, key: checked(
+            client.s3("PUT", f"{key}-copy", headers={"x-amz-copy-source": f"/{BUCKET}/{key}"})
+        )
         return self._timed([key], copy)[0]
 
     def get_ranges(self, key, ranges):
-        """Reads ranges of what `put_in_parts` has uploaded, each within one part. Returns the seconds of each."""
+        """Reads ranges of what `put_in_parts` has uploaded, each within one part. Returns the
+        seconds of each.
+        """
 
         def get(client, range):
-            body = checked(client.s3("GET", key, headers={"range": f"bytes={range.start}-{range.stop - 1}"})).body
-            expect(body == content(range.start // PART + 1, PART)[range.start % PART :][: len(range)], f"{range} has other bytes")
+            body = checked(
+                client.s3("GET", key, headers={"range": f"bytes={range.start}-{range.stop - 1}"})
+            ).body
+            expect(
+                body == content(range.start // PART + 1, PART)[range.start % PART :][: len(range)],
+                f"{range} has other bytes",
+            )
 
         return self._timed(ranges, get)
 
     def get_parts(self, key, size):
         """Reads all that `put_in_parts` has uploaded, in one request. Returns the seconds."""
-        return self._get_chunks(key, [content(number, PART) for number in range(1, size // PART + 1)])
+        return self._get_chunks(
+            key, [content(number, PART) for number in range(1, size // PART + 1)]
+        )
 
     def miss(self, folder, count):
-        """Asks the native API for keys and GUIDs that do not exist. Returns the seconds of each request."""
+        """Asks the native API for keys and GUIDs that do not exist. Returns the seconds of each
+        request.
+        """
         headers = {"authorization": "Bearer {}:{}".format(*self.key)}
-        ask = lambda client, path: expect(client.send("GET", path, headers=headers).status == 404, f"{path} exists")
+        ask = lambda client, path: expect(
+            client.send("GET", path, headers=headers).status == 404, f"{path} exists"
+        )
         return self._timed([f"{folder}/{uuid.uuid4()}" for _ in range(count)], ask)
 
 
@@ -182,9 +228,16 @@ def checked(answer):
 
 def tcp_seconds(sender, receiver, size):
     """How long one TCP connection between two hosts takes for so many bytes."""
-    with subprocess.Popen(sender.command(sys.executable, __file__, "send", sender.address, str(size)), stdout=subprocess.PIPE) as sending:
+    with subprocess.Popen(
+        sender.command(sys.executable, __file__, "send", sender.address, str(size)),
+        stdout=subprocess.PIPE,
+    ) as sending:
         sending.stdout.readline()
-        return float(subprocess.check_output(receiver.command(sys.executable, __file__, "receive", sender.address, str(size))))
+        return float(
+            subprocess.check_output(
+                receiver.command(sys.executable, __file__, "receive", sender.address, str(size))
+            )
+        )
 
 
 if __name__ == "__main__":

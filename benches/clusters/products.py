@@ -1,4 +1,6 @@
-"""Starts the products that are compared. Each server has a host of its own, and each cluster an empty bucket."""
+"""Starts the products that are compared. Each server has a host of its own, and each cluster an
+empty bucket.
+"""
 
 import os
 import shutil
@@ -19,11 +21,15 @@ def du(*folders):
 
 
 class Product:
-    """A cluster that keeps `copies` copies of each object. `authorities` are the S3 addresses of its servers."""
+    """A cluster that keeps `copies` copies of each object. `authorities` are the S3 addresses of
+    its servers.
+    """
 
     def __init__(self, hosts, copies, options):
         self.hosts, self.copies, self.options = hosts, copies, options
-        self.folder = Path(tempfile.mkdtemp(prefix="compare-", dir=os.environ.get("TMPDIR", os.environ["TARGET"])))
+        self.folder = Path(
+            tempfile.mkdtemp(prefix="compare-", dir=os.environ.get("TMPDIR", os.environ["TARGET"]))
+        )
 
     def __enter__(self):
         self.start()
@@ -36,15 +42,23 @@ class Product:
         return Client(authority, 30, self.key)
 
     def await_copies(self, count):
-        """Waits until `count` objects have all their copies. A peer counts as done with its last answer, in its favour."""
+        """Waits until `count` objects have all their copies. A peer counts as done with its last
+        answer, in its favour.
+        """
 
     def await_bytes(self, size):
         """The same for objects of so many bytes in all."""
 
     def await_object(self, key, servers=None):
-        """Waits until the first so many servers can read an object. Those of new peers sometimes fail for a while."""
-        serves = lambda authority: self.client(authority).s3("GET", key, headers={"range": "bytes=-1"}).status == 206
-        wait_until(f"{self.name} serves {key}", lambda: all(map(serves, self.authorities[:servers])))
+        """Waits until the first so many servers can read an object. Those of new peers sometimes
+        fail for a while.
+        """
+        serves = lambda authority: (
+            self.client(authority).s3("GET", key, headers={"range": "bytes=-1"}).status == 206
+        )
+        wait_until(
+            f"{self.name} serves {key}", lambda: all(map(serves, self.authorities[:servers]))
+        )
 
     def await_repair(self):
         """Waits until all objects have their copies or shards."""
@@ -76,7 +90,9 @@ class Peer(Product):
 
 class Garage(Peer):
     name = "Garage"
-    promise = "bytes and metadata are synced on 2 disks (both fsync settings on); a third copy may follow"
+    promise = (
+        "bytes and metadata are synced on 2 disks (both fsync settings on); a third copy may follow"
+    )
     # With fsync, Garage writes faster with SQLite than with its default, LMDB.
     engine = "sqlite"
 
@@ -99,15 +115,26 @@ class Minio(Peer):
 
 class Nodes(Product):
     name = "Gossip CDN"
-    promise = "the bytes are synced on 2 disks, and the record on a majority of the voters (a strong bucket)"
+    promise = (
+        "the bytes are synced on 2 disks, and the record on a majority of the voters (a strong "
+        "bucket)"
+    )
     key = KEY, SECRET
 
     def start(self):
         self.cluster = Cluster(self.hosts, self.binary()).__enter__()
-        self.nodes, self.authorities = self.cluster.nodes, [node.authority for node in self.cluster.nodes]
+        self.nodes, self.authorities = (
+            self.cluster.nodes,
+            [node.authority for node in self.cluster.nodes],
+        )
         if len(self.nodes) > self.copies:
             self.nodes[0].output("settings", f"copies={self.copies}")
-            wait_until("the setting has spread", lambda: all(f"copies={self.copies}" in node.output("settings") for node in self.nodes))
+            wait_until(
+                "the setting has spread",
+                lambda: all(
+                    f"copies={self.copies}" in node.output("settings") for node in self.nodes
+                ),
+            )
 
     def binary(self):
         return self.options.binary
@@ -122,10 +149,15 @@ class Nodes(Product):
     def disk_bytes(self):
         """Without the cache, which makes way for files."""
         self.await_repair()
-        return du(*(node.data for node in self.nodes)) - sum(node.placement()["cached_bytes"] for node in self.nodes)
+        return du(*(node.data for node in self.nodes)) - sum(
+            node.placement()["cached_bytes"] for node in self.nodes
+        )
 
     def processor_seconds(self):
-        fields = [Path(f"/proc/{node.process.pid}/stat").read_text().rsplit(")", 1)[1].split() for node in self.nodes]
+        fields = [
+            Path(f"/proc/{node.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
+            for node in self.nodes
+        ]
         return sum(int(row[11]) + int(row[12]) for row in fields) / os.sysconf("SC_CLK_TCK")
 
     def kill(self, server):

@@ -1,4 +1,6 @@
-"""Measures the console of one locked node. A missed goal is only a figure; a wrong result is an error."""
+"""Measures the console of one locked node. A missed goal is only a figure; a wrong result is an
+error.
+"""
 
 import contextlib
 import hashlib
@@ -16,7 +18,8 @@ from proxy import Proxy
 from rows import run
 from servers import ADMIN, KEY, Connection, OneNode
 
-# Resolves to the milliseconds from the start of the navigation until the frame with the first file has been drawn.
+# Resolves to the milliseconds from the start of the navigation until the frame with the first file
+# has been drawn.
 FIRST_SCREEN = """window.firstScreen ??= new Promise((resolve, reject) => {
     setTimeout(reject, 60000, 'the first file was not shown');
     const look = () => document.querySelector('tbody')?.textContent.includes('000000.txt')
@@ -24,7 +27,8 @@ FIRST_SCREEN = """window.firstScreen ??= new Promise((resolve, reject) => {
     look();
 })"""
 VISIBLE_PHOTOS_ARE_LOADED = """all => all.length > 0
-    && all.every(photo => photo.naturalWidth > 0 || photo.getBoundingClientRect().top > innerHeight)"""
+    && all.every(photo => photo.naturalWidth > 0
+        || photo.getBoundingClientRect().top > innerHeight)"""
 
 
 class Console(OneNode):
@@ -39,13 +43,18 @@ class Console(OneNode):
     def start(self):
         super().start()
         self.url = self.members[0].url
-        wait_until("the bucket is created", lambda: Connection(self.ports[0]).ask("PUT", "/-/buckets/files", ADMIN).status < 300)
+        wait_until(
+            "the bucket is created",
+            lambda: Connection(self.ports[0]).ask("PUT", "/-/buckets/files", ADMIN).status < 300,
+        )
 
 
 @contextlib.contextmanager
 def chromium():
     with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-proxy-server"])
+        yield playwright.chromium.launch(
+            executable_path=shutil.which("chromium"), args=["--no-proxy-server"]
+        )
 
 
 def press(page, name):
@@ -65,7 +74,10 @@ def open_bucket(browser, url):
 
 
 def write_photos(folder):
-    """Writes 200 JPEGs of 12 megapixels. They have detail at several scales, so their thumbnails have some too."""
+    """Writes 200 JPEGs of 12 megapixels. They have detail at several scales, so their thumbnails
+    have some too.
+    """
+
     def noise(width):
         size = width, width * 3 // 4
         return Image.frombytes("RGB", size, os.urandom(3 * size[0] * size[1])).resize((4000, 3000))
@@ -80,7 +92,10 @@ def album():
     """A shared album of 200 photos of 4 MB: downloads for its first screen (goal: 1 MB)"""
     with Console() as node, chromium() as browser:
         write_photos(photos := node.folder / "album")
-        print(f"  the smallest photo has {min(photo.stat().st_size for photo in photos.iterdir()) / 1e6:.1f} MB")
+        print(
+            "  the smallest photo has "
+            f"{min(photo.stat().st_size for photo in photos.iterdir()) / 1e6:.1f} MB"
+        )
         owner = open_bucket(browser, node.url)
         owner.get_by_label("Upload folder").set_input_files(photos)
         owner.get_by_text("200 uploaded").first.wait_for()
@@ -90,14 +105,20 @@ def album():
         press(owner, "Create link")
         link = owner.get_by_role("dialog").locator("code").inner_text()
         for width in 1200, 390:
-            proxy, visitor = Proxy(node.ports[0]), browser.new_page(viewport={"width": width, "height": 800})
+            proxy, visitor = (
+                Proxy(node.ports[0]),
+                browser.new_page(viewport={"width": width, "height": 800}),
+            )
             visitor.goto(link.replace(node.url, proxy.url), wait_until="networkidle")
             assert visitor.locator(".gallery img").evaluate_all(VISIBLE_PHOTOS_ARE_LOADED)
             print(f"  {width} x 800: {proxy.bytes['down'] / 1000:.0f} KB")
 
 
 def folder():
-    """A folder of 100,000 keys: seconds until its first screen, in 15 loads of each kind (goal: 0.5)"""
+    """A folder of 100,000 keys: seconds until its first screen, in 15 loads of each kind
+    (goal: 0.5)
+    """
+
     def write(first):
         connection = Connection(node.ports[0])
         for number in range(first, 100_000, 32):
@@ -117,19 +138,27 @@ def folder():
         times = {"while the browser starts": [], "empty cache": [], "warm cache": []}
         for _ in range(15):
             with chromium() as browser:
-                times["while the browser starts"].append(first_screen(browser.new_page(storage_state=signed_in)))
+                times["while the browser starts"].append(
+                    first_screen(browser.new_page(storage_state=signed_in))
+                )
             with chromium() as browser:
                 page = browser.new_page(storage_state=signed_in)
-                # Chromium's own start keeps two cores busy for about a second, even with a blank page.
+                # Chromium's own start keeps two cores busy for about a second, even with a blank
+                # page.
                 time.sleep(2)
                 times["empty cache"].append(first_screen(page))
                 times["warm cache"].append(first_screen(page))
         for name, seconds in times.items():
-            print(f"  {name}: median {median(seconds):.2f}, from {min(seconds):.2f} to {max(seconds):.2f}")
+            print(
+                f"  {name}: median {median(seconds):.2f}, from {min(seconds):.2f} "
+                f"to {max(seconds):.2f}"
+            )
 
 
 def upload():
-    """An upload of 2 GiB: its connections are cut after a third, and its node is killed after two thirds"""
+    """An upload of 2 GiB: its connections are cut after a third, and its node is killed after two
+    thirds
+    """
     size = 2 << 30
     with Console() as node, chromium() as browser:
         with open(video := node.folder / "video.mp4", "wb") as file:
@@ -144,10 +173,18 @@ def upload():
         node.members[0].start()
         page.get_by_text("1 uploaded").first.wait_for()
         seconds = time.monotonic() - start
-        stored = urllib.request.urlopen(urllib.request.Request(f"{node.url}/files/video.mp4", headers=ADMIN))
+        stored = urllib.request.urlopen(
+            urllib.request.Request(f"{node.url}/files/video.mp4", headers=ADMIN)
+        )
         with open(video, "rb") as file:
-            assert hashlib.file_digest(stored, "sha256").digest() == hashlib.file_digest(file, "sha256").digest()
-        print(f"  identical after {seconds:.0f} s; {proxy.bytes['up'] / size:.3f} bytes were sent for each byte")
+            assert (
+                hashlib.file_digest(stored, "sha256").digest()
+                == hashlib.file_digest(file, "sha256").digest()
+            )
+        print(
+            f"  identical after {seconds:.0f} s; {proxy.bytes['up'] / size:.3f} "
+            "bytes were sent for each byte"
+        )
 
 
 run(__doc__, album, folder, upload)

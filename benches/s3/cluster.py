@@ -1,8 +1,8 @@
 """Measures strong buckets: three nodes of the release binary beside four servers of MinIO, in turn.
 
-Needs wrk, MinIO (`benches/install`) and `cargo build-release`. Both clusters have their default settings, answer a
-write when it survives the loss of a disk, and are linearizable. The load is spread over all servers of a cluster. A
-missed goal is only a figure; a failed request is an error.
+Needs wrk, MinIO (`benches/install`) and `cargo build-release`. Both clusters have their default
+settings, answer a write when it survives the loss of a disk, and are linearizable. The load is
+spread over all servers of a cluster. A missed goal is only a figure; a failed request is an error.
 """
 
 import argparse
@@ -21,7 +21,8 @@ from peer_servers import LocalHost, Minio
 SIZE, SECONDS = 4096, 4
 # It is divisible by three and by four.
 CONNECTIONS = 48
-# In a container, MinIO refuses peers with a loopback address. So everything runs in a network namespace with this one.
+# In a container, MinIO refuses peers with a loopback address. So everything runs in a network
+# namespace with this one.
 HOST = "10.0.0.1"
 
 
@@ -47,7 +48,12 @@ def nodes(binary):
 
 
 def spread(servers, script, arguments):
-    return rate([start_wrk(server, 1, CONNECTIONS // len(servers), SECONDS, script, *arguments[server]) for server in servers])
+    return rate(
+        [
+            start_wrk(server, 1, CONNECTIONS // len(servers), SECONDS, script, *arguments[server])
+            for server in servers
+        ]
+    )
 
 
 def listing(servers, turn):
@@ -60,9 +66,19 @@ def listing(servers, turn):
 def put(servers, turn):
     """PUT of 4 KiB, requests a second (goal: 3 times MinIO's)"""
     for server in servers:
-        paths = (presigned(server, "PUT", f"put/{turn}-{server}-{number}".replace(":", "-")) for number in range(SECONDS * 10_000))
+        paths = (
+            presigned(server, "PUT", f"put/{turn}-{server}-{number}".replace(":", "-"))
+            for number in range(SECONDS * 10_000)
+        )
         (FOLDER / f"{server}-0").write_text("\n".join(paths))
-    return spread(servers, "put.lua", {server: (str(SIZE), f"{turn}-{server.split(':')[1]}", FOLDER / f"{server}-") for server in servers})
+    return spread(
+        servers,
+        "put.lua",
+        {
+            server: (str(SIZE), f"{turn}-{server.split(':')[1]}", FOLDER / f"{server}-")
+            for server in servers
+        },
+    )
 
 
 def get(servers, turn):
@@ -70,31 +86,57 @@ def get(servers, turn):
     if turn == 0:
         fill(servers[0], "get", 1000, SIZE)
     for server in servers:
-        (FOLDER / server).write_text("\n".join(presigned(server, "GET", f"get/{number:07}") for number in range(1000)))
+        (FOLDER / server).write_text(
+            "\n".join(presigned(server, "GET", f"get/{number:07}") for number in range(1000))
+        )
     return spread(servers, "get.lua", {server: [FOLDER / server] for server in servers})
 
 
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--pairs", type=int, default=5, help="turns of each cluster")
 parser.add_argument("--binary", default=os.environ["TARGET"] + "/release/gossip-cdn")
-parser.add_argument("--baseline", help="compare with three nodes of this other build instead of MinIO")
-parser.add_argument("--versioning", action="store_true", help="also measure three nodes whose bucket keeps versions")
+parser.add_argument(
+    "--baseline", help="compare with three nodes of this other build instead of MinIO"
+)
+parser.add_argument(
+    "--versioning", action="store_true", help="also measure three nodes whose bucket keeps versions"
+)
 parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
 options = parser.parse_args()
 if not options.isolated:
-    sys.exit(subprocess.call(["unshare", "--map-root-user", "--net", sys.executable, *sys.argv, "--isolated"]))
-subprocess.run(["ip", "-batch", "-"], input=f"link set lo up\naddress add {HOST}/32 dev lo\n", text=True, check=True)
+    sys.exit(
+        subprocess.call(
+            ["unshare", "--map-root-user", "--net", sys.executable, *sys.argv, "--isolated"]
+        )
+    )
+subprocess.run(
+    ["ip", "-batch", "-"],
+    input=f"link set lo up\naddress add {HOST}/32 dev lo\n",
+    text=True,
+    check=True,
+)
 peer = "the baseline" if options.baseline else "MinIO"
-clusters = {peer: nodes(options.baseline) if options.baseline else minio(), "nodes": nodes(options.binary)}
+clusters = {
+    peer: nodes(options.baseline) if options.baseline else minio(),
+    "nodes": nodes(options.binary),
+}
 if options.versioning:
     clusters["with versioning"] = nodes(options.binary)
 for servers in clusters.values():
     wait_until("every server has the bucket", lambda: all(map(has_bucket, servers)))
 if options.versioning:
-    client(f"http://{servers[0]}").put_bucket_versioning(Bucket=BUCKET, VersioningConfiguration={"Status": "Enabled"})
+    client(f"http://{servers[0]}").put_bucket_versioning(
+        Bucket=BUCKET, VersioningConfiguration={"Status": "Enabled"}
+    )
 for row in get, listing, put:
-    turns = [{name: row(servers, turn) for name, servers in clusters.items()} for turn in range(options.pairs)]
+    turns = [
+        {name: row(servers, turn) for name, servers in clusters.items()}
+        for turn in range(options.pairs)
+    ]
     print(row.__doc__)
     for name in clusters:
         ratio = median(turn[name] / turn[peer] for turn in turns)
-        print(f"  {name}: {median(turn[name] for turn in turns):.0f}, {ratio:.2f} of {peer}", flush=True)
+        print(
+            f"  {name}: {median(turn[name] for turn in turns):.0f}, {ratio:.2f} of {peer}",
+            flush=True,
+        )

@@ -1,8 +1,8 @@
 """Measures the S3 API of the release binary, one node beside one of Garage, in turn.
 
 Needs wrk, nginx, Garage (`benches/install`) and `cargo build-release`. Both servers log every
-request into a file, and answer a write when the disk has it. A missed goal is only a figure; a failed request is an
-error.
+request into a file, and answer a write when the disk has it. A missed goal is only a figure; a
+failed request is an error.
 """
 
 import argparse
@@ -31,7 +31,9 @@ def node():
 
 
 def sink():
-    """Shows what a client needs for itself: nginx drops the uploads, and serves the files and the list of `sync`."""
+    """Shows what a client needs for itself: nginx drops the uploads, and serves the files and the
+    list of `sync`.
+    """
     answers = """
         root .; if ($request_method = PUT) { return 200; }
         rewrite /([0-9]+)$ /files/$1 break; rewrite ^ /list break;
@@ -54,7 +56,10 @@ def wrk(server, script, *arguments):
 def put(server, turn):
     """PUT of 1 KiB, requests a second (goal: at least 4)"""
     for thread in range(2):
-        paths = (presigned(server, "PUT", f"put/{turn}-{thread}-{number}") for number in range(SECONDS * 25_000))
+        paths = (
+            presigned(server, "PUT", f"put/{turn}-{thread}-{number}")
+            for number in range(SECONDS * 25_000)
+        )
         (FOLDER / f"paths{thread}").write_text("\n".join(paths))
     return wrk(server, "put.lua", "1024", str(turn), FOLDER / "paths")
 
@@ -63,13 +68,23 @@ def get(server, turn):
     """GET of 1 KiB, requests a second (goal: at least 1.2)"""
     if turn == 0:
         fill(server, "get", 1000, 1024)
-    (FOLDER / "paths").write_text("\n".join(presigned(server, "GET", f"get/{number:07}") for number in range(1000)))
+    (FOLDER / "paths").write_text(
+        "\n".join(presigned(server, "GET", f"get/{number:07}") for number in range(1000))
+    )
     return wrk(server, "get.lua", FOLDER / "paths")
 
 
 def s5cmd_sync(server, source, target):
     os.sync()
-    command = ["s5cmd", "--log", "error", "--numworkers", str(CONNECTIONS), "--endpoint-url", f"http://{server}"]
+    command = [
+        "s5cmd",
+        "--log",
+        "error",
+        "--numworkers",
+        str(CONNECTIONS),
+        "--endpoint-url",
+        f"http://{server}",
+    ]
     begun = time.monotonic()
     subprocess.check_call([*command, "sync", source, target])
     return time.monotonic() - begun
@@ -83,11 +98,16 @@ def sync(server, turn):
         (FOLDER / f"files/{number}").write_bytes(os.urandom(FILE_SIZE))
     up = s5cmd_sync(server, f"{FOLDER}/files/", f"s3://{BUCKET}/sync/{turn}/")
     facts = f"<Size>{FILE_SIZE}</Size><LastModified>2020-01-01T00:00:00Z</LastModified>"
-    keys = "".join(f"<Contents><Key>sync/{turn}/{number}</Key>{facts}</Contents>" for number in range(FILES))
+    keys = "".join(
+        f"<Contents><Key>sync/{turn}/{number}</Key>{facts}</Contents>" for number in range(FILES)
+    )
     (FOLDER / "list").write_text(f"<ListBucketResult>{keys}</ListBucketResult>")
     back = Path(tempfile.mkdtemp(dir=FOLDER))
     down = s5cmd_sync(server, f"s3://{BUCKET}/sync/{turn}/*", f"{back}/")
-    assert all((back / file.name).read_bytes() == file.read_bytes() for file in (FOLDER / "files").iterdir())
+    assert all(
+        (back / file.name).read_bytes() == file.read_bytes()
+        for file in (FOLDER / "files").iterdir()
+    )
     print(f"{server}: up {up:.1f} s, down {down:.1f} s", flush=True)
     return up + down
 
@@ -98,7 +118,11 @@ def listing(server, turn):
         fill(server, "list", arguments.keys, 0)
     begun, count, query = time.monotonic(), 0, {"list-type": 2, "prefix": "list/"}
     while True:
-        page = send("GET", f"http://{server}" + presigned(server, "GET", "", "&" + urlencode(sorted(query.items())))).data
+        page = send(
+            "GET",
+            f"http://{server}"
+            + presigned(server, "GET", "", "&" + urlencode(sorted(query.items()))),
+        ).data
         count += page.count(b"<Key>")
         if not (cursor := re.search(b"<NextContinuationToken>(.*?)<", page)):
             assert count == arguments.keys, count
@@ -120,7 +144,10 @@ def memory():
     with ThreadPoolExecutor(10) as pool:
         list(pool.map(upload, range(10)))
     peak = peak_mib(served.process)
-    print(f"ten multipart uploads of 1 GiB at once, ten parts of each at a time: {peak:.0f} MiB (goal: at most 256)")
+    print(
+        f"ten multipart uploads of 1 GiB at once, ten parts of each at a time: {peak:.0f} "
+        "MiB (goal: at most 256)"
+    )
 
 
 ROWS = {"put": put, "get": get, "sync": sync, "list": listing}
@@ -135,10 +162,16 @@ if rows := [ROWS[name] for name in arguments.rows if name in ROWS]:
     servers = {"Garage": garage(), "node": node().authority}
 for row in rows:
     compared = servers | ({"a server that does nothing": sink()} if row is sync else {})
-    turns = [{name: row(server, turn) for name, server in compared.items()} for turn in range(arguments.pairs)]
+    turns = [
+        {name: row(server, turn) for name, server in compared.items()}
+        for turn in range(arguments.pairs)
+    ]
     print(row.__doc__)
     for name in compared:
         ratio = median(turn[name] / turn["Garage"] for turn in turns)
-        print(f"  {name}: {median(turn[name] for turn in turns):.2f}, {ratio:.2f} of Garage", flush=True)
+        print(
+            f"  {name}: {median(turn[name] for turn in turns):.2f}, {ratio:.2f} of Garage",
+            flush=True,
+        )
 if "memory" in arguments.rows:
     memory()

@@ -12,8 +12,21 @@ from servers import KEY, NAME, Nodes, Server, get
 def certify(folder):
     """Returns the files of a new certificate and its key."""
     files = folder / "certificate.pem", folder / "key.pem"
-    flags = "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", f"/CN={NAME}"
-    subprocess.run(["openssl", "req", *flags, "-out", files[0], "-keyout", files[1]], check=True, capture_output=True)
+    flags = (
+        "-x509",
+        "-newkey",
+        "ec",
+        "-pkeyopt",
+        "ec_paramgen_curve:P-256",
+        "-nodes",
+        "-subj",
+        f"/CN={NAME}",
+    )
+    subprocess.run(
+        ["openssl", "req", *flags, "-out", files[0], "-keyout", files[1]],
+        check=True,
+        capture_output=True,
+    )
     return files
 
 
@@ -35,13 +48,22 @@ class Site(Nodes):
     def command(self, number, *words):
         """Starts a command that the caller may kill."""
         settings = {"GOSSIP_CDN_KEY": KEY, "GOSSIP_CDN_NODE": self.members[number].url}
-        return subprocess.Popen([self.binary, *words], env=os.environ | settings, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+        return subprocess.Popen(
+            [self.binary, *words],
+            env=os.environ | settings,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+        )
 
     def publish(self, page):
         """Returns when all nodes serve that page."""
         (self.root / "index.html").write_text(page)
         self.members[0].output("publish", self.root, "site", "--domain", NAME)
-        wait_until("all nodes serve the page", lambda: all(get(port, "/").data.decode() == page for port in self.ports))
+        wait_until(
+            "all nodes serve the page",
+            lambda: all(get(port, "/").data.decode() == page for port in self.ports),
+        )
 
     def objects(self):
         """The size of each object in the site's bucket."""

@@ -1,4 +1,6 @@
-"""Measures nodes that serve a site, beside nginx. A missed goal is only a figure; a wrong response is an error."""
+"""Measures nodes that serve a site, beside nginx. A missed goal is only a figure; a wrong response
+is an error.
+"""
 
 from releases import changed, churn, spread
 from rows import run

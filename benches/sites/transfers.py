@@ -19,11 +19,15 @@ from servers import NAME, get
 
 
 def compressed():
-    """A script of 130 KB (goals: 1.02 of the size of `brotli -q 11`; 10 times the rate of nginx with `gzip on`)"""
+    """A script of 130 KB
+    (goals: 1.02 of the size of `brotli -q 11`; 10 times the rate of nginx with `gzip on`)
+    """
 
     def rate(port):
         headers = "-H", f"Host: {NAME}", "-H", "Accept-Encoding: gzip, br"
-        said = subprocess.check_output(["wrk", "-t1", "-c64", "-d3s", *headers, f"http://127.0.0.1:{port}/a.js"], text=True)
+        said = subprocess.check_output(
+            ["wrk", "-t1", "-c64", "-d3s", *headers, f"http://127.0.0.1:{port}/a.js"], text=True
+        )
         assert "Non-2xx" not in said and "errors" not in said, said
         return float(re.search(r"Requests/sec:\s*(\S+)", said)[1])
 
@@ -36,14 +40,22 @@ def compressed():
         wait_until("the file is compressed", lambda: ask(site).headers["Content-Encoding"] == "br")
         assert subprocess.check_output(["brotli", "-d"], input=ask(site).data) == script
         best = len(subprocess.check_output(["brotli", "-q", "11"], input=script))
-        print(f"  {len(ask(site).data)} bytes, {len(ask(site).data) / best:.3f} of brotli's; nginx sends {len(ask(nginx).data)}")
+        print(
+            f"  {len(ask(site).data)} bytes, {len(ask(site).data) / best:.3f} of brotli's; "
+            f"nginx sends {len(ask(nginx).data)}"
+        )
         rounds = [(rate(site.ports[0]), rate(nginx.ports[0])) for _ in range(5)]
         ours, theirs = map(median, zip(*rounds))
-        print(f"  {ours:.0f} a second, nginx {theirs:.0f}; median ratio {median(a / b for a, b in rounds):.1f}")
+        print(
+            f"  {ours:.0f} a second, nginx {theirs:.0f}; "
+            f"median ratio {median(a / b for a, b in rounds):.1f}"
+        )
 
 
 def distant(port):
-    """A port that leads to that one, and delays the bytes in each direction by 25 ms. Its bandwidth has no limit."""
+    """A port that leads to that one, and delays the bytes in each direction by 25 ms. Its bandwidth
+    has no limit.
+    """
 
     async def carry(reader, writer):
         while chunk := await reader.read(1 << 20):
@@ -52,7 +64,9 @@ def distant(port):
 
     async def connect(reader, writer):
         other_reader, other_writer = await asyncio.open_connection("127.0.0.1", port)
-        await asyncio.gather(carry(reader, other_writer), carry(other_reader, writer), return_exceptions=True)
+        await asyncio.gather(
+            carry(reader, other_writer), carry(other_reader, writer), return_exceptions=True
+        )
 
     loop, own = asyncio.new_event_loop(), free_port()
     loop.run_until_complete(asyncio.start_server(connect, "127.0.0.1", own))
@@ -61,11 +75,15 @@ def distant(port):
 
 
 def multiplexed():
-    """100 files of 10 KiB over one new HTTP/2 connection with a round trip of 50 ms (goal: 1.25 of nginx's time)"""
+    """100 files of 10 KiB over one new HTTP/2 connection with a round trip of 50 ms
+    (goal: 1.25 of nginx's time)
+    """
 
     def milliseconds(port):
         urls = [f"https://{NAME}/{number}.bin" for number in range(100)]
-        said = subprocess.check_output(["h2load", "-n100", "-m100", f"--connect-to=127.0.0.1:{port}", *urls], text=True)
+        said = subprocess.check_output(
+            ["h2load", "-n100", "-m100", f"--connect-to=127.0.0.1:{port}", *urls], text=True
+        )
         assert "protocol: h2" in said and "100 2xx" in said, said
         return float(re.search(r"finished in (\S+)ms", said)[1])
 
@@ -76,7 +94,10 @@ def multiplexed():
         ports = distant(site.ports[0]), distant(nginx.ports[0])
         rounds = [tuple(map(milliseconds, ports)) for _ in range(9)]
         ours, theirs = map(median, zip(*rounds))
-        print(f"  {ours:.0f} ms, nginx {theirs:.0f} ms; median ratio {median(a / b for a, b in rounds):.2f}")
+        print(
+            f"  {ours:.0f} ms, nginx {theirs:.0f} ms; "
+            f"median ratio {median(a / b for a, b in rounds):.2f}"
+        )
 
 
 class Streams:
@@ -86,19 +107,31 @@ class Streams:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         context.set_alpn_protocols(["h2"])
-        self.socket, self.next = context.wrap_socket(socket.create_connection(("127.0.0.1", port), 120), server_hostname=NAME), 1
+        self.socket, self.next = (
+            context.wrap_socket(
+                socket.create_connection(("127.0.0.1", port), 120), server_hostname=NAME
+            ),
+            1,
+        )
         self.socket.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
         self.send(4, 0, 0, b"")
         self.frames = self.socket.makefile("rb")
 
     def send(self, kind, flags, stream, payload):
-        self.socket.sendall(len(payload).to_bytes(3) + struct.pack(">BBI", kind, flags, stream) + payload)
+        self.socket.sendall(
+            len(payload).to_bytes(3) + struct.pack(">BBI", kind, flags, stream) + payload
+        )
 
     def open(self, path):
         """Starts 100 downloads, and waits for their headers."""
         streams, self.next, answered = range(self.next, self.next + 200, 2), self.next + 200, 0
         for stream in streams:
-            self.send(1, 5, stream, b"\x82\x87\x04%c%s\x01%c%s" % (len(path), path.encode(), len(NAME), NAME.encode()))
+            self.send(
+                1,
+                5,
+                stream,
+                b"\x82\x87\x04%c%s\x01%c%s" % (len(path), path.encode(), len(NAME), NAME.encode()),
+            )
         while answered < 100:
             header = self.frames.read(9)
             payload = self.frames.read(int.from_bytes(header[:3]))
@@ -118,9 +151,14 @@ def stalled():
             for stream in connection.open("/large"):
                 connection.send(3, 0, stream, (8).to_bytes(4))
             if turn in (5, 50):
-                print(f"  {turn * 100} cancelled: at most {peak_mib(site.members[0].process):.0f} MiB")
+                print(
+                    f"  {turn * 100} cancelled: at most {peak_mib(site.members[0].process):.0f} MiB"
+                )
         connections, start = [Streams(site.ports[0]) for _ in range(10)], time.monotonic()
         [connection.open("/large") for connection in connections]
         assert get(site.ports[0], "/").status == 200
         [connection.frames.read() for connection in connections]
-        print(f"  1,000 stalled on 10 connections: at most {peak_mib(site.members[0].process):.0f} MiB, closed after {time.monotonic() - start:.0f} s")
+        print(
+            f"  1,000 stalled on 10 connections: at most {peak_mib(site.members[0].process):.0f} "
+            f"MiB, closed after {time.monotonic() - start:.0f} s"
+        )

@@ -1,4 +1,5 @@
--- Asks for paths in turn, from a file that lists one a line. wrk has prepared nothing: each request is made once, before the first is sent.
+-- Asks for paths in turn, from a file that lists one on each line. All requests are built before
+-- the first is sent.
 local requests = {}
 local next = 0
 

@@ -1,4 +1,5 @@
--- Puts a new file with every request: no two have the same bytes. Where paths have to be signed, each thread takes them from a list of its own.
+-- Puts a new file with every request: no two have the same bytes. Where paths have to be signed,
+-- each thread takes them from a list of its own.
 local threads = 0
 local size, run, signed
 local count = 0
