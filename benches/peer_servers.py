@@ -92,7 +92,8 @@ class S3Cluster:
         return int(subprocess.run(command, stdout=subprocess.PIPE).stdout)
 
     def _has_bucket(self):
-        return all(self._bucket_status(server, "--head") == 200 for server in self.authorities)
+        # This lists the objects: a new Garage answers HEAD before it has the cluster's layout.
+        return all(self._bucket_status(server) == 200 for server in self.authorities)
 
 
 class Garage(S3Cluster):
