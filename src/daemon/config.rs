@@ -564,8 +564,7 @@ impl NodeConfig {
             },
             admin_key,
             link_aliases: LinkAliases::default(),
-            unconfirmed: Default::default(),
-            unfilled: Default::default(),
+            joining: Default::default(),
             max_requests: self
                 .max_connections
                 .or_else(|| closed.then(default_max_connections))

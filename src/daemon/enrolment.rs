@@ -17,9 +17,9 @@
 
 mod disks;
 mod founding;
-pub(crate) mod newcomer;
 mod repair;
-mod second_network;
+pub(crate) mod second_network;
+pub(crate) mod state_file;
 mod waiting_room;
 
 use std::net::TcpListener;
@@ -31,11 +31,11 @@ use gossip_cdn_protocol::model::admission::founding::Plan;
 use gossip_cdn_protocol::model::admission::{Configured, Enrolment, OwnerKey};
 use gossip_cdn_protocol::{Member, NetworkId};
 use gossip_cdn_runtime::peers::public_invitation;
+use gossip_cdn_service::readiness::joining::JoinState;
 use gossip_cdn_store::{Identity, OpenError, Options, Owner, Store, Writer, set_aside};
 use tokio::task::spawn_blocking;
 
-use self::founding::Joining;
-pub(crate) use self::second_network::SecondNetwork;
+use self::state_file::StateFile;
 use crate::config::{NodeConfig, Secrets};
 use crate::{Announcer, StartError};
 
@@ -43,6 +43,7 @@ use crate::{Announcer, StartError};
 struct Opening<'a> {
     config: &'a NodeConfig,
     dir: &'a Path,
+    state_file: &'a StateFile,
     listener: &'a TcpListener,
     announcer: &'a mut Announcer,
     /// The node's key, if it needs a new one.
@@ -53,6 +54,7 @@ struct Opening<'a> {
 pub(super) async fn open(
     config: &NodeConfig,
     dir: &Path,
+    state_file: &StateFile,
     listener: &TcpListener,
     announcer: &mut Announcer,
 ) -> Result<(Store, Writer), StartError> {
@@ -67,6 +69,7 @@ pub(super) async fn open(
     let mut opening = Opening {
         config,
         dir,
+        state_file,
         listener,
         announcer,
         fresh_key: clock::entropy()?,
@@ -111,9 +114,7 @@ impl Opening<'_> {
                 && !matches!(config.join, Some(Ok(_))),
         };
         let opened = open_store(config, self.dir, options).await?;
-        if Joining::is_under_way(self.dir)? {
-            Joining::end(self.dir)?;
-        }
+        self.end_waiting(&opened.0.identity())?;
         Ok(opened)
     }
 
@@ -124,7 +125,8 @@ impl Opening<'_> {
     ) -> Result<Enrolment, StartError> {
         let secret = secrets.current.clone();
         let has_peers = !self.config.peers.is_empty();
-        let is_new = Store::is_new(self.dir) || Joining::is_under_way(self.dir)?;
+        let is_new =
+            Store::is_new(self.dir) || matches!(self.state_file.state(), JoinState::Waiting(_));
         let in_network = |network| {
             Some(Plan {
                 network,
@@ -146,15 +148,12 @@ impl Opening<'_> {
             None if !has_peers => (in_network(new_network_id()?), Vec::new()),
             None if !is_new => (None, Vec::new()),
             None => {
-                let mut joining = Joining::resume(self.dir, self.fresh_key)?;
-                self.fresh_key = joining.key;
+                let waiting = self.begin_waiting()?;
+                self.fresh_key = waiting.key.to_bytes();
                 let (plan, entrances) = match earlier.and_then(|owner| owner.network) {
                     Some(network) => self.await_network(network, &secret).await?,
-                    None => self.find_network(&mut joining, &secret).await?,
+                    None => self.find_network(waiting, &secret).await?,
                 };
-                if plan.voters.is_empty() {
-                    newcomer::mark(self.dir)?;
-                }
                 (Some(plan), entrances)
             }
         };

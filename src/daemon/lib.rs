@@ -32,7 +32,7 @@ mod webhooks;
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, SocketAddrV4, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -65,6 +65,7 @@ use gossip_cdn_server::{problem, request, serve};
 use gossip_cdn_service::auth::LinkAliases;
 use gossip_cdn_service::jobs::{JobStates, expire};
 use gossip_cdn_service::multipart::sweep_uploads;
+use gossip_cdn_service::readiness::joining::{JoinState, Meeting};
 use gossip_cdn_service::{Service, Settings};
 use gossip_cdn_sites::Sites;
 use gossip_cdn_store::{Degraded, Identity, Scrub, Store, Writer};
@@ -80,11 +81,11 @@ use crate::acme::Certificates;
 use crate::address::{Advertised, Contacts};
 use crate::announcer::Announcer;
 use crate::config::{LISTEN, NodeConfig};
-use crate::enrolment::SecondNetwork;
+use crate::enrolment::second_network;
+use crate::enrolment::state_file::StateFile;
 use crate::https::Https;
 use crate::jobs::{Jobs, spawn_store_jobs};
 use crate::peers::Seeds;
-use crate::restore::marker::Marker;
 
 /// How long the remaining requests may take after the server has stopped accepting connections.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -110,8 +111,7 @@ pub struct RunningNode {
     arbiters: Vec<Arbiter>,
     store: Store,
     writer: RunningWriter,
-    /// Its data folder.
-    dir: PathBuf,
+    state_file: StateFile,
     /// The id of an older network with the same secret, once the node has met one.
     older_network: watch::Sender<Option<NetworkId>>,
 }
@@ -251,7 +251,7 @@ pub async fn run_node(
     };
     if let Some(older) = older {
         return tokio::select! {
-            result = yield_to(older, node, &config) => Ok(result.map_err(StartError::System)?),
+            result = yield_to(older, node, &config) => Ok(result?),
             () = &mut shutdown => Ok(()),
         };
     }
@@ -263,7 +263,11 @@ pub async fn run_node(
 }
 
 /// Stops a node whose secret has an older network, and then refuses all requests at its address.
-async fn yield_to(older: NetworkId, node: RunningNode, config: &NodeConfig) -> std::io::Result<()> {
+async fn yield_to(
+    older: NetworkId,
+    node: RunningNode,
+    config: &NodeConfig,
+) -> Result<(), StartError> {
     let identity = node.store.identity();
     let address = node.address;
     let Some(own) = identity
@@ -273,13 +277,12 @@ async fn yield_to(older: NetworkId, node: RunningNode, config: &NodeConfig) -> s
     else {
         return Ok(());
     };
-    let meeting = SecondNetwork { own, older };
-    let written = meeting.write(&node.dir);
+    let meeting = Meeting { own, older };
+    let written = node.state_file.set_meeting(meeting);
     node.stop().await;
     written?;
-    match meeting
-        .stand_still(config, &serve::listen(address)?, &identity)
-        .await? {}
+    let listener = serve::listen(address)?;
+    match second_network::stand_still(meeting, config, &listener, &identity).await? {}
 }
 
 /// Runs a bootstrap node until SIGINT or SIGTERM, or until its server fails. Calls `announce` when
@@ -328,7 +331,7 @@ async fn start_announcing(
     let dns = Dns::new(config.dns.clone());
     let name_server = NameServer::open(&dns).map_err(StartError::Config)?;
     let dir = config.folder(port);
-    let restored = Marker::at_start(&dir)?;
+    let state_file = StateFile::at_start(&dir)?;
     let (
         (store, writer),
         Sockets {
@@ -336,7 +339,7 @@ async fn start_announcing(
             advertised,
             lan,
         },
-    ) = Box::pin(open(&config, listener, &dir, announcer)).await?;
+    ) = Box::pin(open(&config, listener, &dir, &state_file, announcer)).await?;
     let address = listener.local_addr()?;
     let credentials = store.identity().node_credentials;
     let mut settings = config.http_settings(
@@ -371,14 +374,12 @@ async fn start_announcing(
     remote_tier::attach(config.remote_tier.as_ref(), &store, &jobs).await?;
     jobs.spawn("transfers", move || transfer_worker.run());
     let scrub = spawn_store_jobs(&jobs, &store, &handle, &config)?;
-    let is_newcomer = enrolment::newcomer::is_marked(&dir)?;
     let core = core_config(
         &config,
         &store.identity(),
         advertised.url.clone(),
         lan.is_some(),
-        is_newcomer,
-        restored.as_ref(),
+        &state_file.state(),
     );
     let read = store.clone();
     let ended = run_driver(
@@ -394,12 +395,7 @@ async fn start_announcing(
         archive::run(archived, folder, joined)
     });
     settings.link_aliases = LinkAliases::renew(&dir, &settings, &handle).await?;
-    settings.unconfirmed = restored
-        .map(|marker| marker.watch(&dir, &handle, &jobs))
-        .unwrap_or_default();
-    if is_newcomer {
-        settings.unfilled = enrolment::newcomer::watch(&dir, &handle, &jobs);
-    }
+    settings.joining = state_file.spawn_job(&jobs, &handle);
     let tasks = TaskTracker::new();
     let renewed = config
         .acme
@@ -448,7 +444,7 @@ async fn start_announcing(
         arbiters,
         store,
         writer,
-        dir,
+        state_file,
         older_network,
     })
 }
@@ -459,12 +455,11 @@ fn core_config(
     identity: &Identity,
     address: String,
     heartbeats: bool,
-    is_newcomer: bool,
-    restored: Option<&Marker>,
+    state: &JoinState,
 ) -> node::Config {
     let credentials = identity.node_credentials.as_ref();
     let knows_of_others = config.join.is_some() || !config.peers.is_empty();
-    let is_alone = restored.is_some_and(|marker| marker.founds)
+    let is_alone = state.restore().is_some_and(|restore| restore.founds)
         || credentials.is_some_and(NodeCredentials::began_alone);
     let name = config.is_name_given.then(|| config.name.clone());
     node::Config {
@@ -478,7 +473,8 @@ fn core_config(
         voters: config.voters,
         votes: config.votes,
         retention: config.retention,
-        is_newcomer,
+        is_joining: *state != JoinState::Member,
+        old_ids: state.old_ids().to_vec(),
         credentials: identity
             .clone()
             .credentials()
@@ -680,6 +676,7 @@ async fn open(
     config: &NodeConfig,
     listener: TcpListener,
     dir: &Path,
+    state_file: &StateFile,
     announcer: &mut Announcer,
 ) -> Result<((Store, Writer), Sockets), StartError> {
     let network = async |listener, store: Option<&Store>| {
@@ -703,7 +700,7 @@ async fn open(
     if Store::is_new(dir) && config.peers.is_empty() {
         let sockets = network(listener, None).await?;
         return Ok((
-            enrolment::open(config, dir, &sockets.listener, announcer).await?,
+            enrolment::open(config, dir, state_file, &sockets.listener, announcer).await?,
             sockets,
         ));
     }
@@ -714,11 +711,13 @@ async fn open(
             .listener(config, listener)
             .await?
     };
-    let opened = enrolment::open(config, dir, &listener, announcer).await?;
+    let opened = enrolment::open(config, dir, state_file, &listener, announcer).await?;
     let identity = opened.0.identity();
-    if let Some(meeting) = SecondNetwork::read(dir, &identity)? {
+    if let Some(meeting) = state_file.meeting()
+        && second_network::concerns(meeting, &identity)
+    {
         announcer.announce(listener.local_addr()?, identity.id);
-        match meeting.stand_still(config, &listener, &identity).await? {}
+        match second_network::stand_still(meeting, config, &listener, &identity).await? {}
     }
     let sockets = network(listener, Some(&opened.0)).await?;
     Ok((opened, sockets))

@@ -5,14 +5,13 @@
 //! 2. A node that was alone leaves its history behind, because only its old id could vote there. It
 //!    founds a new one at its start. If its network has grown since the backup, that history yields
 //!    to the network's.
-//! 3. No node starts in a folder whose restore has not ended ([`marker`]). The command can then be
-//!    repeated.
+//! 3. No node starts in a folder whose restore has not ended, because the state `Restoring` is
+//!    stored before anything else. The command can then be repeated.
 //! 4. The backup is only read.
 
-pub(crate) mod marker;
-
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, BufReader, Seek as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -25,10 +24,11 @@ use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::status::disks::DiskArgument;
 use gossip_cdn_service::admin::disks::setting;
 use gossip_cdn_service::auth::LinkAliases;
-use gossip_cdn_store::{DiskSetting, Imported, OpenError, Restoration, Snapshot, Store};
+use gossip_cdn_service::readiness::joining::{JoinState, Restore};
+use gossip_cdn_store::{DiskSetting, Imported, OpenError, Restoration, Snapshot, Store, make_dir};
 
-use self::marker::Marker;
 use crate::archive;
+use crate::enrolment::state_file::{DRAFT_NAME, StateFile};
 
 /// Arguments of `restore`.
 #[derive(Debug, Args)]
@@ -135,7 +135,7 @@ pub fn restore(
                 data.display()
             )));
         }
-        None if Marker::read(&data)?.is_some_and(|marker| marker.predecessors.is_empty()) => {
+        None if has_partial_import(&data)? => {
             return Err(RestoreError::Usage(format!(
                 "{} has an unfinished restore of a backup; repeat that one",
                 data.display()
@@ -173,6 +173,31 @@ pub(crate) fn is_backup(dir: &Path) -> bool {
     dir.join(LOCK).exists() || dir.join(MANIFEST).exists()
 }
 
+/// Whether the restore of a backup into that folder was interrupted before it had copied all files.
+fn has_partial_import(data: &Path) -> io::Result<bool> {
+    let state = StateFile::read(data)?.state();
+    Ok(matches!(state, JoinState::Restoring(restore) if restore.old_ids.is_empty()))
+}
+
+/// Claims a folder for a backup. It must be new or empty, or have an interrupted restore.
+fn claim(data: &Path) -> Result<(), RestoreError> {
+    make_dir(data)?;
+    let state_file = StateFile::read(data)?;
+    if !matches!(state_file.state(), JoinState::Restoring(_)) {
+        for entry in fs::read_dir(data)? {
+            let name = entry?.file_name();
+            if name != "lost+found" && name != DRAFT_NAME {
+                return Err(RestoreError::Usage(format!(
+                    "{} is not empty; move it aside, or choose another folder with --data",
+                    data.display()
+                )));
+            }
+        }
+    }
+    fs::set_permissions(data, Permissions::from_mode(0o700))?;
+    Ok(state_file.set_state(JoinState::Restoring(Restore::default()))?)
+}
+
 fn import(
     backup: &Path,
     (data, disks): (&Path, &[DiskSetting]),
@@ -183,7 +208,7 @@ fn import(
     let _lock = lock(backup)?;
     let manifest = read_manifest(backup, is_previous)?;
     let dump = open_dump(backup, &manifest).map_err(unreadable)?;
-    Marker::begin(data)?;
+    claim(data)?;
     let source = |hash| match File::open(piece_path(backup, hash)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         opened => opened
@@ -262,15 +287,19 @@ fn open_dump(backup: &Path, manifest: &Manifest) -> io::Result<File> {
 /// Makes the folder that of a new node, which may start.
 fn renew(restoration: Restoration, old_id: NodeId, data: &Path) -> Result<Store, RestoreError> {
     let store = restoration.store();
-    let mut marker = Marker::read(data)?.unwrap_or_default();
+    let state_file = StateFile::read(data)?;
+    // A copied folder may be that of a node which was still joining.
+    let before = state_file.state();
     let history_to_leave = if is_alone(store)? {
         store.remembered()?.founding
     } else {
         None
     };
-    marker.predecessors.push(old_id);
-    (marker.founds, marker.is_complete) = (marker.founds || history_to_leave.is_some(), false);
-    marker.write(data)?;
+    let mut restore = before.restore().cloned().unwrap_or_default();
+    restore.old_ids = [before.old_ids(), &[old_id]].concat();
+    restore.founds |= history_to_leave.is_some();
+    restore.lacks_records |= matches!(before, JoinState::Waiting(_) | JoinState::Copying);
+    state_file.set_state(JoinState::Restoring(restore.clone()))?;
     if let Some(founding) = history_to_leave {
         archive::save_missing(store, data)?;
         archive::save(store, data, founding)?;
@@ -280,11 +309,7 @@ fn renew(restoration: Restoration, old_id: NodeId, data: &Path) -> Result<Store,
         AdminKey::load_or_create(data, store.identity().id)?;
         LinkAliases::inherit(data)?;
     }
-    Marker {
-        is_complete: true,
-        ..marker
-    }
-    .write(data)?;
+    state_file.set_state(JoinState::Restored(restore))?;
     Ok(store)
 }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::calls::Target;
+use gossip_cdn_service::readiness::joining::Duty;
 use gossip_cdn_service::{Error, Service};
 use tokio::time::sleep;
 
@@ -129,8 +130,7 @@ impl Dns {
 
 async fn read_inputs(service: &Service) -> Result<Inputs, Error> {
     // A node that lacks records would deny that names exist.
-    service.settings.unconfirmed.check()?;
-    service.settings.unfilled.check()?;
+    service.settings.joining.check(Duty::Clients)?;
     let settings = service.owner_settings()?;
     let hosts = Vec::from_iter(service.sites.by_domain().into_keys());
     let domains = settings

@@ -120,9 +120,11 @@ pub struct Config {
     pub votes: bool,
     /// How much of the log of ordered writes this node keeps.
     pub retention: Retention,
-    /// Whether this node has joined with an empty disk, and had not taken its place yet when it was
-    /// stopped.
-    pub is_newcomer: bool,
+    /// Whether this node has joined with an empty disk or was restored, and has not taken its place
+    /// yet. It then retires its predecessors even if this is not its first run.
+    pub is_joining: bool,
+    /// The ids that this node's data had before a restore. They count only while `is_joining`.
+    pub old_ids: Vec<NodeId>,
     /// This node's place in a closed network; `None` in an open one.
     pub credentials: Option<Credentials>,
 }
@@ -142,7 +144,8 @@ impl Config {
             voters: crate::log::epoch::MAX_VOTERS,
             votes: true,
             retention: Retention::default(),
-            is_newcomer: false,
+            is_joining: false,
+            old_ids: vec![],
             credentials: None,
         }
     }
@@ -330,7 +333,7 @@ pub struct Node<S> {
     missed: MissedRestrictions,
     /// Whether the disk had no room for records when this core began.
     has_started_full: bool,
-    /// `None` unless this is the first run of a node in a closed network.
+    /// `None` unless the node is still joining, or this is its first run in a closed network.
     replacement: Option<replacement::Replacement>,
     /// Clients no longer wait for other nodes.
     concluding: bool,
@@ -385,7 +388,7 @@ impl<S: Store> Node<S> {
             own.expulsion()
                 .filter(|expulsion| network.is_some_and(|network| expulsion.holds(network, own)))
         });
-        let is_new = (identity.incarnation == 1 || config.is_newcomer) && network.is_some();
+        let is_new = config.is_joining || identity.incarnation == 1 && network.is_some();
         let relays = own.first().map_or(vec![], |own| own.relays().to_vec());
         let me = if let Some(credentials) = &config.credentials {
             credentials.sign_claim_with(me, relays)
@@ -452,7 +455,7 @@ impl<S: Store> Node<S> {
             incompatible: BTreeMap::new(),
             foreign_callers: Incidents::default(),
             readiness: readiness::Readiness::new(expects_members),
-            replacement: is_new.then(replacement::Replacement::default),
+            replacement: is_new.then(|| replacement::Replacement::new(config.old_ids)),
             concluding: false,
             leaving: false,
             stopped: None,

@@ -21,7 +21,7 @@ const STORE: &[&str] = &["store.redb", "journal"];
 pub const SECRETS: [NodeSecret; 9] = [
     NodeSecret {
         name: "the node's own key, which signs its shared links",
-        files: &["store.redb", "journal", "joining.json"],
+        files: &["store.redb", "journal", "join-state.json"],
         remedy: None,
     },
     NodeSecret {

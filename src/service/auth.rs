@@ -67,6 +67,7 @@ pub use self::throttle::{FAILED_LOGINS, Throttle};
 use crate::barriers::Freshness;
 use crate::buckets::{Bucket, BucketConfig};
 use crate::read::Found;
+use crate::readiness::joining::Duty;
 use crate::{Error, Service};
 
 /// What a request acts on. A bucket without an owner belongs to this node's owner.
@@ -104,7 +105,8 @@ impl Service {
         resource: Resource<'_>,
     ) -> Result<Exposure, Error> {
         if !matches!(principal, Principal::Admin | Principal::AdminSession) {
-            self.settings.unfilled.check()?;
+            // A node that refuses even the root key lacks the records to decide anything.
+            self.settings.joining.check(Duty::RootKey)?;
         }
         let exposure = self.decide(principal, right, resource)?;
         if exposure == Exposure::Public && self.settings.is_locked {
@@ -114,7 +116,7 @@ impl Service {
             principal,
             Principal::Admin | Principal::AdminSession | Principal::Root | Principal::Everybody
         ) {
-            self.settings.unconfirmed.check()?;
+            self.settings.joining.check(Duty::Clients)?;
         }
         Ok(exposure)
     }

@@ -2,9 +2,8 @@
 //! links.
 
 mod gate;
+pub mod joining;
 mod links;
-mod newcomer;
-mod restored;
 
 use std::time::Duration;
 
@@ -17,9 +16,8 @@ use gossip_cdn_store::Store;
 
 pub use self::gate::Gate;
 pub(crate) use self::gate::until;
+use self::joining::Duty;
 pub(crate) use self::links::Links;
-pub use self::newcomer::settle_in;
-pub use self::restored::{confirm, forget_predecessors};
 use crate::{Error, Service};
 
 /// A disk that takes longer for one write or read counts as hanging. A guess: a busy one needs a
@@ -130,8 +128,9 @@ impl Signs {
             .driver
             .look(move |node, now| Self::of(node, now, uptime))
             .await??;
-        let is_unconfirmed = service.settings.unconfirmed.check().is_err();
-        let is_unfilled = service.settings.unfilled.check().is_err();
+        let joining = service.settings.joining.check(Duty::Clients);
+        let is_unconfirmed = matches!(joining, Err(Error::Unconfirmed));
+        let is_unfilled = matches!(joining, Err(Error::Unfilled));
         let is_stalled = service.links.are_all_stalled();
         let has_wrong_clock = service.wrong_clock().is_some_and(|clock| {
             Duration::from_millis(clock.0.abs_diff(service.now().0)) > MAX_CLOCK_ERROR

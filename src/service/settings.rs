@@ -6,6 +6,7 @@ use gossip_cdn_server::timeout::ClientTimeout;
 use crate::auth::{LinkAliases, RootKey};
 use crate::blobs::Limits;
 use crate::readiness::Gate;
+use crate::readiness::joining::JoinGate;
 
 /// The operator's settings for the APIs.
 #[derive(Debug, Clone)]
@@ -46,10 +47,8 @@ pub struct Settings {
     pub root_key: Option<RootKey>,
     /// How shared links name these two keys.
     pub link_aliases: LinkAliases,
-    /// Whether the node was restored, and has yet to catch up.
-    pub unconfirmed: Gate,
-    /// Whether the node has joined with an empty disk, and has yet to copy the records.
-    pub unfilled: Gate,
+    /// What the node serves while it joins its network.
+    pub joining: JoinGate,
     /// Whether the node has yet to apply its setup file.
     pub unapplied: Gate,
     /// Whether a new blob outside buckets is public unless its upload says otherwise.

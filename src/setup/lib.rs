@@ -29,6 +29,7 @@ use gossip_cdn_schema::site::admin::HostsChange;
 use gossip_cdn_service::admin::access_logs::prepare_target;
 use gossip_cdn_service::auth::{KeyRequest, Principal};
 use gossip_cdn_service::buckets::BucketConfig;
+use gossip_cdn_service::readiness::joining::Duty;
 use gossip_cdn_service::webhooks::{MAX_WAITING, check_rules};
 use gossip_cdn_service::{Error, ErrorKind, Service};
 
@@ -125,8 +126,7 @@ pub async fn apply_once(service: &Service, setup: &Setup) -> Result<Vec<String>,
             .map(|settings| settings.applied.contains(&fingerprint))
     };
     if !was_applied()? {
-        service.settings.unconfirmed.check()?;
-        service.settings.unfilled.check()?;
+        service.settings.joining.check(Duty::Clients)?;
         service.barriers.pass().await?;
     }
     if was_applied()? {

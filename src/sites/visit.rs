@@ -21,6 +21,7 @@ use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request::metrics;
 use gossip_cdn_server::transport::is_https;
 use gossip_cdn_service::auth::Resource;
+use gossip_cdn_service::readiness::joining::Duty;
 use gossip_cdn_service::sites::SiteName;
 use gossip_cdn_service::{Error, Service};
 
@@ -165,9 +166,8 @@ impl<F: Files> Visit<'_, F> {
         let settings = &self.service.settings;
         // The record may be one from a backup, without a password that was added later.
         settings
-            .unconfirmed
-            .check()
-            .and_then(|()| settings.unfilled.check())
+            .joining
+            .check(Duty::Clients)
             .map_err(|error| self.files.problem(error))?;
         self.service
             .require_current_access(Resource::Bucket(&record.name))

@@ -14,9 +14,7 @@
 //! DIR/acme/          TLS certificates obtained by ACME, with their keys; not managed by the store
 //! DIR/cache/         the HTTP cache in front of origins, and its purges; not managed by the store
 //! DIR/messages-*     the messages of logs that the node has left; not managed by the store
-//! DIR/restored.json  present from a restore until the node has caught up; not managed by the store
-//! DIR/joining.json   the key of a node that waits for its peers; not managed by the store
-//! DIR/second-network.json  present if the node has met an older network with its secret; not managed by the store
+//! DIR/join-state.json  how far the node has joined, until it is a member; not managed by the store
 //! DIR/damaged-*/     a damaged database, and the payload files that were not needed again
 //! DIR/tmp/           uploads in progress; emptied at startup
 //! ```
@@ -337,7 +335,7 @@ pub(super) fn at<T>(path: &Path, result: io::Result<T>) -> Result<T, OpenError> 
 }
 
 /// Creates a folder and its parents durably. Only the owner may enter it: it holds a private key.
-pub(super) fn make_dir(path: &Path) -> io::Result<()> {
+pub fn make_dir(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }

@@ -90,7 +90,7 @@ pub use disks::{
 };
 use folder::Folder;
 use folder::faults::Faults;
-pub use folder::{OpenError, checked_json};
+pub use folder::{OpenError, checked_json, make_dir};
 use gossip_cdn_protocol::log::outcome::PinChange;
 use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, NodeCredentials};
 use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};

@@ -2,88 +2,31 @@
 //! the secret and a list of peers.
 //!
 //! The node has no store yet, because it does not know its network. It keeps its key and the
-//! founding in a file of their own until the store has them.
+//! founding in the state `Waiting` until the store has them.
 
-use std::fs::{self, DirBuilder};
-use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
 use std::time::Duration;
 
-use gossip_cdn_platform::file::replace;
 use gossip_cdn_platform::tls::OwnKey;
 use gossip_cdn_protocol::model::admission::founding::{Newcomer, Obstacle, Plan, Round, Step};
-use gossip_cdn_protocol::model::admission::{Entrance, MAX_ENTRANCES, NetworkSecret};
+use gossip_cdn_protocol::model::admission::{
+    Entrance, MAX_ENTRANCES, NetworkSecret, NodeCredentials,
+};
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::wire::{Envelope, VERSION};
 use gossip_cdn_protocol::{Member, NodeId};
 use gossip_cdn_runtime::greeting::{Credential, Standing};
 use gossip_cdn_runtime::peers::Greeter;
 use gossip_cdn_schema::status::readiness::Unreadiness;
-use gossip_cdn_store::{OpenError, checked_json};
-use serde::{Deserialize, Serialize};
+use gossip_cdn_service::readiness::joining::{JoinState, Restore, Waiting};
+use gossip_cdn_store::{Identity, OpenError};
 
 use super::Opening;
 use super::waiting_room::WaitingRoom;
 use crate::StartError;
 use crate::peers::{Answers, greet_all};
 
-const FILE_NAME: &str = "joining.json";
-const DRAFT_NAME: &str = "joining.json.new";
 /// The pause between two rounds.
 pub(super) const PAUSE: Duration = Duration::from_millis(400);
-
-/// The content of the file.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Joining {
-    pub(super) key: [u8; 32],
-    stored: Option<Plan>,
-}
-
-impl Joining {
-    pub(super) fn is_under_way(dir: &Path) -> Result<bool, OpenError> {
-        dir.join(FILE_NAME)
-            .try_exists()
-            .map_err(|error| unusable(dir, error))
-    }
-
-    /// Reads the file, or creates it with that key.
-    pub(super) fn resume(dir: &Path, key: [u8; 32]) -> Result<Self, OpenError> {
-        if Self::is_under_way(dir)? {
-            return fs::read(dir.join(FILE_NAME))
-                .and_then(|json| checked_json::from_slice(&json))
-                .map_err(|error| unusable(dir, error));
-        }
-        let joining = Self { key, stored: None };
-        joining.write(dir).map(|()| joining)
-    }
-
-    /// Removes the file, because the store has its content.
-    pub(super) fn end(dir: &Path) -> Result<(), OpenError> {
-        fs::remove_file(dir.join(FILE_NAME))
-            .and_then(|()| fs::File::open(dir)?.sync_all())
-            .map_err(|error| unusable(dir, error))
-    }
-
-    fn write(&self, dir: &Path) -> Result<(), OpenError> {
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-        let written = created.and_then(|()| {
-            replace(
-                &dir.join(FILE_NAME),
-                &dir.join(DRAFT_NAME),
-                &checked_json::to_vec(self)?,
-            )
-        });
-        written.map(drop).map_err(|error| unusable(dir, error))
-    }
-}
-
-fn unusable(dir: &Path, source: io::Error) -> OpenError {
-    OpenError::Io {
-        path: dir.join(FILE_NAME),
-        source,
-    }
-}
 
 /// The id of a new node with that key, and how it greets its peers.
 pub(super) fn greeter(
@@ -107,27 +50,65 @@ pub(super) fn greeter(
 }
 
 impl Opening<'_> {
+    /// Enters the state `Waiting`, unless an earlier start has done so.
+    pub(super) fn begin_waiting(&self) -> Result<Waiting, OpenError> {
+        let state = self.state_file.state();
+        if let JoinState::Waiting(waiting) = state {
+            return Ok(waiting);
+        }
+        let waiting = Waiting {
+            key: SecretKey::from(self.fresh_key),
+            plan: None,
+            restore: state.restore().cloned(),
+        };
+        self.state_file
+            .set_state(JoinState::Waiting(waiting.clone()))?;
+        Ok(waiting)
+    }
+
+    /// Leaves the state `Waiting`, if the node is in it, because the store has its key now.
+    ///
+    /// The next state follows from the store, and not from the peers' last answers, because the
+    /// store may be from a start that crashed just before this step.
+    pub(super) fn end_waiting(&self, identity: &Identity) -> Result<(), OpenError> {
+        let JoinState::Waiting(waiting) = self.state_file.state() else {
+            return Ok(());
+        };
+        let lacks_records = identity
+            .node_credentials
+            .as_ref()
+            .is_some_and(NodeCredentials::has_joined_with_secret);
+        self.state_file.set_state(match waiting.restore {
+            Some(restore) => JoinState::Restored(Restore {
+                lacks_records,
+                ..restore
+            }),
+            None if lacks_records => JoinState::Copying,
+            None => JoinState::Member,
+        })
+    }
+
     /// Waits until the node has found a network, or has founded one with its peers. Also returns
     /// the members that it found.
     pub(super) async fn find_network(
         &mut self,
-        joining: &mut Joining,
+        mut waiting: Waiting,
         secret: &NetworkSecret,
     ) -> Result<(Plan, Vec<Entrance>), StartError> {
         let config = self.config;
-        let (id, greeter, credential) = greeter(joining.key, &config.cluster, secret);
+        let (id, greeter, credential) = greeter(self.fresh_key, &config.cluster, secret);
         let max_voters = if config.votes { config.voters } else { 0 };
         let mut newcomer = Newcomer {
             id,
             started: crate::wall(),
             max_voters,
             proposal: None,
-            stored: joining.stored.clone(),
+            stored: waiting.plan.clone(),
         };
         let room = WaitingRoom::open(
             config,
             self.listener,
-            joining.key,
+            self.fresh_key,
             Some(secret.clone()),
             Unreadiness::WaitingForPeers,
         )?;
@@ -150,9 +131,10 @@ impl Opening<'_> {
                     tokio::time::sleep(PAUSE).await;
                 }
                 Step::Store(plan) => {
-                    joining.stored = Some(plan);
-                    joining.write(self.dir)?;
-                    newcomer.stored.clone_from(&joining.stored);
+                    waiting.plan = Some(plan);
+                    self.state_file
+                        .set_state(JoinState::Waiting(waiting.clone()))?;
+                    newcomer.stored.clone_from(&waiting.plan);
                 }
                 Step::Start(plan) => {
                     tracing::info!(network = %plan.network, "{}", if plan.voters.is_empty() { "found the network" } else { "created a network with the peers" });

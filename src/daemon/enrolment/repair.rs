@@ -12,9 +12,9 @@ use gossip_cdn_runtime::greeting::{Health, Standing};
 use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_store::{OpenError, set_aside};
 
+use super::Opening;
 use super::founding::{PAUSE, greeter};
 use super::waiting_room::WaitingRoom;
-use super::{Opening, SecondNetwork};
 use crate::StartError;
 use crate::peers::greet_all;
 
@@ -41,7 +41,7 @@ impl Opening<'_> {
         if config.remote_tier.is_some() {
             return Err(refusal("it has a remote tier (--payloads)"));
         }
-        if SecondNetwork::is_recorded(self.dir)? {
+        if self.state_file.meeting().is_some() {
             return Err(refusal("its data belongs to a second network"));
         }
         if set_aside::last(self.dir).is_some_and(|last| crate::wall().0.abs_diff(last.0) < DAY) {

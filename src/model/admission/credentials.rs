@@ -319,6 +319,12 @@ impl NodeCredentials {
             && self.admission.charter.is_none()
     }
 
+    /// Whether this node has used the founder's secret to join a network that existed already.
+    pub fn has_joined_with_secret(&self) -> bool {
+        let has_founders_key = self.owner.is_some() && self.admission.charter.is_none();
+        has_founders_key && self.first_voters.is_empty() && !self.began_alone()
+    }
+
     /// Whether a secret or an invitation is for this network and this owner.
     pub fn fit(&self, entry: &Enrolment) -> bool {
         let (network, owner) = match entry {

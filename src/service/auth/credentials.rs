@@ -26,6 +26,7 @@ use quick_cache::sync::Cache;
 use super::leaks::LeakGuard;
 use super::links::LinkUploads;
 use super::{Denial, Principal, SessionId, Throttle};
+use crate::readiness::joining::Duty;
 use crate::{Error, Service};
 
 /// The key id that an open node accepts from S3 clients.
@@ -227,8 +228,7 @@ impl Service {
         &self,
         find: impl Fn(&Ledger) -> Result<&LedgerEntry, Invalid>,
     ) -> Result<Result<(IssuedKey, Result<(), Invalid>), Invalid>, Error> {
-        self.settings.unconfirmed.check()?;
-        self.settings.unfilled.check()?;
+        self.settings.joining.check(Duty::Clients)?;
         let mut pauses = PAUSES.into_iter();
         loop {
             let access = self.driver.access()?;

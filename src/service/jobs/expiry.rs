@@ -26,6 +26,7 @@ use gossip_cdn_store::{KeyQuery, ListedObject, Sighting, Subject};
 use crate::auth::Principal;
 use crate::blobs::WriteOptions;
 use crate::buckets::versions::if_unchanged;
+use crate::readiness::joining::Duty;
 use crate::{Error, Service};
 
 /// How often the schedule is read.
@@ -66,7 +67,7 @@ async fn step(service: &Service) -> Result<bool, Error> {
     if service.store.due_tasks(service.now(), 1)?.is_empty() {
         return Ok(false);
     }
-    service.settings.unconfirmed.check()?;
+    service.settings.joining.check(Duty::Jobs)?;
     let is_in_charge = service.is_in_charge("expiry").await?;
     let Some(now) = service.agreed_time().await? else {
         return Ok(false);

@@ -1,5 +1,5 @@
-//! A restriction that a node starts with, and that is lifted for good once its core has reached
-//! some state.
+//! A restriction that a node starts with, and that is lifted for good. Also the wait for a state of
+//! the core.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -20,6 +20,7 @@ use uuid::Uuid;
 use super::WebhookMessage;
 use crate::auth::Principal;
 use crate::blobs::WriteOptions;
+use crate::readiness::joining::Duty;
 use crate::{Error, Service};
 
 /// How often a node looks for events.
@@ -122,7 +123,7 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
     /// Sends the oldest events. Returns whether the next round may follow at once.
     async fn round(&self) -> Result<bool, Error> {
         let Self { service, name, .. } = self;
-        service.settings.unconfirmed.check()?;
+        service.settings.joining.check(Duty::Jobs)?;
         if !service.is_in_charge(&format!("webhook {name}")).await? {
             return Ok(false);
         }

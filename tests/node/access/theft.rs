@@ -182,7 +182,6 @@ fn every_file_of_a_node_is_known_to_hold_a_listed_secret_or_none_and_an_expulsio
         "partial",
         "uploads",
         "lock",
-        "newcomer",
         "traffic.redb",
     ];
     let node = Node::locked();

@@ -31,6 +31,7 @@ use crate::blobs::{Arrived, Shape, WriteOptions};
 use crate::buckets::{Bucket, RequiredBucket};
 use crate::media::TypeDetector;
 use crate::quota::{Limit, UploadMeter, limited_key};
+use crate::readiness::joining::Duty;
 use crate::{Error, ErrorKind, Service};
 
 /// How often a charge is tried while other nodes keep coming first.
@@ -90,7 +91,7 @@ impl Service {
         let id = access
             .and_then(|link| link.uploads)
             .ok_or_else(|| author.refusal(Right::Create))?;
-        self.settings.unconfirmed.check()?;
+        self.settings.joining.check(Duty::Clients)?;
         // A browser whose cache is off adds this. It is then meant for the request, and not for the
         // file.
         object.headers.remove("cache-control");

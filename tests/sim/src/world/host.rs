@@ -349,7 +349,8 @@ impl World {
             voters,
             votes: host.votes,
             retention: self.retention,
-            is_newcomer: false,
+            is_joining: false,
+            old_ids: vec![],
             credentials: node_credentials,
         };
         let identity = Identity {

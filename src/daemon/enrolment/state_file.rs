@@ -1,0 +1,212 @@
+//! Stores a node's [`JoinState`] in its data folder, and moves a running node from state to state.
+//!
+//! 1. Each change is atomic and durable, so after a crash the folder has the old or the new state.
+//! 2. A folder without the file is in the state `Member`, which a node can therefore reach even if
+//!    its disk is full. A file that cannot be read keeps the node from starting.
+//! 3. `SecondNetwork` is never left. Under another secret, only the state within it changes.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use gossip_cdn_platform::file::replace;
+use gossip_cdn_runtime::driver::Handle;
+use gossip_cdn_service::readiness::joining::{JoinGate, JoinState, Meeting};
+use gossip_cdn_store::{OpenError, checked_json, make_dir};
+use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
+
+use crate::StartError;
+use crate::jobs::Jobs;
+use crate::restore::is_backup;
+
+const FILE_NAME: &str = "join-state.json";
+pub(crate) const DRAFT_NAME: &str = "join-state.json.new";
+/// The files in which development builds kept this state. They can exist before the folder has a
+/// format file, so the check of the format does not refuse every folder that has one.
+const OLD_NAMES: [&str; 4] = [
+    "joining.json",
+    "newcomer",
+    "restored.json",
+    "second-network.json",
+];
+
+/// The file of one data folder. Clones share its content. Changing it blocks.
+#[derive(Debug, Clone)]
+pub(crate) struct StateFile {
+    dir: PathBuf,
+    /// What the file holds. The lock is held while the file is written.
+    stored: Arc<Mutex<JoinState>>,
+}
+
+impl StateFile {
+    /// Reads the file. The folder need not exist.
+    pub(crate) fn read(dir: &Path) -> io::Result<Self> {
+        let stored = match fs::read(dir.join(FILE_NAME)) {
+            Ok(bytes) => checked_json::from_slice(&bytes)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => JoinState::Member,
+            Err(error) => return Err(error),
+        };
+        Ok(Self {
+            dir: dir.to_owned(),
+            stored: Arc::new(Mutex::new(stored)),
+        })
+    }
+
+    /// Reads the file for a node that is about to start. Fails if no node may start in that folder.
+    pub(crate) fn at_start(dir: &Path) -> Result<Self, StartError> {
+        let refusal = |why: &str| StartError::Config(format!("--data: {} {why}", dir.display()));
+        if is_backup(dir) {
+            return Err(refusal(&format!(
+                "is a backup; run `gossip-cdn restore {} --data DIR`, and start the node on DIR",
+                dir.display()
+            )));
+        }
+        if let Some(name) = OLD_NAMES.iter().find(|name| dir.join(name).exists()) {
+            return Err(refusal(&format!(
+                "has the file {name} of a development build, which this release cannot read; \
+                 choose an empty folder"
+            )));
+        }
+        let file = Self::read(dir).map_err(|error| {
+            refusal(&format!(
+                "has an unreadable file {FILE_NAME}: {error}; check its owner and its permissions"
+            ))
+        })?;
+        if matches!(file.state(), JoinState::Restoring(_)) {
+            return Err(refusal(
+                "has an unfinished restore; run `gossip-cdn restore` again",
+            ));
+        }
+        Ok(file)
+    }
+
+    /// The state of the node, unless [`Self::meeting`] stops it. Never `SecondNetwork`.
+    pub(crate) fn state(&self) -> JoinState {
+        let stored = self.stored.lock();
+        if let JoinState::SecondNetwork { otherwise, .. } = &*stored {
+            return JoinState::clone(otherwise);
+        }
+        stored.clone()
+    }
+
+    /// The meeting with an older network, if the node has ever had one.
+    pub(crate) fn meeting(&self) -> Option<Meeting> {
+        if let JoinState::SecondNetwork { meeting, .. } = &*self.stored.lock() {
+            return Some(*meeting);
+        }
+        None
+    }
+
+    /// Changes what [`Self::state`] returns.
+    pub(crate) fn set_state(&self, state: JoinState) -> Result<(), OpenError> {
+        self.change(|stored| {
+            if let JoinState::SecondNetwork { otherwise, .. } = stored {
+                **otherwise = state;
+            } else {
+                *stored = state;
+            }
+        })
+    }
+
+    /// Enters the state `SecondNetwork`.
+    pub(crate) fn set_meeting(&self, meeting: Meeting) -> Result<(), OpenError> {
+        self.change(|stored| {
+            if let JoinState::SecondNetwork { meeting: last, .. } = stored {
+                *last = meeting;
+            } else {
+                let otherwise = Box::new(stored.clone());
+                *stored = JoinState::SecondNetwork { meeting, otherwise };
+            }
+        })
+    }
+
+    fn change(&self, edit: impl FnOnce(&mut JoinState)) -> Result<(), OpenError> {
+        let mut stored = self.stored.lock();
+        let mut changed = stored.clone();
+        edit(&mut changed);
+        self.write(&changed).map_err(|source| OpenError::Io {
+            path: self.dir.join(FILE_NAME),
+            source,
+        })?;
+        *stored = changed;
+        Ok(())
+    }
+
+    fn write(&self, state: &JoinState) -> io::Result<()> {
+        let path = self.dir.join(FILE_NAME);
+        if *state == JoinState::Member {
+            fs::remove_file(path)?;
+            return File::open(&self.dir)?.sync_all();
+        }
+        make_dir(&self.dir)?;
+        let bytes = checked_json::to_vec(state)?;
+        replace(&path, &self.dir.join(DRAFT_NAME), &bytes).map(drop)
+    }
+
+    /// Starts the job that takes a running node to the state `Member`. Returns the gate that
+    /// follows its state.
+    pub(crate) fn spawn_job(&self, jobs: &Jobs, driver: &Handle) -> JoinGate {
+        let gate = JoinGate::default();
+        gate.set(self.state());
+        if self.state() != JoinState::Member {
+            let file = self.clone();
+            let followed = gate.clone();
+            let driver = driver.clone();
+            jobs.spawn("joining", move || file.advance(followed, driver));
+        }
+        gate
+    }
+
+    async fn advance(self, gate: JoinGate, driver: Handle) {
+        let mut state = self.state();
+        while let Some(next) = state.await_next(&driver).await {
+            state = next.clone();
+            let file = self.clone();
+            // The node goes on after an error, because the stored state only serves less.
+            if let Ok(Err(error)) = spawn_blocking(move || file.set_state(next)).await {
+                tracing::warn!("the next start will repeat a step of joining the network: {error}");
+            }
+            gate.set(state.clone());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use gossip_cdn_protocol::NetworkId;
+    use gossip_cdn_protocol::model::admission::Network;
+    use gossip_cdn_protocol::model::signing::SecretKey;
+
+    use super::*;
+
+    #[test]
+    fn a_second_network_keeps_the_state_within_it_and_is_never_left() {
+        let dir = tempfile::tempdir().unwrap();
+        let reread = || StateFile::read(dir.path()).unwrap();
+        let meeting = Meeting {
+            own: Network {
+                id: NetworkId::new(2, [2; 32]),
+                key: SecretKey::from([1; 32]).public(),
+            },
+            older: NetworkId::new(1, [1; 32]),
+        };
+        reread().set_state(JoinState::Copying).unwrap();
+        reread().set_meeting(meeting).unwrap();
+        assert_eq!(reread().state(), JoinState::Copying);
+        reread().set_state(JoinState::Member).unwrap();
+        assert_eq!(reread().state(), JoinState::Member);
+        assert_eq!(reread().meeting(), Some(meeting));
+    }
+
+    #[test]
+    fn no_node_starts_with_a_damaged_file_or_one_of_a_development_build() {
+        for name in OLD_NAMES.into_iter().chain([FILE_NAME]) {
+            let dir = tempfile::tempdir().unwrap();
+            fs::write(dir.path().join(name), r#""member"00000000"#).unwrap();
+            let error = StateFile::at_start(dir.path()).unwrap_err();
+            assert!(error.to_string().contains(name), "{error}");
+        }
+    }
+}
