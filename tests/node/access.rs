@@ -9,7 +9,7 @@ mod logins;
 mod matrix;
 mod owner_calls;
 mod owners;
-mod peers;
+pub(crate) mod peers;
 mod plain_keys;
 mod pools;
 mod public;

@@ -7,6 +7,7 @@ mod gossip;
 pub(crate) mod health;
 mod hot_keys;
 mod identity;
+mod joining;
 mod lan;
 mod locks;
 mod messages;

@@ -14,7 +14,7 @@ use super::locking::with_root_key;
 use crate::commands::cli::{at, run, run_with};
 
 /// Waits until the node gives this reason for not being ready, and checks that it serves nothing.
-fn assert_serves_nothing(node: &Node, reason: &str) {
+pub(crate) fn assert_serves_nothing(node: &Node, reason: &str) {
     eventually(reason, || node.get("/readyz").problem(503).contains(reason));
     for (method, path) in [
         ("GET", "/"),
