@@ -9,7 +9,6 @@
 //! | [`registry`] | the member list, without I/O |
 //! | [`disk`] | the registry on disk |
 //! | [`network`] | the state that all requests share |
-//! | [`invitation`] | the public invitation to a closed network, if there is one |
 //! | [`routes`], [`views`], [`events`], [`page`], [`metrics`] | the HTTP API and the web page |
 //!
 //! Proposal 0006 gives the reasons for this design.
@@ -34,14 +33,12 @@ use utoipa::openapi::{Info, OpenApi, OpenApiBuilder};
 use utoipa_actix_web::AppExt;
 
 use crate::disk::{Disk, OpenError};
-use crate::invitation::PublicInvitation;
 use crate::metrics::Metrics;
 use crate::network::Network;
 use crate::routes::Context;
 
 pub mod disk;
 pub mod events;
-pub mod invitation;
 pub mod metrics;
 pub mod network;
 pub mod page;
@@ -76,10 +73,6 @@ pub struct Config {
     /// repeated
     #[arg(long = "host", value_name = "NAME")]
     pub hosts: Vec<String>,
-    /// File with an invitation to a closed network (see `gossip-cdn invite`). The invitation is
-    /// made public, so anyone can join with --bootstrap alone
-    #[arg(long, value_name = "FILE", value_parser = PublicInvitation::read)]
-    pub open: Option<PublicInvitation>,
 }
 
 impl Config {
@@ -90,7 +83,6 @@ impl Config {
             data: data.into(),
             cluster: "gossip-cdn".to_owned(),
             hosts: Vec::new(),
-            open: None,
         }
     }
 }
@@ -174,7 +166,6 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
         network: Arc::clone(&network),
         metrics: Metrics::default(),
         streams: streams.clone(),
-        open: config.open,
     };
     let guards = Data::new(Guards {
         hosts: Hosts::new(config.hosts),

@@ -26,7 +26,6 @@ use tokio::time::timeout;
 use utoipa_actix_web::service_config::ServiceConfig;
 
 use crate::events::Change;
-use crate::invitation::PublicInvitation;
 use crate::metrics::Metrics;
 use crate::network::Network;
 use crate::page;
@@ -48,8 +47,6 @@ pub struct Context {
     pub metrics: Metrics,
     /// The open streams of events.
     pub streams: Streams,
-    /// The invitation to hand out, if there is one.
-    pub open: Option<PublicInvitation>,
 }
 
 /// Mounts all routes.
@@ -62,7 +59,6 @@ pub fn configure(context: &Context) -> impl Fn(&mut ServiceConfig<'_>) {
             .app_data(Data::new(endpoints::Ready::new(move || network.ready())))
             .app_data(PayloadConfig::new(MAX_BODY))
             .service(join)
-            .service(invitation)
             .service(members)
             .service(network_map)
             .service(events)
@@ -86,7 +82,6 @@ pub fn configure(context: &Context) -> impl Fn(&mut ServiceConfig<'_>) {
     responses(
         (status = 200, description = "A list of at most 256 members, and whether the node should create the message history", body = Object, content_type = "application/json"),
         (status = 400, description = "The join request is malformed", content_type = "application/problem+json"),
-        (status = 403, description = "The node must first join with the public invitation", content_type = "application/problem+json"),
         (status = 409, description = "The node belongs to another cluster", content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large", content_type = "application/problem+json"),
         (status = 415, description = "The content type is not application/json", content_type = "application/problem+json"),
@@ -111,11 +106,6 @@ pub async fn join(
     .await
     .map_err(|_| refused(stalled()))?;
     let join = read_join(&request, body, &context.network).map_err(refused)?;
-    let join = if let Some(open) = &context.open {
-        open.admit(join).map_err(refused)?
-    } else {
-        join
-    };
     let id = join.member.id;
     let address = join.member.address.clone();
     let incarnation = join.member.incarnation;
@@ -258,25 +248,6 @@ fn check(claim: &Join, horizon: Horizon) -> Result<(), String> {
     } else {
         Ok(())
     }
-}
-
-/// Returns the network's public invitation, for `gossip-cdn node --join`. New nodes fetch it
-/// automatically.
-#[utoipa::path(tag = "network", responses(
-    (status = 200, description = "The invitation", body = String, content_type = "text/plain"),
-    (status = 204, description = "This bootstrap node has no public invitation"),
-    (status = 410, description = "The invitation has expired", content_type = "application/problem+json")))]
-#[get("/invitation")]
-pub async fn invitation(context: Data<Context>) -> Result<HttpResponse, Problem> {
-    let Some(open) = &context.open else {
-        return Ok(HttpResponse::NoContent()
-            .insert_header(("Cache-Control", "no-store"))
-            .finish());
-    };
-    Ok(HttpResponse::Ok()
-        .content_type("text/plain; charset=utf-8")
-        .insert_header(("Cache-Control", "no-store"))
-        .body(open.text()?))
 }
 
 /// Lists the members of the network.

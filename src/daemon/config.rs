@@ -647,11 +647,20 @@ pub struct BootstrapConfig {
     /// Log filter, such as "info" or "info,gossip_cdn_bootstrap=debug"
     #[arg(long, value_name = "FILTER", default_value = "info")]
     pub log: String,
+    /// No longer a setting. It is read only so that the error can say what to do instead
+    #[arg(long, value_name = "FILE", hide = true)]
+    open: Option<PathBuf>,
 }
 
 impl BootstrapConfig {
-    /// Checks the names, by the rules for nodes.
+    /// Refuses `--open`, and checks the names by the rules for nodes.
     pub fn check(&self) -> Result<(), ConfigError> {
+        if self.open.is_some() {
+            let why = "--open was removed, because a public invitation gave strangers all access \
+                       keys; remove it, and either run an open network or invite each guest with \
+                       `gossip-cdn invite --owner NAME`";
+            return Err(ConfigError(why.to_owned()));
+        }
         check_names(&self.node.cluster, &self.node.hosts)
     }
 }

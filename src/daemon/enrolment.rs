@@ -5,12 +5,11 @@
 //! | the network secret and peers | joins their network, or founds one with them (`founding`) |
 //! | an invitation | joins that network |
 //! | a secret without peers, a root key, or `--closed` | founds a closed network alone |
-//! | none of these | is open, unless its bootstrap node has a public invitation |
+//! | none of these | is open |
 //!
 //! 1. A folder of a closed network stays in that network. The configuration decides which key of
 //!    that network counts.
-//! 2. A node with a root key or a secret never runs in an open network, and never accepts a public
-//!    invitation by itself.
+//! 2. A node with a root key or a secret never runs in an open network.
 //! 3. Only `--closed` and an invitation move a folder out of an open network. A root key does not,
 //!    because it may be in the environment by accident, and the move cannot be undone.
 //! 4. A folder does not count as new for founding if the node's disks have files (`disks`).
@@ -25,12 +24,10 @@ mod waiting_room;
 use std::net::TcpListener;
 use std::path::Path;
 
-use futures_util::future::join_all;
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::admission::founding::Plan;
 use gossip_cdn_protocol::model::admission::{Configured, Enrolment, OwnerKey};
 use gossip_cdn_protocol::{Member, NetworkId};
-use gossip_cdn_runtime::peers::public_invitation;
 use gossip_cdn_service::readiness::joining::JoinState;
 use gossip_cdn_store::{Identity, OpenError, Options, Owner, Store, Writer, set_aside};
 use tokio::task::spawn_blocking;
@@ -81,7 +78,7 @@ pub(super) async fn open(
         }
         opened => opened,
     }?;
-    check_credentials(config, &opened.0.identity()).await?;
+    check_credentials(config, &opened.0.identity())?;
     disks::attach(config, &opened.0).await?;
     Ok(opened)
 }
@@ -92,7 +89,7 @@ impl Opening<'_> {
         let earlier = self.earlier_owner().await?;
         let entry = match &config.secrets {
             Some(secrets) => Some(self.entry_with_secret(secrets, earlier.as_ref()).await?),
-            None => entry(config, Store::is_new(self.dir)).await?,
+            None => entry(config, Store::is_new(self.dir))?,
         };
         let founds = entry.as_ref().map_or(
             config.found || config.named_bootstraps().is_empty(),
@@ -204,9 +201,8 @@ async fn open_store(
     }
 }
 
-/// How a node without the secret enters a closed network, if at all. Only a new node takes a public
-/// invitation, so a bootstrap node cannot move a node with data into another network.
-async fn entry(config: &NodeConfig, is_new: bool) -> Result<Option<Enrolment>, StartError> {
+/// How a node without the secret enters a closed network, if at all.
+fn entry(config: &NodeConfig, is_new: bool) -> Result<Option<Enrolment>, StartError> {
     let invitation = match (&config.join, &config.key) {
         (Some(Ok(invitation)), _) => Some(invitation.clone()),
         (Some(Err(error)), _) if is_new => return Err(StartError::Config(error.to_string())),
@@ -232,29 +228,14 @@ async fn entry(config: &NodeConfig, is_new: bool) -> Result<Option<Enrolment>, S
                 new_network_id()?,
             ))));
         }
-        (None, _) if is_new => {
-            let answers = join_all(
-                config
-                    .bootstrap
-                    .iter()
-                    .map(|address| public_invitation(address)),
-            )
-            .await;
-            answers
-                .into_iter()
-                .flatten()
-                .min_by_key(Result::is_err)
-                .transpose()
-                .map_err(StartError::Config)?
-        }
         (None, _) => None,
     };
     Ok(invitation.map(Enrolment::Invited))
 }
 
 /// Refuses a `--join` that cannot be used, unless the node has joined already. Warns if the node
-/// needs a new invitation, or if it has a root key although anybody can join its network.
-async fn check_credentials(config: &NodeConfig, identity: &Identity) -> Result<(), StartError> {
+/// needs a new invitation, or still accepts the old network secret.
+fn check_credentials(config: &NodeConfig, identity: &Identity) -> Result<(), StartError> {
     let Some(credentials) = &identity.node_credentials else {
         if !config.peers.is_empty() {
             return Err(StartError::Config(
@@ -279,22 +260,6 @@ async fn check_credentials(config: &NodeConfig, identity: &Identity) -> Result<(
         tracing::warn!(
             "the old network secret still counts for known members; remove GOSSIP_CDN_OLD_SECRET \
              when all nodes have the new one"
-        );
-    }
-    let bootstraps = config
-        .named_bootstraps()
-        .iter()
-        .filter(|_| config.key.is_some());
-    let published = join_all(bootstraps.map(|address| public_invitation(address))).await;
-    if published
-        .into_iter()
-        .flatten()
-        .flatten()
-        .any(|invitation| credentials.fit(&Enrolment::Invited(invitation)))
-    {
-        tracing::warn!(
-            "a bootstrap node publishes an invitation to this network, so anybody can add a node \
-             and read all data despite the root key"
         );
     }
     Ok(())

@@ -47,7 +47,6 @@ use bytes::Bytes;
 use gossip_cdn_platform::tls::OwnKey;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::CallError;
-use gossip_cdn_protocol::model::admission::Invitation;
 use gossip_cdn_protocol::wire::{
     Answer, Envelope, Incompatible, Introduction, Join, Kind, MAX_BODY, Request, SMALL_CALL,
     VERSION, check_version,
@@ -309,32 +308,6 @@ impl Peers {
     }
 }
 
-/// The public invitation of the bootstrap node at `address`; `None` if it has none, or does not
-/// answer soon. The error says why it hands its invitation out no more.
-pub async fn public_invitation(address: &str) -> Option<Result<Invitation, String>> {
-    let request = built(Connector::new(), MOST)
-        .get(format!("{address}/invitation"))
-        .force_close();
-    let Answered {
-        status,
-        content_type,
-        body,
-    } = send(request, Bytes::new(), CONNECT_TIMEOUT, MAX_BODY)
-        .await
-        .ok()?;
-    if let CallError::Refused(why) = fault_of(status, content_type.as_ref(), &body) {
-        return Some(Err(format!(
-            "--bootstrap {address} refused the request: {why}"
-        )));
-    }
-    let invitation = str::from_utf8(&body).ok()?.trim().parse().ok()?;
-    tracing::info!(
-        address,
-        "received a public invitation from the bootstrap node"
-    );
-    Some(Ok(invitation))
-}
-
 /// The status with which a node says that it has only shards of a payload.
 pub(crate) const ONLY_SHARDS: StatusCode = StatusCode::NO_CONTENT;
 
@@ -507,7 +480,7 @@ fn json(body: &impl Serialize) -> Result<Bytes, CallError> {
 
 /// The problems with which a node or a bootstrap node refuses a message, without the common start
 /// of their types.
-const REFUSALS: [&str; 11] = [
+const REFUSALS: [&str; 10] = [
     "not-admitted",
     "other-cluster",
     "unknown-version",
@@ -519,7 +492,6 @@ const REFUSALS: [&str; 11] = [
     "cluster",
     "version",
     "media-type",
-    "invitation-ended",
 ];
 
 /// The fault that an answer with another status than 200 means.

@@ -13,7 +13,6 @@ pub(crate) mod peers;
 mod plain_keys;
 mod pools;
 mod public;
-mod public_invitation;
 mod quotas;
 mod rejoining;
 mod relays;

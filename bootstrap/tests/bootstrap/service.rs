@@ -33,7 +33,6 @@ fn openapi_lists_exactly_the_routes() {
     }
     let expected = [
         "post /join",
-        "get /invitation",
         "get /-/members",
         "get /-/network",
         "get /-/events",

@@ -103,14 +103,6 @@ impl Invitation {
             Invited::Guest(guest, _) => guest.id,
         }
     }
-
-    /// When it ends; `None` if it is for a guest.
-    pub fn for_nodes_until(&self) -> Option<WallTime> {
-        match &*self.invited {
-            Invited::Node(_, terms) => Some(terms.until),
-            Invited::Guest(..) => None,
-        }
-    }
 }
 
 impl fmt::Display for Invitation {

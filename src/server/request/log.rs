@@ -84,7 +84,7 @@ pub(super) fn write(
     if path.starts_with("/gossip/")
         || matches!(
             path,
-            "/join" | "/invitation" | "/healthz" | "/readyz" | "/metrics" | "/-/status"
+            "/join" | "/healthz" | "/readyz" | "/metrics" | "/-/status"
         )
     {
         log!(module_path!(), Level::DEBUG, bytes, micros, "answered");

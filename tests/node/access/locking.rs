@@ -1,7 +1,7 @@
 //! Tests which settings lock a node, and that a node with a root key never ends up in a network
 //! that anybody can join.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 
@@ -172,39 +172,21 @@ fn a_root_key_is_refused_with_the_folder_of_an_open_network_until_the_operator_c
 }
 
 #[test]
-fn a_root_key_is_refused_with_a_bootstrap_node_and_a_public_invitation_causes_a_warning() {
-    let founder = Node::locked();
+fn a_root_key_is_refused_with_a_bootstrap_node() {
     let folder = tempfile::tempdir().unwrap();
-    let [invitation, data, log] =
-        ["invitation", "data", "log"].map(|name| folder.path().join(name));
-    fs::write(&invitation, founder.invitation()).unwrap();
-    let flags = [
-        "--listen",
-        "127.0.0.1:0",
-        "--data",
-        "bootstrap",
-        "--open",
-        "invitation",
-        "--log",
-        "warn",
-    ];
-    let bootstrap = Server::start(bootstrap_command().current_dir(&folder).args(flags));
-    assert!(
-        refusal(&mut with_root_key(
-            ROOT,
-            &data,
-            &["--bootstrap", &bootstrap.url]
-        ))
-        .contains("remove --bootstrap")
-    );
+    let data = folder.path().join("data");
+    let flags = ["--bootstrap", "http://127.0.0.1:9"];
+    assert!(refusal(&mut with_root_key(ROOT, &data, &flags)).contains("remove --bootstrap"));
     assert!(!data.exists());
-    let flags = [
-        "--bootstrap",
-        &bootstrap.url,
-        "--join",
-        invitation.to_str().unwrap(),
-    ];
-    let _joined =
-        Server::start(with_root_key(ROOT, &data, &flags).stderr(File::create(&log).unwrap()));
-    logs(&log, "anybody can add a node");
+}
+
+#[test]
+fn a_bootstrap_node_refuses_to_publish_an_invitation_and_says_what_to_do_instead() {
+    let folder = tempfile::tempdir().unwrap();
+    let flags = ["--listen", "127.0.0.1:0", "--open", "invitation"];
+    let said = refusal(bootstrap_command().current_dir(&folder).args(flags));
+    assert!(
+        said.contains("open network") && said.contains("gossip-cdn invite --owner"),
+        "{said}"
+    );
 }
