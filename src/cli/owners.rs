@@ -41,9 +41,8 @@ pub struct InviteArgs {
     /// but cannot change your blobs
     #[arg(long, value_name = "NAME", value_parser = name)]
     owner: Option<String>,
-    /// Let the guest's nodes vote on the order of messages. One dishonest voter can fork or stop
-    /// the message history
-    #[arg(long, requires = "owner")]
+    /// No longer an option. It is read only so that the error can say what to do instead
+    #[arg(long, hide = true)]
     vote: bool,
     /// The base URL that the new node will have. This node then calls it, which is necessary if all
     /// members are behind NAT
@@ -118,9 +117,14 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
         at,
         connection,
     } = arguments;
+    if vote {
+        let why = "guests cannot vote, so leave out --vote; a friend whom you trust completely can \
+                   join with the network secret instead, which `gossip-cdn secret` prints";
+        return Err(CommandError::Usage(why.to_owned()));
+    }
     let (whom, place) = match owner {
         Some(owner) => (
-            format!("owner={owner}&vote={vote}"),
+            format!("owner={owner}"),
             format!("the first node of {owner}"),
         ),
         None => (

@@ -361,9 +361,8 @@ impl BucketChange {
 /// Refuses a mode that this node's buckets cannot have.
 fn check_mode(service: &Service, wanted: Option<Consistency>) -> Result<(), Error> {
     if wanted == Some(Consistency::Strong) && !service.barriers.orders_buckets() {
-        let why = "This node belongs to a guest without a vote, whose buckets are always \
-                   eventual. Ask the founder for a vote.";
-        return Err(Error::Conflict("no-vote", why.to_owned()));
+        let why = "This node belongs to a guest, whose buckets are always eventual.";
+        return Err(Error::Conflict("guest-bucket", why.to_owned()));
     }
     Ok(())
 }

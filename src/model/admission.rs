@@ -34,7 +34,6 @@ mod credentials;
 pub mod founding;
 mod invitation;
 mod proof;
-mod seal;
 mod secret;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,7 +43,6 @@ use serde::{Deserialize, Serialize};
 pub use self::credentials::{Configured, Credentials, Enrolment, NodeCredentials, OwnerKey};
 pub use self::invitation::{Entrance, FORMAT, Invitation, InvitationError, MAX_ENTRANCES};
 pub use self::proof::{Alternate, Expulsion, MAX_SUCCESSORS, Proof, Scope, Successor};
-pub use self::seal::Seal;
 pub use self::secret::{NetworkSecret, SecretError};
 use crate::ids::{NetworkId, NodeId, PublicKey};
 use crate::member::Member;

@@ -1,7 +1,7 @@
 //! Buckets. The record with the GUID of a bucket's empty key holds its settings.
 //!
 //! Changes of the settings are ordered. They can still be concurrent, after two logs have met or
-//! among the nodes of a guest without a vote. [`BucketSettings::of`] then decides, for the
+//! among the nodes of a guest. [`BucketSettings::of`] then decides, for the
 //! coordinator and the APIs alike:
 //!
 //! 1. A bucket whose winner is a tombstone has no settings, whatever other versions say.

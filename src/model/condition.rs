@@ -156,9 +156,6 @@ pub enum Rejection {
     Archived,
     /// The object's tags would exceed [`crate::object::MAX_HEADERS`].
     MetadataTooLarge,
-    /// The coordinator belongs to a guest, which cannot sign the versions that it would have to
-    /// derive from the request.
-    GuestCoordinates,
     /// The write brings no bytes, and the records that were to keep them for it do not.
     SourceGone,
 }

@@ -148,7 +148,6 @@ pub(crate) fn hash_version(hasher: &mut blake3::Hasher, version: &Version) {
         shares_second,
         archive,
         heir,
-        seal,
         coordinator,
         signature,
         more,
@@ -185,18 +184,18 @@ pub(crate) fn hash_version(hasher: &mut blake3::Hasher, version: &Version) {
         );
     }
     hash_field(hasher, archive.as_ref().map(json::to_bytes));
-    hash_field(hasher, seal.as_ref().map(json::to_bytes));
+    hash_field(hasher, heir.as_ref().map(json::to_bytes));
     hash_field(hasher, coordinator.map(|node| node.0));
     hash_field(hasher, signature.as_ref().map(|signature| signature.0));
     hash_field(hasher, (!more.is_empty()).then(|| json::to_bytes(more)));
-    // Most versions have neither. Their hashes leave both out, which saves time for small files.
+    // Most versions have no list. Their hashes leave the field out, which saves time for small
+    // files.
     let list = content
         .payload()
         .map(|payload| &payload.list)
         .filter(|list| !list.is_empty());
-    if list.is_some() || heir.is_some() {
+    if list.is_some() {
         hash_field(hasher, list.map(BlockList::pack));
-        hash_field(hasher, heir.as_ref().map(json::to_bytes));
     }
 }
 

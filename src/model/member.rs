@@ -274,14 +274,9 @@ impl Member {
         })
     }
 
-    /// Whether its owner's nodes may vote on messages.
+    /// Whether it may be a voter of the log. The nodes of guests may not.
     pub fn may_vote(&self) -> bool {
-        self.charter().is_none_or(|charter| charter.guest.votes)
-    }
-
-    /// Whether it belongs to a guest that may vote, and so may become the coordinator.
-    pub fn is_voting_guest(&self) -> bool {
-        self.charter().is_some_and(|charter| charter.guest.votes)
+        self.charter().is_none()
     }
 
     /// Whether it has the key of its owner, and so needed no invitation.

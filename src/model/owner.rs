@@ -47,8 +47,6 @@ pub struct Guest {
     pub id: OwnerId,
     /// Its name, for people: see [`is_name`].
     pub name: String,
-    /// Whether its nodes may vote on messages.
-    pub votes: bool,
 }
 
 /// Whether a guest may have this name: up to [`MAX_NAME`] small letters, digits and hyphens, a

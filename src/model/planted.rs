@@ -117,7 +117,7 @@ bugs! {
     VersionUnchecked = "version-unchecked",
     /// A node takes a guest's version of another owner's blob.
     OwnerUnchecked = "owner-unchecked",
-    /// A node believes what a guest without the right to vote says of the log.
+    /// A node believes what a guest says of the log.
     ReaderBelieved = "reader-believed",
     /// The ack of each node of a guest counts.
     GuestCountedTwice = "guest-counted-twice",
@@ -127,8 +127,6 @@ bugs! {
     LogOutranked = "log-outranked",
     /// A guest's request to write another owner's blob counts.
     ProposerUnchecked = "proposer-unchecked",
-    /// A version from a guest's coordinator counts without a check of its writer's signature.
-    SealUnchecked = "seal-unchecked",
     /// A write is requested while only one disk has its bytes.
     OneCopy = "one-copy",
     /// A pin ends after some time, whatever the log says.

@@ -248,7 +248,6 @@ pub fn version_size(version: &Version) -> usize {
     let optional = [
         (version.shares_second, 24),
         (version.archive.is_some(), 96),
-        (version.seal.is_some(), 256),
         (version.coordinator.is_some(), 56),
         (version.signature.is_some(), 104),
     ];

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 pub use self::content::{Blob, Content, Payload, PayloadKind};
 pub use self::date::Date;
-use crate::admission::Seal;
 use crate::blocks::upload::Heir;
 use crate::horizon::Horizon;
 use crate::ids::{NameError, NodeId};
@@ -93,9 +92,6 @@ pub struct Version {
     /// blocks.
     #[serde(default, skip_serializing_if = "is_default")]
     pub heir: Option<Box<Heir>>,
-    /// The writer's signature of its request, if the write was ordered where a guest may vote.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub seal: Option<Box<Seal>>,
     /// The node that has made and signed it, if the write was ordered in a closed network.
     #[serde(default, skip_serializing_if = "is_default")]
     pub coordinator: Option<NodeId>,
@@ -160,7 +156,6 @@ impl Version {
             shares_second: false,
             archive: None,
             heir: None,
-            seal: None,
             coordinator: None,
             signature: None,
             more,

@@ -164,14 +164,6 @@ impl<S: Store> Context<'_, S> {
         )
     }
 
-    fn has_voting_guest(&self) -> bool {
-        self.members
-            .others()
-            .map(|(member, _)| member)
-            .chain([self.members.me()])
-            .any(Member::is_voting_guest)
-    }
-
     /// How many voters are not known to be dead.
     fn live_voters(&self) -> usize {
         self.log

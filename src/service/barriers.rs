@@ -94,50 +94,44 @@ impl Freshness {
 pub struct Barriers {
     store: Store,
     driver: Handle,
-    /// This node's owner; `None` if that is a guest without a vote, whose buckets are all eventual.
-    voting_owner: Option<OwnerId>,
+    /// This node's owner.
+    owner: OwnerId,
 }
 
 impl Barriers {
     pub(crate) fn new(store: Store, driver: Handle) -> Self {
-        let charter = store
-            .identity()
-            .node_credentials
-            .and_then(|credentials| credentials.admission.charter);
-        let voting_owner = charter
-            .is_none_or(|charter| charter.guest.votes)
-            .then(|| store.identity().owner());
+        let owner = store.identity().owner();
         Self {
             store,
             driver,
-            voting_owner,
+            owner,
         }
     }
 
-    /// Whether the log orders the bucket settings of this node's owner. If not, none of its buckets
-    /// is strong.
+    /// Whether the log orders the bucket settings of this node's owner. It does not for a guest,
+    /// whose buckets are all eventual.
     pub fn orders_buckets(&self) -> bool {
-        self.voting_owner.is_some()
+        self.owner == OwnerId::FOUNDER
     }
 
     /// Whether the resource is a strong bucket or is in one, according to this node. An unknown
     /// bucket is strong.
     pub fn is_strong(&self, resource: Resource<'_>) -> Result<bool, StoreError> {
-        let Some(owner) = self.voting_owner.filter(|_| self.may_be_strong(resource)) else {
+        if !self.may_be_strong(resource) {
             return Ok(false);
-        };
+        }
         let record = |blob| {
             self.store
                 .blob(blob)
                 .map(Option::<Record>::unwrap_or_default)
         };
         match resource {
-            Resource::Blob(blob) => consistency::is_strong(self.voting_owner, blob, None, record),
+            Resource::Blob(blob) => consistency::is_strong(self.owner, blob, None, record),
             Resource::Bucket(bucket)
             | Resource::PartOf(bucket)
             | Resource::Object(_, bucket, _)
             | Resource::Listing(_, bucket, _) => Ok(!consistency::is_eventual(&record(
-                BlobId::of_key(owner, bucket, ""),
+                BlobId::of_key(self.owner, bucket, ""),
             )?)),
             Resource::Node | Resource::Membership | Resource::Invitation | Resource::OwnerKey => {
                 Ok(false)
@@ -148,14 +142,17 @@ impl Barriers {
     /// Like [`Self::is_strong`], but whatever the settings say. So it reveals nothing about the
     /// resource.
     fn may_be_strong(&self, resource: Resource<'_>) -> bool {
-        self.voting_owner.is_some_and(|own| match resource {
-            Resource::Blob(blob) => blob.is_of_key() && blob.owner() == Some(own),
-            Resource::Object(owner, ..) | Resource::Listing(owner, ..) => owner == own,
+        if !self.orders_buckets() {
+            return false;
+        }
+        match resource {
+            Resource::Blob(blob) => blob.is_of_key() && blob.owner() == Some(self.owner),
+            Resource::Object(owner, ..) | Resource::Listing(owner, ..) => owner == self.owner,
             Resource::Bucket(_) | Resource::PartOf(_) => true,
             Resource::Node | Resource::Membership | Resource::Invitation | Resource::OwnerKey => {
                 false
             }
-        })
+        }
     }
 
     /// Passes the request's barrier if it needs one to read the resource. Returns whether it has

@@ -8,8 +8,8 @@
 //! 2. A bucket is removed, or becomes strong, only if it is empty at that point of the log.
 //! 3. A bucket exists while it has settings or an object. So a late write brings a removed eventual
 //!    bucket back, as a private one.
-//! 4. Settings can still be concurrent, after two histories have met or among the nodes of a guest
-//!    without a vote. The stricter ones then apply: see [`BucketSettings::of`].
+//! 4. Settings can still be concurrent, after two histories have met or among the nodes of a guest.
+//!    The stricter ones then apply: see [`BucketSettings::of`].
 //! 5. A bucket is not removed while it has a site. Lists leave it out if it only holds the settings
 //!    of a cache.
 

@@ -726,12 +726,6 @@ impl From<Rejection> for Error {
                  version id.",
             ),
             Rejection::MetadataTooLarge => Self::Object(ObjectError::HeadersTooLarge),
-            Rejection::GuestCoordinates => Self::BucketState(
-                "A guest's node orders the writes at the moment, and cannot make versions or edit \
-                 objects for another owner. Versioning and events need a network in which no \
-                 guest votes."
-                    .to_owned(),
-            ),
             Rejection::NoRoom => Self::NetworkFull,
             Rejection::StampsExhausted => bad(
                 "stamps-exhausted",

@@ -6,8 +6,8 @@
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpResponse, post};
 use gossip_cdn_schema::members::{InvitationResponse, NetworkSettings};
-use gossip_cdn_service::Service;
 use gossip_cdn_service::admin::InvitationRequest;
+use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
 use crate::NO_STORE;
@@ -25,9 +25,9 @@ pub(crate) struct InvitationQuery {
     /// Invites a guest (another party that runs its own nodes) under this name. The guest's first
     /// node joins with the invitation, and can then invite more nodes.
     owner: Option<String>,
-    /// Whether the guest's nodes may vote in consensus on the message log. The default is false.
-    #[serde(default)]
-    vote: bool,
+    /// No longer a parameter. It is read only so that the error can say what to do instead.
+    #[param(ignore)]
+    vote: Option<String>,
 }
 
 /// Creates an invitation to this closed network.
@@ -51,12 +51,16 @@ pub(crate) async fn invite(
         owner,
         vote,
     } = query.into_inner();
+    if vote.is_some() {
+        let why = "Guests cannot vote, so leave out `vote`. A friend whom you trust completely \
+                   can join with the network secret instead, which `gossip-cdn secret` prints.";
+        return Err(Error::Invalid("bad-invitation", why.to_owned()).into());
+    }
     let invitation = service
         .invite(InvitationRequest {
             nodes,
             seconds,
             guest: owner,
-            votes: vote,
         })
         .await?;
     Ok(HttpResponse::Created()

@@ -18,7 +18,7 @@
 //!             signature (64)
 //! terms       until (8), uses (4), signature (64)
 //! entrance    the first half of a node id (8), the address without `http://`, a line feed
-//! guest       number (4), votes (1), length of the name (1), name
+//! guest       number (4), length of the name (1), name
 //! ```
 
 use std::fmt;
@@ -176,7 +176,7 @@ pub(super) fn guest_bytes(guest: &Guest) -> Vec<u8> {
     let length = u8::try_from(guest.name.len()).unwrap_or(u8::MAX);
     [
         &guest.id.0.to_be_bytes()[..],
-        &[u8::from(guest.votes), length],
+        &[length],
         guest.name.as_bytes(),
     ]
     .concat()
@@ -276,15 +276,11 @@ impl Unread<'_> {
 
     fn guest(&mut self) -> Option<Guest> {
         let id = OwnerId(u32::from_be_bytes(self.array()?));
-        let [votes, length] = self.array()?;
+        let [length] = self.array()?;
         let name = std::str::from_utf8(self.0.split_off(..usize::from(length))?)
             .ok()?
             .to_owned();
-        Some(Guest {
-            id,
-            name,
-            votes: votes != 0,
-        })
+        Some(Guest { id, name })
     }
 
     pub(super) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {

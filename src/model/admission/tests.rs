@@ -37,7 +37,6 @@ fn ada() -> Guest {
     Guest {
         id: OwnerId(7),
         name: "ada".into(),
-        votes: false,
     }
 }
 
@@ -303,7 +302,7 @@ fn only_a_node_itself_says_where_it_is_in_which_incarnation_and_whose() {
                 .as_mut()
                 .unwrap()
                 .guest
-                .votes = true
+                .id = OwnerId::FOUNDER
         },
     ];
     assert!(real.is_proven(network(), None));
@@ -401,74 +400,6 @@ fn a_node_that_came_second_with_the_invitation_of_a_guest_takes_one_of_that_gues
         first.node.renewed(&first.key, Some(&entry)),
         first.node,
         "it keeps its owner's key"
-    );
-}
-
-#[test]
-fn a_seal_covers_the_network_the_writer_the_log_the_period_the_blob_and_the_content() {
-    let writer = joined(11, &invitation(2));
-    let log = node(50);
-    let [blob, other] = [1, 2].map(|n| BlobId::random(OwnerId::FOUNDER, [n; 16]));
-    let seal = writer.seal(log, (3, WallTime(0)), blob, &payload(1));
-    let sealer = claim(&writer);
-    let stranger = member(12, &invitation(2));
-    assert!(seal.holds(network(), &sealer, log, blob, &payload(1)));
-    let forged = [
-        seal.holds(another_network(), &sealer, log, blob, &payload(1)),
-        Seal {
-            writer: stranger.id,
-            ..seal
-        }
-        .holds(network(), &stranger, log, blob, &payload(1)),
-        Seal {
-            writer: stranger.id,
-            ..seal
-        }
-        .holds(network(), &sealer, log, blob, &payload(1)),
-        seal.holds(network(), &sealer, node(51), blob, &payload(1)),
-        Seal { period: 4, ..seal }.holds(network(), &sealer, log, blob, &payload(1)),
-        seal.holds(network(), &sealer, log, other, &payload(1)),
-        seal.holds(network(), &sealer, log, blob, &payload(2)),
-        seal.holds(network(), &sealer, log, blob, &Content::Tombstone),
-    ];
-    assert_eq!(forged, [false; 8]);
-}
-
-#[test]
-fn a_seal_outlasts_a_new_key_of_its_writer() {
-    let old = joined(11, &invitation(1));
-    let key = SecretKey::from([12; 32]);
-    let blob = BlobId::random(OwnerId::FOUNDER, [1; 16]);
-    let new = Credentials {
-        node: old.node.rotated(&old.key, key.public()).unwrap(),
-        key,
-        name: None,
-    };
-    for sealer in [&old, &new] {
-        assert!(
-            sealer
-                .seal(node(50), (3, WallTime(0)), blob, &payload(1))
-                .holds(network(), &claim(&new), node(50), blob, &payload(1))
-        );
-    }
-}
-
-#[test]
-fn a_sealed_version_outdates_the_requests_of_two_periods_before() {
-    let seal = |period| {
-        joined(11, &invitation(1)).seal(
-            node(50),
-            (period, WallTime(0)),
-            BlobId::random(OwnerId::FOUNDER, [1; 16]),
-            &payload(1),
-        )
-    };
-    let mut version = write(&Record::default(), node(50), 5, payload(1));
-    assert!(!seal(0).is_older_than(version.writer, &version));
-    version.seal = Some(Box::new(seal(5)));
-    assert_eq!(
-        [3, 4, 5, u64::MAX].map(|period| seal(period).is_older_than(version.writer, &version)),
-        [true, false, false, false]
     );
 }
 

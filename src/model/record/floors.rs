@@ -94,13 +94,10 @@ impl Floors {
 
 impl Record {
     /// The lowest floor that removes this record; `None` if none does. A tombstone stays while it
-    /// hides a sibling, and if it covers versions of other writers. So does one with a seal, which
-    /// keeps a guest from replaying a write.
+    /// hides a sibling, and if it covers versions of other writers.
     pub fn collected_at(&self) -> Option<Floor> {
         let [only] = self.versions() else { return None };
-        let is_allowed = only.content.is_tombstone()
-            && only.more.contains_key(COLLECTABLE)
-            && only.seal.is_none();
+        let is_allowed = only.content.is_tombstone() && only.more.contains_key(COLLECTABLE);
         (is_allowed && only.writer.is_log() && only.clock.iter().len() == 1).then_some(Floor {
             log: only.writer,
             stamp: only.stamp,

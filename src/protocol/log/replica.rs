@@ -107,11 +107,6 @@ pub trait Network {
         None
     }
 
-    /// Whether this node takes from that one what it cannot check.
-    fn trusts(&self, _node: NodeId) -> bool {
-        true
-    }
-
     /// The name under which that node takes a place. All nodes of a guest share one.
     fn account(&self, node: NodeId) -> NodeId {
         node

@@ -39,7 +39,7 @@ impl Network for Membership {
     }
 
     fn has_met(&self, node: NodeId) -> bool {
-        Self::has_met(self, node) && self.speaks_for_log(node)
+        Self::has_met(self, node) && self.trusts(node)
     }
 
     fn is_hidden(&self, node: NodeId) -> bool {
@@ -48,10 +48,6 @@ impl Network for Membership {
 
     fn zone(&self, node: NodeId) -> Option<&str> {
         self.zones.get(&node).map(String::as_str)
-    }
-
-    fn trusts(&self, node: NodeId) -> bool {
-        Self::trusts(self, node)
     }
 
     fn account(&self, node: NodeId) -> NodeId {

@@ -1,14 +1,13 @@
 //! The trust model: defines which information a node accepts from a peer without a signature.
 //!
 //! In a closed network, every node belongs to an owner. The founder is the owner who created the
-//! network, and all other owners are guests. The founder decides whether a guest's nodes may vote
-//! in the consensus on the log.
+//! network, and all other owners are guests. Only the founder's nodes vote in the consensus on the
+//! log.
 //!
 //! | the peer belongs to | accepted without a signature |
 //! |---|---|
 //! | this node's owner, or the founder | everything: it is **trusted** |
-//! | a guest that may vote | the log, and the state of that guest's nodes |
-//! | any other guest | the state of that guest's nodes |
+//! | another guest | the state of that guest's nodes |
 //!
 //! Everything else requires a signature. In an open network every node is trusted.
 
@@ -69,14 +68,6 @@ impl Membership {
     pub(crate) fn speaks_for(&self, id: NodeId, owner: OwnerId) -> bool {
         self.owner_of(id)
             .is_some_and(|of| [OwnerId::FOUNDER, self.me.owner(), owner].contains(&of))
-    }
-
-    /// Whether this node believes what that one says of the log.
-    pub(crate) fn speaks_for_log(&self, id: NodeId) -> bool {
-        self.trusts(id)
-            || self
-                .member(id)
-                .is_some_and(|member| member.may_vote() && !member.is_expelled())
     }
 
     /// The name under which a node takes places and gives acks. A trusted node has its own. All

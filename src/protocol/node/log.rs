@@ -292,7 +292,7 @@ impl<S: Store> Node<S> {
 
     /// Whether that node only reads the log, as far as this one is concerned.
     fn is_reader(&self, node: NodeId) -> bool {
-        !self.membership.speaks_for_log(node) && !is_planted(Bug::ReaderBelieved)
+        !self.membership.trusts(node) && !is_planted(Bug::ReaderBelieved)
     }
 
     /// Whether to make a call. A reader is told news and asked nothing, and it gets no vote.
@@ -424,13 +424,7 @@ impl<S: Store> Node<S> {
         } else if self.is_contradicted_by_log(now, self.log.contradicted_by_call(&said)) {
             return Ok(());
         } else {
-            Some(said).filter(|said| {
-                self.membership.trusts(from)
-                    || said
-                        .ask
-                        .each(&mut |part| self.check_outcome(now, from, part, out))
-                        .is_ok()
-            })
+            Some(said)
         };
         // A node without room on its disk takes part in nothing that writes, but still answers
         // reads.
@@ -460,12 +454,7 @@ impl<S: Store> Node<S> {
         } else if self.is_contradicted_by_log(now, self.log.contradicted_by_answer(&answer)) {
             return;
         } else {
-            Some(answer).filter(|answer| {
-                self.membership.trusts(from)
-                    || answer
-                        .each(&mut |part| self.check_outcome(now, from, part, out))
-                        .is_ok()
-            })
+            Some(answer)
         };
         let answer = answer.filter(|_| self.has_room_for_log());
         if let Some(LogAnswer::VoteAtReserve(_)) = answer {

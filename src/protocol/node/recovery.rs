@@ -147,13 +147,12 @@ impl<S: Store> Node<S> {
         self.log.founding().zip(lacks)
     }
 
-    /// Begins a catch-up if this node needs one. A trusted voter is the likeliest to be complete.
+    /// Begins a catch-up if this node needs one. A voter is the likeliest to be complete.
     fn choose_source(&mut self, now: Now, out: &mut Outbox) {
         let Some((founding, lacks)) = self.needs() else {
             return;
         };
         let members = &self.membership;
-        let is_believed = |id| members.speaks_for_log(id) && self.log.takes_state_from(members, id);
         // The records of the founder may still come, but those that were damaged here perhaps
         // never.
         let may_give_up = self.log.is_only_voter() && (lacks > 0 || founding.founder == self.id());
@@ -161,13 +160,10 @@ impl<S: Store> Node<S> {
             members
                 .others()
                 .map(|(member, _)| member.id)
-                .filter(|id| members.is_live(*id) && is_believed(*id))
+                .filter(|id| members.is_live(*id) && members.trusts(*id))
         };
-        let is_likely = |id: &NodeId| {
-            members.trusts(*id)
-                && self.log.voters().voters.contains(id)
-                && self.repair.failures % 3 < 2
-        };
+        let is_likely =
+            |id: &NodeId| self.log.voters().voters.contains(id) && self.repair.failures % 3 < 2;
         match live()
             .filter(is_likely)
             .choose(&mut self.rng)

@@ -100,7 +100,7 @@ impl<S: Store> Node<S> {
             .founding()
             .into_iter()
             .flat_map(|_| &self.log.voters().voters);
-        let voters: BTreeSet<NodeId> = voters.copied().filter(is_founders).collect();
+        let voters: BTreeSet<NodeId> = voters.copied().collect();
         let peers = || {
             self.membership
                 .others()

@@ -175,12 +175,7 @@ impl<S: Store> Node<S> {
         }
         let me = self.membership.me();
         let record = |blob| self.records.record(self.records.key(blob));
-        let is_strong = consistency::is_strong(
-            me.may_vote().then(|| me.owner()),
-            blob,
-            write.bucket(),
-            record,
-        )?;
+        let is_strong = consistency::is_strong(me.owner(), blob, write.bucket(), record)?;
         let settings = write
             .bucket()
             .map(|bucket| BlobId::of_key(me.owner(), bucket, ""))

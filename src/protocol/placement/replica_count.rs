@@ -116,7 +116,7 @@ impl Placement {
                 questions.entry(*peer).or_default().hashes.insert(*hash);
             }
         }
-        questions.retain(|peer, _| counting == Counting::All || cx.members.speaks_for_log(*peer));
+        questions.retain(|peer, _| counting == Counting::All || cx.members.trusts(*peer));
         let mut count = ReplicaCount {
             payloads,
             counting,

@@ -73,7 +73,6 @@ impl SecondCopies {
 pub(crate) struct SecondNode {
     pub(crate) id: NodeId,
     pub(crate) has_room: bool,
-    pub(crate) is_untrusted: bool,
     pub(crate) is_keeper: bool,
     pub(crate) shares_zone: bool,
 }
@@ -234,8 +233,7 @@ impl Placement {
             .is_none_or(|offer| offer.gives() && offer.fits(size))
     }
 
-    /// The live nodes whose word about a copy counts: trusted ones, and those of guests that may
-    /// vote.
+    /// The live trusted nodes, which could hold the second copy of an ordered write.
     pub(crate) fn second_nodes(
         &self,
         members: &Membership,
@@ -250,13 +248,12 @@ impl Placement {
         let describe = |id| SecondNode {
             id,
             has_room: self.has_room_at(id, size),
-            is_untrusted: !members.trusts(id),
             is_keeper: keepers.as_ref().is_none_or(|keepers| keepers.contains(&id)),
             shares_zone: zone(id).is_some() && zone(id) == zone(me),
         };
         let others = members.others().map(|(member, _)| member.id);
         others
-            .filter(|id| members.is_live(*id) && members.speaks_for_log(*id))
+            .filter(|id| members.is_live(*id) && members.trusts(*id))
             .map(describe)
             .collect()
     }

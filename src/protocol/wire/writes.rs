@@ -11,7 +11,6 @@ use crate::log::disk::Founding;
 use crate::log::ordered::{Accepted, MAX_BATCH};
 use crate::log::outcome::RequestId;
 use crate::log::rpc::validate_accepted;
-use crate::model::admission::Seal;
 use crate::model::blocks::MAX_BLOCKS;
 use crate::model::condition::{Cause, Condition};
 use crate::model::horizon::Horizon;
@@ -64,9 +63,6 @@ pub struct WriteRequest {
     /// Gossip may not have brought them to the coordinator yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub seen: Vec<RecordEntry>,
-    /// The requester's signature, where a guest may vote.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub seal: Option<Seal>,
     /// The change, if it is an edit. The content is a tombstone then, and has no meaning.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edit: Option<Box<Edit>>,

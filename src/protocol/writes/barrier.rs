@@ -474,13 +474,12 @@ impl Round {
         round_trips: &RoundTrips,
     ) -> Duration {
         let mut voters = cx.log.voters().others(cx.me());
-        voters.retain(|voter| !self.answered.contains(voter) && cx.members.speaks_for_log(*voter));
+        voters.retain(|voter| !self.answered.contains(voter) && cx.members.trusts(*voter));
         if self.tries == 0 {
             voters.sort_by_key(|id| {
                 (
                     !cx.members.is_probed(*id),
                     round_trips.has_failed(*id),
-                    !cx.members.trusts(*id),
                     round_trips.of(*id),
                 )
             });

@@ -4,8 +4,8 @@
 //! 1. A bucket is strong unless this node's record of its settings says that it is eventual. So a
 //!    bucket that the node has not heard of is strong.
 //! 2. The mode also holds for a request that names a key by its GUID.
-//! 3. Only the buckets of the node's own owner can be strong at that node, and only if the owner
-//!    may vote. So a guest without a vote keeps working while the founder is away.
+//! 3. Only the founder's buckets can be strong, and only at the founder's nodes. So a guest keeps
+//!    working while the founder is away.
 
 use crate::model::bucket::BucketSettings;
 use crate::model::error::StoreError;
@@ -22,21 +22,17 @@ pub fn is_eventual(settings: &Record) -> bool {
 
 /// Whether `blob` is a key of a strong bucket.
 ///
-/// `voting_owner` is this node's owner, or `None` if that is a guest without a vote. `bucket` is
-/// the name of the blob's bucket, if the request gives it. `record` reads this node's record of a
-/// blob, which is empty if there is none.
+/// `owner` is this node's owner. `bucket` is the name of the blob's bucket, if the request gives
+/// it. `record` reads this node's record of a blob, which is empty if there is none.
 pub fn is_strong(
-    voting_owner: Option<OwnerId>,
+    owner: OwnerId,
     blob: BlobId,
     bucket: Option<&str>,
     record: impl Fn(BlobId) -> Result<Record, StoreError>,
 ) -> Result<bool, StoreError> {
-    let Some(owner) = blob
-        .owner()
-        .filter(|owner| blob.is_of_key() && voting_owner == Some(*owner))
-    else {
+    if owner != OwnerId::FOUNDER || blob.owner() != Some(owner) || !blob.is_of_key() {
         return Ok(false);
-    };
+    }
     let settings = match bucket {
         Some(bucket) => Some(BlobId::of_key(owner, bucket, "")),
         None if is_planted(Bug::GuidBypassesMode) => return Ok(false),

@@ -5,7 +5,6 @@
 //! 2. A step passes at most [`MAX_STEP`] tombstones, and the next one waits until they are gone
 //!    here.
 //! 3. Every voter looks for such tombstones, because an idle log may have no coordinator.
-//! 4. The floor rests while a guest may vote, because no node takes a floor from a guest.
 
 use std::time::Duration;
 
@@ -46,7 +45,7 @@ impl NextFloor {
         let Some((log, now)) = cx
             .log_writer_id()
             .zip(cx.time.reached(cx.now))
-            .filter(|_| may_raise(cx))
+            .filter(|_| cx.log.may_judge())
         else {
             return Ok(());
         };
@@ -78,10 +77,6 @@ impl NextFloor {
         };
         self.due
             .take()
-            .filter(|floor| is_new(floor) && may_raise(cx))
+            .filter(|floor| is_new(floor) && cx.log.may_judge())
     }
-}
-
-fn may_raise(cx: &Context<'_, impl Store>) -> bool {
-    cx.log.may_judge() && !cx.has_voting_guest()
 }

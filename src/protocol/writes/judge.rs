@@ -29,8 +29,8 @@ use uuid::Uuid;
 
 use self::outbox::EventOutbox;
 use self::versioning::{Stop, Versions};
+use super::Context;
 use super::queue::{Queue, Queued};
-use super::{Context, may_write};
 use crate::log::ordered::{BATCH_BUDGET, MAX_BATCH};
 use crate::log::outcome::{Outcome, Outcomes, RequestId, Verdict};
 use crate::model::bucket::{BucketConfig, BucketSettings};
@@ -220,10 +220,7 @@ impl Judge {
         };
         let is_timely = (period.saturating_sub(1)..=period).contains(&request.period)
             || is_planted(Bug::NoExpiry);
-        let is_provable = may_write(cx.members.me(), request.id.blob)
-            || request.seal.is_some()
-            || request.edit.is_some();
-        if !is_timely || !is_provable || queued.is_bare && !cx.log.is_only_voter() {
+        if !is_timely || queued.is_bare && !cx.log.is_only_voter() {
             return Ok(vec![]);
         }
         if let Some(decided) = cx.log.tail().answer_to(request.id, request.period) {
@@ -241,15 +238,6 @@ impl Judge {
             && !is_planted(Bug::TimelineUnfenced)
         {
             // The network was recovered, and this node is about to hear of it.
-            return Ok(vec![]);
-        }
-        if request.seal.is_some_and(|seal| {
-            before
-                .versions()
-                .iter()
-                .any(|held| seal.is_older_than(self.log, held))
-        }) {
-            // Other nodes would take the version for a replay.
             return Ok(vec![]);
         }
         match self.versions(cx, request, &before) {
@@ -352,8 +340,6 @@ impl Judge {
             && (BlobId::of_key(owner, bucket, key) != blob || check_place(bucket, key).is_err())
         {
             return Err(Rejection::Unknown.into());
-        } else if (has_versions || !config.events.is_empty()) && !may_write(cx.members.me(), blob) {
-            return Err(Rejection::GuestCoordinates.into());
         }
         let place = (owner, bucket, key);
         let mut made = if has_versions {
@@ -393,10 +379,6 @@ impl Judge {
             .winner()
             .filter(|_| !before.is_live() && request.content.is_tombstone())
             .and_then(|held| held.archive);
-        version.seal = request
-            .seal
-            .filter(|_| cx.credentials.is_some())
-            .map(Box::new);
         Ok(Made {
             versions: [(blob, version)].into(),
             is_resolution: false,
@@ -592,10 +574,7 @@ impl Judge {
             cx.clock, cx.now, cx.time, content, before, &collected, self.log,
         )?;
         // Other nodes would refuse every call that carries this slot.
-        let horizon = Horizon::at(cx.now.wall);
-        if !horizon.reaches(version.stamp)
-            || cx.members.me().owner() != OwnerId::FOUNDER && !horizon.reaches_easily(version.stamp)
-        {
+        if !Horizon::at(cx.now.wall).reaches(version.stamp) {
             return Err(Rejection::StampsExhausted);
         }
         Ok(version)

@@ -269,7 +269,7 @@ impl Queue {
         self.is_slot_request_unsent &= self.wants_slot(cx.log.decided());
         while self.calls < MAX_CALLS && (!self.unsent.is_empty() || self.is_slot_request_unsent) {
             let is_usable =
-                |voter: &NodeId| cx.members.is_live(*voter) && cx.members.speaks_for_log(*voter);
+                |voter: &NodeId| cx.members.is_live(*voter) && cx.members.trusts(*voter);
             let any = || {
                 cx.log
                     .voters()

@@ -223,7 +223,6 @@ impl Requester {
             condition,
             bucket,
             seen: vec![],
-            seal: None,
             edit,
             cause: write.cause,
         };
@@ -417,16 +416,10 @@ impl Requester {
                     self.waiting.push(call);
                     continue;
                 }
-                // A second node takes no more than 16 calls from a guest.
-                let least = if cx.members.me().is_voting_guest() {
-                    MAX_BUFFERED
-                } else {
-                    MIN_IN_FLIGHT
-                };
                 self.large.extend(
                     client
                         .is_large()
-                        .then(|| (call, size.clamp(least, MAX_BUFFERED))),
+                        .then(|| (call, size.clamp(MIN_IN_FLIGHT, MAX_BUFFERED))),
                 );
                 let pin = Pin {
                     hash,
@@ -456,13 +449,7 @@ impl Requester {
         let Some(client) = self.clients.get_mut(&call) else {
             return;
         };
-        let WriteRequest {
-            id,
-            period,
-            content,
-            edit,
-            ..
-        } = &client.request;
+        let WriteRequest { id, period, .. } = &client.request;
         // The outcome of another attempt may have ended the pins.
         if let Some(verdict) = cx
             .log
@@ -475,14 +462,6 @@ impl Requester {
                     .push_back((cx.log.decided(), call, client, verdict.clone()))
             });
         }
-        // The seal of an edit would let a guest delete the key.
-        let sealer = cx
-            .credentials
-            .filter(|_| edit.is_none() && cx.has_voting_guest())
-            .zip(cx.log_writer_id());
-        let seal = sealer.map(|(credentials, log)| {
-            credentials.seal(log, (*period, cx.now.wall), id.blob, content)
-        });
         if !client.has_left {
             client.until = cx.now.instant + TIMEOUT;
         }
@@ -492,15 +471,7 @@ impl Requester {
             Stage::Submitted(cx.log.skips())
         };
         client.has_left |= !is_bare;
-        queue.add_own(
-            cx,
-            WriteRequest {
-                seal,
-                ..client.request.clone()
-            },
-            is_bare,
-            client.until,
-        );
+        queue.add_own(cx, client.request.clone(), is_bare, client.until);
     }
 
     /// This node belongs to another log now, and will not see the outcomes of the old one.

@@ -30,8 +30,6 @@ pub struct InvitationRequest {
     pub seconds: Option<u64>,
     /// The name of a new guest; `None` invites nodes of this node's owner.
     pub guest: Option<String>,
-    /// Whether the guest's nodes may vote.
-    pub votes: bool,
 }
 
 impl Service {
@@ -60,22 +58,15 @@ impl Service {
         let seed = clock::entropy().map_err(Error::internal)?;
         let entrances = entrances_for_newcomers(&members);
         let invitation = match &request.guest {
-            None if !request.votes => key.invite(seed, until, nodes, entrances),
+            None => key.invite(seed, until, nodes, entrances),
             Some(name) if nodes == 1 => {
-                let invited = key.invite_guest(
-                    seed,
-                    until,
-                    new_guest(name, request.votes, &members)?,
-                    entrances,
-                );
+                let invited = key.invite_guest(seed, until, new_guest(name, &members)?, entrances);
                 invited.ok_or(Error::OtherOwner(
                     "Only the founder (the network's creator) can invite other owners.",
                 ))?
             }
-            None | Some(_) => {
-                return Err(invalid(
-                    "`vote` requires `owner`, and `nodes` cannot be combined with `owner`.",
-                ));
+            Some(_) => {
+                return Err(invalid("`nodes` cannot be combined with `owner`."));
             }
         };
         Ok(InvitationResponse {
@@ -150,7 +141,7 @@ impl Service {
 }
 
 /// A guest of that name, with a number that no owner has.
-fn new_guest(name: &str, votes: bool, members: &[Member]) -> Result<Guest, Error> {
+fn new_guest(name: &str, members: &[Member]) -> Result<Guest, Error> {
     let bad = |detail: String| Err(Error::Invalid("bad-owner", detail));
     if !owner::is_name(name) {
         return bad(format!(
@@ -183,7 +174,6 @@ fn new_guest(name: &str, votes: bool, members: &[Member]) -> Result<Guest, Error
             return Ok(Guest {
                 id,
                 name: name.to_owned(),
-                votes,
             });
         }
     }

@@ -10,7 +10,7 @@ use crate::Error;
 use crate::auth::Denial;
 
 /// Checks that the settings `before` of a bucket may become `after`. `may_be_strong` is false at a
-/// guest without a vote.
+/// guest's node.
 pub(super) fn check_change(
     name: &str,
     before: &BucketConfig,

@@ -63,11 +63,10 @@ const HAS_OPTIONAL_FIELDS: u8 = 32;
 
 // The optional fields of a version, in their order.
 const ARCHIVE: u8 = 1;
-const SEAL: u8 = 2;
-const COORDINATOR: u8 = 4;
-const SIGNATURE: u8 = 8;
-const MORE: u8 = 16;
-const HEIR: u8 = 32;
+const COORDINATOR: u8 = 2;
+const SIGNATURE: u8 = 4;
+const MORE: u8 = 8;
+const HEIR: u8 = 16;
 
 // The flags of a payload.
 const SHA256: u8 = 1;
@@ -145,14 +144,12 @@ pub(crate) fn write_version(bytes: &mut Vec<u8>, version: &Version) {
         shares_second,
         archive,
         heir,
-        seal,
         coordinator,
         signature,
         more,
     } = version;
     let usual = clock.iter().any(|entry| entry == (*writer, *stamp));
     let optional = flag(ARCHIVE, archive.is_some())
-        | flag(SEAL, seal.is_some())
         | flag(COORDINATOR, coordinator.is_some())
         | flag(SIGNATURE, signature.is_some())
         | flag(MORE, !more.is_empty())
@@ -183,9 +180,6 @@ pub(crate) fn write_version(bytes: &mut Vec<u8>, version: &Version) {
     }
     if let Some(archive) = archive {
         write_json(bytes, archive);
-    }
-    if let Some(seal) = seal {
-        write_json(bytes, seal);
     }
     if let Some(coordinator) = coordinator {
         bytes.extend_from_slice(coordinator.0.as_bytes());
@@ -391,7 +385,7 @@ impl<'row> Rest<'row> {
         let optional = if flags & HAS_OPTIONAL_FIELDS == 0 {
             0
         } else {
-            self.flags(ARCHIVE | SEAL | COORDINATOR | SIGNATURE | MORE | HEIR)?
+            self.flags(ARCHIVE | COORDINATOR | SIGNATURE | MORE | HEIR)?
         };
         Ok(Version {
             stamp,
@@ -400,11 +394,6 @@ impl<'row> Rest<'row> {
             clock,
             shares_second: flags & SHARES_SECOND != 0,
             archive: if optional & ARCHIVE == 0 {
-                None
-            } else {
-                Some(self.json()?)
-            },
-            seal: if optional & SEAL == 0 {
                 None
             } else {
                 Some(self.json()?)
@@ -481,7 +470,6 @@ fn damaged(how: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use gossip_cdn_protocol::BlobId;
-    use gossip_cdn_protocol::model::admission::Seal;
     use gossip_cdn_protocol::model::blocks::upload::{Heir, UploadId, UploadPart};
     use gossip_cdn_protocol::model::blocks::{Block, Extent};
     use gossip_cdn_protocol::model::bucket::{BucketConfig, BucketSettings, Incarnation};
@@ -592,18 +580,11 @@ mod tests {
             node(),
             content(),
             clock,
-            any::<[bool; 6]>(),
+            any::<[bool; 5]>(),
             more,
         )
             .prop_map(|(stamp, writer, content, clock, flags, more)| {
-                let [
-                    usual,
-                    shares_second,
-                    is_archived,
-                    is_sealed,
-                    is_ordered,
-                    is_signed,
-                ] = flags;
+                let [usual, shares_second, is_archived, is_ordered, is_signed] = flags;
                 let mut clock: VectorClock = clock
                     .into_iter()
                     .filter(|(node, _)| !usual || *node != writer)
@@ -617,14 +598,6 @@ mod tests {
                     archive: is_archived.then_some(ArchiveLink::Of {
                         key: BlobId(writer.0),
                         stamp: Stamp(stamp),
-                    }),
-                    seal: is_sealed.then(|| {
-                        Box::new(Seal {
-                            writer,
-                            period: stamp,
-                            made: WallTime(stamp),
-                            signature,
-                        })
                     }),
                     heir: (!is_ordered).then(|| {
                         Box::new(Heir {

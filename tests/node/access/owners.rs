@@ -3,7 +3,7 @@
 
 use gossip_cdn_cluster::{Node, Start, alive, eventually};
 
-use crate::access::closed::{join, run, states};
+use crate::access::closed::{failure, join, run, states};
 
 fn voters(node: &Node) -> usize {
     node.status()["epoch"]["voters"].as_array().unwrap().len()
@@ -72,10 +72,24 @@ fn a_guest_brings_its_own_nodes_writes_only_its_own_blobs_and_is_expelled_with_a
 }
 
 #[test]
-fn two_nodes_that_replace_their_keys_at_once_keep_their_ids_seats_and_blobs() {
+fn a_vote_for_a_guest_is_refused_with_what_to_do_instead() {
+    let founder = Node::start(&["--closed"]);
+    let by_command = failure(&founder, &["invite", "--owner", "ada", "--vote"]);
+    assert!(by_command.contains("gossip-cdn secret"), "{by_command}");
+    let by_request = founder.as_admin("POST", "/-/invitations?owner=ada&vote=true");
+    assert!(by_request.problem(400).contains("gossip-cdn secret"));
+}
+
+#[test]
+fn nodes_that_replace_their_keys_at_once_keep_their_ids_seats_and_blobs() {
     let mut founder = Node::start(&["--closed"]);
-    let mut ada = join(&run(&founder, &["invite", "--owner", "ada", "--vote"]));
-    eventually("both vote", || voters(&founder) == 2 && voters(&ada) == 2);
+    let mut second = founder.add_member(&[]);
+    let mut ada = join(&run(&founder, &["invite", "--owner", "ada"]));
+    eventually("all know that both of the founder's nodes vote", || {
+        [&founder, &second, &ada]
+            .into_iter()
+            .all(|node| voters(node) == 2 && alive(node) == 3)
+    });
     let before = |node: &Node| {
         (
             node.status()["id"].clone(),
@@ -83,11 +97,13 @@ fn two_nodes_that_replace_their_keys_at_once_keep_their_ids_seats_and_blobs() {
         )
     };
     let blob = ada.upload("a.txt", b"old key");
-    let was = [before(&founder), before(&ada)];
-    founder.server.kill();
-    ada.server.kill();
-    founder.restart_with(&["--new-key"]);
-    ada.restart_with(&["--new-key"]);
+    let was = [&founder, &second, &ada].map(before);
+    for node in [&mut founder, &mut second, &mut ada] {
+        node.server.kill();
+    }
+    for node in [&mut founder, &mut second, &mut ada] {
+        node.restart_with(&["--new-key"]);
+    }
     eventually("the old signature holds", || {
         founder.read(&blob).body == b"old key"
     });
@@ -96,7 +112,7 @@ fn two_nodes_that_replace_their_keys_at_once_keep_their_ids_seats_and_blobs() {
         founder.read(&blob).body == b"new key"
     });
     run(&ada, &["say", "both vote", "--ordered", "--wait"]);
-    assert_eq!([before(&founder), before(&ada)], was);
+    assert_eq!([&founder, &second, &ada].map(before), was);
 }
 
 #[test]

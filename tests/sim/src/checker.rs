@@ -114,9 +114,8 @@ pub(crate) struct Checker {
     orders: ordered::Orders,
     visible: Visible,
     collection: floors::Collection,
-    /// A hostile guest may vote. The only promise left is that it invents no write.
-    pub(crate) is_subverted: bool,
     /// The coordinator makes versions that no client has sent, because a bucket has versioning.
+    /// The model of registers does not apply then.
     pub(crate) has_derived_versions: bool,
     /// Some disk has been at its reserve.
     pub(crate) was_short: bool,
@@ -198,11 +197,8 @@ impl Checker {
         if is_wild(blob) {
             return self.wild.extend(record.blocks().map(|block| block.hash));
         }
-        if self.is_subverted {
-            return record
-                .versions()
-                .iter()
-                .for_each(|version| self.check_requested(host, blob, version));
+        if self.has_derived_versions {
+            return;
         }
         let writing = cause.write;
         for version in record.versions() {
@@ -381,7 +377,7 @@ impl Checker {
 
     /// A node sends records.
     pub(crate) fn on_sent(&mut self, host: usize, entries: &[RecordEntry]) {
-        let is_followed = !self.is_subverted;
+        let is_followed = !self.has_derived_versions;
         for entry in entries
             .iter()
             .filter(|entry| is_followed && !is_wild(entry.id))
@@ -438,7 +434,7 @@ impl Checker {
         let blob = written.blob;
         let id = written.version;
         self.acknowledged += 1;
-        if self.is_subverted {
+        if self.has_derived_versions {
             return;
         }
         // A repeated request is answered from the log, even by a node that has since removed a
@@ -495,7 +491,7 @@ impl Checker {
     /// A node has deleted the bytes of a version.
     pub(crate) fn on_dropped(&mut self, host: usize, dropped: &Dropped) {
         let Dropped { key, version, held } = dropped;
-        let covered = self.is_subverted
+        let covered = self.has_derived_versions
             || is_wild(key.blob)
             || held
                 .iter()

@@ -24,7 +24,7 @@ pub const ENOUGH: u64 = 500;
 const AT_ONCE: usize = 2;
 
 /// The bugs that show only where an owner is hostile.
-const AMONG_OWNERS: [Bug; 9] = [
+const AMONG_OWNERS: [Bug; 8] = [
     Bug::ClaimUnchecked,
     Bug::SlanderBelieved,
     Bug::VersionUnchecked,
@@ -33,16 +33,14 @@ const AMONG_OWNERS: [Bug; 9] = [
     Bug::GuestCountedTwice,
     Bug::FirstSizeKept,
     Bug::ProposerUnchecked,
-    Bug::SealUnchecked,
 ];
 
 /// The bugs that show soonest where clients compete for a lock.
 const AMONG_LOCKS: [Bug; 3] = [Bug::LogOutranked, Bug::VisibleEarly, Bug::KeyUnchecked];
 
 /// The bugs that random clients of strong buckets reveal.
-const IN_STRONG_BUCKETS: [Bug; 18] = [
+const IN_STRONG_BUCKETS: [Bug; 17] = [
     Bug::ProposerUnchecked,
-    Bug::SealUnchecked,
     Bug::OneCopy,
     Bug::PinNotDurable,
     Bug::NoNames,

@@ -130,7 +130,7 @@ fn each_owner_has_a_ledger_of_its_own() {
     let mut world = World::calm(1, false);
     world.close();
     (0..4).for_each(|_| _ = world.add());
-    world.give_to_guest([2, 3], OwnerId(7), false);
+    world.give_to_guest([2, 3], OwnerId(7));
     (0..4).for_each(|host| world.start(host));
     world.run_for(seconds(10));
     let keys = [0, 2].map(|host| issue(&mut world, host, 0));

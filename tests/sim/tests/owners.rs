@@ -90,7 +90,7 @@ fn a_guest_that_never_compares_its_records_does_not_keep_a_restarted_founder_wai
     world.close();
     world.founds(0);
     (0..2).for_each(|_| _ = world.add());
-    world.give_to_guest([1], OwnerId(7), false);
+    world.give_to_guest([1], OwnerId(7));
     (0..2).for_each(|host| world.start(host));
     world.run_for(10 * SECOND);
     world.crash(0, Unsynced::KeepAll);

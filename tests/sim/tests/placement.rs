@@ -182,8 +182,8 @@ fn a_guest_neither_changes_the_settings_nor_gets_the_founders_last_copy() {
     let mut world = World::calm(1, false);
     world.close();
     (0..4).for_each(|_| _ = world.add());
-    world.give_to_guest([1, 2], OwnerId(7), false);
-    world.give_to_guest([3], OwnerId(8), false);
+    world.give_to_guest([1, 2], OwnerId(7));
+    world.give_to_guest([3], OwnerId(8));
     (0..4).for_each(|host| world.start(host));
     world.set_copies(0, 2, 60);
     world.run_for(seconds(15));
@@ -215,7 +215,7 @@ fn others_keep_nothing_new_for_an_overdrawn_guest_but_still_move_what_they_have(
         let [early, late] = [1, 2].map(|n| BlobId::random(guest, [n; 16]));
         world.close();
         (0..3).for_each(|_| _ = world.add());
-        world.give_to_guest([1], guest, false);
+        world.give_to_guest([1], guest);
         (0..2).for_each(|host| world.start(host));
         world.set_copies(0, copies, 60);
         world.run_for(seconds(15));

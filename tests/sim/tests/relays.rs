@@ -107,7 +107,7 @@ fn a_relay_with_a_new_key_still_calls_its_hidden_nodes() {
 fn one_reachable_member_is_enough_even_if_it_is_a_guest() {
     let mut world = network(3, 0..2, |world| {
         world.close();
-        world.give_to_guest([2], OwnerId(7), false);
+        world.give_to_guest([2], OwnerId(7));
     });
     assert_eq!(
         [relays(&world, 0), relays(&world, 1), world.voting_hosts(0)],

@@ -79,7 +79,7 @@ fn nothing_is_awaited_if_no_other_node_would_keep_the_payload() {
     full.give(1, 1000);
     with_guest.close();
     (0..2).for_each(|_| _ = with_guest.add());
-    with_guest.give_to_guest([1], OwnerId(7), false);
+    with_guest.give_to_guest([1], OwnerId(7));
     (0..2).for_each(|host| with_guest.start(host));
     let cases = [
         ("alone", &mut network(1, 3)),

@@ -414,7 +414,7 @@ fn a_founder_that_has_lost_all_its_nodes_gets_its_buckets_back_from_a_guest() {
     world.close();
     world.founds(0);
     (0..3).for_each(|_| _ = world.add());
-    world.give_to_guest([2], OwnerId(7), false);
+    world.give_to_guest([2], OwnerId(7));
     (0..3).for_each(|host| world.start(host));
     world.run_for(10 * SECOND);
     write(&mut world, 0, STRONG[0].make());

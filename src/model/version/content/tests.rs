@@ -3,7 +3,6 @@
 use serde_json::Value;
 
 use super::*;
-use crate::admission::Seal;
 use crate::blocks::upload::{ChargedKey, ClientPart, Digests, Heir};
 use crate::bucket::access::PublicAccessBlock;
 use crate::bucket::cors::{CorsRule, CorsRules};
@@ -250,12 +249,6 @@ fn versions() -> Vec<Version> {
                 key: BlobId::of_key(OWNER, "app", "key"),
                 stamp: Stamp(4),
             }),
-            seal: Some(Box::new(Seal {
-                writer,
-                period: u64::MAX,
-                made: WallTime(u64::MAX),
-                signature,
-            })),
             coordinator: Some(writer),
             signature: Some(Box::new(signature)),
             more: [("name".to_owned(), "value".to_owned())].into(),

@@ -178,12 +178,9 @@ impl Replica {
             }
             (LogPurpose::Versions(session), _) => self.asking.on_versions(session, from, None),
             (LogPurpose::Page(session), Some(LogAnswer::Update(update))) => {
-                let takes_holes = self.takes_state_from(world.network, from);
-                let pieces = update
+                let news = update
                     .pieces
                     .into_iter()
-                    .filter(|piece| takes_holes || !matches!(piece, Piece::Hole { .. }));
-                let news = pieces
                     .map(|piece| self.on_piece(world, piece, out))
                     .filter(|moved| *moved)
                     .count();

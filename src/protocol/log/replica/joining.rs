@@ -173,6 +173,7 @@ impl Replica {
             .chain(unpublished)
     }
 
+    /// A trusted node has told this one which log it belongs to.
     pub(super) fn on_head(
         &mut self,
         world: &World<'_>,
@@ -189,19 +190,17 @@ impl Replica {
         if ours.founding == head.founding {
             return;
         }
-        let is_trusted = world.network.trusts(from);
         let (follows, is_outranked) = if head.founding.succeeds(&ours.founding) {
-            let is_fenced = is_trusted && !is_planted(Bug::TimelineUnfenced);
+            let is_fenced = !is_planted(Bug::TimelineUnfenced);
             (is_fenced, is_fenced)
         } else if ours.founding.succeeds(&head.founding) || head.yields_to(&ours) {
             self.gone_over.remove(&from);
             (false, false)
         } else {
-            // A guest could invent a log in which it votes alone.
-            let yields = ours.yields_to(&head) && !head.unsure && (ours.young || is_trusted);
+            let yields = ours.yields_to(&head) && !head.unsure;
             (
                 self.is_abandoned_with(from, ours.founding) || yields,
-                is_trusted && head.outranks(&ours),
+                head.outranks(&ours),
             )
         };
         // If this node has left the other log before, it has used its numbers there, and others may

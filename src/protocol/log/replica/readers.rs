@@ -1,7 +1,7 @@
 //! Filters what this node's replica of the log accepts from untrusted nodes.
 //!
-//! The founder of a closed network can invite other parties, called guests, to run nodes. If a
-//! guest has no vote in the consensus, the other parties treat its nodes as **readers**.
+//! The founder of a closed network can invite other parties, called guests, to run nodes. A guest
+//! has no vote in the consensus, and the other parties treat its nodes as **readers**.
 //!
 //! 1. A reader may request any part of the log, but nothing that it reports about the log is
 //!    believed.

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Effect, Network, Replica, Then, World};
+use super::{Effect, Replica, Then, World};
 use crate::log::disk::{LogChange, Remembered};
 use crate::log::epoch::Epoch;
 use crate::log::ordered::{Accepted, Batch, MAX_AHEAD};
@@ -138,17 +138,6 @@ impl Replica {
     /// Whether the disk is so far behind that further slots would only fill the memory.
     pub(super) fn is_swamped(&self) -> bool {
         self.decided() - self.progress.applied > MAX_AHEAD as u64
-    }
-
-    /// Whether to believe that node about deleted slots and its own completeness, which cannot be
-    /// checked. A guest is believed only if this node has no trusted voter to ask.
-    pub(crate) fn takes_state_from(&self, network: &dyn Network, node: NodeId) -> bool {
-        network.trusts(node)
-            || !self
-                .voters()
-                .voters
-                .iter()
-                .any(|voter| *voter != self.me && network.trusts(*voter))
     }
 
     /// Whether this node has reached a majority of the voters, and they still seem alive.

@@ -36,7 +36,6 @@ fn invitation(number: u8) -> Invitation {
             Guest {
                 id: OwnerId(number.into()),
                 name: "ada".into(),
-                votes: false,
             },
             vec![],
         )

@@ -1,9 +1,9 @@
 //! Finds a second node that takes the bytes of an ordered write, and asks another one if it fails
 //! or is slow.
 //!
-//! The requester prefers trusted nodes, then keepers of the payload, then nodes in another zone,
-//! then near ones. Small payloads for the same node share a call. A large one has its own, which
-//! the requester repeats while the transfer runs. The smallest ones travel within the call.
+//! The requester asks only trusted nodes. It prefers keepers of the payload, then nodes in another
+//! zone, then near ones. Small payloads for the same node share a call. A large one has its own,
+//! which the requester repeats while the transfer runs. The smallest ones travel within the call.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -183,8 +183,7 @@ impl Requester {
         if attempts.iter().any(|(peer, attempt)| matches!(attempt, Attempt::Asked(at) if cx.now.instant.since(*at) < due(*peer) + LATE)) {
             return Choice::Wait;
         }
-        let mut nodes = cx.placement.second_nodes(cx.members, pin.hash, pin.size);
-        nodes.retain(|node| !(node.is_untrusted && cx.log.is_only_voter()));
+        let nodes = cx.placement.second_nodes(cx.members, pin.hash, pin.size);
         let untried = nodes
             .iter()
             .filter(|node| node.has_room && !attempts.contains_key(&node.id));
@@ -192,7 +191,6 @@ impl Requester {
             let is_failing = self.round_trips.has_failed(node.id) || !cx.members.is_probed(node.id);
             (
                 is_failing,
-                node.is_untrusted,
                 !node.is_keeper,
                 node.shares_zone,
                 self.round_trips.of(node.id),

@@ -242,8 +242,8 @@ impl Service {
             "A link takes no uploads into a public folder or a site, because they would be \
              published. Use a private folder."
         } else if !self.barriers.is_strong(Resource::Bucket(&bucket.name))? {
-            "Uploads by a link need a strong bucket, so that they replace nothing. A guest without \
-             a vote has none."
+            "Uploads by a link need a strong bucket, so that they replace nothing. A guest has \
+             none."
         } else {
             return Ok(bucket);
         };

@@ -34,8 +34,7 @@ const CLOCK_TOO_LONG: u8 = 12;
 const LOCKED: u8 = 13;
 const ARCHIVED: u8 = 14;
 const METADATA_TOO_LARGE: u8 = 15;
-const GUEST_COORDINATES: u8 = 16;
-const SOURCE_GONE: u8 = 17;
+const SOURCE_GONE: u8 = 16;
 
 pub(super) fn write(bytes: &mut Vec<u8>, outcomes: &Outcomes) {
     write_number(bytes, outcomes.period);
@@ -86,7 +85,6 @@ fn write_rejection(bytes: &mut Vec<u8>, rejection: Rejection) {
         Rejection::Locked => bytes.push(LOCKED),
         Rejection::Archived => bytes.push(ARCHIVED),
         Rejection::MetadataTooLarge => bytes.push(METADATA_TOO_LARGE),
-        Rejection::GuestCoordinates => bytes.push(GUEST_COORDINATES),
         Rejection::SourceGone => bytes.push(SOURCE_GONE),
     }
 }
@@ -154,7 +152,6 @@ fn read_verdict(rest: &mut Rest<'_>) -> Result<Verdict, Error> {
         LOCKED => Rejection::Locked,
         ARCHIVED => Rejection::Archived,
         METADATA_TOO_LARGE => Rejection::MetadataTooLarge,
-        GUEST_COORDINATES => Rejection::GuestCoordinates,
         SOURCE_GONE => Rejection::SourceGone,
         _ => return Err(damaged("a log slot contains an outcome of an unknown type")),
     }))

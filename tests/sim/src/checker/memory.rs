@@ -271,7 +271,7 @@ impl Checker {
 
     /// The core of a host has ended because its key is used elsewhere.
     pub(crate) fn on_renounced(&mut self, host: usize, key: NodeId, why: &str) {
-        self.require(self.is_doubted(key) || self.is_subverted, || {
+        self.require(self.is_doubted(key), || {
             format!("n{host} gives up a key that is its own alone: {why}")
         });
     }

@@ -309,7 +309,7 @@ impl Checker {
 
     /// A majority has accepted the outcomes of the next slot of that log.
     pub(crate) fn on_chosen(&mut self, log_id: NodeId, slot: u64, outcomes: &Outcomes) {
-        if self.is_subverted {
+        if self.has_derived_versions {
             return self.collection.on_decided(outcomes);
         }
 
@@ -542,7 +542,7 @@ impl Checker {
             .orders
             .requests
             .get_mut(&id)
-            .filter(|_| !self.is_subverted)
+            .filter(|_| !self.has_derived_versions)
         else {
             return;
         };
@@ -575,24 +575,6 @@ impl Checker {
             format!(
                 "a client of {} gets an answer that the log does not give: {result:?}",
                 id.blob
-            )
-        });
-    }
-
-    /// Fails if no client has asked for the content of an ordered version. This holds even if a
-    /// voter is hostile.
-    pub(super) fn check_requested(&mut self, host: usize, blob: BlobId, version: &Version) {
-        let [first, last] =
-            [uuid::Uuid::nil(), uuid::Uuid::max()].map(|name| RequestId { blob, name });
-        let is_requested = self
-            .orders
-            .requests
-            .range(first..=last)
-            .any(|(_, attempts)| attempts.request.content == version.content);
-        self.require(is_requested || self.has_derived_versions, || {
-            format!(
-                "n{host} has version {} of {blob}, which no client asked for",
-                version.id()
             )
         });
     }

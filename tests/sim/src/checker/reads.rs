@@ -52,7 +52,7 @@ impl Checker {
         began: &Visible,
         records: &[(BlobId, Record)],
     ) {
-        if !self.is_subverted {
+        if !self.has_derived_versions {
             match self.place_read(log_id, began.get(&log_id).copied().unwrap_or(0), records) {
                 Ok(slot) => self.on_visible(log_id, slot),
                 Err(what) => self.fail(format!("a read at n{host} {what}")),

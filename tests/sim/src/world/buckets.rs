@@ -71,7 +71,7 @@ impl World {
         delay: u64,
     ) -> Option<ClientCall> {
         self.hosts[number].core.as_ref()?;
-        let is_strong = is_strong(Some(OwnerId::FOUNDER), blobs[0], bucket, |blob| {
+        let is_strong = is_strong(OwnerId::FOUNDER, blobs[0], bucket, |blob| {
             Ok(self.record(number, blob))
         }) != Ok(false);
         let call = self.client_call();

@@ -178,18 +178,6 @@ impl World {
 
     /// Does what `doctor` advises, but only where the nodes cannot go on by themselves.
     pub(super) fn operate(&mut self) {
-        // Where a guest may vote, a node whose clock is an hour behind cannot replace the versions
-        // of an earlier log.
-        if self
-            .hosts
-            .iter()
-            .filter_map(|host| host.core.as_ref())
-            .any(|core| core.membership().me().is_voting_guest())
-        {
-            self.hosts
-                .iter_mut()
-                .for_each(|host| host.skew = host.skew.max(self.leaped));
-        }
         let running = || {
             self.honest()
                 .filter_map(|host| Some((host, host.core.as_ref()?.log())))

@@ -15,7 +15,7 @@ use gossip_cdn_protocol::log::message::{Body, Channel, Frontier, Message, Messag
 use gossip_cdn_protocol::log::ordered::{self, Ballot, Batch, Step};
 use gossip_cdn_protocol::log::outcome::{Outcome, Outcomes, RequestId, Verdict};
 use gossip_cdn_protocol::log::rpc::{Ask, Known, LogCall, News};
-use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, OwnerKey, Scope, Seal};
+use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, OwnerKey, Scope};
 use gossip_cdn_protocol::model::condition::{Change, Condition};
 use gossip_cdn_protocol::model::member::Suspicion;
 use gossip_cdn_protocol::model::owner::OwnerId;
@@ -144,7 +144,7 @@ impl Forger {
                     .admission
                     .charter
                     .iter_mut()
-                    .for_each(|charter| charter.guest.votes = true);
+                    .for_each(|charter| charter.guest.id = OwnerId::FOUNDER);
                 promoted.sign_claim(Member {
                     incarnation: later,
                     ..self.adversary.clone()
@@ -349,7 +349,6 @@ impl World {
                 (
                     blob,
                     Version {
-                        seal: real.seal,
                         coordinator: real.coordinator,
                         signature: real.signature,
                         ..forged
@@ -402,9 +401,9 @@ impl World {
         Some(rumor(blob, (0..count).map(fork).collect()))
     }
 
-    /// An ordered write of an honest owner's blob or of a wild one, with the adversary's seal, a
-    /// stolen one or none: as a request, a pin, a rumor or a decided slot. Or a call that stops the
-    /// victim from voting.
+    /// An ordered write of an honest owner's blob or of a wild one, which names the adversary or an
+    /// honest node as its coordinator: as a request, a pin, a rumor or a decided slot. Or a call
+    /// that stops the victim from voting.
     fn forge_ordered(&mut self, victim: usize) -> Option<Request> {
         let wild = BlobId::random(HOSTILE, std::array::from_fn(|n| WILD[n % WILD.len()]));
         let honest = if self.settings.strong {
@@ -430,23 +429,16 @@ impl World {
         {
             forged.kind.clone_from(&real.kind);
         }
-        let own = forger.credentials.seal(
-            log_id,
-            (period, self.hosts[victim].now(self.now).wall),
-            blob,
-            &version.content,
-        );
-        let seals = [
-            None,
-            None,
-            Some(own),
-            Some(Seal { writer, ..own }),
-            held.winner()
-                .and_then(|winner| winner.seal.as_deref().copied()),
-        ];
-        let seal = *seals.choose(&mut self.rng)?;
-        version.seal = seal.map(Box::new);
         forger.credentials.sign_version(blob, &mut version);
+        let real_coordinator = held.winner().and_then(|winner| winner.coordinator);
+        let coordinators = [
+            Some(adversary),
+            Some(adversary),
+            Some(adversary),
+            Some(writer),
+            real_coordinator,
+        ];
+        version.coordinator = *coordinators.choose(&mut self.rng)?;
         let id = RequestId {
             blob,
             name: Uuid::from_u128(self.rng.random()),
@@ -517,7 +509,6 @@ impl World {
                     condition: Condition::default(),
                     bucket: None,
                     seen,
-                    seal,
                 };
                 Request::Submit(Submission {
                     log,

@@ -313,7 +313,7 @@ impl World {
             return;
         };
         let is_void = || {
-            self.checker.is_subverted
+            self.checker.has_derived_versions
                 || self.quorums.was_left(newest.founding)
                 || self.checker.is_overwritten(blob, &newest.version)
         };

@@ -10,9 +10,6 @@
 //! 3. treats all nodes of the hostile guest as one peer when it counts copies and when it fetches
 //!    payloads;
 //! 4. stops responding to those nodes once it knows that the guest has been expelled.
-//!
-//! A hostile guest that may vote can break the log, and make honest nodes give up their keys. The
-//! only rule left is that it cannot invent a write of another owner.
 
 use gossip_cdn_protocol::model::admission::{Enrolment, OwnerKey, Scope};
 use gossip_cdn_protocol::model::fixture::NETWORK;
@@ -51,12 +48,10 @@ impl World {
         &mut self,
         hosts: impl IntoIterator<Item = usize>,
         id: OwnerId,
-        votes: bool,
     ) -> OwnerKey {
         let guest = Guest {
             id,
             name: format!("guest-{}", id.0),
-            votes,
         };
         let invitation = Self::founder()
             .invite_guest(self.rng.random(), NEVER, guest, Vec::new())
@@ -73,10 +68,9 @@ impl World {
         key
     }
 
-    /// These hosts, which have not started yet, belong to the hostile guest. It may vote only if
-    /// the world expects that.
+    /// These hosts, which have not started yet, belong to the hostile guest.
     pub fn give_to_hostile_guest(&mut self, hosts: impl IntoIterator<Item = usize>) {
-        let key = self.give_to_guest(hosts, HOSTILE, self.checker.is_subverted);
+        let key = self.give_to_guest(hosts, HOSTILE);
         self.forger = Some(Forger::new(key, &mut self.rng));
         self.at(self.now + SECOND / 10, Event::Forge);
     }
@@ -94,8 +88,7 @@ impl World {
         self.close();
         self.give_to_hostile_guest(count - hostile..count);
         if self.rng.random_ratio(1, 3) {
-            let votes = self.rng.random();
-            self.give_to_guest([1], OwnerId(7), votes);
+            self.give_to_guest([1], OwnerId(7));
         }
         if self.rng.random_ratio(1, 4) {
             let at = self.rng.random_range(0..end);
@@ -141,7 +134,7 @@ impl World {
         let Some(core) = host
             .core
             .as_ref()
-            .filter(|_| self.forger.is_some() && !host.is_hostile() && !self.checker.is_subverted)
+            .filter(|_| self.forger.is_some() && !host.is_hostile())
         else {
             return;
         };
@@ -156,7 +149,7 @@ impl World {
         });
         for claim in claims {
             let holds = if self.is_hostile(claim.id) {
-                claim.owner() == HOSTILE && !claim.may_vote()
+                claim.owner() == HOSTILE
             } else {
                 self.checker.on_claims(number, std::slice::from_ref(claim));
                 let is_real = self

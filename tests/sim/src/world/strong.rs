@@ -67,9 +67,6 @@ impl World {
             self.keep_busy(seconds / 2);
         }
         self.heal();
-        if self.checker.is_subverted {
-            return self.run_for(Duration::from_secs(2));
-        }
         self.relieve_placement();
         self.serve_at_last(HEALING);
         self.come_to_rest(self.hosts.len());
@@ -145,14 +142,11 @@ impl World {
             self.at(at, Event::Start(host));
         }
         if self.settings.owners {
-            self.checker.is_subverted = self.rng.random_ratio(1, 3);
-            self.careless = self.checker.is_subverted;
             self.divide_by_dice(self.settings.seconds * SECOND);
         } else if self.rng.random_ratio(1, 16) {
             // Signatures would take most of the time if more networks were closed.
             self.close();
-            let votes = self.rng.random();
-            self.give_to_guest((count > 2).then(|| count - 1), OwnerId(7), votes);
+            self.give_to_guest((count > 2).then(|| count - 1), OwnerId(7));
         }
         self.draw_founding(count);
         if self.settings.placement {
@@ -198,7 +192,7 @@ impl World {
             };
             self.at(at, Event::Visit);
         }
-        for _ in 0..if self.checker.is_subverted { 0 } else { OTHERS } {
+        for _ in 0..OTHERS {
             for event in [Event::Write, Event::Say] {
                 // A log that holds a message does not yield to another one.
                 let at = self.rng.random_range(

@@ -87,7 +87,6 @@ fn edit(key: usize, action: Action, clearance: Clearance) -> ClientRequest {
 impl World {
     /// Switches off the model of registers, which does not apply to buckets with versioning.
     pub fn expect_derived_versions(&mut self) {
-        self.checker.is_subverted = true;
         self.checker.has_derived_versions = true;
     }
 
