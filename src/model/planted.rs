@@ -221,6 +221,8 @@ bugs! {
     FirstBlockChecked = "first-block-checked",
     /// The coordinator completes an upload that was aborted.
     AbortedCompleted = "aborted-completed",
+    /// The slot of a completion does not close its upload.
+    UploadLeftOpen = "upload-left-open",
     /// A node merges the tombstone of a plain part before the record that has taken over its
     /// blocks.
     HeirNotAwaited = "heir-not-awaited",

@@ -4,9 +4,11 @@
 //! 1. An upload into a strong bucket is ordered. Every node takes its requests, and it outlives the
 //!    node where it began. Any other upload is plain, and only that node takes them.
 //! 2. A part is acknowledged when it is on two disks, like an object.
-//! 3. An upload is open while its record is live, its bucket is the one in which it began, and no
-//!    object was made from it. Its parts are removed only after it was closed.
-//! 4. An unfinished upload and its parts count towards the quotas of the bucket and the key.
+//! 3. An upload is open while its record is live, and its bucket is the one in which it began. Its
+//!    parts are removed only after it was closed.
+//! 4. The log closes an ordered upload in the slot of its completion. A plain upload is closed by a
+//!    second write, and counts as closed meanwhile because its key's object names it.
+//! 5. An unfinished upload and its parts count towards the quotas of the bucket and the key.
 //!
 //! | file | contents |
 //! |---|---|
@@ -479,6 +481,7 @@ impl MultipartUploads {
     }
 
     /// Whether an upload whose record is live still has its bucket, and has not become an object.
+    /// The record of a plain upload outlives its completion if its node crashes just then.
     fn is_open(
         &self,
         Upload {

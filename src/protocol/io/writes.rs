@@ -23,6 +23,9 @@ pub struct Write {
     /// one block.
     ///
     /// If these are plain parts, the write must be plain too. Otherwise the log orders it.
+    ///
+    /// If the record of the new object's multipart upload is among them, the write also deletes
+    /// that record.
     pub sources: Vec<BlobId>,
     /// For the removal or replacement of a plain part, the record that may have taken over its
     /// blocks.

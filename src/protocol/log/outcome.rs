@@ -40,8 +40,8 @@ pub struct Outcomes {
     pub floor: Option<Floor>,
 }
 
-/// What became of one request. A request that changes archived objects has a further outcome for
-/// each, with its GUID.
+/// What became of one request. A request that changes archived objects or closes a multipart upload
+/// has a further outcome for each of these records, with its GUID.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
     /// The request.

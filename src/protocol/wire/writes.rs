@@ -76,6 +76,14 @@ fn is_unconditional(condition: &Condition) -> bool {
 }
 
 impl WriteRequest {
+    /// The GUID of the ordered multipart upload that this request completes. A restored or
+    /// annotated object names its upload too, but does not have it among its sources.
+    pub fn completed_upload(&self) -> Option<BlobId> {
+        let upload = self.content.payload()?.upload()?;
+        let record = upload.record(self.id.blob.owner()?);
+        self.sources.contains(&record).then_some(record)
+    }
+
     /// About how many bytes of JSON it takes; never too few.
     pub fn weight(&self) -> usize {
         let seen: usize = self

@@ -17,6 +17,7 @@
 //!    sources name them all.
 //! 7. A rejection waits while a plain write of its key is not durable here. A crash could undo the
 //!    reason otherwise.
+//! 8. The slot that completes a multipart upload also closes it, so no crash can come in between.
 
 mod imports;
 mod outbox;
@@ -59,9 +60,9 @@ const MAX_UNAPPLIED: u64 = 2;
 
 /// A guest's request may hold up the others in one of this many slots.
 const GUESTS_TURN: u64 = 8;
-/// Most outcomes of one request's turn: for its key, for the version that it replaces, and for
-/// three other archived objects.
-const MAX_OUTCOMES: usize = 5;
+/// Most outcomes of one request's turn: for its key, for the version that it replaces, for three
+/// other archived objects, and for the multipart upload that it completes.
+const MAX_OUTCOMES: usize = 6;
 
 /// The state of the blobs as of the next outcome.
 struct Judge {
@@ -231,26 +232,84 @@ impl Judge {
             request.id.blob,
             cx.records.record(cx.records.key(request.id.blob))?,
         );
-        if before
-            .versions()
-            .iter()
-            .any(|version| version.writer.succeeds(self.log))
-            && !is_planted(Bug::TimelineUnfenced)
-        {
-            // The network was recovered, and this node is about to hear of it.
-            return Ok(vec![]);
-        }
-        match self.versions(cx, request, &before) {
-            Ok(made) => Ok(self.sign(cx, request, made, before.is_live())),
+        match self.take_turn(cx, request, &before) {
+            Ok(outcomes) => Ok(outcomes),
             Err(Stop::Rejected(rejection)) => Ok(only(Verdict::Rejected(rejection))),
-            Err(Stop::NoTime | Stop::Conflict(_)) => Ok(vec![]),
+            Err(Stop::NoTime | Stop::Conflict(_) | Stop::LaterTimeline) => Ok(vec![]),
             Err(Stop::Store(error)) => Err(error),
+        }
+    }
+
+    /// The outcomes of a request that changes something. `before` is the record of its blob.
+    fn take_turn(
+        &mut self,
+        cx: &mut Context<'_, impl Store>,
+        request: &WriteRequest,
+        before: &Record,
+    ) -> Result<Vec<Outcome>, Stop> {
+        self.check_timeline(before)?;
+        self.check_bucket(cx, request)??;
+        self.check_sources(cx, request)??;
+        // This comes first, because nothing may fail once the request has its events.
+        let closing = self.close_upload(cx, request)?;
+        let made = self.versions(cx, request, before)?;
+        let is_resolution = made.is_resolution;
+        let mut outcomes = self.sign_all(cx, request, made, before.is_live());
+        if let Some((blob, mut tombstone)) = closing
+            && !is_resolution
+            && !is_planted(Bug::UploadLeftOpen)
+        {
+            self.sign(cx, blob, &mut tombstone);
+            outcomes.push(Outcome {
+                request: RequestId { blob, ..request.id },
+                requester: request.requester,
+                verdict: Verdict::Written {
+                    version: Box::new(tombstone),
+                    replaced: true,
+                },
+            });
+        }
+        Ok(outcomes)
+    }
+
+    /// Checks that this log may still overwrite a record.
+    fn check_timeline(&self, record: &Record) -> Result<(), Stop> {
+        let is_later = |version: &Version| version.writer.succeeds(self.log);
+        if record.versions().iter().any(is_later) && !is_planted(Bug::TimelineUnfenced) {
+            return Err(Stop::LaterTimeline);
+        }
+        Ok(())
+    }
+
+    /// The GUID and the unsigned tombstone of the multipart upload that a request completes.
+    fn close_upload(
+        &self,
+        cx: &mut Context<'_, impl Store>,
+        request: &WriteRequest,
+    ) -> Result<Option<(BlobId, Version)>, Stop> {
+        let Some(blob) = request.completed_upload() else {
+            return Ok(None);
+        };
+        let upload = self.latest(request, blob, cx.records.record(cx.records.key(blob))?);
+        self.check_timeline(&upload)?;
+        let mut tombstone = self.new_version(cx, Content::Tombstone, &upload)?;
+        tombstone.allow_collection();
+        Ok(Some((blob, tombstone)))
+    }
+
+    /// Signs a new version, and lets the later requests of this slot see it.
+    fn sign(&mut self, cx: &Context<'_, impl Store>, blob: BlobId, version: &mut Version) {
+        if let Some(credentials) = cx.credentials {
+            credentials.sign_version(blob, version);
+        }
+        if !is_planted(Bug::BatchUnseen) {
+            self.unmerged.insert(blob, version.clone());
         }
     }
 
     /// Signs new versions, and returns their outcomes. The one that answers the request is the
     /// last.
-    fn sign(
+    fn sign_all(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         request: &WriteRequest,
@@ -262,11 +321,7 @@ impl Judge {
             is_resolution,
         } = made;
         for (blob, version) in &mut versions {
-            cx.credentials
-                .iter()
-                .for_each(|credentials| credentials.sign_version(*blob, version));
-            self.unmerged
-                .extend((!is_planted(Bug::BatchUnseen)).then(|| (*blob, version.clone())));
+            self.sign(cx, *blob, version);
         }
         let name = if is_resolution {
             Uuid::from_bytes(cx.rng.random())
@@ -297,15 +352,13 @@ impl Judge {
             .collect()
     }
 
-    /// The versions that a request's turn makes.
+    /// The versions that a request's turn makes of its blob and of archived objects.
     fn versions(
         &mut self,
         cx: &mut Context<'_, impl Store>,
         request: &WriteRequest,
         before: &Record,
     ) -> Result<Made, Stop> {
-        self.check_bucket(cx, request)??;
-        self.check_sources(cx, request)??;
         let blob = request.id.blob;
         if archive::key_of(before).is_some() || request.content.is_archived() {
             return Err(Rejection::Archived.into());

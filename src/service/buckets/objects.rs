@@ -31,7 +31,8 @@ pub enum RequiredBucket {
     /// Any. A missing one is created, at the cost of this principal.
     CreatedBy(Principal),
     /// The one in which a multipart upload began, and not a later one of the same name. The GUID is
-    /// that of the upload's record, if it is ordered and must still be live.
+    /// that of the upload's record, if it is ordered. That must still be live, and the write
+    /// deletes it.
     Incarnation(Incarnation, Option<BlobId>),
 }
 

@@ -1,7 +1,8 @@
 //! Completes a multipart upload: one write takes over the blocks of its parts. No byte moves.
 //!
-//! 1. The coordinator makes the object only while the upload's record and all its parts are live.
-//!    For a plain upload, the lock of its node ensures the same.
+//! 1. The coordinator makes the object only while the upload's record and all its parts are live,
+//!    and deletes that record in the same slot. For a plain upload, the lock of its node keeps the
+//!    parts from changing, and a second write deletes the record.
 //! 2. A completion continues if the client disconnects.
 //! 3. Completion is idempotent. The object records the id of its upload, so a retry succeeds at any
 //!    node as long as that object is the current version of its key.
@@ -92,7 +93,8 @@ impl MultipartUploads {
             return Ok(None);
         };
         let copies = self.buckets.confirm(bucket, key).await?;
-        if self.may_change(id) && self.upload(id)?.is_some() {
+        // The first request may also have ended before it closed a plain upload.
+        if !id.is_ordered() && self.may_change(id) && self.upload(id)?.is_some() {
             self.clean_up(id, bucket).await;
         }
         let written = payload
@@ -270,9 +272,12 @@ impl MultipartUploads {
         put(self.blobs.blocks.keep_in_parts(&extent, target).await?).await
     }
 
-    /// Removes an upload that has become an object. If that fails, the sweep does.
+    /// Removes what is left of an upload that has become an object. If that fails, the sweep does.
     async fn clean_up(&self, id: UploadId, bucket: &str) {
-        if let Err(error) = self.close(id).await {
+        if id.is_ordered() {
+            // The completion has closed it.
+            self.permits.release(id);
+        } else if let Err(error) = self.close(id).await {
             return tracing::debug!(upload = %id, ?error, "cannot close a completed multipart upload yet");
         }
         let uploads = self.clone();

@@ -5,7 +5,7 @@
 
 pub mod copies;
 pub mod tombstones;
-mod uploads;
+pub mod uploads;
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ pub struct Trap {
 }
 
 /// All traps.
-pub const TRAPS: [Trap; 51] = [
+pub const TRAPS: [Trap; 52] = [
     Trap {
         plant: Plant::Core(Bug::NoRefusal),
         script: tombstones::a_catch_up_is_slow,
@@ -179,6 +179,10 @@ pub const TRAPS: [Trap; 51] = [
     Trap {
         plant: Plant::Core(Bug::AbortedCompleted),
         script: uploads::an_abort_overtakes_a_completion,
+    },
+    Trap {
+        plant: Plant::Core(Bug::UploadLeftOpen),
+        script: uploads::an_upload_is_completed,
     },
     Trap {
         plant: Plant::Core(Bug::HeirNotAwaited),

@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
+use gossip_cdn_protocol::io::WriteError;
 use gossip_cdn_protocol::log::tail::Retention;
+use gossip_cdn_protocol::model::condition::Rejection;
 use gossip_cdn_protocol::model::owner::OwnerId;
-use gossip_cdn_protocol::{BlobId, Command};
+use gossip_cdn_protocol::{BlobId, Command, Reply};
 use gossip_cdn_sim::report::{Coverage, summary, swarm};
 use gossip_cdn_sim::traps::three_voters;
-use gossip_cdn_sim::{ClientRequest, Settings, World};
+use gossip_cdn_sim::traps::uploads::ready_to_complete;
+use gossip_cdn_sim::world::Unsynced;
+use gossip_cdn_sim::{ClientRequest, STRONG, Settings, World};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -45,6 +49,56 @@ fn seeds_pass_and_take_blocks_over_in_every_way() {
         outcomes.iter().any(|outcome| outcome.handed_off > 0),
         "{text}"
     );
+}
+
+/// Host 1 completes an upload, and host 0 coordinates. The victim crashes after so many events, or
+/// when the client has its answer. Returns whether the client had it.
+fn crash_during_completion(victim: usize, events: usize, unsynced: Unsynced) -> bool {
+    let mut world = World::calm(1, false);
+    let (upload, completion) = ready_to_complete(&mut world);
+    let call = world.write(1, completion.clone()).expect("the host runs");
+    let is_acknowledged = (0..events).any(|_| {
+        world.step();
+        matches!(world.reply(call), Some(Reply::Write(Ok(_))))
+    });
+    world.crash(victim, unsynced);
+    world.run_for(SECOND);
+    world.start(victim);
+    world.run_for(15 * SECOND);
+    let case = format!("n{victim} crashed after {events} events, {unsynced:?}");
+
+    // This write replaces the object, if there is one. It also decides a slot that was left open.
+    let Some(Ok(overwrite)) = world.write_and_wait(2, STRONG[0].put(0, 30)) else {
+        panic!("{case}: the key cannot be written");
+    };
+    let was_completed = overwrite.replaced;
+    assert!(was_completed || !is_acknowledged, "{case}");
+    world.run_for(2 * SECOND);
+    for host in 0..3 {
+        let record = world.record(host, upload.record(OwnerId::FOUNDER));
+        assert_eq!(record.is_live(), !was_completed, "{case}: n{host}");
+    }
+    let again = world.write_and_wait(2, completion);
+    let refusal = was_completed.then_some(WriteError::Rejected(Rejection::SourceGone));
+    assert_eq!(again.map(Result::err), Some(refusal), "{case}");
+    assert_eq!(world.failure(), None, "{case}");
+    is_acknowledged
+}
+
+#[test]
+fn a_completed_upload_stays_closed_after_a_crash_and_an_overwrite() {
+    assert!(crash_during_completion(1, 10_000, Unsynced::Keep(0)));
+}
+
+#[cfg_attr(feature = "long", test)]
+fn a_crash_at_any_event_of_a_completion_leaves_either_the_object_or_the_upload() {
+    for victim in 0..3 {
+        for unsynced in [Unsynced::Keep(0), Unsynced::KeepAll] {
+            let events =
+                (0..10_000).find(|events| crash_during_completion(victim, *events, unsynced));
+            assert!(events > Some(3), "the answer came after {events:?} events");
+        }
+    }
 }
 
 /// Host 1 never had the part, so it takes the tombstone without the file, and has nothing to sweep.

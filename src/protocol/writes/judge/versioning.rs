@@ -37,6 +37,9 @@ pub(super) enum Stop {
     NoTime,
     /// The record with that GUID has a conflict that must be resolved first.
     Conflict(BlobId),
+    /// A record has a version of a later timeline. The network was recovered, and this node is
+    /// about to hear of it.
+    LaterTimeline,
     Store(StoreError),
 }
 

@@ -7,7 +7,7 @@
 //! 1. Every outcome belongs to a client's request, and its version has that client's content.
 //! 2. Its verdict is the one that the model gives, and its version covers the previous one of the
 //!    same log. The sources of a write are live, and name all its blocks. So no object comes from
-//!    an upload that was aborted.
+//!    an upload that was aborted. The slot that completes an upload also closes it.
 //! 3. No version covers a version of a later timeline.
 //! 4. An attempt is judged at most once. A request is judged again only after two periods.
 //! 5. An answer is an outcome of the request. After a 503, the attempt never takes effect.
@@ -24,7 +24,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use gossip_cdn_protocol::io::{WriteError, Written};
 use gossip_cdn_protocol::log::outcome::{Outcome, Outcomes, RequestId, Verdict};
 use gossip_cdn_protocol::model::condition::{Condition, Precondition, Rejection, Tag};
-use gossip_cdn_protocol::{BlobId, Content, ContentHash, NodeId, Record, Version, VersionId};
+use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::{
+    BlobId, Content, ContentHash, NodeId, Payload, Record, Version, VersionId,
+};
 
 use super::{Checker, Made, is_wild};
 use crate::client::{Bucket, EXISTS, value_of};
@@ -338,9 +341,39 @@ impl Checker {
                     .entry(blob)
                     .or_default()
                     .push((slot, version.clone()));
+                self.expect_closing(slot, outcomes, outcome.request);
             }
         }
         self.check_floor(log_id, slot, outcomes);
+    }
+
+    /// A request has made its version. If that completes an upload, the same slot must delete the
+    /// upload's record. The model judges that delete as if the client had asked for it.
+    fn expect_closing(&mut self, slot: u64, outcomes: &Outcomes, id: RequestId) {
+        let Some(request) = self.request(id) else {
+            return;
+        };
+        let upload = request.content.payload().and_then(Payload::upload);
+        let Some(blob) = upload
+            .map(|upload| upload.record(OwnerId::FOUNDER))
+            .filter(|record| request.sources.contains(record))
+        else {
+            return;
+        };
+        let closing = RequestId { blob, ..id };
+        let delete = Request {
+            content: Content::Tombstone,
+            condition: Condition::default(),
+            sources: Vec::new(),
+            ..request.clone()
+        };
+        self.on_attempt(closing, delete);
+        let is_closed = outcomes
+            .versions()
+            .any(|(outcome, _)| outcome.request == closing);
+        self.require(is_closed, || {
+            format!("slot {slot} completes the upload {blob}, and leaves it open")
+        });
     }
 
     fn check_outcome(

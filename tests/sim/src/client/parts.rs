@@ -70,6 +70,17 @@ impl ClientRequest {
         )
     }
 
+    /// Makes the write of an object the completion of an ordered multipart upload.
+    pub fn completing(mut self, upload: UploadId) -> Self {
+        if let Change::Put(payload) = &mut self.write.change
+            && let Some(object) = payload.object_mut()
+        {
+            object.upload = Some(upload);
+        }
+        self.write.sources.push(upload.record(OwnerId::FOUNDER));
+        self
+    }
+
     /// Names the target of a plain part as its heir, unless the node's `record` of that target is
     /// empty.
     pub fn with_heir(mut self, blob: BlobId, record: &Record) -> Self {

@@ -42,19 +42,18 @@ fn loose_file() -> (BlobId, ClientRequest) {
 
 /// Begins an ordered multipart upload with two parts, and returns it with the write that would
 /// complete it.
-fn ready_to_complete(world: &mut World) -> (UploadId, ClientRequest) {
+pub fn ready_to_complete(world: &mut World) -> (UploadId, ClientRequest) {
     three_voters(world, Retention::default());
     let upload = world.new_upload(0, true);
     write(world, ClientRequest::begin(upload));
-    let mut completion =
-        STRONG[0]
-            .put(0, 0)
-            .joining(&two_parts(world, upload, STRONG[0].keys[0], 10));
-    completion
-        .write
-        .sources
-        .push(upload.record(OwnerId::FOUNDER));
+    let parts = two_parts(world, upload, STRONG[0].keys[0], 10);
+    let completion = STRONG[0].put(0, 0).joining(&parts).completing(upload);
     (upload, completion)
+}
+
+pub(super) fn an_upload_is_completed(world: &mut World) {
+    let (_, completion) = ready_to_complete(world);
+    world.write_and_wait(1, completion);
 }
 
 pub(super) fn the_second_part_is_replaced_during_a_completion(world: &mut World) {

@@ -163,6 +163,12 @@ impl World {
         is_ordered: bool,
         file: ClientRequest,
     ) -> Vec<Request> {
+        // Only an object can name the upload that its write closes.
+        let file = if is_ordered && file.write.bucket().is_none() {
+            STRONG[0].put(0, 0)
+        } else {
+            file
+        };
         let upload = Multipart {
             id: self.new_upload(host, is_ordered),
             file,

@@ -164,14 +164,12 @@ impl World {
             }
             Request::Complete(upload) => {
                 let id = upload.id;
-                client
-                    .steps
-                    .extend(id.is_ordered().then_some(Step::Barrier));
-                client.steps.extend([
-                    Step::Complete(upload),
-                    Step::Close(id),
-                    Step::RemoveParts(id),
-                ]);
+                let complete = Step::Complete(upload);
+                client.steps.extend(if id.is_ordered() {
+                    [Step::Barrier, complete, Step::RemoveParts(id)]
+                } else {
+                    [complete, Step::Close(id), Step::RemoveParts(id)]
+                });
             }
             Request::Abort(id) => client
                 .steps
@@ -307,19 +305,14 @@ impl World {
         if parts.is_empty() || !self.record(host, record).is_live() {
             return None;
         }
-        let sources = Vec::from_iter(
-            parts
-                .iter()
-                .map(|(blob, _)| *blob)
-                .chain(id.is_ordered().then_some(record)),
-        );
+        let sources = Vec::from_iter(parts.iter().map(|(blob, _)| *blob));
         let name = format!("{sources:?}");
         let mut file = file.taking_over(
             parts.iter().flat_map(|(_, payload)| payload.blocks()),
             sources,
         );
         if id.is_ordered() {
-            file = file.named(&name);
+            file = file.completing(id).named(&name);
             for _ in 0..self.rng.random_range(0..3) {
                 let at = self.now + ((4 * SECOND) >> self.rng.random_range(0..10));
                 self.at(at, Event::Repeat(Box::new(file.clone())));
