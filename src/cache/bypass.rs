@@ -87,20 +87,20 @@ impl Request {
         let response = match body {
             Some(body) => self.upload(body, length).await?,
             None => {
-                let mut headers = self.own_headers();
+                let mut headers = self.passthrough_headers();
                 length.map(|zero| headers.insert(header::CONTENT_LENGTH, zero.into()));
-                self.ask_origin(Lane::Passing, &self.method, &headers)
+                self.ask_origin(Lane::Passthrough, &self.method, &headers)
                     .await?
             }
         };
         if !self.method.is_safe() {
-            self.on_written(&response.head).await;
+            self.invalidate_after_write(&response.head).await;
         }
         Ok(response)
     }
 
     /// See RFC 9111 section 4.4, and RFC 9875 section 3.
-    async fn on_written(&self, head: &Head) {
+    async fn invalidate_after_write(&self, head: &Head) {
         if head.status.as_u16() < 400 {
             self.invalidate().await;
         }

@@ -123,7 +123,11 @@ impl Worker {
             .into_iter()
             .filter(|coding| coding.is_accepted(request.headers()))
         {
-            match self.cache.compressed(content.0.part(coding.number())).await {
+            match self
+                .cache
+                .compressed(content.0.child(coding.number()))
+                .await
+            {
                 Some(bytes) if bytes.is_empty() => {}
                 Some(bytes) => return encoded(response, coding, BoxBody::new(bytes)),
                 None if request.method() == Method::HEAD => {}
@@ -256,7 +260,7 @@ impl Job {
     fn result(&self, coding: Coding) -> Bytes {
         let entries = &self.cache.entries;
         let by_content = Id::of([&self.plain]);
-        let id = by_content.part(coding.number());
+        let id = by_content.child(coding.number());
         entries.disk.get(id).unwrap_or_else(|| {
             let bytes = Bytes::from(
                 coding
@@ -282,10 +286,10 @@ impl Job {
                 purges,
                 ..
             } = &*self.cache;
-            purges.keep_folder(node);
+            purges.ensure_saved(node);
             // gzip is ready in a moment.
             for coding in Coding::ALL.into_iter().rev() {
-                let id = self.id.part(coding.number());
+                let id = self.id.child(coding.number());
                 let bytes = self.result(coding);
                 entries.disk.put(id, &bytes, entries.allowance());
                 // A result that is kept nowhere would be made again for every request.

@@ -77,7 +77,7 @@ pub(crate) struct Names {
 
 /// Which connections a request may use.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Reuse {
+pub(crate) enum ConnectionReuse {
     Any,
     BarelyIdle,
     Never,
@@ -86,7 +86,7 @@ pub(crate) enum Reuse {
 /// The HTTP clients for one origin under one name.
 struct Clients {
     _origin: Weak<Origin>,
-    /// By [`Reuse`].
+    /// By [`ConnectionReuse`].
     all: [Client; 3],
 }
 
@@ -130,7 +130,12 @@ impl Connections {
     }
 
     /// The client that sends a request to an origin.
-    pub(crate) fn client(&self, origin: &Arc<Origin>, names: &Names, reuse: Reuse) -> Client {
+    pub(crate) fn client(
+        &self,
+        origin: &Arc<Origin>,
+        names: &Names,
+        reuse: ConnectionReuse,
+    ) -> Client {
         let mut all = self.clients.borrow_mut();
         if self.since.get().elapsed() > MAX_AGE || all.len() >= MAX_POOLS {
             all.clear();

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use gossip_cdn_store::HttpCache;
 use parking_lot::Mutex;
 
-pub(crate) use self::segment::BLOCK;
+pub(crate) use self::segment::CHUNK;
 use self::segment::{Folder, Location, OpenSegment};
 use crate::id::Id;
 
@@ -117,19 +117,19 @@ impl Disk {
 
     /// A whole item.
     pub(crate) fn get(&self, id: Id) -> Option<Bytes> {
-        self.read(id, |location| match location.blocks() {
-            1 => self.folder.block(id, location, 0),
-            blocks => Ok((0..blocks)
-                .map(|number| self.folder.block(id, location, number))
+        self.read(id, |location| match location.chunks() {
+            1 => self.folder.chunk(id, location, 0),
+            chunks => Ok((0..chunks)
+                .map(|number| self.folder.chunk(id, location, number))
                 .collect::<io::Result<Vec<_>>>()?
                 .concat()
                 .into()),
         })
     }
 
-    /// The [`BLOCK`] of an item with that number.
-    pub(crate) fn block(&self, id: Id, number: usize) -> Option<Bytes> {
-        self.read(id, |location| self.folder.block(id, location, number))
+    /// The [`CHUNK`] of an item with that number.
+    pub(crate) fn chunk(&self, id: Id, number: usize) -> Option<Bytes> {
+        self.read(id, |location| self.folder.chunk(id, location, number))
     }
 
     /// A whole item, if it is small and can be had without blocking.
@@ -138,14 +138,14 @@ impl Disk {
             .index
             .lock()
             .get(&id.short())
-            .filter(|location| location.blocks() == 1)?;
-        self.folder.block_if_cached(id, location, 0)
+            .filter(|location| location.chunks() == 1)?;
+        self.folder.chunk_if_cached(id, location, 0)
     }
 
     /// A block, if it can be had without blocking.
-    pub(crate) fn block_if_cached(&self, id: Id, number: usize) -> Option<Bytes> {
+    pub(crate) fn chunk_if_cached(&self, id: Id, number: usize) -> Option<Bytes> {
         let location = *self.index.lock().get(&id.short())?;
-        self.folder.block_if_cached(id, location, number)
+        self.folder.chunk_if_cached(id, location, number)
     }
 
     /// Forgets an item that cannot be read, unless it has only moved.
@@ -306,7 +306,7 @@ mod tests {
     const ROOM: u64 = 1 << 20;
 
     fn id(number: u64) -> Id {
-        Id::default().part(number)
+        Id::default().child(number)
     }
 
     fn fill(disk: &Disk, numbers: std::ops::Range<u64>) {
@@ -317,7 +317,7 @@ mod tests {
     fn a_restart_keeps_the_last_of_each_item_and_none_that_was_removed() {
         let folder = tempfile::tempdir().unwrap();
         let disk = Disk::open(folder.path().into());
-        let large = [vec![1; BLOCK], vec![2; 5]].concat();
+        let large = [vec![1; CHUNK], vec![2; 5]].concat();
         fill(&disk, 0..3);
         disk.put(id(1), &large, 8 * ROOM);
         disk.remove(id(2));
@@ -326,7 +326,7 @@ mod tests {
             (again.items(), again.bytes(), again.get(id(2))),
             (2, disk.bytes(), None)
         );
-        assert!(again.get(id(1)).unwrap() == large && again.block(id(1), 1).unwrap() == [2; 5][..]);
+        assert!(again.get(id(1)).unwrap() == large && again.chunk(id(1), 1).unwrap() == [2; 5][..]);
     }
 
     #[test]

@@ -22,7 +22,7 @@ use quick_cache::Weighter;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
-use crate::disk::{BLOCK, Disk};
+use crate::disk::{CHUNK, Disk};
 use crate::id::Id;
 use crate::rules::conditions::SLICE;
 use crate::rules::{Context, Head, storing};
@@ -94,7 +94,7 @@ type Variants = Arc<[Arc<Entry>]>;
 enum Hot {
     Variants(Variants),
     /// A verified block of a slice.
-    Block(Bytes),
+    Chunk(Bytes),
 }
 
 /// Estimates the memory that it takes, in bytes.
@@ -258,7 +258,7 @@ impl Weighter<Id, Hot> for Weight {
                 .iter()
                 .map(|entry| 1000 + headers(entry) + entry.inline().len())
                 .sum::<usize>() as u64,
-            Hot::Block(bytes) => 200 + bytes.len() as u64,
+            Hot::Chunk(bytes) => 200 + bytes.len() as u64,
         }
     }
 }
@@ -360,7 +360,7 @@ impl Entries {
         self.blocking(move |entries| {
             entries
                 .disk
-                .put(body.part(start / SLICE), &bytes, entries.allowance())
+                .put(body.child(start / SLICE), &bytes, entries.allowance())
         })
         .await;
     }
@@ -372,7 +372,7 @@ impl Entries {
         position: u64,
         is_hit: bool,
     ) -> Option<Bytes> {
-        let slice = body.part(position / SLICE);
+        let slice = body.child(position / SLICE);
         let offset = usize::try_from(position % SLICE).ok()?;
         if !if is_hit {
             self.disk.touch(slice)
@@ -381,15 +381,15 @@ impl Entries {
         } {
             return None;
         }
-        let mut block = self.block(slice, offset / BLOCK, is_hit).await?;
-        (offset % BLOCK < block.len()).then(|| block.split_off(offset % BLOCK))
+        let mut chunk = self.chunk(slice, offset / CHUNK, is_hit).await?;
+        (offset % CHUNK < chunk.len()).then(|| chunk.split_off(offset % CHUNK))
     }
 
     /// The first run of missing slices among those that a range of a body touches.
     pub(crate) fn first_gap(&self, body: Id, range: &Range<u64>) -> Option<Range<u64>> {
         /// A run is looked at only this far, because a body may have any length.
         const MAX_RUN: usize = 1 << 16;
-        let is_missing = |number: &u64| !self.disk.contains(body.part(*number));
+        let is_missing = |number: &u64| !self.disk.contains(body.child(*number));
         let mut numbers = range.start / SLICE..range.end.div_ceil(SLICE);
         let first = numbers.find(is_missing)?;
         Some(
@@ -405,20 +405,20 @@ impl Entries {
     }
 
     /// A block of a slice. It stays in memory only if its slice is read again.
-    async fn block(self: &Arc<Self>, slice: Id, number: usize, is_hit: bool) -> Option<Bytes> {
-        let id = slice.part(number as u64);
-        if let Some(Hot::Block(bytes)) = self.hot.get(&id) {
+    async fn chunk(self: &Arc<Self>, slice: Id, number: usize, is_hit: bool) -> Option<Bytes> {
+        let id = slice.child(number as u64);
+        if let Some(Hot::Chunk(bytes)) = self.hot.get(&id) {
             return Some(bytes);
         }
-        let bytes = match self.disk.block_if_cached(slice, number) {
+        let bytes = match self.disk.chunk_if_cached(slice, number) {
             Some(bytes) => bytes,
             None => {
-                self.blocking(move |entries| entries.disk.block(slice, number))
+                self.blocking(move |entries| entries.disk.chunk(slice, number))
                     .await??
             }
         };
         if is_hit {
-            self.hot.insert(id, Hot::Block(bytes.clone()));
+            self.hot.insert(id, Hot::Chunk(bytes.clone()));
         }
         Some(bytes)
     }

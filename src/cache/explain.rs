@@ -38,19 +38,19 @@ pub async fn explain(
         path,
     };
     let message = destination.message(Method::GET, url, headers, Ipv4Addr::LOCALHOST.into());
-    let trial = match destination.plan(&message) {
+    let stripped = match destination.plan(&message) {
         Plan::Bypass(why) => {
             return vec![format!("The request goes past the cache, because {why}.")];
         }
-        Plan::AsItCame => None,
-        Plan::Trial(trial) => Some(trial),
+        Plan::Unchanged => None,
+        Plan::Stripped(stripped) => Some(stripped),
     };
     let mut said = Vec::new();
-    if let Some(trial) = &trial {
+    if let Some(stripped) = &stripped {
         said.push(format!(
             "The request is first sent as {}{}.",
-            trial.path,
-            if trial.drops_cookies {
+            stripped.path,
+            if stripped.drops_cookies {
                 ", without its cookies"
             } else {
                 ""
@@ -60,13 +60,13 @@ pub async fn explain(
     let request = Request::new(
         worker,
         Arc::clone(destination.origin),
-        message.shared(trial.as_ref()),
+        message.shared(stripped.as_ref()),
         Sender::Client,
         Departure::default(),
     );
     let asking = timeout(
         TIMEOUT,
-        request.ask_origin(Lane::Passing, &Method::GET, &request.headers),
+        request.ask_origin(Lane::Passthrough, &Method::GET, &request.headers),
     );
     let head = match asking.await.unwrap_or(Err(CacheError::Timeout)) {
         Ok(response) => response.head,
@@ -92,7 +92,9 @@ pub async fn explain(
         None => "The response is stored, but has no lifetime, so the origin is asked each time."
             .to_owned(),
     });
-    if trial.is_some_and(|trial| obstacle.is_some() || !trial.accepts(head.status, &head.headers)) {
+    if stripped
+        .is_some_and(|stripped| obstacle.is_some() || !stripped.accepts(head.status, &head.headers))
+    {
         said.push("It is not used for this request, which is then repeated as it came.".to_owned());
     }
     said

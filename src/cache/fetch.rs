@@ -19,8 +19,8 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::entries::{Body, Entry, MAX_INLINE, Slices};
-use crate::fill::{Feeder, Follower, Next};
-use crate::flights::{Landing, Lead};
+use crate::fill::{FillWriter, Next, Subscription};
+use crate::flights::{FlightGuard, FlightResult};
 use crate::id::Id;
 use crate::origins::Lane;
 use crate::request::Request;
@@ -39,7 +39,7 @@ const MAX_BACKGROUND: Duration = Duration::from_mins(1);
 /// One request to the home or the origin.
 pub(crate) struct Fetch {
     pub(crate) request: Rc<Request>,
-    pub(crate) lead: Lead,
+    pub(crate) guard: FlightGuard,
     /// Whether it goes to the origin with the client's own method, conditions and range.
     pub(crate) is_direct: bool,
     /// The entry to revalidate.
@@ -50,7 +50,7 @@ pub(crate) struct Fetch {
 
 /// What a fetch brings for the request that began it.
 pub(crate) enum Fetched {
-    Entry(Arc<Entry>, Option<Follower>, Status),
+    Entry(Arc<Entry>, Option<Subscription>, Status),
     NotStored(Box<Response>),
 }
 
@@ -61,14 +61,14 @@ impl Fetch {
         self,
         mut leader: oneshot::Sender<Result<Fetched, CacheError>>,
     ) {
-        let flight = Arc::clone(&self.lead.flight);
-        let deserted = async {
+        let flight = Arc::clone(&self.guard.flight);
+        let abandoned = async {
             leader.closed().await;
-            flight.deserted().await;
+            flight.abandoned().await;
         };
         tokio::select! {
             fetched = Box::pin(self.run()) => drop(leader.send(fetched)),
-            () = deserted => {}
+            () = abandoned => {}
         }
     }
 
@@ -106,8 +106,8 @@ impl Fetch {
             None => self.receive(response).await?,
         };
         Ok(match fetched {
-            Fetched::Entry(entry, follower, _) if is_stale => {
-                Fetched::Entry(entry, follower, Status::IN_PLACE_OF_ERROR)
+            Fetched::Entry(entry, subscription, _) if is_stale => {
+                Fetched::Entry(entry, subscription, Status::IN_PLACE_OF_ERROR)
             }
             fetched @ (Fetched::Entry(..) | Fetched::NotStored(_)) => fetched,
         })
@@ -117,7 +117,7 @@ impl Fetch {
     /// end.
     pub(crate) async fn run_in_background(self) {
         let entries = Arc::clone(&self.request.cache().entries);
-        let Ok(Fetched::Entry(entry, Some(mut follower), _)) = self.run().await else {
+        let Ok(Fetched::Entry(entry, Some(mut subscription), _)) = self.run().await else {
             return;
         };
         if entry
@@ -130,7 +130,7 @@ impl Fetch {
             let limit = entries.allowance() / 4;
             let mut position = 0;
             while position < limit {
-                let Next::Bytes(bytes) = follower.read(position).await else {
+                let Next::Bytes(bytes) = subscription.read(position).await else {
                     return;
                 };
                 position += bytes.len() as u64;
@@ -144,9 +144,9 @@ impl Fetch {
         if self.is_direct {
             return request
                 .ask_origin_unless_down(
-                    Lane::Passing,
+                    Lane::Passthrough,
                     &request.method,
-                    &request.own_headers(),
+                    &request.passthrough_headers(),
                     self.has_fallback,
                 )
                 .await;
@@ -204,9 +204,9 @@ impl Fetch {
             self.request
                 .cache()
                 .flights
-                .on_unstorable(self.request.kind(), self.request.now());
+                .on_unstorable(self.request.class(), self.request.now());
         }
-        self.lead.land(Landing::Failed(failure));
+        self.guard.complete(FlightResult::Failed(failure));
         failure
     }
 
@@ -217,7 +217,8 @@ impl Fetch {
             && storing::may_store(&entry.head, &self.request.headers)
         {
             self.save(&entry).await;
-            self.lead.land(Landing::Stored(Arc::clone(&entry), None));
+            self.guard
+                .complete(FlightResult::Stored(Arc::clone(&entry), None));
         } else {
             self.remember_unstorable(&entry.head);
             self.remove_superseded(confirmation).await;
@@ -236,7 +237,7 @@ impl Fetch {
             // It is in a coding of this client's choice. If it could have been stored, the next
             // request gets plain bytes.
             match storing::may_store(&response.head, &self.request.headers) {
-                true => self.request.cache().flights.on_stored(self.request.kind()),
+                true => self.request.cache().flights.on_stored(self.request.class()),
                 false => self.remember_unstorable(&response.head),
             }
             self.remove_superseded(&response.head).await;
@@ -255,38 +256,41 @@ impl Fetch {
         };
         let cache = self.request.cache();
         let is_resumable = slices.validator.is_some();
-        cache.flights.on_stored(self.request.kind());
+        cache.flights.on_stored(self.request.class());
         if slices.length == Some(0) {
             let entry = Arc::new(self.entry(head, Body::inline(Default::default())));
             self.save(&entry).await;
-            self.lead.land(Landing::Stored(Arc::clone(&entry), None));
+            self.guard
+                .complete(FlightResult::Stored(Arc::clone(&entry), None));
             return Ok(Fetched::Entry(entry, None, Status::STORED));
         }
-        let feeder = cache.fills.begin(slices.id, range, self.request.payer());
-        let follower = feeder.fill.follow();
+        let writer = cache
+            .fills
+            .begin(slices.id, range, self.request.pool_client());
+        let subscription = writer.fill.subscribe();
         let entry = Arc::new(self.entry(head, Body::Sliced(slices)));
         if is_resumable {
             self.save(&entry).await;
         }
-        if feeder.is_storing() {
-            self.lead.land(Landing::Stored(
+        if writer.is_storing() {
+            self.guard.complete(FlightResult::Stored(
                 Arc::clone(&entry),
-                Some(Arc::clone(&feeder.fill)),
+                Some(Arc::clone(&writer.fill)),
             ));
         } else {
-            self.lead.land(Landing::NotStored);
+            self.guard.complete(FlightResult::NotStored);
         }
-        let status = if feeder.is_storing() {
+        let status = if writer.is_storing() {
             Status::STORED
         } else {
             Status::NO_ROOM
         };
         actix_rt::spawn(Box::pin(self.fill(
             Arc::clone(&entry),
-            feeder,
+            writer,
             response.body,
         )));
-        Ok(Fetched::Entry(entry, Some(follower), status))
+        Ok(Fetched::Entry(entry, Some(subscription), status))
     }
 
     /// The head of the whole response, the bytes of it that are coming, and how they are stored.
@@ -330,11 +334,11 @@ impl Fetch {
         let number = if conditions::strong_tag(&head).is_some() {
             0
         } else {
-            self.lead.flight.begun.0
+            self.guard.flight.begun.0
         };
         let variant = storing::variant(&head.headers, &request.headers);
         let id = Id::of([
-            &request.key.part(number).part(length?).bytes()[..],
+            &request.key.child(number).child(length?).bytes()[..],
             &variant.bytes(),
             validator.as_bytes(),
         ]);
@@ -350,25 +354,25 @@ impl Fetch {
     }
 
     /// Receives the body, and stores the entry afterwards unless it is resumable.
-    async fn fill(self, entry: Arc<Entry>, mut feeder: Feeder, body: Chunks) {
+    async fn fill(self, entry: Arc<Entry>, mut writer: FillWriter, body: Chunks) {
         let entries = &self.request.cache().entries;
-        let start = feeder.received;
-        let fill = Arc::clone(&feeder.fill);
+        let start = writer.received;
+        let fill = Arc::clone(&writer.fill);
         let end = fill
-            .while_followed(feeder.receive(entries, body, start))
+            .while_subscribed(writer.receive(entries, body, start))
             .await;
         let is_at_end = end.is_ok()
             && entry
                 .length()
-                .is_none_or(|length| length == feeder.received);
+                .is_none_or(|length| length == writer.received);
         match entry.slices() {
-            Some(slices) if is_at_end && feeder.is_storing() => {
-                let body = if slices.validator.is_none() && feeder.received <= MAX_INLINE {
-                    Body::inline(feeder.next_slice().into())
+            Some(slices) if is_at_end && writer.is_storing() => {
+                let body = if slices.validator.is_none() && writer.received <= MAX_INLINE {
+                    Body::inline(writer.next_slice().into())
                 } else {
-                    feeder.store_slice(entries).await;
+                    writer.store_slice(entries).await;
                     Body::Sliced(Slices {
-                        length: Some(feeder.received),
+                        length: Some(writer.received),
                         ..slices.clone()
                     })
                 };
@@ -383,7 +387,7 @@ impl Fetch {
             Some(slices) if slices.validator.is_none() => self.remove_superseded(&entry.head).await,
             Some(_) | None => {}
         }
-        feeder.finish(end);
+        writer.finish(end);
     }
 
     fn entry(&self, head: Head, body: Body) -> Entry {
@@ -398,7 +402,7 @@ impl Fetch {
             .cache()
             .purges
             .read()
-            .number_of_response(self.lead.flight.begun);
+            .number_of_response(self.guard.flight.begun);
         Entry {
             variant: storing::variant(&head.headers, &request.headers),
             number,
@@ -409,12 +413,12 @@ impl Fetch {
     }
 
     async fn save(&self, entry: &Arc<Entry>) {
-        let flight = Arc::clone(&self.lead.flight);
+        let flight = Arc::clone(&self.guard.flight);
         self.request
             .cache()
             .entries
             .save(self.request.key, Arc::clone(entry), move || {
-                !flight.is_void()
+                !flight.is_invalidated()
             })
             .await;
     }
@@ -432,7 +436,7 @@ impl Fetch {
             request
                 .cache()
                 .flights
-                .on_unstorable(request.kind(), request.now());
+                .on_unstorable(request.class(), request.now());
         }
     }
 

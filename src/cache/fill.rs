@@ -64,7 +64,7 @@ struct Progress {
 }
 
 /// A reader's subscription to a fill.
-pub(crate) struct Follower {
+pub(crate) struct Subscription {
     pub(crate) fill: Arc<Fill>,
     progress: watch::Receiver<Progress>,
 }
@@ -79,7 +79,7 @@ pub(crate) enum Next {
 }
 
 /// The duty to feed a fill. Dropping it before [`Self::finish`] fails the fill.
-pub(crate) struct Feeder {
+pub(crate) struct FillWriter {
     fills: Arc<Fills>,
     pub(crate) fill: Arc<Fill>,
     body: Id,
@@ -109,7 +109,7 @@ impl Fills {
         client: Client,
         except: Option<&Arc<Fill>>,
         is_stored: impl Fn() -> bool,
-    ) -> (Follower, Option<Feeder>) {
+    ) -> (Subscription, Option<FillWriter>) {
         let is_near = |fill: &Arc<Fill>| {
             let progress = fill.progress.borrow();
             fill.range.contains(&range.start)
@@ -133,16 +133,21 @@ impl Fills {
             .filter(is_near)
             .find(has_bytes)
         {
-            Some(fill) => (fill.follow(), None),
+            Some(fill) => (fill.subscribe(), None),
             None => {
-                let feeder = self.register(&mut running, body, range, client);
-                (feeder.fill.follow(), Some(feeder))
+                let writer = self.register(&mut running, body, range, client);
+                (writer.fill.subscribe(), Some(writer))
             }
         }
     }
 
     /// Begins a fill for a response that has arrived.
-    pub(crate) fn begin(self: &Arc<Self>, body: Id, range: Range<u64>, client: Client) -> Feeder {
+    pub(crate) fn begin(
+        self: &Arc<Self>,
+        body: Id,
+        range: Range<u64>,
+        client: Client,
+    ) -> FillWriter {
         self.register(&mut self.running.lock(), body, range, client)
     }
 
@@ -152,7 +157,7 @@ impl Fills {
         body: Id,
         range: Range<u64>,
         client: Client,
-    ) -> Feeder {
+    ) -> FillWriter {
         let most = usize::try_from((range.end - range.start).min(SLICE + READ_AHEAD))
             .unwrap_or(usize::MAX);
         let start = range.start;
@@ -168,7 +173,7 @@ impl Fills {
         });
         running.entry(body).or_default().push(Arc::downgrade(&fill));
         let permit = self.storing.take(client, most);
-        Feeder {
+        FillWriter {
             fills: Arc::clone(self),
             fill,
             body,
@@ -180,8 +185,8 @@ impl Fills {
 }
 
 impl Fill {
-    pub(crate) fn follow(self: &Arc<Self>) -> Follower {
-        Follower {
+    pub(crate) fn subscribe(self: &Arc<Self>) -> Subscription {
+        Subscription {
             fill: Arc::clone(self),
             progress: self.progress.subscribe(),
         }
@@ -189,7 +194,7 @@ impl Fill {
 
     /// Runs the work that feeds this fill, but for no longer than [`LINGER`] after its last reader
     /// has left.
-    pub(crate) async fn while_followed(
+    pub(crate) async fn while_subscribed(
         &self,
         feeding: impl Future<Output = Result<(), CacheError>>,
     ) -> Result<(), CacheError> {
@@ -227,7 +232,7 @@ impl Fill {
     }
 }
 
-impl Follower {
+impl Subscription {
     /// Whether the response has begun.
     pub(crate) fn is_open(&self) -> bool {
         self.progress.borrow().is_open
@@ -278,7 +283,7 @@ impl Progress {
     }
 }
 
-impl Feeder {
+impl FillWriter {
     /// Receives the bytes of the fill from a body that begins at `position`, and stores the
     /// complete slices.
     pub(crate) async fn receive(
@@ -427,7 +432,7 @@ impl Feeder {
     }
 }
 
-impl Drop for Feeder {
+impl Drop for FillWriter {
     fn drop(&mut self) {
         self.fill.progress.send_modify(|progress| {
             progress.end = progress.end.or(Some(Err(CacheError::Truncated)))

@@ -25,7 +25,7 @@ const MAX_REMEMBERED: usize = 65_536;
 
 /// How a fetch has ended, for those who wait for it.
 #[derive(Clone)]
-pub(crate) enum Landing {
+pub(crate) enum FlightResult {
     /// Its response is being stored. The body may still be arriving.
     Stored(Arc<Entry>, Option<Arc<Fill>>),
     /// Its response is for one client only.
@@ -36,23 +36,23 @@ pub(crate) enum Landing {
 /// A fetch of a URL.
 pub(crate) struct Flight {
     /// The requests that may wait for it; `None` if none may.
-    kind: Option<Id>,
+    class: Option<Id>,
     /// The number of the purges when it began.
     pub(crate) begun: PurgeNumber,
     /// Whether a write to the URL has overtaken it.
-    is_void: AtomicBool,
-    landing: watch::Sender<Option<Landing>>,
+    is_invalidated: AtomicBool,
+    result: watch::Sender<Option<FlightResult>>,
 }
 
 /// The duty to run a fetch. Dropping it ends the fetch, and releases all who still wait.
-pub(crate) struct Lead {
+pub(crate) struct FlightGuard {
     flights: Arc<Flights>,
     key: Id,
     pub(crate) flight: Arc<Flight>,
 }
 
 pub(crate) enum Role {
-    Lead(Lead),
+    Lead(FlightGuard),
     Follow(Arc<Flight>),
 }
 
@@ -64,38 +64,38 @@ pub(crate) struct Flights {
 }
 
 impl Flight {
-    pub(crate) fn is_void(&self) -> bool {
-        self.is_void.load(Ordering::SeqCst)
+    pub(crate) fn is_invalidated(&self) -> bool {
+        self.is_invalidated.load(Ordering::SeqCst)
     }
 
     /// How it has ended; `None` while it waits for the headers of its response.
-    pub(crate) fn landing(&self) -> Option<Landing> {
-        self.landing.borrow().clone()
+    pub(crate) fn result(&self) -> Option<FlightResult> {
+        self.result.borrow().clone()
     }
 
     /// Completes when no other request waits for it.
-    pub(crate) async fn deserted(&self) {
-        self.landing.closed().await;
+    pub(crate) async fn abandoned(&self) {
+        self.result.closed().await;
     }
 
-    pub(crate) async fn landed(&self) -> Landing {
-        let mut landing = self.landing.subscribe();
-        landing
+    pub(crate) async fn wait(&self) -> FlightResult {
+        let mut result = self.result.subscribe();
+        result
             .wait_for(Option::is_some)
             .await
             .ok()
-            .and_then(|landing| landing.clone())
-            .unwrap_or(Landing::NotStored)
+            .and_then(|result| result.clone())
+            .unwrap_or(FlightResult::NotStored)
     }
 }
 
-impl Lead {
-    pub(crate) fn land(&self, landing: Landing) {
-        self.flight.landing.send_replace(Some(landing));
+impl FlightGuard {
+    pub(crate) fn complete(&self, result: FlightResult) {
+        self.flight.result.send_replace(Some(result));
     }
 }
 
-impl Drop for Lead {
+impl Drop for FlightGuard {
     fn drop(&mut self) {
         let mut running = self.flights.running.lock();
         running
@@ -105,8 +105,8 @@ impl Drop for Lead {
             running.remove(&self.key);
         }
         self.flight
-            .landing
-            .send_modify(|landing| _ = landing.get_or_insert(Landing::NotStored));
+            .result
+            .send_modify(|result| _ = result.get_or_insert(FlightResult::NotStored));
     }
 }
 
@@ -122,25 +122,28 @@ impl Flights {
     pub(crate) fn join(
         self: &Arc<Self>,
         key: Id,
-        kind: Option<Id>,
+        class: Option<Id>,
         begun: PurgeNumber,
         is_usable: impl Fn(&Flight) -> bool,
     ) -> Role {
         let mut running = self.running.lock();
         let all = running.entry(key).or_default();
         if let Some(flight) = all.iter().find(|flight| {
-            kind.is_some() && flight.kind == kind && !flight.is_void() && is_usable(flight)
+            class.is_some()
+                && flight.class == class
+                && !flight.is_invalidated()
+                && is_usable(flight)
         }) {
             return Role::Follow(Arc::clone(flight));
         }
         let flight = Arc::new(Flight {
-            kind,
+            class,
             begun,
-            is_void: false.into(),
-            landing: watch::Sender::new(None),
+            is_invalidated: false.into(),
+            result: watch::Sender::new(None),
         });
         all.push(Arc::clone(&flight));
-        Role::Lead(Lead {
+        Role::Lead(FlightGuard {
             flights: Arc::clone(self),
             key,
             flight,
@@ -148,26 +151,26 @@ impl Flights {
     }
 
     /// Keeps the running fetches of a URL from being stored or joined.
-    pub(crate) fn void(&self, key: Id) {
+    pub(crate) fn invalidate(&self, key: Id) {
         self.running
             .lock()
             .get(&key)
             .into_iter()
             .flatten()
-            .for_each(|flight| flight.is_void.store(true, Ordering::SeqCst));
+            .for_each(|flight| flight.is_invalidated.store(true, Ordering::SeqCst));
     }
 
-    pub(crate) fn is_unstorable(&self, kind: Id, now: WallTime) -> bool {
+    pub(crate) fn is_unstorable(&self, class: Id, now: WallTime) -> bool {
         self.unstorable
-            .get(&kind)
+            .get(&class)
             .is_some_and(|since| now.0.abs_diff(since.0) < REMEMBERED_FOR)
     }
 
-    pub(crate) fn on_unstorable(&self, kind: Id, now: WallTime) {
-        self.unstorable.insert(kind, now);
+    pub(crate) fn on_unstorable(&self, class: Id, now: WallTime) {
+        self.unstorable.insert(class, now);
     }
 
-    pub(crate) fn on_stored(&self, kind: Id) {
-        self.unstorable.remove(&kind);
+    pub(crate) fn on_stored(&self, class: Id) {
+        self.unstorable.remove(&class);
     }
 }

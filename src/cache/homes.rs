@@ -307,7 +307,7 @@ fn parse(
         codings: None,
         terms: call.terms,
         client: call.client,
-        is_trial: false,
+        is_stripped: false,
     };
     let sender = Sender::Node {
         has_fallback: call.has_fallback,

@@ -30,7 +30,7 @@ impl Id {
     }
 
     /// The id of a numbered part of what this id names.
-    pub(crate) fn part(self, number: u64) -> Self {
+    pub(crate) fn child(self, number: u64) -> Self {
         Self::of([&self.bytes()[..], &number.to_le_bytes()])
     }
 

@@ -152,7 +152,7 @@ impl Cache {
 
     /// Drops the entries of a URL, and what its running fetches would store.
     async fn invalidate(&self, key: Id) {
-        self.flights.void(key);
+        self.flights.invalidate(key);
         self.entries.remove(key, |_| true).await;
     }
 }

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use crate::entries::Entry;
 use crate::fetch::{Fetch, Fetched};
 use crate::fill::Fill;
-use crate::flights::{Flight, Landing, Lead, Role};
+use crate::flights::{Flight, FlightGuard, FlightResult, Role};
 use crate::id::Id;
 use crate::request::{Request, Sender};
 use crate::rules::{Reuse, conditions, storing};
@@ -132,11 +132,11 @@ impl Request {
         entry: &Arc<Entry>,
         status: Status,
     ) -> Result<Answer, CacheError> {
-        let request = self.on_behalf_of_all(entry);
-        if let Role::Lead(lead) = request.join(Mode::Shared(Some(entry.variant))) {
+        let request = self.background_request(entry);
+        if let Role::Lead(guard) = request.join(Mode::Shared(Some(entry.variant))) {
             actix_rt::spawn(Box::pin(
                 request
-                    .fetch(lead, Mode::Alone, Some(entry))
+                    .fetch(guard, Mode::Alone, Some(entry))
                     .run_in_background(),
             ));
         }
@@ -152,32 +152,33 @@ impl Request {
             // The origin gets the method that the client has sent, and sends no body that nobody
             // wants.
             _ if self.method == Method::HEAD => Mode::Direct,
-            _ if self.is_trial
+            _ if self.is_stripped
                 && self
                     .cache()
                     .flights
-                    .is_unstorable(self.kind_of_trial(), self.now()) =>
+                    .is_unstorable(self.stripped_class(), self.now()) =>
             {
                 Mode::Direct
             }
-            _ if self.cache().flights.is_unstorable(self.kind(), self.now()) => Mode::Direct,
+            _ if self.cache().flights.is_unstorable(self.class(), self.now()) => Mode::Direct,
             (Mode::Shared(_), Some(entry)) if !entry.head.has_lifetime() => Mode::Alone,
             (Mode::Shared(None), Some(entry)) => Mode::Shared(Some(entry.variant)),
             (mode, _) => mode,
         };
-        if mode == Mode::Direct && (self.is_trial || matches!(self.sender, Sender::Node { .. })) {
+        if mode == Mode::Direct && (self.is_stripped || matches!(self.sender, Sender::Node { .. }))
+        {
             return Err(AttemptError::Failed(CacheError::NotShared));
         }
-        let lead = match self.join(mode) {
-            Role::Lead(lead) => lead,
+        let guard = match self.join(mode) {
+            Role::Lead(guard) => guard,
             Role::Follow(flight) => return self.follow(&flight).await,
         };
-        let fetch = self.fetch(lead, mode, found);
+        let fetch = self.fetch(guard, mode, found);
         let (sender, fetched) = oneshot::channel();
         actix_rt::spawn(Box::pin(fetch.run_while_awaited(sender)));
         match fetched.await.unwrap_or(Err(CacheError::Truncated))? {
-            Fetched::Entry(entry, follower, status) => {
-                Ok(self.reply(&entry, follower, status).await?)
+            Fetched::Entry(entry, subscription, status) => {
+                Ok(self.reply(&entry, subscription, status).await?)
             }
             Fetched::NotStored(response) => Ok((self.pass_on(*response), Status::NOT_STORED)),
         }
@@ -194,7 +195,7 @@ impl Request {
         };
         let range = conditions::widened_range(&self.headers).unwrap_or_default();
         let kind = Id::of([
-            &self.kind().bytes()[..],
+            &self.class().bytes()[..],
             &variant.unwrap_or_default().bytes(),
             range.as_bytes(),
         ]);
@@ -203,30 +204,34 @@ impl Request {
         self.cache()
             .flights
             .join(self.key, Some(kind), begun, |flight| {
-                match flight.landing() {
+                match flight.result() {
                     None => self
                         .cache()
                         .purges
                         .read()
                         .allow_sharing(flight.begun, &targets),
-                    Some(Landing::Stored(entry, fill)) => {
+                    Some(FlightResult::Stored(entry, fill)) => {
                         self.obstacle(&entry, fill.as_ref()).is_none()
                     }
-                    Some(Landing::NotStored | Landing::Failed(_)) => false,
+                    Some(FlightResult::NotStored | FlightResult::Failed(_)) => false,
                 }
             })
     }
 
     async fn follow(self: &Rc<Self>, flight: &Flight) -> Result<Answer, AttemptError> {
-        match flight.landed().await {
-            Landing::Stored(entry, fill) => match self.obstacle(&entry, fill.as_ref()) {
+        match flight.wait().await {
+            FlightResult::Stored(entry, fill) => match self.obstacle(&entry, fill.as_ref()) {
                 None => Ok(self
-                    .reply(&entry, fill.as_ref().map(Fill::follow), Status::COLLAPSED)
+                    .reply(
+                        &entry,
+                        fill.as_ref().map(Fill::subscribe),
+                        Status::COLLAPSED,
+                    )
                     .await?),
                 Some(mode) => Err(AttemptError::Retry(mode)),
             },
-            Landing::NotStored => Err(AttemptError::Retry(Mode::Alone)),
-            Landing::Failed(failure) => Err(failure.into()),
+            FlightResult::NotStored => Err(AttemptError::Retry(Mode::Alone)),
+            FlightResult::Failed(failure) => Err(failure.into()),
         }
     }
 
@@ -247,7 +252,7 @@ impl Request {
         (!entry.head.is_fresh(self.now()) || !self.can_read(entry, fill)).then_some(Mode::Alone)
     }
 
-    fn fetch(self: &Rc<Self>, lead: Lead, mode: Mode, found: Option<&Arc<Entry>>) -> Fetch {
+    fn fetch(self: &Rc<Self>, guard: FlightGuard, mode: Mode, found: Option<&Arc<Entry>>) -> Fetch {
         // After a purge, a date or a weak tag is not enough to keep the bytes.
         let old = found.filter(|entry| {
             mode != Mode::Direct
@@ -257,7 +262,7 @@ impl Request {
             || self.sender == Sender::Node { has_fallback: true };
         Fetch {
             request: Rc::clone(self),
-            lead,
+            guard,
             is_direct: mode == Mode::Direct,
             old: old.cloned(),
             has_fallback,

@@ -20,9 +20,9 @@ use futures_util::{StreamExt as _, stream};
 use gossip_cdn_server::pool::Permit;
 use tokio::time::{sleep, timeout};
 
-use crate::disk::BLOCK;
+use crate::disk::CHUNK;
 use crate::entries::{Entry, Slices};
-use crate::fill::{Feeder, Follower, Next};
+use crate::fill::{FillWriter, Next, Subscription};
 use crate::id::Id;
 use crate::origins::Lane;
 use crate::request::Request;
@@ -48,7 +48,7 @@ pub(crate) struct Reader {
     pub(crate) slices: Slices,
     /// The bytes that are left to read. The end is `u64::MAX` if it is unknown.
     pub(crate) range: Range<u64>,
-    pub(crate) follower: Option<Follower>,
+    pub(crate) subscription: Option<Subscription>,
     /// Whether the slices count as read again.
     pub(crate) is_hit: bool,
 }
@@ -76,7 +76,7 @@ struct Gap {
 impl Reader {
     /// Makes sure that the first missing slices are coming. Returns whether there are any.
     pub(crate) async fn prepare(&mut self) -> Result<bool, CacheError> {
-        if self.follower.is_some() {
+        if self.subscription.is_some() {
             return Ok(false);
         }
         let Some(gap) = self
@@ -87,17 +87,17 @@ impl Reader {
         else {
             return Ok(false);
         };
-        let mut follower = self.follow(gap)?;
-        if !follower.is_open() {
-            follower.opened().await?;
-        } else if timeout(PROBE_TIMEOUT, self.probe(follower.fill.end())).await
+        let mut subscription = self.follow(gap)?;
+        if !subscription.is_open() {
+            subscription.opened().await?;
+        } else if timeout(PROBE_TIMEOUT, self.probe(subscription.fill.end())).await
             == Ok(Err(CacheError::Changed))
         {
             // Other errors may be over when the slice is needed: the origin may only have refused a
             // second connection.
             return Err(CacheError::Changed);
         }
-        self.follower = Some(follower);
+        self.subscription = Some(subscription);
         Ok(true)
     }
 
@@ -113,11 +113,11 @@ impl Reader {
             )
         };
         while let Some(gap) = gap_after(position) {
-            let mut follower = self.follow(gap.start..gap.start + SLICE)?;
-            if !follower.is_open() {
-                return follower.opened().await;
+            let mut subscription = self.follow(gap.start..gap.start + SLICE)?;
+            if !subscription.is_open() {
+                return subscription.opened().await;
             }
-            position = follower.fill.end();
+            position = subscription.fill.end();
         }
         Ok(())
     }
@@ -146,8 +146,8 @@ impl Reader {
         let position = self.range.start;
         let mut fetches = 0..MAX_FETCHES;
         loop {
-            let next = if let Some(follower) = &mut self.follower {
-                follower.read(position).await
+            let next = if let Some(subscription) = &mut self.subscription {
+                subscription.read(position).await
             } else {
                 Next::Absent
             };
@@ -172,7 +172,7 @@ impl Reader {
             let gap = entries
                 .first_gap(self.slices.id, &self.range)
                 .filter(|gap| gap.start == here);
-            self.follower = Some(self.follow(gap.unwrap_or(here..here + SLICE))?);
+            self.subscription = Some(self.follow(gap.unwrap_or(here..here + SLICE))?);
         }
     }
 
@@ -182,7 +182,7 @@ impl Reader {
             .request
             .cache()
             .buffers
-            .take(self.request.payer(), BLOCK)
+            .take(self.request.pool_client(), CHUNK)
         {
             Some(permit) => Bytes::from_owner(Charged {
                 bytes,
@@ -193,14 +193,17 @@ impl Reader {
     }
 
     /// Follows a fill for a run of slices, which it begins if there is none.
-    fn follow(&self, gap: Range<u64>) -> Result<Follower, CacheError> {
+    fn follow(&self, gap: Range<u64>) -> Result<Subscription, CacheError> {
         let length = self
             .slices
             .length
             .filter(|_| self.slices.validator.is_some())
             .ok_or(CacheError::Truncated)?;
         let range = gap.start..gap.end.min(length);
-        let except = self.follower.as_ref().map(|follower| &follower.fill);
+        let except = self
+            .subscription
+            .as_ref()
+            .map(|subscription| &subscription.fill);
         let is_stored = || {
             self.request
                 .cache()
@@ -208,35 +211,35 @@ impl Reader {
                 .first_gap(self.slices.id, &(gap.start..gap.start + 1))
                 .is_none()
         };
-        let (follower, feeder) = self.request.cache().fills.join(
+        let (subscription, writer) = self.request.cache().fills.join(
             self.slices.id,
             range.clone(),
-            self.request.payer(),
+            self.request.pool_client(),
             except,
             is_stored,
         );
-        if let Some(feeder) = feeder {
+        if let Some(writer) = writer {
             actix_rt::spawn(Box::pin(
                 Gap {
-                    request: self.request.on_behalf_of_all(&self.entry),
+                    request: self.request.background_request(&self.entry),
                     variant: self.entry.variant,
                     slices: self.slices.clone(),
                     end: range.end,
                 }
-                .fill(feeder),
+                .fill(writer),
             ));
         }
-        Ok(follower)
+        Ok(subscription)
     }
 }
 
 impl Gap {
-    async fn fill(self, mut feeder: Feeder) {
+    async fn fill(self, mut writer: FillWriter) {
         let entries = &self.request.cache().entries;
-        let fill = Arc::clone(&feeder.fill);
-        let end = fill.while_followed(self.feed(&mut feeder)).await;
-        if end.is_ok() && self.slices.length == Some(feeder.received) {
-            feeder.store_slice(entries).await;
+        let fill = Arc::clone(&writer.fill);
+        let end = fill.while_subscribed(self.feed(&mut writer)).await;
+        if end.is_ok() && self.slices.length == Some(writer.received) {
+            writer.store_slice(entries).await;
         } else if end == Err(CacheError::Changed) {
             let id = self.slices.id;
             entries
@@ -245,15 +248,15 @@ impl Gap {
                 })
                 .await;
         }
-        feeder.finish(end);
+        writer.finish(end);
     }
 
-    async fn feed(&self, feeder: &mut Feeder) -> Result<(), CacheError> {
+    async fn feed(&self, writer: &mut FillWriter) -> Result<(), CacheError> {
         loop {
-            let before = feeder.received;
+            let before = writer.received;
             let end = match self.fetch(before).await {
                 Ok((body, start)) => {
-                    feeder
+                    writer
                         .receive(&self.request.cache().entries, body, start)
                         .await
                 }
@@ -261,8 +264,8 @@ impl Gap {
             };
             // Some origins send less than they are asked for.
             if end != Err(CacheError::Truncated)
-                || feeder.received == before
-                || !feeder.has_readers()
+                || writer.received == before
+                || !writer.has_readers()
             {
                 return end;
             }

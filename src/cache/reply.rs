@@ -17,7 +17,7 @@ use gossip_cdn_server::request::Proxied;
 use crate::compression::Content;
 use crate::departures::until_departed;
 use crate::entries::{Body, Entry};
-use crate::fill::{Fill, Follower};
+use crate::fill::{Fill, Subscription};
 use crate::lookup::Answer;
 use crate::reader::Reader;
 use crate::request::Request;
@@ -45,11 +45,11 @@ impl Request {
         })
     }
 
-    /// Answers with an entry. `follower` is for the fill that brings its body.
+    /// Answers with an entry. `subscription` is for the fill that brings its body.
     pub(crate) async fn reply(
         self: &Rc<Self>,
         entry: &Arc<Entry>,
-        follower: Option<Follower>,
+        subscription: Option<Subscription>,
         mut status: Status,
     ) -> Result<Answer, CacheError> {
         let head = &entry.head;
@@ -101,7 +101,7 @@ impl Request {
                     entry: Arc::clone(entry),
                     slices: slices.clone(),
                     range,
-                    follower,
+                    subscription,
                     is_hit,
                 };
                 if Box::pin(reader.prepare()).await? && status == Status::HIT {

@@ -45,7 +45,7 @@ pub(crate) struct Message {
     pub(crate) client: IpAddr,
     /// Whether parts of the visitor's request are left out, so that only a shared response can
     /// answer it.
-    pub(crate) is_trial: bool,
+    pub(crate) is_stripped: bool,
 }
 
 /// A [`Message`], and what follows from it.
@@ -58,7 +58,7 @@ pub(crate) struct Request {
     codings: Option<HeaderValue>,
     pub(crate) terms: Terms,
     pub(crate) client: IpAddr,
-    pub(crate) is_trial: bool,
+    pub(crate) is_stripped: bool,
     pub(crate) sender: Sender,
     /// Tells when the sender has closed its connection.
     pub(crate) departure: Departure,
@@ -83,7 +83,7 @@ impl Request {
             codings,
             terms,
             client,
-            is_trial,
+            is_stripped,
         } = message;
         let key = origin.key(&url, &terms);
         let context = Context::new(&url.path, &headers, site_terms(&origin, &terms));
@@ -96,7 +96,7 @@ impl Request {
             codings,
             terms,
             client,
-            is_trial,
+            is_stripped,
             sender,
             departure,
             key,
@@ -106,11 +106,11 @@ impl Request {
     }
 
     /// This request as the cache sends it to renew or complete an entry.
-    pub(crate) fn on_behalf_of_all(&self, entry: &Entry) -> Rc<Self> {
+    pub(crate) fn background_request(&self, entry: &Entry) -> Rc<Self> {
         let message = Message {
             method: Method::GET,
             url: self.url.clone(),
-            headers: storing::on_behalf_of_all(
+            headers: storing::background_headers(
                 &entry.head,
                 &self.headers,
                 site_terms(&self.origin, &self.terms),
@@ -118,7 +118,7 @@ impl Request {
             codings: None,
             terms: self.terms.clone(),
             client: self.client,
-            is_trial: false,
+            is_stripped: false,
         };
         Self::new(
             Data::clone(&self.worker),
@@ -130,13 +130,13 @@ impl Request {
     }
 
     /// Whom the pools charge for it.
-    pub(crate) fn payer(&self) -> Client {
+    pub(crate) fn pool_client(&self) -> Client {
         Client::at(self.client)
     }
 
     /// The headers for a response that is expected to be for this client alone, so that the origin
     /// may compress it.
-    pub(crate) fn own_headers(&self) -> HeaderMap {
+    pub(crate) fn passthrough_headers(&self) -> HeaderMap {
         let mut headers = self.headers.clone();
         if let Some(codings) = &self.codings {
             headers.insert(header::ACCEPT_ENCODING, codings.clone());
@@ -159,7 +159,7 @@ impl Request {
 
     /// Names the requests whose responses are likely to be as storable as this one's. A client with
     /// a cookie or a range must not spoil the sharing for the others.
-    pub(crate) fn kind(&self) -> Id {
+    pub(crate) fn class(&self) -> Id {
         let is_partial = conditions::widened_range(&self.headers).is_some();
         let traits = [
             self.context.identity as u8,
@@ -170,8 +170,8 @@ impl Request {
     }
 
     /// The same for the trials whose responses are likely to be as usable as this one's.
-    pub(crate) fn kind_of_trial(&self) -> Id {
-        self.kind().part(0)
+    pub(crate) fn stripped_class(&self) -> Id {
+        self.class().child(0)
     }
 }
 

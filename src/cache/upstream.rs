@@ -25,7 +25,7 @@ use hyper::body::{Frame, Incoming};
 use send_wrapper::SendWrapper;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::connections::{Names, Outgoing, Reuse};
+use crate::connections::{ConnectionReuse, Names, Outgoing};
 use crate::origins::{Lane, PublicUrl, Server};
 use crate::request::Request;
 use crate::rules::{Head, forwarding};
@@ -88,7 +88,7 @@ impl Response {
 }
 
 /// A request on its way to the servers of an origin.
-struct Sending<'a> {
+struct OriginRequest<'a> {
     method: &'a Method,
     headers: &'a HeaderMap,
     /// A server that gets no connection has read nothing of it.
@@ -99,9 +99,9 @@ struct Sending<'a> {
 }
 
 /// A response whose body is unread, and the server that has sent it.
-type Begun<'a> = (http1::Response<Incoming>, &'a Server);
+type ServerResponse<'a> = (http1::Response<Incoming>, &'a Server);
 
-impl Sending<'_> {
+impl OriginRequest<'_> {
     fn is_repeatable(&self) -> bool {
         self.method.is_safe() && self.body.is_none()
     }
@@ -118,11 +118,11 @@ impl Sending<'_> {
         StreamBody::new(SendWrapper::new(frames)).boxed_unsync()
     }
 
-    fn reuse(&self) -> Reuse {
+    fn reuse(&self) -> ConnectionReuse {
         match self.is_repeatable() {
-            _ if forwarding::may_bind_connection(self.headers) => Reuse::Never,
-            true => Reuse::Any,
-            false => Reuse::BarelyIdle,
+            _ if forwarding::may_bind_connection(self.headers) => ConnectionReuse::Never,
+            true => ConnectionReuse::Any,
+            false => ConnectionReuse::BarelyIdle,
         }
     }
 }
@@ -150,7 +150,7 @@ impl Request {
         let asking = async {
             let sent = self.now();
             Ok(self.response(
-                self.send(&Sending {
+                self.send(&OriginRequest {
                     method,
                     headers,
                     body: None,
@@ -160,7 +160,7 @@ impl Request {
                 sent,
             ))
         };
-        self.in_lane(lane, Box::pin(asking)).await
+        self.run_in_lane(lane, Box::pin(asking)).await
     }
 
     /// Sends this request to the origin with the client's body, of that length if it is known.
@@ -169,7 +169,7 @@ impl Request {
         body: Upload,
         length: Option<u64>,
     ) -> Result<Response, CacheError> {
-        let mut headers = self.own_headers();
+        let mut headers = self.passthrough_headers();
         match length {
             Some(length) => headers.insert(header::CONTENT_LENGTH, length.into()),
             None => headers.insert(
@@ -183,7 +183,7 @@ impl Request {
             body.inspect(move |_| activity.set(Instant::now()))
                 .boxed_local(),
         )));
-        let sending = Sending {
+        let sending = OriginRequest {
             method: &self.method,
             headers: &headers,
             body,
@@ -211,7 +211,7 @@ impl Request {
         let asking = async {
             let sent = self.now();
             let (mut response, server) = self
-                .send(&Sending {
+                .send(&OriginRequest {
                     method: &Method::GET,
                     headers: &headers,
                     body: None,
@@ -221,7 +221,7 @@ impl Request {
             let upgraded = hyper::upgrade::on(&mut response).await.ok();
             Ok((self.response((response, server), sent), upgraded))
         };
-        self.in_lane(Lane::Passing, Box::pin(asking)).await
+        self.run_in_lane(Lane::Passthrough, Box::pin(asking)).await
     }
 
     /// The names with which it would go to the origin under that host name and port.
@@ -243,20 +243,20 @@ impl Request {
         }
     }
 
-    async fn in_lane<T>(
+    async fn run_in_lane<T>(
         &self,
         lane: Lane,
         asking: impl Future<Output = Result<T, CacheError>>,
     ) -> Result<T, CacheError> {
         timeout(
             self.origin.config.timeout,
-            self.origin.lanes.run(lane, self.payer(), asking),
+            self.origin.lanes.run(lane, self.pool_client(), asking),
         )
         .await
         .unwrap_or(Err(CacheError::Timeout))
     }
 
-    async fn send(&self, sending: &Sending<'_>) -> Result<Begun<'_>, CacheError> {
+    async fn send(&self, sending: &OriginRequest<'_>) -> Result<ServerResponse<'_>, CacheError> {
         let servers = &self.origin.servers;
         let mut order = Vec::from_iter(0..servers.len());
         order.sort_by_cached_key(|at| servers[*at].is_down());
@@ -292,7 +292,7 @@ impl Request {
     async fn send_to(
         &self,
         at: usize,
-        sending: &Sending<'_>,
+        sending: &OriginRequest<'_>,
     ) -> Result<http1::Response<Incoming>, CacheError> {
         let server = &self.origin.servers[at];
         let start = Instant::now();
@@ -331,7 +331,7 @@ impl Request {
     async fn send_once(
         &self,
         server: &Server,
-        sending: &Sending<'_>,
+        sending: &OriginRequest<'_>,
     ) -> Result<http1::Response<Incoming>, CacheError> {
         let names = self.names(&self.url);
         let ruled = &self.terms.headers;
@@ -376,7 +376,7 @@ impl Request {
         })
     }
 
-    fn response(&self, (response, server): Begun<'_>, sent: WallTime) -> Response {
+    fn response(&self, (response, server): ServerResponse<'_>, sent: WallTime) -> Response {
         let (parts, body) = response.into_parts();
         let origin = Arc::clone(&self.origin);
         let mut headers = HeaderMap::new();

@@ -29,7 +29,7 @@ use crate::lookup::Answer;
 use crate::origins::{Origin, PublicUrl, Terms};
 use crate::request::{Message, Request, Sender};
 use crate::rules::forwarding::{self, Forwarded};
-use crate::rules::sharing::{Plan, Sharing, Trial};
+use crate::rules::sharing::{Plan, Sharing, Stripped};
 use crate::rules::{codings, conditions};
 use crate::status::{CacheError, Outcome, Status};
 use crate::{Worker, bypass};
@@ -141,7 +141,7 @@ impl Destination<'_> {
             codings: None,
             terms: self.terms.clone(),
             client,
-            is_trial: false,
+            is_stripped: false,
         }
     }
 
@@ -156,14 +156,14 @@ impl Destination<'_> {
 
 impl Message {
     /// The form of it whose response may be stored.
-    pub(crate) fn shared(mut self, trial: Option<&Trial>) -> Self {
+    pub(crate) fn shared(mut self, stripped: Option<&Stripped>) -> Self {
         forwarding::remove_overrides(&mut self.headers);
         // The cache stores plain bytes, and compresses them itself.
         self.codings = self.headers.remove(header::ACCEPT_ENCODING).next();
-        if let Some(trial) = trial {
-            self.is_trial = true;
-            self.url.path.clone_from(&trial.path);
-            if trial.drops_cookies {
+        if let Some(stripped) = stripped {
+            self.is_stripped = true;
+            self.url.path.clone_from(&stripped.path);
+            if stripped.drops_cookies {
                 self.headers.remove(header::COOKIE);
             }
         }
@@ -215,7 +215,7 @@ impl Visit<'_> {
     /// `None` if the request has to go past the cache.
     async fn shared_answer(&self) -> Result<Option<Answer>, CacheError> {
         let message = self.message();
-        let trial = match self.destination.plan(&message) {
+        let stripped = match self.destination.plan(&message) {
             Plan::Bypass(_) => {
                 self.reason.set(Some(if self.destination.sharing.bypass {
                     MissReason::Rule
@@ -224,21 +224,21 @@ impl Visit<'_> {
                 }));
                 return Ok(None);
             }
-            Plan::AsItCame => None,
-            Plan::Trial(trial) => Some(trial),
+            Plan::Unchanged => None,
+            Plan::Stripped(stripped) => Some(stripped),
         };
-        let request = self.request(message.shared(trial.as_ref()));
-        match (request.look_up().await, trial) {
+        let request = self.request(message.shared(stripped.as_ref()));
+        match (request.look_up().await, stripped) {
             (Err(CacheError::NotShared), Some(_)) => Ok(None),
-            (Ok((response, status)), Some(trial))
+            (Ok((response, status)), Some(stripped))
                 if status == Status::NOT_STORED
-                    || !trial.accepts(response.status(), response.headers()) =>
+                    || !stripped.accepts(response.status(), response.headers()) =>
             {
                 if !response.status().is_server_error() {
                     request
                         .cache()
                         .flights
-                        .on_unstorable(request.kind_of_trial(), request.now());
+                        .on_unstorable(request.stripped_class(), request.now());
                 }
                 Ok(None)
             }

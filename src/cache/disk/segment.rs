@@ -21,7 +21,7 @@ use gossip_cdn_store::fill_if_cached;
 use crate::id::Id;
 
 /// The most bytes of an item that are read and verified at once.
-pub(crate) const BLOCK: usize = 256 << 10;
+pub(crate) const CHUNK: usize = 256 << 10;
 const CHECKSUM: usize = 8;
 /// The most segments whose files stay open for reading.
 const OPEN_FILES: usize = 64;
@@ -57,22 +57,22 @@ pub(super) struct Folder {
 
 /// An item as it is stored.
 pub(super) fn encode(id: Id, bytes: &[u8]) -> Vec<u8> {
-    let length = bytes.len() + bytes.len().div_ceil(BLOCK) * CHECKSUM;
+    let length = bytes.len() + bytes.len().div_ceil(CHUNK) * CHECKSUM;
     let mut item = Vec::with_capacity(length);
-    for (number, block) in bytes.chunks(BLOCK).enumerate() {
-        item.extend_from_slice(&checksum(id, length, number, block));
-        item.extend_from_slice(block);
+    for (number, chunk) in bytes.chunks(CHUNK).enumerate() {
+        item.extend_from_slice(&checksum(id, length, number, chunk));
+        item.extend_from_slice(chunk);
     }
     item
 }
 
-fn checksum(id: Id, length: usize, number: usize, block: &[u8]) -> [u8; CHECKSUM] {
+fn checksum(id: Id, length: usize, number: usize, chunk: &[u8]) -> [u8; CHECKSUM] {
     let mut digest = Digest::new(CrcAlgorithm::Crc64Nvme);
     for part in [
         &id.bytes()[..],
         &(length as u64).to_le_bytes(),
         &(number as u64).to_le_bytes(),
-        block,
+        chunk,
     ] {
         digest.update(part);
     }
@@ -81,25 +81,25 @@ fn checksum(id: Id, length: usize, number: usize, block: &[u8]) -> [u8; CHECKSUM
 
 /// The bytes of a block without its checksum, if that matches.
 fn verified(id: Id, location: Location, number: usize, stored: Vec<u8>) -> Option<Bytes> {
-    let (sum, block) = stored.split_first_chunk()?;
-    (*sum == checksum(id, location.length as usize, number, block))
+    let (sum, chunk) = stored.split_first_chunk()?;
+    (*sum == checksum(id, location.length as usize, number, chunk))
         .then(|| Bytes::from(stored).slice(CHECKSUM..))
 }
 
 impl Location {
     /// The offset of a block in the item, and its length, with its checksum.
-    fn block(self, number: usize) -> (usize, usize) {
-        let start = number * (CHECKSUM + BLOCK);
+    fn chunk(self, number: usize) -> (usize, usize) {
+        let start = number * (CHECKSUM + CHUNK);
         (
             start,
             (self.length as usize)
                 .saturating_sub(start)
-                .min(CHECKSUM + BLOCK),
+                .min(CHECKSUM + CHUNK),
         )
     }
 
-    pub(super) fn blocks(self) -> usize {
-        (self.length as usize).div_ceil(CHECKSUM + BLOCK)
+    pub(super) fn chunks(self) -> usize {
+        (self.length as usize).div_ceil(CHECKSUM + CHUNK)
     }
 
     pub(super) fn read(self, is_read: bool) -> Self {
@@ -232,22 +232,22 @@ impl Folder {
     }
 
     /// One block of an item, verified.
-    pub(super) fn block(&self, id: Id, location: Location, number: usize) -> io::Result<Bytes> {
-        let (start, length) = location.block(number);
+    pub(super) fn chunk(&self, id: Id, location: Location, number: usize) -> io::Result<Bytes> {
+        let (start, length) = location.chunk(number);
         verified(id, location, number, self.read(location, start, length)?)
             .ok_or(io::ErrorKind::InvalidData.into())
     }
 
     /// The same without blocking; `None` unless its file is open, and the system has the block in
     /// memory.
-    pub(super) fn block_if_cached(
+    pub(super) fn chunk_if_cached(
         &self,
         id: Id,
         location: Location,
         number: usize,
     ) -> Option<Bytes> {
         let file = self.open.get(&location.segment)?;
-        let (start, length) = location.block(number);
+        let (start, length) = location.chunk(number);
         let mut stored = vec![0; length];
         fill_if_cached(
             &file,

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Origin, PublicUrl};
 use crate::Worker;
-use crate::connections::{Names, Outgoing, Reuse};
+use crate::connections::{ConnectionReuse, Names, Outgoing};
 use crate::request::Request;
 
 /// How long a server may answer nothing before it is probed, and how long a probe may take.
@@ -130,7 +130,7 @@ async fn probe(worker: Data<Worker>, origin: Weak<Origin>, server: usize, names:
                 SILENCE,
                 worker
                     .connections
-                    .client(&origin, &names, Reuse::Never)
+                    .client(&origin, &names, ConnectionReuse::Never)
                     .request(request),
             )
             .await

@@ -34,7 +34,7 @@ pub(crate) enum Lane {
     /// The response is expected to be stored.
     Caching,
     /// It is expected to be for one client.
-    Passing,
+    Passthrough,
 }
 
 /// The limits of one origin.
@@ -161,7 +161,7 @@ mod tests {
         assert_eq!(
             [
                 quick(Lane::Caching, greedy),
-                quick(Lane::Passing, greedy),
+                quick(Lane::Passthrough, greedy),
                 quick(Lane::Caching, other)
             ],
             [false, true, true]

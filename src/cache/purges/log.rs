@@ -102,7 +102,7 @@ impl PurgeLog {
 
     /// Writes the file unless this run has done so, so that the cache survives a restart. It
     /// blocks.
-    pub(crate) fn keep_folder(&self, node: NodeId) {
+    pub(crate) fn ensure_saved(&self, node: NodeId) {
         if self.file.lock().is_none() {
             self.take(node, |_| Vec::new()).ok();
         }

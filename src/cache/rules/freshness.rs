@@ -157,7 +157,7 @@ impl Head {
         } else if self
             .directives
             .stale_while_revalidate
-            .is_some_and(|seconds| self.may_be_stale(seconds * 1000, now))
+            .is_some_and(|seconds| self.may_be_served_stale(seconds * 1000, now))
         {
             Reuse::WhileRevalidating
         } else {
@@ -170,7 +170,7 @@ impl Head {
         self.is_fresh(now)
             || self
                 .error_window()
-                .is_some_and(|window| self.may_be_stale(window, now))
+                .is_some_and(|window| self.may_be_served_stale(window, now))
     }
 
     /// Whether it may be served for some time after its lifetime.
@@ -199,7 +199,7 @@ impl Head {
             .then_some(self.context.stale.map_or(DAY, |seconds| seconds * 1000))
     }
 
-    fn may_be_stale(&self, allowed: u64, now: WallTime) -> bool {
+    fn may_be_served_stale(&self, allowed: u64, now: WallTime) -> bool {
         self.directives.allow_stale() && self.age(now) < self.lifetime.unwrap_or(0) + allowed
     }
 }

@@ -28,13 +28,13 @@ pub(crate) enum Plan {
     /// By the origin, for this reason.
     Bypass(String),
     /// By the cache, as far as the request allows.
-    AsItCame,
-    Trial(Trial),
+    Unchanged,
+    Stripped(Stripped),
 }
 
 /// A request with parts left out. Its response is used only if it may be stored.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Trial {
+pub(crate) struct Stripped {
     /// The path, with what remains of the query.
     pub(crate) path: String,
     pub(crate) drops_cookies: bool,
@@ -62,15 +62,15 @@ impl Sharing<'_> {
         }
         let has_telling_cookies = cookies.is_some() && self.private_cookies.is_none() && !is_mirror;
         if request.contains_key(header::AUTHORIZATION) || has_telling_cookies && !is_static(path) {
-            return Plan::AsItCame;
+            return Plan::Unchanged;
         }
         let drops_cookies =
             cookies.is_some() && (has_telling_cookies || self.private_cookies.is_some());
         let shorter = without_parameters(path, self.ignore_query);
         if shorter.is_none() && !drops_cookies || storing::forbids_storing(request) {
-            return Plan::AsItCame;
+            return Plan::Unchanged;
         }
-        Plan::Trial(Trial {
+        Plan::Stripped(Stripped {
             path: shorter.unwrap_or_else(|| path.to_owned()),
             drops_cookies,
             is_guess: has_telling_cookies,
@@ -78,7 +78,7 @@ impl Sharing<'_> {
     }
 }
 
-impl Trial {
+impl Stripped {
     /// Whether a response that may be stored also answers the request as it came.
     pub(crate) fn accepts(&self, status: StatusCode, response: &HeaderMap) -> bool {
         let is_success = status.is_success() || status == StatusCode::NOT_MODIFIED;
@@ -126,40 +126,40 @@ mod tests {
             private_cookies: None,
             ..ruled
         };
-        let trial = |path: &str, drops_cookies, is_guess| {
-            Plan::Trial(Trial {
+        let stripped = |path: &str, drops_cookies, is_guess| {
+            Plan::Stripped(Stripped {
                 path: path.into(),
                 drops_cookies,
                 is_guess,
             })
         };
         for (sharing, path, request, plan) in [
-            (Sharing::default(), "/a.css", "", Plan::AsItCame),
+            (Sharing::default(), "/a.css", "", Plan::Unchanged),
             (
                 Sharing::default(),
                 "/a.css?utm_x",
                 "cookie: a=1",
-                trial("/a.css?utm_x", true, true),
+                stripped("/a.css?utm_x", true, true),
             ),
             (
                 Sharing::default(),
                 "/a.css",
                 "cookie: a=1|authorization: Basic a",
-                Plan::AsItCame,
+                Plan::Unchanged,
             ),
-            (Sharing::default(), "/a.pdf", "cookie: a=1", Plan::AsItCame),
-            (only_query, "/?utm_x=1", "cookie: a=1", Plan::AsItCame),
+            (Sharing::default(), "/a.pdf", "cookie: a=1", Plan::Unchanged),
+            (only_query, "/?utm_x=1", "cookie: a=1", Plan::Unchanged),
             (
                 only_query,
                 "/?p=1&utm_x=1&q",
                 "",
-                trial("/?p=1&q", false, false),
+                stripped("/?p=1&q", false, false),
             ),
             (
                 ruled,
                 "/?utm_x=1",
                 "cookie: _ga=session",
-                trial("/", true, false),
+                stripped("/", true, false),
             ),
             (
                 ruled,
@@ -171,7 +171,7 @@ mod tests {
                 ruled,
                 "/",
                 "cookie: a=1|cache-control: no-store",
-                Plan::AsItCame,
+                Plan::Unchanged,
             ),
         ] {
             assert_eq!(

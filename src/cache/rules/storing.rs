@@ -211,7 +211,7 @@ pub(crate) fn supersedes(response: &Head) -> bool {
 /// The headers with which the cache renews or completes a stored response on the occasion of a
 /// client's request. They identify the client only as far as the request for the stored response
 /// did.
-pub(crate) fn on_behalf_of_all(
+pub(crate) fn background_headers(
     stored: &Head,
     request: &HeaderMap,
     terms: SiteTerms<'_>,
