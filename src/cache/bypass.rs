@@ -1,6 +1,7 @@
 //! The requests that go straight to the origin: other methods than `GET` and `HEAD`, requests with
 //! a body, and WebSockets.
 
+use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -8,13 +9,13 @@ use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::{ConnectionType, StatusCode, Version};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
-use bytes::{Bytes, BytesMut};
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use bytes::BytesMut;
+use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::model::purge::PurgeTarget;
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::timeout::ClientTimeout;
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::origins::Lane;
 use crate::reply::respond;
@@ -22,42 +23,53 @@ use crate::request::Request;
 use crate::rules::storing::{self, MAX_GROUPS};
 use crate::rules::{Head, forwarding};
 use crate::status::CacheError;
-use crate::upstream::{Response, Upload};
+use crate::upstream::{Chunks, Response, Upload};
 
 /// A WebSocket is closed if its client sends nothing for a day.
 const WEBSOCKET: ClientTimeout = ClientTimeout {
     idle: Duration::from_hours(24),
     rate: 0,
 };
+/// The size of the buffer for each read from the origin's side of a WebSocket, in bytes.
+const WEBSOCKET_BUFFER: usize = 8 << 10;
 
-/// Whether a client's request has a body.
+/// Returns whether the headers of a client's request announce a body.
 pub(crate) fn has_body(client: &HttpRequest) -> bool {
     client.headers().contains_key(header::TRANSFER_ENCODING)
         || forwarding::stated_length(client.headers()).is_some_and(|length| length > 0)
 }
 
+/// Returns the body to send to the origin, or `None` if the client's request has none.
+async fn body_to_upload(client: &HttpRequest, body: &mut Body) -> Option<Upload> {
+    // In HTTP/2, only the first frame shows whether a request without a length has a body.
+    if client.version() == Version::HTTP_2 && forwarding::stated_length(client.headers()).is_none()
+    {
+        match body.next().await {
+            None => {}
+            Some(Ok(chunk)) if chunk.is_empty() => {}
+            Some(first) => return Some(stream::iter([first]).chain(body.clone()).boxed_local()),
+        }
+    }
+    has_body(client).then(|| body.clone().boxed_local())
+}
+
 impl Request {
-    /// Passes the request on. If it has changed something, the cache drops what is outdated before
-    /// the client learns of it.
+    /// Forwards the request to the origin without using the cache. After a write, the outdated
+    /// entries are removed before the client gets the response.
     pub(crate) async fn bypass(
         self: &Rc<Self>,
         client: &HttpRequest,
-        payload: Payload,
+        incoming: Payload,
     ) -> Result<HttpResponse, CacheError> {
-        let mut body = Body::new(client, payload, self.worker.service.settings.client_timeout);
+        let mut body = Body::new(
+            client,
+            incoming,
+            self.worker.service.settings.client_timeout,
+        );
+        let upload = body_to_upload(client, &mut body).await;
+        let is_http1_upload = upload.is_some() && client.version() != Version::HTTP_2;
+
         let length = forwarding::stated_length(client.headers());
-        let is_http2 = client.version() == Version::HTTP_2;
-        // In HTTP/2, only the frames show whether a request without a length has a body.
-        let first = if is_http2 && length.is_none() {
-            body.next()
-                .await
-                .filter(|chunk| !chunk.as_ref().is_ok_and(Bytes::is_empty))
-        } else {
-            None
-        };
-        let upload = (first.is_some() || has_body(client))
-            .then(|| stream::iter(first).chain(body.clone()).boxed_local());
-        let is_pending = upload.is_some() && !is_http2;
         let exchange = Rc::clone(self).exchange(upload, length);
         // A write takes effect even if its client leaves, so it has a task of its own.
         let response = if self.method.is_safe() {
@@ -67,18 +79,21 @@ impl Request {
                 .await
                 .unwrap_or(Err(CacheError::Truncated))
         };
-        let is_refused = !response
-            .as_ref()
-            .is_ok_and(|response| response.head.status.is_success());
-        if let Some(given_up) = client
-            .conn_data::<GivenUp>()
-            .filter(|_| is_pending && is_refused)
+
+        // The server would drain a dropped body for as long as the client sends. If the body of a
+        // refused upload is held, the server closes the connection instead.
+        let is_accepted = matches!(&response, Ok(response) if response.head.status.is_success());
+        if is_http1_upload
+            && !is_accepted
+            && let Some(given_up) = client.conn_data::<GivenUp>()
         {
             given_up.hold(body);
         }
-        response.map(|response| self.pass_on(response))
+        Ok(self.pass_on(response?))
     }
 
+    /// Sends the request to the origin, with `body` if it has one. After a write, invalidates the
+    /// entries that it may have changed.
     async fn exchange(
         self: Rc<Self>,
         body: Option<Upload>,
@@ -88,7 +103,10 @@ impl Request {
             Some(body) => self.upload(body, length).await?,
             None => {
                 let mut headers = self.passthrough_headers();
-                length.map(|zero| headers.insert(header::CONTENT_LENGTH, zero.into()));
+                // Keep the client's `Content-Length: 0`.
+                if let Some(length) = length {
+                    headers.insert(header::CONTENT_LENGTH, length.into());
+                }
                 self.ask_origin(Lane::Passthrough, &self.method, &headers)
                     .await?
             }
@@ -99,32 +117,33 @@ impl Request {
         Ok(response)
     }
 
-    /// See RFC 9111 section 4.4, and RFC 9875 section 3.
-    async fn invalidate_after_write(&self, head: &Head) {
-        if head.status.as_u16() < 400 {
+    /// Invalidates the URL unless the write has failed (RFC 9111 section 4.4), and purges the
+    /// groups that the response names (RFC 9875 section 3).
+    async fn invalidate_after_write(&self, response: &Head) {
+        if response.status.as_u16() < 400 {
             self.invalidate().await;
         }
-        let name = &self.url.name;
-        let targets = match storing::invalidated_groups(&head.headers)
-            .filter(|groups| groups.len() <= MAX_GROUPS)
-        {
-            Some(groups) => groups
+
+        let host = &self.url.name;
+        let targets = match storing::invalidated_groups(&response.headers) {
+            Some(groups) if groups.len() <= MAX_GROUPS => groups
                 .iter()
-                .map(|group| PurgeTarget::group(name, group))
+                .map(|group| PurgeTarget::group(host, group))
                 .collect(),
-            // Purging too much is safe, and purging too little is not.
-            None => vec![PurgeTarget::prefix(name, "/")],
+            // The list is too long or malformed. Purging too much is safe, so purge the whole host.
+            Some(_) | None => vec![PurgeTarget::prefix(host, "/")],
         };
         if !targets.is_empty() {
             self.worker.purge(targets).await;
         }
     }
 
-    /// Joins the client's connection to one with the origin, if the origin agrees to a WebSocket.
+    /// Asks the origin for a WebSocket. If the origin agrees, relays the bytes between it and the
+    /// client, in both directions.
     pub(crate) async fn tunnel(
         &self,
         client: &HttpRequest,
-        payload: Payload,
+        incoming: Payload,
     ) -> Result<HttpResponse, CacheError> {
         let (response, upgraded) = self.upgrade().await?;
         let Some(upgraded) = upgraded else {
@@ -136,26 +155,12 @@ impl Request {
                 .set_connection_type(ConnectionType::Close);
             return Ok(refusal);
         };
-        let (from_origin, mut to_origin) = tokio::io::split(TokioIo::new(upgraded));
-        let mut from_client = Body::new(client, payload, WEBSOCKET);
-        actix_rt::spawn(async move {
-            while let Some(Ok(bytes)) = from_client.next().await {
-                to_origin.write_all(&bytes).await?;
-                to_origin.flush().await?;
-            }
-            to_origin.shutdown().await
-        });
-        let to_client = stream::try_unfold(from_origin, |mut from_origin| async move {
-            let mut bytes = BytesMut::with_capacity(8 << 10);
-            from_origin
-                .read_buf(&mut bytes)
-                .await
-                .map(|read| (read > 0).then(|| (bytes.freeze(), from_origin)))
-        });
-        let to_client = self.streamed(
-            None,
-            to_client.map_err(|_| CacheError::Truncated).boxed_local(),
-        );
+
+        let (from_origin, to_origin) = tokio::io::split(TokioIo::new(upgraded));
+        let from_client = Body::new(client, incoming, WEBSOCKET);
+        actix_rt::spawn(write_chunks(from_client, to_origin));
+        let to_client = self.streamed(None, read_chunks(from_origin));
+
         let mut accepted = respond(
             StatusCode::SWITCHING_PROTOCOLS,
             response.head.headers,
@@ -170,4 +175,29 @@ impl Request {
         accepted.head_mut().no_chunking(true);
         Ok(accepted)
     }
+}
+
+/// Copies the client's bytes to the origin until they end or fail, and then closes that direction.
+async fn write_chunks(
+    mut from_client: Body,
+    mut to_origin: impl AsyncWrite + Unpin,
+) -> io::Result<()> {
+    while let Some(Ok(bytes)) = from_client.next().await {
+        to_origin.write_all(&bytes).await?;
+        to_origin.flush().await?;
+    }
+    to_origin.shutdown().await
+}
+
+/// Turns the origin's side of a WebSocket into a stream of chunks.
+fn read_chunks(from_origin: impl AsyncRead + Unpin + 'static) -> Chunks {
+    let chunks = stream::try_unfold(from_origin, |mut from_origin| async move {
+        let mut buffer = BytesMut::with_capacity(WEBSOCKET_BUFFER);
+        match from_origin.read_buf(&mut buffer).await {
+            Ok(0) => Ok(None),
+            Ok(_) => Ok(Some((buffer.freeze(), from_origin))),
+            Err(_) => Err(CacheError::Truncated),
+        }
+    });
+    chunks.boxed_local()
 }

@@ -1,9 +1,9 @@
 //! One worker's connections to origins.
 //!
 //! 1. Each origin has a pool of its own, because a TLS connection is made for one name.
-//! 2. A request that may log in its connection gets a new one, which is closed after the response.
-//!    It is not kept for the client's next request either, because the client may be a proxy with
-//!    many users.
+//! 2. A request that may authenticate its connection gets a new one, which is closed after the
+//!    response. It is not kept for the client's next request either, because the client may be a
+//!    proxy with many users.
 //! 3. The certificate of an origin may be valid for the public name, or for the name in the
 //!    origin's URL.
 //! 4. No connection gets a request after [`MAX_AGE`], so a new address in DNS is used by then.
@@ -39,12 +39,13 @@ use crate::origins::Origin;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an idle connection is kept. Apache and Node.js close theirs after five seconds.
-const KEPT: Duration = Duration::from_secs(4);
-/// The same for the connections of writes. gunicorn closes its own after two seconds.
-const KEPT_FOR_WRITES: Duration = Duration::from_millis(500);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long an idle connection is kept for writes. gunicorn closes its own after two seconds.
+const IDLE_TIMEOUT_FOR_WRITES: Duration = Duration::from_millis(500);
 /// After this time all pools are replaced.
 const MAX_AGE: Duration = Duration::from_secs(30);
-/// With so many pools they are replaced too. Visitors can choose the names of previews.
+/// The pools are also replaced when there are this many, because visitors can choose the host names
+/// of previews.
 const MAX_POOLS: usize = 1024;
 /// The most bytes that are buffered for a connection, and so the largest headers of a response.
 const BUFFER: usize = 64 << 10;
@@ -57,11 +58,10 @@ type Client = hyper_util::client::legacy::Client<Connector, Outgoing>;
 /// The connections of one thread.
 pub(crate) struct Connections {
     authorities: Arc<RootCertStore>,
-    /// By the address of the origin, which its clients keep from being used again, and by the
-    /// names.
+    /// By the memory address of the origin, and by the names without `Host`.
     clients: RefCell<HashMap<(*const Origin, Names), Clients>>,
-    /// When they were last replaced.
-    since: Cell<Instant>,
+    /// When all clients were last replaced.
+    last_replaced: Cell<Instant>,
 }
 
 /// The names with which a request goes to an origin.
@@ -71,23 +71,28 @@ pub(crate) struct Names {
     pub(crate) public: String,
     /// The value of `Host`; `None` for the name in the server's URL.
     pub(crate) host: Option<String>,
-    /// The same for TLS.
+    /// The server name to send in TLS; `None` for the name in the server's URL.
     pub(crate) tls: Option<String>,
 }
 
 /// Which connections a request may use.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum ConnectionReuse {
+    /// Any idle connection.
     Any,
+    /// Only one that has been idle for less than [`IDLE_TIMEOUT_FOR_WRITES`].
     BarelyIdle,
+    /// Only a new one, which is closed after the response.
     Never,
 }
 
 /// The HTTP clients for one origin under one name.
 struct Clients {
+    /// Keeps another origin from getting the memory address that is these clients' key.
     _origin: Weak<Origin>,
-    /// By [`ConnectionReuse`].
-    all: [Client; 3],
+    any: Client,
+    barely_idle: Client,
+    never: Client,
 }
 
 /// Accepts a certificate from a trusted authority for the name that was sent, or for one of
@@ -99,7 +104,8 @@ struct Verifier {
     names: Vec<ServerName<'static>>,
 }
 
-/// The authorities in a PEM text; `None` if it has none, or one that is malformed.
+/// Parses the certificate authorities in a PEM text. Returns `None` if there are none, or if one is
+/// malformed.
 pub fn authorities_in(pem: &str) -> Option<RootCertStore> {
     let mut authorities = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
@@ -109,51 +115,57 @@ pub fn authorities_in(pem: &str) -> Option<RootCertStore> {
 }
 
 impl Names {
-    /// Begins a request with this `Host`.
+    /// Begins a request with this `Host`. Without one, the HTTP client sends the name in `url`.
     pub(crate) fn request(&self, method: &str, url: &str) -> http1::request::Builder {
         let request = http1::Request::builder().method(method).uri(url);
-        // Without this header, the client sends the name in the URL.
-        self.host.iter().fold(request, |request, host| {
-            request.header(http1::header::HOST, host)
-        })
+        match &self.host {
+            Some(host) => request.header(http1::header::HOST, host),
+            None => request,
+        }
     }
 }
 
 impl Connections {
-    /// This blocks while it reads the authorities that the machine trusts.
+    /// Creates an empty set of pools. Blocks while it reads the authorities that the machine
+    /// trusts.
     pub(crate) fn new() -> Self {
         Self {
             authorities: Arc::new(tls::authorities_here()),
             clients: RefCell::default(),
-            since: Cell::new(Instant::now()),
+            last_replaced: Cell::new(Instant::now()),
         }
     }
 
-    /// The client that sends a request to an origin.
+    /// Returns the HTTP client for a request to an origin, and creates it if necessary.
     pub(crate) fn client(
         &self,
         origin: &Arc<Origin>,
         names: &Names,
         reuse: ConnectionReuse,
     ) -> Client {
-        let mut all = self.clients.borrow_mut();
-        if self.since.get().elapsed() > MAX_AGE || all.len() >= MAX_POOLS {
-            all.clear();
-            self.since.set(Instant::now());
+        let mut pools = self.clients.borrow_mut();
+        if self.last_replaced.get().elapsed() > MAX_AGE || pools.len() >= MAX_POOLS {
+            pools.clear();
+            self.last_replaced.set(Instant::now());
         }
-        let key = (
-            Arc::as_ptr(origin),
-            Names {
-                host: None,
-                ..names.clone()
-            },
-        );
-        all.entry(key)
-            .or_insert_with(|| Clients::new(origin, &self.connector(origin, names)))
-            .all[reuse as usize]
-            .clone()
+
+        // `Host` is sent with each request, so it does not affect the connection.
+        let connection_names = Names {
+            host: None,
+            ..names.clone()
+        };
+        let clients = pools
+            .entry((Arc::as_ptr(origin), connection_names))
+            .or_insert_with(|| Clients::new(origin, &self.connector(origin, names)));
+        match reuse {
+            ConnectionReuse::Any => clients.any.clone(),
+            ConnectionReuse::BarelyIdle => clients.barely_idle.clone(),
+            ConnectionReuse::Never => clients.never.clone(),
+        }
     }
 
+    /// Builds the connector for an origin: TCP through [`Resolver`], and TLS with the server name
+    /// in `names`.
     fn connector(&self, origin: &Origin, names: &Names) -> Connector {
         let mut tcp = HttpConnector::new_with_resolver(Resolver);
         tcp.enforce_http(false);
@@ -167,23 +179,18 @@ impl Connections {
         HttpsConnector::new(tcp, self.tls_config(origin, names), false, sent_name)
     }
 
+    /// Builds the TLS settings for an origin. They trust the origin's own authorities if it has
+    /// any, and otherwise those of the machine.
     fn tls_config(&self, origin: &Origin, names: &Names) -> ClientConfig {
-        let public_name = ServerName::try_from(names.public.clone()).ok();
-        let own_name = origin.config.urls.iter().filter_map(|url| {
-            DefaultServerNameResolver::default()
-                .resolve(&url.parse().ok()?)
-                .ok()
-        });
-        let chosen = origin
-            .config
-            .ca
-            .as_deref()
-            .map(|pem| Arc::new(authorities_in(pem).unwrap_or_else(RootCertStore::empty)));
+        let authorities = match &origin.config.ca {
+            Some(pem) => Arc::new(authorities_in(pem).unwrap_or_else(RootCertStore::empty)),
+            None => Arc::clone(&self.authorities),
+        };
         let provider = Arc::new(tls::provider());
         let verifier = Verifier {
-            authorities: chosen.unwrap_or_else(|| Arc::clone(&self.authorities)),
+            authorities,
             algorithms: provider.signature_verification_algorithms,
-            names: public_name.into_iter().chain(own_name).collect(),
+            names: accepted_names(origin, &names.public),
         };
         let mut config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -196,21 +203,43 @@ impl Connections {
     }
 }
 
+/// Returns the names for which an origin's certificate may be valid: the public name, and the names
+/// in the origin's URLs.
+fn accepted_names(origin: &Origin, public_name: &str) -> Vec<ServerName<'static>> {
+    let mut names = Vec::new();
+    if let Ok(name) = ServerName::try_from(public_name.to_owned()) {
+        names.push(name);
+    }
+    for url in &origin.config.urls {
+        if let Ok(url) = url.parse()
+            && let Ok(name) = DefaultServerNameResolver::default().resolve(&url)
+        {
+            names.push(name);
+        }
+    }
+    names
+}
+
 impl Clients {
+    /// Builds one client, with a pool of its own, for each kind of [`ConnectionReuse`].
     fn new(origin: &Arc<Origin>, connector: &Connector) -> Self {
         let mut builder = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
         builder
             .pool_timer(TokioTimer::new())
             .http1_title_case_headers(true)
             .http1_max_buf_size(BUFFER);
-        let any = builder.pool_idle_timeout(KEPT).build(connector.clone());
+        let any = builder
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .build(connector.clone());
         let barely_idle = builder
-            .pool_idle_timeout(KEPT_FOR_WRITES)
+            .pool_idle_timeout(IDLE_TIMEOUT_FOR_WRITES)
             .build(connector.clone());
         let never = builder.pool_max_idle_per_host(0).build(connector.clone());
         Self {
             _origin: Arc::downgrade(origin),
-            all: [any, barely_idle, never],
+            any,
+            barely_idle,
+            never,
         }
     }
 }
@@ -232,11 +261,11 @@ impl ServerCertVerifier for Verifier {
             now,
             self.algorithms.all,
         )?;
-        if !self
+        let has_accepted_name = self
             .names
             .iter()
-            .any(|name| verify_server_name(&certificate, name).is_ok())
-        {
+            .any(|name| verify_server_name(&certificate, name).is_ok());
+        if !has_accepted_name {
             verify_server_name(&certificate, sent_name)?;
         }
         Ok(ServerCertVerified::assertion())

@@ -14,7 +14,8 @@ use crate::upstream::Chunks;
 /// How long the origin may be silent after the client has closed its end of the connection.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// Waits for `work` while the client is there. `None` if its connection is closed.
+/// Runs `work` while the client is connected. Returns `None` if the client leaves, and `work` does
+/// not finish within [`GRACE`].
 pub(crate) async fn unless_departed<T>(
     departure: &Departure,
     work: impl Future<Output = T>,
@@ -26,14 +27,13 @@ pub(crate) async fn unless_departed<T>(
     }
 }
 
-/// A body that ends, with its connection, if it pauses after the client has left.
+/// Wraps a body so that it ends, and its connection is closed, if it pauses for [`GRACE`] after the
+/// client has left.
 pub(crate) fn until_departed(departure: &Departure, chunks: Chunks) -> Chunks {
-    let watched = stream::unfold(
-        (departure.clone(), chunks),
-        |(departure, mut chunks)| async move {
-            let chunk = unless_departed(&departure, chunks.next()).await.flatten()?;
-            Some((chunk, (departure, chunks)))
-        },
-    );
+    let state = (departure.clone(), chunks);
+    let watched = stream::unfold(state, |(departure, mut chunks)| async move {
+        let chunk = unless_departed(&departure, chunks.next()).await.flatten()?;
+        Some((chunk, (departure, chunks)))
+    });
     watched.fuse().boxed_local()
 }

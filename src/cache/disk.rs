@@ -7,8 +7,8 @@
 //! 1. A new item goes to the *probation* queue.
 //! 2. To make room, the oldest segment of a queue is deleted. Its items that were read meanwhile
 //!    move to the *protected* queue first.
-//! 3. The protected queue gives way only while it has more than two thirds of the bytes. So a crawl
-//!    of cold URLs displaces only itself.
+//! 3. The protected queue is evicted from only while it has more than two thirds of the bytes. So a
+//!    crawl of cold URLs displaces only itself.
 
 mod segment;
 
@@ -33,68 +33,131 @@ const MAX_ITEM: usize = 4 << 20;
 /// otherwise keep it busy.
 const MAX_MOVES: usize = 8;
 
-/// The positions of the queues. The number of a segment is even in the first, and odd in the
-/// second.
-const PROBATION: usize = 0;
-const PROTECTED: usize = 1;
+/// A segment is closed when it has reached this size in bytes, or its share of the allowance.
+const MAX_SEGMENT: u64 = 64 << 20;
+/// Into how many segments the allowance is divided, unless they would exceed [`MAX_SEGMENT`].
+const MIN_SEGMENTS: u64 = 16;
+
+/// One of the two queues. Segments on probation have even numbers, and protected ones odd numbers.
+#[derive(Clone, Copy)]
+enum QueueKind {
+    Probation,
+    Protected,
+}
+
+/// What an eviction does with the items that were read since they were written.
+#[derive(Clone, Copy)]
+enum ReadItems {
+    /// They move to the protected queue, whose segments are closed at `segment_size` bytes.
+    Protect {
+        segment_size: u64,
+    },
+    Drop,
+}
 
 /// The items of a cache.
 pub(crate) struct Disk {
     folder: Folder,
     /// By [`Id::short`]. Of two items with the same key, only the later one stays.
     index: Mutex<HashMap<u64, Location>>,
-    /// Whoever changes the files holds this lock.
+    /// This lock is held during every change of the files.
     queues: Mutex<Queues>,
+    /// The size of all files.
     bytes: AtomicU64,
 }
 
 #[derive(Default)]
 struct Queues {
-    both: [Queue; 2],
+    probation: Queue,
+    protected: Queue,
     /// An even number above those of all segments.
-    next: u32,
+    next_number: u32,
     /// Whether the last write has failed, so that the log shows only the first of a series.
     is_failing: bool,
 }
 
 #[derive(Default)]
 struct Queue {
-    /// The number and the size of each segment, the oldest first.
-    segments: VecDeque<(u32, u64)>,
+    /// The oldest segment is first.
+    segments: VecDeque<Segment>,
+    /// The size of all its segments.
     bytes: u64,
     /// The last segment, unless it is from an earlier run or has failed.
     open: Option<OpenSegment>,
 }
 
+struct Segment {
+    number: u32,
+    /// The size of its files.
+    bytes: u64,
+}
+
+impl Queues {
+    fn queue(&mut self, kind: QueueKind) -> &mut Queue {
+        match kind {
+            QueueKind::Probation => &mut self.probation,
+            QueueKind::Protected => &mut self.protected,
+        }
+    }
+
+    /// Allocates the number for a new segment in the given queue.
+    fn allocate_number(&mut self, kind: QueueKind) -> u32 {
+        let even = self.next_number;
+        self.next_number = even.wrapping_add(2);
+        match kind {
+            QueueKind::Probation => even,
+            QueueKind::Protected => even + 1,
+        }
+    }
+
+    /// Takes the next segment to evict out of its queue. That is the oldest one on probation,
+    /// unless the protected queue has more than two thirds of the bytes.
+    fn pop_victim(&mut self) -> Option<Segment> {
+        let is_protected_too_large = self.protected.bytes > 2 * self.probation.bytes;
+        let queue = if is_protected_too_large || self.probation.segments.is_empty() {
+            &mut self.protected
+        } else {
+            &mut self.probation
+        };
+
+        let victim = queue.segments.pop_front()?;
+        queue.bytes -= victim.bytes;
+        if queue.segments.is_empty() {
+            queue.open = None;
+        }
+        Some(victim)
+    }
+}
+
 impl Disk {
-    /// Reads the indexes in a folder, which need not exist.
+    /// Rebuilds the index and the queues from the segments in a folder, which need not exist.
     pub(crate) fn open(folder: PathBuf) -> Self {
         let folder = Folder::new(folder);
         let mut index = HashMap::new();
         let mut queues = Queues::default();
         for (number, bytes) in folder.segments().unwrap_or_default() {
-            // An item is there twice if the node stopped while it was being moved.
-            folder
-                .rows(number)
-                .into_iter()
-                .filter_map(|(key, location)| index.insert(key, location))
-                .for_each(|old| folder.erase(old));
-            let queue = &mut queues.both[number as usize % 2];
-            queue.segments.push_back((number, bytes));
+            for (key, location) in folder.rows(number) {
+                // An item is there twice if the node stopped while it was being moved.
+                if let Some(duplicate) = index.insert(key, location) {
+                    folder.erase(duplicate);
+                }
+            }
+
+            let queue = if number.is_multiple_of(2) {
+                &mut queues.probation
+            } else {
+                &mut queues.protected
+            };
+            queue.segments.push_back(Segment { number, bytes });
             queue.bytes += bytes;
-            queues.next = (number | 1).wrapping_add(1);
+            let even = number - number % 2;
+            queues.next_number = even.wrapping_add(2);
         }
-        let bytes = queues
-            .both
-            .iter()
-            .map(|queue| queue.bytes)
-            .sum::<u64>()
-            .into();
         Self {
             folder,
             index: Mutex::new(index),
+            bytes: AtomicU64::new(queues.probation.bytes + queues.protected.bytes),
             queues: Mutex::new(queues),
-            bytes,
         }
     }
 
@@ -106,86 +169,96 @@ impl Disk {
         self.index.lock().contains_key(&id.short())
     }
 
-    /// Notes that a client wants an item again. Returns whether it is there.
+    /// Marks an item as read, so that it survives the eviction of its segment. Returns whether the
+    /// item exists.
     pub(crate) fn touch(&self, id: Id) -> bool {
-        self.index
-            .lock()
-            .get_mut(&id.short())
-            .map(|location| location.is_read = true)
-            .is_some()
+        let mut index = self.index.lock();
+        let Some(location) = index.get_mut(&id.short()) else {
+            return false;
+        };
+        location.is_read = true;
+        true
     }
 
-    /// A whole item.
+    /// Reads a whole item. Returns `None` if it is missing or damaged.
     pub(crate) fn get(&self, id: Id) -> Option<Bytes> {
-        self.read(id, |location| match location.chunks() {
-            1 => self.folder.chunk(id, location, 0),
-            chunks => Ok((0..chunks)
+        self.read(id, |location| {
+            // A single chunk needs no copy.
+            if location.chunks() == 1 {
+                return self.folder.chunk(id, location, 0);
+            }
+            let chunks: Vec<Bytes> = (0..location.chunks())
                 .map(|number| self.folder.chunk(id, location, number))
-                .collect::<io::Result<Vec<_>>>()?
-                .concat()
-                .into()),
+                .collect::<io::Result<_>>()?;
+            Ok(Bytes::from(chunks.concat()))
         })
     }
 
-    /// The [`CHUNK`] of an item with that number.
+    /// Reads one chunk of an item, of at most [`CHUNK`] bytes.
     pub(crate) fn chunk(&self, id: Id, number: usize) -> Option<Bytes> {
         self.read(id, |location| self.folder.chunk(id, location, number))
     }
 
-    /// A whole item, if it is small and can be had without blocking.
+    /// Reads a whole item, if it has only one chunk and can be read without blocking.
     pub(crate) fn get_if_cached(&self, id: Id) -> Option<Bytes> {
-        let location = *self
-            .index
-            .lock()
-            .get(&id.short())
-            .filter(|location| location.chunks() == 1)?;
+        let location = self.locate(id.short())?;
+        if location.chunks() != 1 {
+            return None;
+        }
         self.folder.chunk_if_cached(id, location, 0)
     }
 
-    /// A block, if it can be had without blocking.
+    /// Reads one chunk of an item, if that is possible without blocking.
     pub(crate) fn chunk_if_cached(&self, id: Id, number: usize) -> Option<Bytes> {
-        let location = *self.index.lock().get(&id.short())?;
+        let location = self.locate(id.short())?;
         self.folder.chunk_if_cached(id, location, number)
     }
 
-    /// Forgets an item that cannot be read, unless it has only moved.
-    fn read(&self, id: Id, read: impl Fn(Location) -> io::Result<Bytes>) -> Option<Bytes> {
+    fn locate(&self, key: u64) -> Option<Location> {
+        self.index.lock().get(&key).copied()
+    }
+
+    /// Calls `read_at` with the location of an item. If that fails because the item has moved
+    /// meanwhile, tries again. Otherwise the item is damaged, and is dropped from the index.
+    fn read(&self, id: Id, read_at: impl Fn(Location) -> io::Result<Bytes>) -> Option<Bytes> {
+        let key = id.short();
         loop {
-            let location = *self.index.lock().get(&id.short())?;
-            match read(location) {
+            let location = self.locate(key)?;
+            match read_at(location) {
                 Ok(bytes) => return Some(bytes),
                 Err(error) => tracing::debug!("cannot read an item of the HTTP cache: {error}"),
             }
+
             let mut index = self.index.lock();
-            if index.get(&id.short())?.is_at(location) {
-                index.remove(&id.short());
+            let has_moved = !index.get(&key)?.is_at(location);
+            if !has_moved {
+                index.remove(&key);
             }
         }
     }
 
-    /// Stores an item in place of the one with that id, and keeps all files within `allowance`
-    /// bytes. If it does not fit or cannot be written, the id has no item afterwards.
+    /// Stores an item in place of any with the same id, and evicts others to keep all files within
+    /// `allowance` bytes. If the item does not fit or cannot be written, the id has no item
+    /// afterwards.
     pub(crate) fn put(&self, id: Id, bytes: &[u8], allowance: u64) {
         let item = segment::encode(id, bytes);
-        let size = (allowance / 16).min(64 << 20);
+        let segment_size = (allowance / MIN_SEGMENTS).min(MAX_SEGMENT);
+        // While an eviction moves the items of a segment, they are on the disk twice.
+        let headroom = segment_size + 2 * OpenSegment::cost(&item);
+
         let mut queues = self.queues.lock();
-        // While a segment's items move, they are on the disk twice.
-        let room = allowance
-            .checked_sub(size + 2 * OpenSegment::cost(&item))
-            .filter(|_| (1..=MAX_ITEM).contains(&item.len()));
-        let Some(room) = room else {
+        if headroom > allowance || item.is_empty() || item.len() > MAX_ITEM {
             self.forget(id);
             return;
-        };
-        let mut moves = 0..MAX_MOVES;
-        while (self.bytes() > room || self.items() >= MAX_ITEMS)
-            && self.evict(&mut queues, moves.next().map(|_| size))
-        {}
-        let was_read = self.forget(id);
-        if let Some(location) = self.append(&mut queues, PROBATION, id.short(), &item, size) {
-            self.index
-                .lock()
-                .insert(id.short(), location.read(was_read));
+        }
+        self.make_room(&mut queues, allowance - headroom, segment_size);
+
+        let was_read = self.forget(id).is_some_and(|old| old.is_read);
+        let key = id.short();
+        let appended = self.append(&mut queues, QueueKind::Probation, key, &item, segment_size);
+        if let Some(mut location) = appended {
+            location.is_read = was_read;
+            self.index.lock().insert(key, location);
         }
     }
 
@@ -194,96 +267,125 @@ impl Disk {
         self.forget(id);
     }
 
-    /// Returns whether the item had been read.
-    fn forget(&self, id: Id) -> bool {
-        let old = self.index.lock().remove(&id.short());
-        old.inspect(|old| self.folder.erase(*old))
-            .is_some_and(|old| old.is_read)
+    /// Removes an item from the index, in memory and on the disk, and returns where it was.
+    fn forget(&self, id: Id) -> Option<Location> {
+        let location = self.index.lock().remove(&id.short())?;
+        self.folder.erase(location);
+        Some(location)
     }
 
+    /// Appends an encoded item to a queue. Returns `None` if the write fails, and logs the first of
+    /// a series of failures.
     fn append(
         &self,
         queues: &mut Queues,
-        which: usize,
+        kind: QueueKind,
         key: u64,
         item: &[u8],
-        size: u64,
+        segment_size: u64,
     ) -> Option<Location> {
-        let Queues {
-            both,
-            next,
-            is_failing,
-        } = queues;
-        let queue = &mut both[which];
-        let open = queue
-            .open
-            .take()
-            .filter(|open| !open.is_full(size))
-            .map(Ok)
-            .unwrap_or_else(|| {
-                let number =
-                    std::mem::replace(next, next.wrapping_add(2)) | u32::from(which == PROTECTED);
-                self.folder
-                    .create(number)
-                    .inspect(|_| queue.segments.push_back((number, 0)))
-                    .inspect_err(|_| self.folder.delete(number))
-            });
-        let appended = open.and_then(|mut open| {
-            // A write that fails may still have used the room.
-            let cost = OpenSegment::cost(item);
-            queue
-                .segments
-                .back_mut()
-                .into_iter()
-                .for_each(|(_, bytes)| *bytes += cost);
-            queue.bytes += cost;
-            self.bytes.fetch_add(cost, Ordering::Relaxed);
-            open.append(key, item).inspect(|_| queue.open = Some(open))
-        });
-        if let (Err(error), false) = (&appended, std::mem::replace(is_failing, appended.is_err())) {
+        let result = self.try_append(queues, kind, key, item, segment_size);
+        if let Err(error) = &result
+            && !queues.is_failing
+        {
             tracing::warn!(
                 "cannot write to the HTTP cache, so responses are passed on without being stored: \
                  {error}"
             );
         }
-        appended.ok()
+        queues.is_failing = result.is_err();
+        result.ok()
     }
 
-    /// Deletes one segment; false if there is none. With the size for new segments, its items that
-    /// were read stay.
-    fn evict(&self, queues: &mut Queues, size: Option<u64>) -> bool {
-        let [probation, protected] = &mut queues.both;
-        let queue = if protected.bytes > 2 * probation.bytes || probation.segments.is_empty() {
-            protected
-        } else {
-            probation
+    /// Appends an encoded item to the open segment of a queue, or to a new one if that has reached
+    /// `segment_size`. After an error, the segment stays closed.
+    fn try_append(
+        &self,
+        queues: &mut Queues,
+        kind: QueueKind,
+        key: u64,
+        item: &[u8],
+        segment_size: u64,
+    ) -> io::Result<Location> {
+        let mut open = match queues.queue(kind).open.take() {
+            Some(open) if !open.is_full(segment_size) => open,
+            Some(_) | None => self.create_segment(queues, kind)?,
         };
-        let Some((number, bytes)) = queue.segments.pop_front() else {
-            return false;
-        };
-        queue.bytes -= bytes;
-        queue.open.take_if(|_| queue.segments.is_empty());
-        for (key, row) in self.folder.rows(number) {
-            let Some(location) = self
-                .index
-                .lock()
-                .get(&key)
-                .copied()
-                .filter(|location| location.is_at(row))
-            else {
+
+        // The bytes are counted first, because a write that fails may still have used the space.
+        let cost = OpenSegment::cost(item);
+        let queue = queues.queue(kind);
+        if let Some(segment) = queue.segments.back_mut() {
+            segment.bytes += cost;
+        }
+        queue.bytes += cost;
+        self.bytes.fetch_add(cost, Ordering::Relaxed);
+
+        let location = open.append(key, item)?;
+        queue.open = Some(open);
+        Ok(location)
+    }
+
+    /// Creates an empty segment at the end of a queue.
+    fn create_segment(&self, queues: &mut Queues, kind: QueueKind) -> io::Result<OpenSegment> {
+        let number = queues.allocate_number(kind);
+        match self.folder.create(number) {
+            Ok(open) => {
+                queues
+                    .queue(kind)
+                    .segments
+                    .push_back(Segment { number, bytes: 0 });
+                Ok(open)
+            }
+            Err(error) => {
+                // One of the two files may have been created.
+                self.folder.delete(number);
+                Err(error)
+            }
+        }
+    }
+
+    /// Evicts segments until the files have at most `max_bytes`, and the index has room for another
+    /// item. Items that were read are kept, but only from the first [`MAX_MOVES`] segments.
+    fn make_room(&self, queues: &mut Queues, max_bytes: u64, segment_size: u64) {
+        let mut evictions = 0;
+        while self.bytes() > max_bytes || self.items() >= MAX_ITEMS {
+            let Some(victim) = queues.pop_victim() else {
+                return;
+            };
+            let read_items = if evictions < MAX_MOVES {
+                ReadItems::Protect { segment_size }
+            } else {
+                ReadItems::Drop
+            };
+            self.evict(queues, &victim, read_items);
+            evictions += 1;
+        }
+    }
+
+    /// Deletes a segment that was taken out of its queue, and drops its items from the index.
+    /// `read_items` says whether those that were read move to the protected queue instead.
+    fn evict(&self, queues: &mut Queues, victim: &Segment, read_items: ReadItems) {
+        for (key, row) in self.folder.rows(victim.number) {
+            // The item may have been removed, or replaced by a copy in another segment.
+            let Some(location) = self.locate(key).filter(|location| location.is_at(row)) else {
                 continue;
             };
-            let kept = size
-                .filter(|_| location.is_read)
-                .and_then(|size| Some((size, self.folder.raw(location, MAX_ITEM).ok()?)));
-            match kept.and_then(|(size, item)| self.append(queues, PROTECTED, key, &item, size)) {
-                Some(moved) => self.index.lock().insert(key, moved),
+
+            let mut new_location = None;
+            if let ReadItems::Protect { segment_size } = read_items
+                && location.is_read
+                && let Ok(item) = self.folder.raw(location, MAX_ITEM)
+            {
+                new_location = self.append(queues, QueueKind::Protected, key, &item, segment_size);
+            }
+            match new_location {
+                Some(location) => self.index.lock().insert(key, location),
                 None => self.index.lock().remove(&key),
             };
         }
-        self.folder.delete(number);
-        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        true
+        self.folder.delete(victim.number);
+        self.bytes.fetch_sub(victim.bytes, Ordering::Relaxed);
     }
 }
 
@@ -293,7 +395,13 @@ impl HttpCache for Disk {
     }
 
     fn shrink_to(&self, bytes: u64) {
-        while self.bytes() > bytes && self.evict(&mut self.queues.lock(), None) {}
+        while self.bytes() > bytes {
+            let mut queues = self.queues.lock();
+            let Some(victim) = queues.pop_victim() else {
+                return;
+            };
+            self.evict(&mut queues, &victim, ReadItems::Drop);
+        }
     }
 }
 
@@ -310,7 +418,9 @@ mod tests {
     }
 
     fn fill(disk: &Disk, numbers: std::ops::Range<u64>) {
-        numbers.for_each(|number| disk.put(id(number), &number.to_le_bytes().repeat(512), ROOM));
+        for number in numbers {
+            disk.put(id(number), &number.to_le_bytes().repeat(512), ROOM);
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Cached responses: their form on the disk, and a copy of the popular ones and their blocks in
+//! Cached responses: their form on the disk, and a copy of the popular ones and their chunks in
 //! memory.
 //!
 //! 1. All variants of a URL are one item of the [`Disk`], with their bodies if these are small. A
@@ -25,7 +25,7 @@ use tokio::task::spawn_blocking;
 use crate::disk::{CHUNK, Disk};
 use crate::id::Id;
 use crate::rules::conditions::SLICE;
-use crate::rules::{Context, Head, storing};
+use crate::rules::{Context, Head, latin1_text, storing};
 
 /// The largest body that is stored with its headers, in bytes.
 pub(crate) const MAX_INLINE: u64 = 128 << 10;
@@ -33,9 +33,16 @@ pub(crate) const MAX_INLINE: u64 = 128 << 10;
 const MAX_VARIANTS: usize = 16;
 /// The number of locks among which the URLs are spread.
 const LOCKS: u64 = 256;
-/// Of so many entries that are read from the disk without blocking, one stays in memory. The
-/// popular ones soon do, and the others displace little.
+/// One in this many entries that are read from the disk without blocking is kept in memory. Popular
+/// entries soon get there, and the others displace little.
 const READS_PER_ADMISSION: u64 = 16;
+
+/// Estimates of the memory that an entry, a header and a chunk take besides their bytes.
+const ENTRY_OVERHEAD: usize = 1000;
+const HEADER_OVERHEAD: usize = 200;
+const CHUNK_OVERHEAD: usize = 200;
+/// The assumed size of a value in memory, in bytes, from which the number of values is estimated.
+const TYPICAL_WEIGHT: usize = 16 << 10;
 
 /// A cached response.
 #[derive(Debug, Clone)]
@@ -43,9 +50,9 @@ pub(crate) struct Entry {
     pub(crate) head: Head,
     /// See [`storing::variant`].
     pub(crate) variant: Id,
-    /// Later purges of its targets cover it.
+    /// The number of the latest purge when its fetch began. Later purges of its targets cover it.
     pub(crate) number: PurgeNumber,
-    /// Its URL, the prefixes of that, and its groups.
+    /// What a purge can name to cover it: its URL, the prefixes of its URL, and its groups.
     pub(crate) targets: Vec<PurgeTarget>,
     pub(crate) body: Body,
 }
@@ -57,7 +64,7 @@ pub(crate) enum Body {
     Sliced(Slices),
 }
 
-/// A body that is stored in parts of [`SLICE`] bytes.
+/// A body that is stored in slices of [`SLICE`] bytes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Slices {
     /// Bodies with the same id have the same bytes.
@@ -76,10 +83,12 @@ struct Row {
     /// Each character of a value stands for one byte.
     headers: Vec<(String, String)>,
     context: Context,
+    /// When the request was sent, and when the response arrived.
     times: (WallTime, WallTime),
     variant: Id,
     number: PurgeNumber,
     targets: Vec<PurgeTarget>,
+    /// The length of the inline body.
     inline: usize,
     /// See [`Body::id`].
     body: Id,
@@ -93,11 +102,11 @@ type Variants = Arc<[Arc<Entry>]>;
 #[derive(Clone)]
 enum Hot {
     Variants(Variants),
-    /// A verified block of a slice.
+    /// A verified chunk of a slice.
     Chunk(Bytes),
 }
 
-/// Estimates the memory that it takes, in bytes.
+/// Estimates how many bytes of memory a [`Hot`] value takes.
 #[derive(Clone)]
 struct Weight;
 
@@ -116,161 +125,165 @@ impl Body {
         Self::Inline(bytes.clone(), Id::of([bytes]))
     }
 
-    /// Bodies with the same id have the same bytes.
+    /// Returns an id that only bodies with the same bytes have.
     pub(crate) fn id(&self) -> Id {
         let (Self::Inline(_, id) | Self::Sliced(Slices { id, .. })) = self;
         *id
     }
 }
 
+impl Slices {
+    /// Returns whether missing slices can be fetched later, which needs a strong validator.
+    pub(crate) fn is_resumable(&self) -> bool {
+        self.validator.is_some()
+    }
+}
+
 impl Entry {
-    /// Whether it answers a request with those headers, in that context.
+    /// Returns whether this entry may answer a request with the given headers and context.
     pub(crate) fn matches(&self, request: &HeaderMap, context: Context) -> bool {
         self.variant == storing::variant(&self.head.headers, request)
             && storing::may_answer(&self.head, context)
     }
 
     pub(crate) fn slices(&self) -> Option<&Slices> {
-        if let Body::Sliced(slices) = &self.body {
-            Some(slices)
-        } else {
-            None
+        match &self.body {
+            Body::Inline(..) => None,
+            Body::Sliced(slices) => Some(slices),
         }
     }
 
-    /// The length of its body, if that is known.
+    /// Returns the length of the body, if it is known.
     pub(crate) fn length(&self) -> Option<u64> {
-        self.slices()
-            .map_or(Some(self.inline().len() as u64), |slices| slices.length)
-    }
-
-    fn inline(&self) -> &[u8] {
-        if let Body::Inline(bytes, _) = &self.body {
-            bytes
-        } else {
-            &[]
+        match &self.body {
+            Body::Inline(bytes, _) => Some(bytes.len() as u64),
+            Body::Sliced(slices) => slices.length,
         }
     }
 
+    /// Returns the bytes that are stored with the headers. A sliced body has none.
+    fn inline(&self) -> &[u8] {
+        match &self.body {
+            Body::Inline(bytes, _) => bytes,
+            Body::Sliced(_) => &[],
+        }
+    }
+
+    /// Estimates how many bytes of memory the entry takes.
+    fn weight(&self) -> usize {
+        let mut weight = ENTRY_OVERHEAD + self.inline().len();
+        for (_, value) in self.head.headers.iter() {
+            weight += HEADER_OVERHEAD + 2 * value.len();
+        }
+        weight
+    }
+
+    /// Converts the entry to its form on the disk, without the bytes of an inline body.
     fn row(&self) -> Row {
-        let Self {
-            head,
-            variant,
-            number,
-            targets,
-            ..
-        } = self;
-        let text = |value: &HeaderValue| value.as_bytes().iter().copied().map(char::from).collect();
+        let head = &self.head;
+        let headers = head
+            .headers
+            .iter()
+            .map(|(name, value)| (name.to_string(), latin1_text(value)))
+            .collect();
         Row {
             status: head.status.as_u16(),
-            headers: head
-                .headers
-                .iter()
-                .map(|(name, value)| (name.to_string(), text(value)))
-                .collect(),
+            headers,
             context: head.context,
             times: (head.sent, head.received),
-            variant: *variant,
-            number: *number,
-            targets: targets.clone(),
+            variant: self.variant,
+            number: self.number,
+            targets: self.targets.clone(),
             inline: self.inline().len(),
             body: self.body.id(),
             slices: self.slices().cloned(),
         }
     }
 
-    /// Takes its inline body from the start of `bodies`.
+    /// Restores an entry from its form on the disk, and takes its inline body off the front of
+    /// `bodies`. Returns `None` if the row is malformed.
     fn from_row(row: Row, bodies: &mut Bytes) -> Option<Self> {
-        let Row {
-            status,
-            headers: lines,
-            context,
-            times,
-            variant,
-            number,
-            targets,
-            inline,
-            body,
-            slices,
-        } = row;
-        let mut headers = HeaderMap::with_capacity(lines.len());
-        for (name, value) in lines {
-            let value: Vec<u8> = value
-                .chars()
-                .filter_map(|letter| letter.try_into().ok())
-                .collect();
-            headers.append(
-                HeaderName::try_from(name).ok()?,
-                HeaderValue::try_from(value).ok()?,
-            );
+        let status = StatusCode::from_u16(row.status).ok()?;
+        let headers = decode_headers(row.headers)?;
+        let (sent, received) = row.times;
+
+        if row.inline > bodies.len() {
+            return None;
         }
-        let inline = (inline <= bodies.len()).then(|| bodies.split_to(inline))?;
-        let head = Head::new(
-            StatusCode::from_u16(status).ok()?,
-            headers,
-            context,
-            times.0,
-            times.1,
-        );
+        let inline = bodies.split_to(row.inline);
+        let body = match row.slices {
+            Some(slices) => Body::Sliced(slices),
+            None => Body::Inline(inline, row.body),
+        };
         Some(Self {
-            head,
-            variant,
-            number,
-            targets,
-            body: slices.map_or(Body::Inline(inline, body), Body::Sliced),
+            head: Head::new(status, headers, row.context, sent, received),
+            variant: row.variant,
+            number: row.number,
+            targets: row.targets,
+            body,
         })
     }
 }
 
+/// Encodes the entries of a URL as one item: a line of JSON, followed by the inline bodies.
 fn encode(variants: &[Arc<Entry>]) -> Vec<u8> {
-    let mut item =
-        serde_json::to_vec(&variants.iter().map(|entry| entry.row()).collect::<Vec<_>>())
-            .unwrap_or_default();
+    let rows: Vec<Row> = variants.iter().map(|entry| entry.row()).collect();
+    let mut item = serde_json::to_vec(&rows).unwrap_or_default();
     item.push(b'\n');
-    variants
-        .iter()
-        .for_each(|entry| item.extend_from_slice(entry.inline()));
+    for entry in variants {
+        item.extend_from_slice(entry.inline());
+    }
     item
 }
 
-/// `None` if the item is from a release with another format.
+/// Reverses [`encode`]. Returns `None` if the item is from a release with another format.
 fn decode(mut item: Bytes) -> Option<Variants> {
-    let line = item.split_to(item.iter().position(|byte| *byte == b'\n')? + 1);
-    serde_json::from_slice::<Vec<Row>>(&line)
-        .ok()?
-        .into_iter()
-        .map(|row| Entry::from_row(row, &mut item).map(Arc::new))
+    let newline = item.iter().position(|byte| *byte == b'\n')?;
+    let mut bodies = item.split_off(newline + 1);
+    let rows: Vec<Row> = serde_json::from_slice(&item).ok()?;
+    rows.into_iter()
+        .map(|row| Entry::from_row(row, &mut bodies).map(Arc::new))
         .collect()
+}
+
+/// Restores headers whose values were stored as Latin-1 text. Returns `None` if one is invalid.
+fn decode_headers(lines: Vec<(String, String)>) -> Option<HeaderMap> {
+    let mut headers = HeaderMap::with_capacity(lines.len());
+    for (name, text) in lines {
+        let bytes: Vec<u8> = text
+            .chars()
+            .filter_map(|character| u8::try_from(character).ok())
+            .collect();
+        let name = HeaderName::try_from(name).ok()?;
+        let value = HeaderValue::try_from(bytes).ok()?;
+        headers.append(name, value);
+    }
+    Some(headers)
+}
+
+/// Returns the id of the slice that contains the byte at `position` of a body.
+fn slice_id(body: Id, position: u64) -> Id {
+    body.child(position / SLICE)
 }
 
 impl Weighter<Id, Hot> for Weight {
     fn weight(&self, _: &Id, hot: &Hot) -> u64 {
-        let headers = |entry: &Entry| {
-            entry
-                .head
-                .headers
-                .iter()
-                .map(|(_, value)| 200 + 2 * value.len())
-                .sum::<usize>()
+        let bytes: usize = match hot {
+            Hot::Variants(variants) => variants.iter().map(|entry| entry.weight()).sum(),
+            Hot::Chunk(bytes) => CHUNK_OVERHEAD + bytes.len(),
         };
-        match hot {
-            Hot::Variants(variants) => variants
-                .iter()
-                .map(|entry| 1000 + headers(entry) + entry.inline().len())
-                .sum::<usize>() as u64,
-            Hot::Chunk(bytes) => 200 + bytes.len() as u64,
-        }
+        bytes as u64
     }
 }
 
 impl Entries {
-    /// Keeps up to `memory` bytes of entries in memory. The files count within the space of the
-    /// store.
+    /// Creates the entries on top of `disk`, with up to `memory` bytes of them in memory. The files
+    /// count towards the store's space.
     pub(crate) fn new(disk: Disk, store: Store, memory: usize) -> Arc<Self> {
         let disk = Arc::new(disk);
         store.share_space_with(Arc::<Disk>::clone(&disk));
-        let hot =
-            quick_cache::sync::Cache::with_weighter(memory / (16 << 10) + 1, memory as u64, Weight);
+        let estimated_values = memory / TYPICAL_WEIGHT + 1;
+        let hot = quick_cache::sync::Cache::with_weighter(estimated_values, memory as u64, Weight);
         Arc::new(Self {
             disk,
             store,
@@ -280,13 +293,13 @@ impl Entries {
         })
     }
 
-    /// How many bytes the cache may have on the disk.
+    /// Returns how many bytes the cache may use on the disk.
     pub(crate) fn allowance(&self) -> u64 {
         self.store.http_cache_allowance()
     }
 
-    /// The entry of a URL for a request with those headers, in that context. It counts as read
-    /// again.
+    /// Finds the entry of the URL `key` that may answer a request with the given headers and
+    /// context. Marks the URL as read, which protects it from eviction.
     pub(crate) async fn find(
         self: &Arc<Self>,
         key: Id,
@@ -296,7 +309,8 @@ impl Entries {
         if !self.disk.touch(key) {
             return None;
         }
-        let variants = match self.in_memory(key).or_else(|| self.load_if_cached(key)) {
+        let without_blocking = self.in_memory(key).or_else(|| self.load_if_cached(key));
+        let variants = match without_blocking {
             Some(variants) => variants,
             None => self.locked(key, move |entries| entries.load(key)).await??,
         };
@@ -306,105 +320,108 @@ impl Entries {
             .cloned()
     }
 
-    /// Stores an entry in place of the same variant, if `is_wanted` still holds under the lock of
-    /// its URL.
+    /// Stores an entry for the URL `key`, in place of the same variant. Does nothing unless
+    /// `is_current`, which is called under the URL's lock, returns true.
     pub(crate) async fn save(
         self: &Arc<Self>,
         key: Id,
         entry: Arc<Entry>,
-        is_wanted: impl FnOnce() -> bool + Send + 'static,
+        is_current: impl FnOnce() -> bool + Send + 'static,
     ) {
-        let save = move |entries: &Self| {
-            if is_wanted() {
-                let old = entries.load(key).unwrap_or_default();
-                let others = old.iter().filter(|other| other.variant != entry.variant);
-                entries.write(
-                    key,
-                    [&entry]
-                        .into_iter()
-                        .chain(others)
-                        .take(MAX_VARIANTS)
-                        .cloned()
-                        .collect(),
-                );
+        self.locked(key, move |entries| {
+            if !is_current() {
+                return;
             }
-        };
-        self.locked(key, save).await;
-    }
-
-    /// Removes the entries of a URL that `is_selected` selects.
-    pub(crate) async fn remove(
-        self: &Arc<Self>,
-        key: Id,
-        is_selected: impl Fn(&Entry) -> bool + Send + 'static,
-    ) {
-        let remove = move |entries: &Self| {
-            if let Some(old) = entries
-                .load(key)
-                .filter(|old| old.iter().any(|entry| is_selected(entry)))
-            {
-                entries.write(
-                    key,
-                    old.iter()
-                        .filter(|entry| !is_selected(entry))
-                        .cloned()
-                        .collect(),
-                );
-            }
-        };
-        self.locked(key, remove).await;
-    }
-
-    /// Stores the slice of a body that begins at `start`.
-    pub(crate) async fn save_slice(self: &Arc<Self>, body: Id, start: u64, bytes: Vec<u8>) {
-        self.blocking(move |entries| {
-            entries
-                .disk
-                .put(body.child(start / SLICE), &bytes, entries.allowance())
+            let mut variants = entries.load(key).unwrap_or_default().to_vec();
+            variants.retain(|other| other.variant != entry.variant);
+            variants.insert(0, entry);
+            variants.truncate(MAX_VARIANTS);
+            entries.write(key, variants.into());
         })
         .await;
     }
 
-    /// Some bytes of a body from `position` on; `None` if their slice is missing.
+    /// Removes those entries of the URL `key` for which `should_remove` returns true.
+    pub(crate) async fn remove(
+        self: &Arc<Self>,
+        key: Id,
+        should_remove: impl Fn(&Entry) -> bool + Send + 'static,
+    ) {
+        self.locked(key, move |entries| {
+            let Some(variants) = entries.load(key) else {
+                return;
+            };
+            let mut remaining = variants.to_vec();
+            remaining.retain(|entry| !should_remove(entry));
+            if remaining.len() < variants.len() {
+                entries.write(key, remaining.into());
+            }
+        })
+        .await;
+    }
+
+    /// Stores the slice of a body that begins at the position `start`.
+    pub(crate) async fn save_slice(self: &Arc<Self>, body: Id, start: u64, bytes: Vec<u8>) {
+        self.blocking(move |entries| {
+            let slice = slice_id(body, start);
+            entries.disk.put(slice, &bytes, entries.allowance());
+        })
+        .await;
+    }
+
+    /// Returns whether the slice that contains the byte at `position` of a body is stored.
+    pub(crate) fn has_slice(&self, body: Id, position: u64) -> bool {
+        self.disk.contains(slice_id(body, position))
+    }
+
+    /// Reads a body from `position` to the end of that chunk. Returns `None` if the slice is
+    /// missing. Only a cache hit marks the slice as read, which protects it from eviction.
     pub(crate) async fn read(
         self: &Arc<Self>,
         body: Id,
         position: u64,
         is_hit: bool,
     ) -> Option<Bytes> {
-        let slice = body.child(position / SLICE);
-        let offset = usize::try_from(position % SLICE).ok()?;
-        if !if is_hit {
+        let slice = slice_id(body, position);
+        let is_stored = if is_hit {
             self.disk.touch(slice)
         } else {
             self.disk.contains(slice)
-        } {
+        };
+        if !is_stored {
             return None;
         }
-        let mut chunk = self.chunk(slice, offset / CHUNK, is_hit).await?;
-        (offset % CHUNK < chunk.len()).then(|| chunk.split_off(offset % CHUNK))
+
+        let offset_in_slice = usize::try_from(position % SLICE).ok()?;
+        let offset_in_chunk = offset_in_slice % CHUNK;
+        let mut chunk = self.chunk(slice, offset_in_slice / CHUNK, is_hit).await?;
+        if offset_in_chunk >= chunk.len() {
+            return None;
+        }
+        Some(chunk.split_off(offset_in_chunk))
     }
 
-    /// The first run of missing slices among those that a range of a body touches.
+    /// Finds the first run of missing slices among those that `range` touches, and returns it as a
+    /// range of bytes, in whole slices.
     pub(crate) fn first_gap(&self, body: Id, range: &Range<u64>) -> Option<Range<u64>> {
-        /// A run is looked at only this far, because a body may have any length.
-        const MAX_RUN: usize = 1 << 16;
-        let is_missing = |number: &u64| !self.disk.contains(body.child(*number));
-        let mut numbers = range.start / SLICE..range.end.div_ceil(SLICE);
-        let first = numbers.find(is_missing)?;
-        Some(
-            first * SLICE
-                ..(numbers
-                    .take(MAX_RUN)
-                    .take_while(is_missing)
-                    .last()
-                    .unwrap_or(first)
-                    + 1)
-                    * SLICE,
-        )
+        /// A run is followed for at most this many further slices, because a body may have any
+        /// length.
+        const MAX_RUN: u64 = 1 << 16;
+
+        let is_missing = |number: u64| !self.disk.contains(body.child(number));
+        let range_end = range.end.div_ceil(SLICE);
+        let first = (range.start / SLICE..range_end).find(|number| is_missing(*number))?;
+
+        let limit = range_end.min(first + 1 + MAX_RUN);
+        let mut end = first + 1;
+        while end < limit && is_missing(end) {
+            end += 1;
+        }
+        Some(first * SLICE..end * SLICE)
     }
 
-    /// A block of a slice. It stays in memory only if its slice is read again.
+    /// Reads one chunk of a slice, from memory or from the disk. Only a cache hit keeps the chunk
+    /// in memory.
     async fn chunk(self: &Arc<Self>, slice: Id, number: usize, is_hit: bool) -> Option<Bytes> {
         let id = slice.child(number as u64);
         if let Some(Hot::Chunk(bytes)) = self.hot.get(&id) {
@@ -423,54 +440,63 @@ impl Entries {
         Some(bytes)
     }
 
+    /// Returns the entries of a URL if they are in memory.
     fn in_memory(&self, key: Id) -> Option<Variants> {
-        if let Hot::Variants(variants) = self.hot.get(&key)? {
-            Some(variants)
-        } else {
-            None
+        match self.hot.get(&key)? {
+            Hot::Variants(variants) => Some(variants),
+            Hot::Chunk(_) => None,
         }
     }
 
-    /// Call it under the lock of the URL.
+    /// Loads the entries of a URL, from memory or else from the disk. The caller must hold the
+    /// URL's lock.
     fn load(&self, key: Id) -> Option<Variants> {
-        self.in_memory(key)
-            .filter(|_| self.disk.contains(key))
-            .or_else(|| self.remember(key, self.disk.get(key)?))
+        // The copy in memory counts only while the disk has not evicted the item.
+        if let Some(variants) = self.in_memory(key)
+            && self.disk.contains(key)
+        {
+            return Some(variants);
+        }
+        let variants = decode(self.disk.get(key)?)?;
+        self.keep_in_memory(key, &variants);
+        Some(variants)
     }
 
-    /// Reads the entries of a URL from the disk, if that is possible without blocking.
+    /// Reads the entries of a URL from the disk, if that is possible without blocking. One in
+    /// [`READS_PER_ADMISSION`] of these reads keeps them in memory.
     fn load_if_cached(&self, key: Id) -> Option<Variants> {
         let _lock = self.lock_of(key).try_lock()?;
         let item = self.disk.get_if_cached(key)?;
-        let is_admitted = self
-            .reads
-            .fetch_add(1, Ordering::Relaxed)
-            .is_multiple_of(READS_PER_ADMISSION);
-        if is_admitted {
-            self.remember(key, item)
-        } else {
-            decode(item)
+        let reads = self.reads.fetch_add(1, Ordering::Relaxed);
+        let variants = decode(item)?;
+        if reads.is_multiple_of(READS_PER_ADMISSION) {
+            self.keep_in_memory(key, &variants);
         }
+        Some(variants)
     }
 
-    fn remember(&self, key: Id, item: Bytes) -> Option<Variants> {
-        decode(item).inspect(|variants| self.hot.insert(key, Hot::Variants(Arc::clone(variants))))
+    fn keep_in_memory(&self, key: Id, variants: &Variants) {
+        self.hot.insert(key, Hot::Variants(Arc::clone(variants)));
     }
 
     fn lock_of(&self, key: Id) -> &Mutex<()> {
         &self.locks[(key.short() % LOCKS) as usize]
     }
 
+    /// Replaces the entries of a URL, in memory and on the disk. The caller must hold the URL's
+    /// lock.
     fn write(&self, key: Id, variants: Variants) {
         if variants.is_empty() {
             self.hot.remove(&key);
             self.disk.remove(key);
         } else {
-            self.hot.insert(key, Hot::Variants(Arc::clone(&variants)));
+            self.keep_in_memory(key, &variants);
             self.disk.put(key, &encode(&variants), self.allowance());
         }
     }
 
+    /// Runs `work` on a blocking thread, under the lock of the URL `key`. Returns `None` if the
+    /// node is stopping.
     async fn locked<T: Send + 'static>(
         self: &Arc<Self>,
         key: Id,
@@ -483,7 +509,7 @@ impl Entries {
         self.blocking(locked).await
     }
 
-    /// `None` if the node is stopping.
+    /// Runs `work` on a blocking thread. Returns `None` if the node is stopping.
     async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> T + Send + 'static,

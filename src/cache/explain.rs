@@ -14,29 +14,22 @@ use crate::Worker;
 use crate::origins::{Lane, PublicUrl};
 use crate::request::{Request, Sender};
 use crate::rules::sharing::Plan;
-use crate::rules::storing;
+use crate::rules::{Head, storing};
 use crate::status::CacheError;
 use crate::visit::Destination;
 
 /// How long the origin may take. The command that asks has a time limit too.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Sentences about a `GET` of that URL with those headers.
+/// Explains, in sentences for the operator, what the cache would do with a `GET` of `url` with the
+/// given headers.
 pub async fn explain(
     worker: Data<Worker>,
     destination: Destination<'_>,
     url: &Uri,
     headers: &HeaderMap,
 ) -> Vec<String> {
-    let path = url.query().map_or(url.path().to_owned(), |query| {
-        format!("{}?{query}", url.path())
-    });
-    let url = PublicUrl {
-        is_https: url.scheme_str() == Some("https"),
-        name: destination.name.to_owned(),
-        port: url.port_u16(),
-        path,
-    };
+    let url = public_url(url, destination.name);
     let message = destination.message(Method::GET, url, headers, Ipv4Addr::LOCALHOST.into());
     let stripped = match destination.plan(&message) {
         Plan::Bypass(why) => {
@@ -45,22 +38,22 @@ pub async fn explain(
         Plan::Unchanged => None,
         Plan::Stripped(stripped) => Some(stripped),
     };
-    let mut said = Vec::new();
+
+    let mut sentences = Vec::new();
     if let Some(stripped) = &stripped {
-        said.push(format!(
-            "The request is first sent as {}{}.",
-            stripped.path,
-            if stripped.drops_cookies {
-                ", without its cookies"
-            } else {
-                ""
-            }
-        ));
+        let path = &stripped.path;
+        let cookies = if stripped.drops_cookies {
+            ", without its cookies"
+        } else {
+            ""
+        };
+        sentences.push(format!("The request is first sent as {path}{cookies}."));
     }
+
     let request = Request::new(
         worker,
         Arc::clone(destination.origin),
-        message.shared(stripped.as_ref()),
+        message.into_cacheable(stripped.as_ref()),
         Sender::Client,
         Departure::default(),
     );
@@ -71,31 +64,55 @@ pub async fn explain(
     let head = match asking.await.unwrap_or(Err(CacheError::Timeout)) {
         Ok(response) => response.head,
         Err(error) => {
-            return [
-                said,
-                vec![format!(
-                    "The origin gives no response ({}).",
-                    error.problem().kind()
-                )],
-            ]
-            .concat();
+            sentences.push(format!(
+                "The origin gives no response ({}).",
+                error.problem().kind()
+            ));
+            return sentences;
         }
     };
-    said.push(format!("The origin answers {}.", head.status));
-    let obstacle = storing::obstacle(&head, &request.headers);
-    said.push(match obstacle {
-        Some((_, why)) => format!("The response is not stored, because {why}."),
-        None if head.has_lifetime() => format!(
+    sentences.push(format!("The origin answers {}.", head.status));
+    sentences.push(explain_storing(&head, &request.headers));
+
+    if let Some(stripped) = stripped {
+        let is_used = storing::may_store(&head, &request.headers)
+            && stripped.accepts(head.status, &head.headers);
+        if !is_used {
+            sentences.push(
+                "It is not used for this request, which is then repeated as it came.".to_owned(),
+            );
+        }
+    }
+    sentences
+}
+
+/// Converts a URL to the form in which a client would request it from the host `name`.
+fn public_url(url: &Uri, name: &str) -> PublicUrl {
+    let path = match url.query() {
+        Some(query) => format!("{}?{query}", url.path()),
+        None => url.path().to_owned(),
+    };
+    PublicUrl {
+        is_https: url.scheme_str() == Some("https"),
+        name: name.to_owned(),
+        port: url.port_u16(),
+        path,
+    }
+}
+
+/// Returns a sentence that says whether a response is stored, and for how long it is fresh.
+fn explain_storing(head: &Head, request: &HeaderMap) -> String {
+    if let Some(unstorable) = storing::why_unstorable(head.status, head, request) {
+        format!(
+            "The response is not stored, because {}.",
+            unstorable.explanation
+        )
+    } else if head.has_lifetime() {
+        format!(
             "The response is stored, and is fresh for {} s.",
             head.lifetime_in_seconds()
-        ),
-        None => "The response is stored, but has no lifetime, so the origin is asked each time."
-            .to_owned(),
-    });
-    if stripped
-        .is_some_and(|stripped| obstacle.is_some() || !stripped.accepts(head.status, &head.headers))
-    {
-        said.push("It is not used for this request, which is then repeated as it came.".to_owned());
+        )
+    } else {
+        "The response is stored, but has no lifetime, so the origin is asked each time.".to_owned()
     }
-    said
 }

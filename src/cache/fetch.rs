@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::{Method, StatusCode};
+use bytes::Bytes;
 use gossip_cdn_platform::clock::random_bytes;
 use gossip_cdn_protocol::model::purge::PurgeTarget;
 use tokio::sync::oneshot;
@@ -24,15 +25,17 @@ use crate::flights::{FlightGuard, FlightResult};
 use crate::id::Id;
 use crate::origins::Lane;
 use crate::request::Request;
-use crate::rules::{Head, conditions, storing};
+use crate::rules::conditions::{self, whole_range};
+use crate::rules::{Head, storing};
 use crate::status::{CacheError, Status};
 use crate::upstream::{Chunks, Response};
 
 /// The most slashes in a path that is stored. Each is a prefix that a purge can name.
 const MAX_DEPTH: usize = 64;
-/// With less room than this, in bytes, a body that could not be fetched again is not worth the
-/// attempt.
+/// A cache with less room than this, in bytes, stores no large body that is not resumable.
 const MIN_ROOM: u64 = 4 << 20;
+/// A body that is not resumable may take the allowance divided by this.
+const ALLOWANCE_DIVISOR: u64 = 4;
 /// How long a revalidation in the background reads a body, which may be an endless stream.
 const MAX_BACKGROUND: Duration = Duration::from_mins(1);
 
@@ -44,90 +47,103 @@ pub(crate) struct Fetch {
     pub(crate) is_direct: bool,
     /// The entry to revalidate.
     pub(crate) old: Option<Arc<Entry>>,
-    /// Whether a stale entry replaces an error of the origin.
+    /// Whether a stale entry can replace an error of the origin.
     pub(crate) has_fallback: bool,
 }
 
-/// What a fetch brings for the request that began it.
+/// The result of a fetch, for the request that began it.
 pub(crate) enum Fetched {
+    /// An entry, with a subscription to its body if that is still arriving.
     Entry(Arc<Entry>, Option<Subscription>, Status),
+    /// A response for this client alone.
     NotStored(Box<Response>),
 }
 
+/// How a response is stored.
+struct StoragePlan {
+    /// The head of the whole response, even if only a range has arrived.
+    head: Head,
+    /// The bytes that are arriving. The end is `u64::MAX` if it is unknown.
+    range: Range<u64>,
+    slices: Slices,
+}
+
 impl Fetch {
-    /// Gives the result to the request that began the fetch. If its client leaves, the fetch goes
-    /// on while others wait.
+    /// Runs the fetch, and sends its result to the request that began it. The fetch is cancelled
+    /// once that request has gone, and no other one waits.
     pub(crate) async fn run_while_awaited(
         self,
-        mut leader: oneshot::Sender<Result<Fetched, CacheError>>,
+        mut requester: oneshot::Sender<Result<Fetched, CacheError>>,
     ) {
         let flight = Arc::clone(&self.guard.flight);
         let abandoned = async {
-            leader.closed().await;
+            requester.closed().await;
             flight.abandoned().await;
         };
         tokio::select! {
-            fetched = Box::pin(self.run()) => drop(leader.send(fetched)),
+            fetched = Box::pin(self.run()) => {
+                requester.send(fetched).ok();
+            }
             () = abandoned => {}
         }
     }
 
-    /// Returns when the headers of the response have arrived.
+    /// Sends the request, and begins to store the response. Returns as soon as the headers have
+    /// arrived.
     async fn run(mut self) -> Result<Fetched, CacheError> {
-        let mut response = self.send().await;
-        let is_about_another = |Response { head, .. }: &Response, old: &Entry| {
-            head.status == StatusCode::NOT_MODIFIED && !conditions::confirms(head, &old.head)
+        let response = match self.send().await {
+            // Such a 304 is useless, so the request is repeated without validators.
+            Ok(response) if self.is_304_for_other_version(&response.head) => {
+                self.old = None;
+                self.send().await
+            }
+            result => result,
         };
-        if self
-            .old
-            .take_if(|old| {
-                response
-                    .as_ref()
-                    .is_ok_and(|response| is_about_another(response, old))
-            })
-            .is_some()
-        {
-            response = self.send().await;
-        }
         let response = match response {
             Ok(response) if response.head.is_server_error() && self.has_fallback => {
                 return Err(self.fail(CacheError::ServerError));
             }
             Ok(response) => response,
-            Err(failure) => return Err(self.fail(failure)),
+            Err(error) => return Err(self.fail(error)),
         };
+
         let is_stale = response.is_stale;
-        let fetched = match self
-            .old
-            .clone()
-            .filter(|_| response.head.status == StatusCode::NOT_MODIFIED)
-        {
-            Some(old) => self.refresh(&old, &response.head).await,
-            None => self.receive(response).await?,
-        };
-        Ok(match fetched {
-            Fetched::Entry(entry, subscription, _) if is_stale => {
-                Fetched::Entry(entry, subscription, Status::IN_PLACE_OF_ERROR)
+        let mut fetched = match self.old.clone() {
+            Some(old) if response.head.status == StatusCode::NOT_MODIFIED => {
+                self.refresh(&old, &response.head).await
             }
-            fetched @ (Fetched::Entry(..) | Fetched::NotStored(_)) => fetched,
-        })
+            Some(_) | None => self.receive(response).await?,
+        };
+        if is_stale && let Fetched::Entry(_, _, status) = &mut fetched {
+            *status = Status::IN_PLACE_OF_ERROR;
+        }
+        Ok(fetched)
     }
 
-    /// Revalidates an entry without a client. A body that is stored only as a whole is read to its
-    /// end.
+    /// Returns whether a response is a 304 with another entity tag than the entry being
+    /// revalidated.
+    fn is_304_for_other_version(&self, response: &Head) -> bool {
+        let Some(old) = &self.old else {
+            return false;
+        };
+        response.status == StatusCode::NOT_MODIFIED && !conditions::confirms(response, &old.head)
+    }
+
+    /// Revalidates an entry without a client.
     pub(crate) async fn run_in_background(self) {
         let entries = Arc::clone(&self.request.cache().entries);
         let Ok(Fetched::Entry(entry, Some(mut subscription), _)) = self.run().await else {
             return;
         };
-        if entry
-            .slices()
-            .is_none_or(|slices| slices.validator.is_some())
-        {
+
+        // A fill without readers soon stops, and a body that is not resumable is stored only as a
+        // whole. So such a body is read here, in place of a client.
+        let needs_reader = entry.slices().is_some_and(|slices| !slices.is_resumable());
+        if !needs_reader {
             return;
         }
         let reading = async {
-            let limit = entries.allowance() / 4;
+            let limit = entries.allowance() / ALLOWANCE_DIVISOR;
             let mut position = 0;
             while position < limit {
                 let Next::Bytes(bytes) = subscription.read(position).await else {
@@ -139,27 +155,32 @@ impl Fetch {
         timeout(MAX_BACKGROUND, reading).await.ok();
     }
 
+    /// Sends the request. A direct one goes to the origin as the client sent it. Any other becomes
+    /// a `GET` whose response can serve all clients, and may go to the URL's home node.
     async fn send(&self) -> Result<Response, CacheError> {
         let request = &self.request;
         if self.is_direct {
+            let headers = request.passthrough_headers();
             return request
                 .ask_origin_unless_down(
                     Lane::Passthrough,
                     &request.method,
-                    &request.passthrough_headers(),
+                    &headers,
                     self.has_fallback,
                 )
                 .await;
         }
+
         let mut headers = conditions::unconditional(&request.headers);
-        self.old
-            .iter()
-            .for_each(|old| conditions::add_validators(&mut headers, &old.head));
-        if let Some(Ok(range)) =
-            conditions::widened_range(&request.headers).map(HeaderValue::try_from)
+        if let Some(old) = &self.old {
+            conditions::add_validators(&mut headers, &old.head);
+        }
+        if let Some(range) = conditions::widened_range(&request.headers)
+            && let Ok(range) = HeaderValue::try_from(range)
         {
             headers.insert(header::RANGE, range);
         }
+
         if self.expects_sharing()
             && let Some(answer) = request.ask_home(&headers, self.has_fallback).await
         {
@@ -170,50 +191,46 @@ impl Fetch {
             .await
     }
 
-    /// Whether the response can probably serve other nodes too. Otherwise the way through its home
-    /// is a mere detour.
+    /// Predicts whether the response can serve other nodes too. If not, asking the URL's home node
+    /// would only be a detour.
     fn expects_sharing(&self) -> bool {
-        let Request {
-            origin, context, ..
-        } = &*self.request;
-        let is_likely =
-            || !context.has_credentials() && (context.has_static_path || origin.shares_pages());
-        origin.config.is_mirror
-            || self
-                .old
-                .as_ref()
-                .map_or_else(is_likely, |old| old.head.has_lifetime())
+        let origin = &self.request.origin;
+        if origin.config.is_mirror {
+            return true;
+        }
+        if let Some(old) = &self.old {
+            return old.head.has_lifetime();
+        }
+        let context = self.request.context;
+        !context.has_credentials() && (context.has_static_path || origin.shares_pages())
     }
 
-    /// Notes for [`Self::expects_sharing`] whether a response could serve other nodes.
-    fn learn(&self, is_shared: bool) {
-        let Request {
-            origin,
-            context,
-            method,
-            ..
-        } = &*self.request;
-        if !context.has_static_path && !context.has_credentials() && method == Method::GET {
-            origin.on_page(is_shared);
+    /// Records for [`Self::expects_sharing`] whether a response could be shared. Only a `GET`
+    /// without credentials for a page, as opposed to a static file, counts.
+    fn record_sharing(&self, is_shared: bool) {
+        let request = &self.request;
+        let is_page = !request.context.has_static_path;
+        if is_page && !request.context.has_credentials() && request.method == Method::GET {
+            request.origin.on_page(is_shared);
         }
     }
 
-    fn fail(self, failure: CacheError) -> CacheError {
-        if failure == CacheError::NotShared {
-            self.learn(false);
-            self.request
-                .cache()
-                .flights
-                .on_unstorable(self.request.class(), self.request.now());
+    /// Ends the fetch with an error for the waiting requests, and returns that error.
+    fn fail(self, error: CacheError) -> CacheError {
+        if error == CacheError::NotShared {
+            self.record_sharing(false);
+            self.request.mark_unstorable();
         }
-        self.guard.complete(FlightResult::Failed(failure));
-        failure
+        self.guard.complete(FlightResult::Failed(error));
+        error
     }
 
-    /// The origin has confirmed the old entry.
-    async fn refresh(self, old: &Entry, confirmation: &Head) -> Fetched {
-        let entry = Arc::new(self.entry(old.head.refreshed_by(confirmation), old.body.clone()));
-        if storing::may_renew(confirmation)
+    /// Handles a 304 that confirms the `old` entry. The updated entry always answers this request,
+    /// but is stored and shared only if the rules allow it.
+    async fn refresh(self, old: &Entry, not_modified: &Head) -> Fetched {
+        let head = old.head.refreshed_by(not_modified);
+        let entry = Arc::new(self.entry(head, old.body.clone()));
+        if storing::may_renew(not_modified)
             && storing::may_store(&entry.head, &self.request.headers)
         {
             self.save(&entry).await;
@@ -221,243 +238,278 @@ impl Fetch {
                 .complete(FlightResult::Stored(Arc::clone(&entry), None));
         } else {
             self.remember_unstorable(&entry.head);
-            self.remove_superseded(confirmation).await;
+            self.remove_superseded(not_modified).await;
         }
         Fetched::Entry(entry, None, Status::REVALIDATED)
     }
 
+    /// Handles a new response: stores it if the rules allow that, and otherwise passes it on.
     async fn receive(self, response: Response) -> Result<Fetched, CacheError> {
-        if !response.head.is_server_error() && response.head.status != StatusCode::PARTIAL_CONTENT {
-            self.learn(
-                response.head.has_lifetime()
-                    && storing::may_store(&response.head, &self.request.headers),
-            );
+        let head = &response.head;
+        let request = &self.request;
+        let is_partial = head.status == StatusCode::PARTIAL_CONTENT;
+        if !head.is_server_error() && !is_partial {
+            self.record_sharing(head.has_lifetime() && storing::may_store(head, &request.headers));
         }
-        if self.is_direct && response.head.headers.contains_key(header::CONTENT_ENCODING) {
-            // It is in a coding of this client's choice. If it could have been stored, the next
-            // request gets plain bytes.
-            match storing::may_store(&response.head, &self.request.headers) {
-                true => self.request.cache().flights.on_stored(self.request.class()),
-                false => self.remember_unstorable(&response.head),
-            }
-            self.remove_superseded(&response.head).await;
-            return Ok(Fetched::NotStored(response.into()));
-        }
-        let is_part = response.head.status == StatusCode::PARTIAL_CONTENT;
-        let Some((head, range, slices)) = self.plan(&response) else {
-            self.remember_unstorable(&response.head);
-            self.remove_superseded(&response.head).await;
-            // The client has asked for other bytes than these.
-            return if is_part && !self.is_direct {
-                Err(self.fail(CacheError::NotShared))
+
+        // A direct response may be in a coding of this client's choice, and is then not stored. If
+        // the rules would allow storing it, the next request fetches the plain bytes for the cache.
+        if self.is_direct && head.headers.contains_key(header::CONTENT_ENCODING) {
+            if storing::may_store(head, &request.headers) {
+                request.cache().flights.on_stored(request.class());
             } else {
-                Ok(Fetched::NotStored(response.into()))
-            };
-        };
+                self.remember_unstorable(head);
+            }
+            self.remove_superseded(head).await;
+            return Ok(Fetched::NotStored(Box::new(response)));
+        }
+
+        if let Some(plan) = self.plan_storage(&response) {
+            return Ok(self.store(plan, response.body).await);
+        }
+        self.remember_unstorable(head);
+        self.remove_superseded(head).await;
+        if is_partial && !self.is_direct {
+            // The range was widened to whole slices, so it is not the one that the client asked
+            // for.
+            return Err(self.fail(CacheError::NotShared));
+        }
+        Ok(Fetched::NotStored(Box::new(response)))
+    }
+
+    /// Creates the entry for a response, shares it with the waiting requests, and spawns the task
+    /// that downloads and stores the body.
+    async fn store(self, plan: StoragePlan, body: Chunks) -> Fetched {
+        let StoragePlan {
+            head,
+            range,
+            slices,
+        } = plan;
         let cache = self.request.cache();
-        let is_resumable = slices.validator.is_some();
         cache.flights.on_stored(self.request.class());
         if slices.length == Some(0) {
-            let entry = Arc::new(self.entry(head, Body::inline(Default::default())));
+            let entry = Arc::new(self.entry(head, Body::inline(Bytes::new())));
             self.save(&entry).await;
             self.guard
                 .complete(FlightResult::Stored(Arc::clone(&entry), None));
-            return Ok(Fetched::Entry(entry, None, Status::STORED));
+            return Fetched::Entry(entry, None, Status::STORED);
         }
+
+        let is_resumable = slices.is_resumable();
         let writer = cache
             .fills
             .begin(slices.id, range, self.request.pool_client());
         let subscription = writer.fill.subscribe();
         let entry = Arc::new(self.entry(head, Body::Sliced(slices)));
+        // A resumable entry is useful at once, because missing slices can be fetched later. Any
+        // other is saved after its whole body.
         if is_resumable {
             self.save(&entry).await;
         }
-        if writer.is_storing() {
-            self.guard.complete(FlightResult::Stored(
-                Arc::clone(&entry),
-                Some(Arc::clone(&writer.fill)),
-            ));
-        } else {
-            self.guard.complete(FlightResult::NotStored);
-        }
+
+        // Without memory for storing, the body goes only to this client.
         let status = if writer.is_storing() {
+            let fill = Arc::clone(&writer.fill);
+            self.guard
+                .complete(FlightResult::Stored(Arc::clone(&entry), Some(fill)));
             Status::STORED
         } else {
+            self.guard.complete(FlightResult::NotStored);
             Status::NO_ROOM
         };
-        actix_rt::spawn(Box::pin(self.fill(
-            Arc::clone(&entry),
-            writer,
-            response.body,
-        )));
-        Ok(Fetched::Entry(entry, Some(subscription), status))
+        actix_rt::spawn(Box::pin(self.download(Arc::clone(&entry), writer, body)));
+        Fetched::Entry(entry, Some(subscription), status)
     }
 
-    /// The head of the whole response, the bytes of it that are coming, and how they are stored.
-    /// `None` if they are not.
-    fn plan(&self, Response { head, length, .. }: &Response) -> Option<(Head, Range<u64>, Slices)> {
+    /// Decides how a response is stored. Returns `None` if it is not stored.
+    fn plan_storage(&self, response: &Response) -> Option<StoragePlan> {
         let request = &self.request;
-        let mut head = head.clone();
-        let mut length = *length;
-        let mut range = 0..length.unwrap_or(u64::MAX);
-        if head.status == StatusCode::PARTIAL_CONTENT {
-            (range, length) =
-                conditions::content_range(&head).map(|(range, length)| (range, Some(length)))?;
-            head = conditions::whole(&head);
-        }
-        let is_get = !self.is_direct || request.method == Method::GET;
-        if !is_get
-            || !storing::may_store(&head, &request.headers)
-            || request.url.path.matches('/').count() > MAX_DEPTH
-        {
+        let (head, range, length) = if response.head.status == StatusCode::PARTIAL_CONTENT {
+            let (range, length) = conditions::content_range(&response.head)?;
+            (conditions::whole(&response.head), range, Some(length))
+        } else {
+            (
+                response.head.clone(),
+                whole_range(response.length),
+                response.length,
+            )
+        };
+
+        let was_get = !self.is_direct || request.method == Method::GET;
+        let is_too_deep = request.url.path.matches('/').count() > MAX_DEPTH;
+        if !was_get || is_too_deep || !storing::may_store(&head, &request.headers) {
             return None;
         }
-        let is_large =
-            head.status == StatusCode::OK && length.is_some_and(|length| length > MAX_INLINE);
-        let Some(validator) = conditions::range_validator(&head)
-            .filter(|_| is_large)
-            .map(str::to_owned)
-        else {
-            let is_whole = range == (0..length.unwrap_or(u64::MAX));
-            let room = request.cache().entries.allowance();
-            let fits = length.is_some_and(|length| length <= MAX_INLINE)
-                || room >= MIN_ROOM && length.unwrap_or(0) <= room / 4;
-            let slices = Slices {
+
+        let slices = match self.resumable_slices(&head, length) {
+            Some(slices) => slices,
+            None if range == whole_range(length) && self.has_room_for_whole(length) => Slices {
                 id: Id(u128::from_le_bytes(random_bytes().ok()?)),
                 length,
                 validator: None,
-            };
-            return (is_whole && fits).then_some((head, range, slices));
+            },
+            None => return None,
         };
-        // With an id that follows from the validator, fetches of different ranges add to the same
-        // body.
-        let number = if conditions::strong_tag(&head).is_some() {
+        Some(StoragePlan {
+            head,
+            range,
+            slices,
+        })
+    }
+
+    /// Describes a body whose slices can be fetched and stored separately. Returns `None` unless it
+    /// is a large 200 with a known length and a strong validator.
+    fn resumable_slices(&self, head: &Head, length: Option<u64>) -> Option<Slices> {
+        let length = length?;
+        if head.status != StatusCode::OK || length <= MAX_INLINE {
+            return None;
+        }
+        let validator = conditions::range_validator(head)?;
+
+        // The id follows from the validator, so that fetches of different ranges add to the same
+        // body. After a purge, a date is not enough to keep the old slices, so the id of a body
+        // without an entity tag changes with each purge.
+        let purge_number = if conditions::strong_tag(head).is_some() {
             0
         } else {
             self.guard.flight.begun.0
         };
-        let variant = storing::variant(&head.headers, &request.headers);
-        let id = Id::of([
-            &request.key.child(number).child(length?).bytes()[..],
-            &variant.bytes(),
-            validator.as_bytes(),
-        ]);
-        Some((
-            head,
-            range,
-            Slices {
-                id,
-                length,
-                validator: Some(validator),
-            },
-        ))
+        let base = self.request.key.child(purge_number).child(length);
+        let variant = storing::variant(&head.headers, &self.request.headers);
+        Some(Slices {
+            id: Id::of([&base.bytes()[..], &variant.bytes(), validator.as_bytes()]),
+            length: Some(length),
+            validator: Some(validator.to_owned()),
+        })
     }
 
-    /// Receives the body, and stores the entry afterwards unless it is resumable.
-    async fn fill(self, entry: Arc<Entry>, mut writer: FillWriter, body: Chunks) {
+    /// Returns whether the cache is large enough for a body that can only be stored as a whole. A
+    /// body of unknown length is assumed to fit, unless the cache is tiny.
+    fn has_room_for_whole(&self, length: Option<u64>) -> bool {
+        let allowance = self.request.cache().entries.allowance();
+        match length {
+            Some(length) if length <= MAX_INLINE => true,
+            Some(length) => allowance >= MIN_ROOM && length <= allowance / ALLOWANCE_DIVISOR,
+            None => allowance >= MIN_ROOM,
+        }
+    }
+
+    /// Downloads the body of `entry` into its fill, and stores what remains to be stored. Readers
+    /// get the last bytes only after that, so their next request finds the entry.
+    async fn download(self, entry: Arc<Entry>, mut writer: FillWriter, body: Chunks) {
         let entries = &self.request.cache().entries;
         let start = writer.received;
         let fill = Arc::clone(&writer.fill);
-        let end = fill
+        let result = fill
             .while_subscribed(writer.receive(entries, body, start))
             .await;
-        let is_at_end = end.is_ok()
+
+        let has_reached_end = result.is_ok()
             && entry
                 .length()
                 .is_none_or(|length| length == writer.received);
-        match entry.slices() {
-            Some(slices) if is_at_end && writer.is_storing() => {
-                let body = if slices.validator.is_none() && writer.received <= MAX_INLINE {
-                    Body::inline(writer.next_slice().into())
-                } else {
+        let can_store = has_reached_end && writer.is_storing();
+        if let Some(slices) = entry.slices() {
+            if slices.is_resumable() {
+                // The entry and all full slices are already stored.
+                if can_store {
                     writer.store_slice(entries).await;
-                    Body::Sliced(Slices {
-                        length: Some(writer.received),
-                        ..slices.clone()
-                    })
-                };
-                if slices.validator.is_none() {
-                    self.save(&Arc::new(Entry {
-                        body,
-                        ..Entry::clone(&entry)
-                    }))
-                    .await;
                 }
+            } else if can_store {
+                self.save_whole(&entry, slices, &mut writer).await;
+            } else {
+                self.remove_superseded(&entry.head).await;
             }
-            Some(slices) if slices.validator.is_none() => self.remove_superseded(&entry.head).await,
-            Some(_) | None => {}
         }
-        writer.finish(end);
+        writer.finish(result);
     }
 
+    /// Stores an entry that is not resumable, after its whole body has arrived. A small body is
+    /// stored inline.
+    async fn save_whole(&self, entry: &Entry, slices: &Slices, writer: &mut FillWriter) {
+        let body = if writer.received <= MAX_INLINE {
+            Body::inline(writer.next_slice().into())
+        } else {
+            writer.store_slice(&self.request.cache().entries).await;
+            Body::Sliced(Slices {
+                length: Some(writer.received),
+                ..slices.clone()
+            })
+        };
+        let complete = Arc::new(Entry {
+            body,
+            ..entry.clone()
+        });
+        self.save(&complete).await;
+    }
+
+    /// Builds the entry for a response to this fetch, with its variant and the purge targets that
+    /// cover it.
     fn entry(&self, head: Head, body: Body) -> Entry {
         let request = &self.request;
-        let groups = storing::groups(&head.headers).unwrap_or_default();
-        let targets = request.targets().into_iter().chain(
-            groups
-                .iter()
-                .map(|group| PurgeTarget::group(&request.url.name, group)),
-        );
-        let number = request
-            .cache()
-            .purges
-            .read()
-            .number_of_response(self.guard.flight.begun);
+        let mut targets = request.targets();
+        for group in storing::groups(&head.headers).unwrap_or_default() {
+            targets.push(PurgeTarget::group(&request.url.name, &group));
+        }
+        let begun = self.guard.flight.begun;
+        let number = request.cache().purges.read().number_of_response(begun);
         Entry {
             variant: storing::variant(&head.headers, &request.headers),
             number,
-            targets: targets.collect(),
+            targets,
             head,
             body,
         }
     }
 
+    /// Stores an entry, unless the URL was written to since this fetch began.
     async fn save(&self, entry: &Arc<Entry>) {
         let flight = Arc::clone(&self.guard.flight);
-        self.request
-            .cache()
-            .entries
-            .save(self.request.key, Arc::clone(entry), move || {
-                !flight.is_invalidated()
-            })
+        let is_current = move || !flight.is_invalidated();
+        let entries = &self.request.cache().entries;
+        entries
+            .save(self.request.key, Arc::clone(entry), is_current)
             .await;
     }
 
-    /// Sends similar requests straight to the origin for a while, unless the response is an error
-    /// that may pass, or that this client has provoked.
+    /// Makes similar requests go straight to the origin for a while, after a response that could
+    /// not be stored. Does nothing if the response says little about other requests.
     fn remember_unstorable(&self, head: &Head) {
         let request = &self.request;
-        // The responses to a `HEAD` and to a range that the cache would not have asked for say
-        // nothing about other requests.
-        let is_odd_part = head.status == StatusCode::PARTIAL_CONTENT
-            && conditions::widened_range(&request.headers).is_none();
-        let is_usual = !self.is_direct || request.method == Method::GET && !is_odd_part;
-        if is_usual && matches!(head.status.as_u16(), 200..304 | 307 | 308 | 404 | 410) {
-            request
-                .cache()
-                .flights
-                .on_unstorable(request.class(), request.now());
+        if self.is_direct {
+            // The cache itself would not have sent a `HEAD`, or a range that it cannot widen.
+            let is_unusual_range = head.status == StatusCode::PARTIAL_CONTENT
+                && conditions::widened_range(&request.headers).is_none();
+            if request.method != Method::GET || is_unusual_range {
+                return;
+            }
+        }
+        // Any other status may be temporary, or provoked by this client.
+        let is_typical_status = matches!(head.status.as_u16(), 200..304 | 307 | 308 | 404 | 410);
+        if is_typical_status {
+            request.mark_unstorable();
         }
     }
 
-    /// Removes the entries that could have answered this request, after a response that has not
-    /// replaced them.
+    /// Removes the entries that could have answered this request, if `response` has made them
+    /// obsolete without replacing them.
     async fn remove_superseded(&self, response: &Head) {
-        let entries = &self.request.cache().entries;
-        // A monitor's `HEAD` would otherwise remove the stale page that could cover an outage.
-        let is_confirmation = self.request.method == Method::HEAD
+        let request = &self.request;
+        // A monitor's `HEAD` must not remove the stale page that could cover an outage.
+        let is_cacheable_head = request.method == Method::HEAD
+            && response.status == StatusCode::OK
             && response.has_lifetime()
-            && storing::may_store(response, &self.request.headers);
-        if storing::supersedes(response)
-            && !(is_confirmation && response.status == StatusCode::OK)
-            && entries.disk.contains(self.request.key)
-        {
-            let headers = self.request.headers.clone();
-            let context = self.request.context;
+            && storing::may_store(response, &request.headers);
+        if is_cacheable_head || !storing::supersedes(response) {
+            return;
+        }
+
+        let entries = &request.cache().entries;
+        if entries.disk.contains(request.key) {
+            let headers = request.headers.clone();
+            let context = request.context;
             entries
-                .remove(self.request.key, move |entry| {
-                    entry.matches(&headers, context)
-                })
+                .remove(request.key, move |entry| entry.matches(&headers, context))
                 .await;
         }
     }

@@ -1,4 +1,5 @@
-//! A body, or a run of its slices, on its way into the cache. Readers follow it while it arrives.
+//! A body, or a run of its slices, on its way into the cache. Readers subscribe to such a *fill*,
+//! and get its bytes as they arrive.
 //!
 //! 1. A fill keeps pace with its fastest reader. It holds the bytes in memory until that reader has
 //!    them and their slice is on the disk, where slower readers find them.
@@ -22,7 +23,7 @@ use tokio::time::sleep;
 
 use crate::entries::Entries;
 use crate::id::Id;
-use crate::rules::conditions::SLICE;
+use crate::rules::conditions::{SLICE, slice_start};
 use crate::status::CacheError;
 use crate::upstream::Chunks;
 
@@ -32,18 +33,19 @@ const READ_AHEAD: u64 = 256 << 10;
 const SHORT_REST: u64 = 4 << 20;
 /// How long a fill goes on without readers.
 const LINGER: Duration = Duration::from_secs(3);
-/// The memory in which fills collect their slices, in bytes. Beyond a client's share of it, bodies
+/// The memory in which fills assemble their slices, in bytes. Beyond a client's share of it, bodies
 /// are only passed on.
-const STORING: usize = 96 << 20;
+const MAX_BUFFERED: usize = 96 << 20;
 
 /// The fills of a node, by the ids of their bodies.
 pub(crate) struct Fills {
     running: Mutex<HashMap<Id, Vec<Weak<Fill>>>>,
-    storing: Pool,
+    memory: Pool,
 }
 
+/// One download of a range of a body.
 pub(crate) struct Fill {
-    /// The bytes that it brings. The end is `u64::MAX` if it is unknown.
+    /// The bytes that it downloads. The end is `u64::MAX` if it is unknown.
     range: Range<u64>,
     /// The position of the fastest reader.
     demand: AtomicU64,
@@ -55,11 +57,12 @@ pub(crate) struct Fill {
 #[derive(Default)]
 struct Progress {
     /// Whether the response has begun, and has the right version.
-    is_open: bool,
+    has_started: bool,
     /// The bytes in memory, by their positions.
     chunks: BTreeMap<u64, Bytes>,
     /// Readers may have the bytes before this position.
     available: u64,
+    /// How the fill has ended; `None` while it runs.
     end: Option<Result<(), CacheError>>,
 }
 
@@ -74,16 +77,16 @@ pub(crate) enum Next {
     Bytes(Bytes),
     /// The fill does not have these bytes in memory, or never had them.
     Absent,
-    /// It has ended before them.
+    /// The fill has ended before these bytes.
     End(Result<(), CacheError>),
 }
 
-/// The duty to feed a fill. Dropping it before [`Self::finish`] fails the fill.
+/// The writing side of a fill. Dropping it before [`Self::finish`] fails the fill.
 pub(crate) struct FillWriter {
     fills: Arc<Fills>,
     pub(crate) fill: Arc<Fill>,
     body: Id,
-    /// `None` if the slices are not stored.
+    /// The memory for assembling slices; `None` if the slices are not stored.
     permit: Option<Permit>,
     /// The position after the last byte that has arrived.
     pub(crate) received: u64,
@@ -95,13 +98,15 @@ impl Fills {
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
             running: Mutex::default(),
-            storing: Pool::new(STORING),
+            memory: Pool::new(MAX_BUFFERED),
         })
     }
 
-    /// Follows a fill that is about to bring the first bytes of `range`, other than `except`. If
-    /// there is none, begins one, which the caller has to feed. A fill that has passed these bytes
-    /// counts only if `is_stored` finds them.
+    /// Subscribes to a running fill of `body`, other than `except`, that can supply the start of
+    /// `range`. If there is none, registers a new fill, and also returns its writer, which the
+    /// caller must run.
+    ///
+    /// `is_stored` says whether the start of `range` is on the disk.
     pub(crate) fn join(
         self: &Arc<Self>,
         body: Id,
@@ -110,35 +115,26 @@ impl Fills {
         except: Option<&Arc<Fill>>,
         is_stored: impl Fn() -> bool,
     ) -> (Subscription, Option<FillWriter>) {
-        let is_near = |fill: &Arc<Fill>| {
-            let progress = fill.progress.borrow();
-            fill.range.contains(&range.start)
-                && range.start < progress.available + 2 * SLICE
-                && progress.end.is_none()
-        };
-        // The disk is asked last, because a fill stores a slice before it drops it from memory.
-        let has_bytes = |fill: &Arc<Fill>| {
-            fill.first_in_memory()
-                .is_some_and(|first| first <= range.start)
-                || is_stored()
-        };
         let mut running = self.running.lock();
-        let others = running
-            .get(&body)
-            .into_iter()
-            .flatten()
-            .filter_map(Weak::upgrade);
-        match others
-            .filter(|fill| except.is_none_or(|except| !Arc::ptr_eq(except, fill)))
-            .filter(is_near)
-            .find(has_bytes)
-        {
-            Some(fill) => (fill.subscribe(), None),
-            None => {
-                let writer = self.register(&mut running, body, range, client);
-                (writer.fill.subscribe(), Some(writer))
+        if let Some(fills) = running.get(&body) {
+            for fill in fills.iter().filter_map(Weak::upgrade) {
+                let is_excluded = except.is_some_and(|except| Arc::ptr_eq(except, &fill));
+                if is_excluded || !fill.is_running_near(range.start) {
+                    continue;
+                }
+                // The disk is checked last, because a fill stores a slice before it drops it from
+                // memory.
+                let is_undropped = fill
+                    .first_in_memory()
+                    .is_some_and(|first| first <= range.start);
+                if is_undropped || is_stored() {
+                    return (fill.subscribe(), None);
+                }
             }
         }
+
+        let writer = self.register(&mut running, body, range, client);
+        (writer.fill.subscribe(), Some(writer))
     }
 
     /// Begins a fill for a response that has arrived.
@@ -151,6 +147,8 @@ impl Fills {
         self.register(&mut self.running.lock(), body, range, client)
     }
 
+    /// Adds a new fill to `running`, and returns its writer. The fill stores its slices only if
+    /// `client` can be charged the memory for that.
     fn register(
         self: &Arc<Self>,
         running: &mut HashMap<Id, Vec<Weak<Fill>>>,
@@ -158,26 +156,25 @@ impl Fills {
         range: Range<u64>,
         client: Client,
     ) -> FillWriter {
-        let most = usize::try_from((range.end - range.start).min(SLICE + READ_AHEAD))
-            .unwrap_or(usize::MAX);
         let start = range.start;
-        let progress = Progress {
-            available: range.start,
-            ..Progress::default()
-        };
+        let max_buffered = (range.end - start).min(SLICE + READ_AHEAD);
         let fill = Arc::new(Fill {
             range,
-            demand: start.into(),
+            demand: AtomicU64::new(start),
             demand_rose: Notify::new(),
-            progress: watch::Sender::new(progress),
+            progress: watch::Sender::new(Progress {
+                available: start,
+                ..Progress::default()
+            }),
         });
         running.entry(body).or_default().push(Arc::downgrade(&fill));
-        let permit = self.storing.take(client, most);
+
+        let charge = usize::try_from(max_buffered).unwrap_or(usize::MAX);
         FillWriter {
             fills: Arc::clone(self),
             fill,
             body,
-            permit,
+            permit: self.memory.take(client, charge),
             received: start,
             unstored: start.next_multiple_of(SLICE),
         }
@@ -192,11 +189,11 @@ impl Fill {
         }
     }
 
-    /// Runs the work that feeds this fill, but for no longer than [`LINGER`] after its last reader
-    /// has left.
+    /// Runs `writing`, the work that writes this fill, but for no longer than [`LINGER`] after the
+    /// last reader has left.
     pub(crate) async fn while_subscribed(
         &self,
-        feeding: impl Future<Output = Result<(), CacheError>>,
+        writing: impl Future<Output = Result<(), CacheError>>,
     ) -> Result<(), CacheError> {
         let abandoned = async {
             loop {
@@ -209,83 +206,107 @@ impl Fill {
         };
         tokio::select! {
             biased;
-            end = feeding => end,
+            end = writing => end,
             () = abandoned => Err(CacheError::Truncated),
         }
     }
 
-    /// The position after the last byte that it brings.
+    /// Returns the position after the last byte of this fill.
     pub(crate) fn end(&self) -> u64 {
         self.range.end
     }
 
-    /// The position of its first byte in memory; `None` if it has failed.
+    /// Returns the position before which the fill has dropped its bytes from memory, or `None` if
+    /// the fill has failed.
     pub(crate) fn first_in_memory(&self) -> Option<u64> {
         let progress = self.progress.borrow();
-        (!matches!(progress.end, Some(Err(_)))).then(|| {
-            progress
-                .chunks
-                .keys()
-                .next()
-                .map_or(progress.available, |first| *first)
-        })
+        if matches!(progress.end, Some(Err(_))) {
+            return None;
+        }
+        let first_chunk = progress.chunks.keys().next().copied();
+        Some(first_chunk.unwrap_or(progress.available))
+    }
+
+    /// Returns whether the fill is still running, includes `position`, and has less than two slices
+    /// to go until there.
+    fn is_running_near(&self, position: u64) -> bool {
+        let progress = self.progress.borrow();
+        progress.end.is_none()
+            && self.range.contains(&position)
+            && position < progress.available + 2 * SLICE
     }
 }
 
 impl Subscription {
-    /// Whether the response has begun.
-    pub(crate) fn is_open(&self) -> bool {
-        self.progress.borrow().is_open
+    /// Returns whether the response has begun.
+    pub(crate) fn has_started(&self) -> bool {
+        self.progress.borrow().has_started
     }
 
-    /// Waits until the response has begun.
-    pub(crate) async fn opened(&mut self) -> Result<(), CacheError> {
+    /// Waits until the response has begun. Returns the fill's error if it fails before that.
+    pub(crate) async fn wait_for_start(&mut self) -> Result<(), CacheError> {
         let progress = self
             .progress
-            .wait_for(|progress| progress.is_open || progress.end.is_some())
-            .await;
-        progress.map_or(Err(CacheError::Truncated), |progress| {
-            progress.end.filter(|_| !progress.is_open).unwrap_or(Ok(()))
-        })
+            .wait_for(|progress| progress.has_started || progress.end.is_some())
+            .await
+            .map_err(|_| CacheError::Truncated)?;
+        match progress.end {
+            Some(Err(error)) if !progress.has_started => Err(error),
+            Some(_) | None => Ok(()),
+        }
     }
 
-    /// Waits for the bytes at a position.
+    /// Waits until the bytes at `position` have arrived, or the fill has ended.
     pub(crate) async fn read(&mut self, position: u64) -> Next {
         if !self.fill.range.contains(&position) {
             return Next::Absent;
         }
-        if self.fill.demand.fetch_max(position, Ordering::Relaxed) < position {
+        // The writer pauses when it is too far ahead of the fastest reader.
+        let previous_demand = self.fill.demand.fetch_max(position, Ordering::Relaxed);
+        if position > previous_demand {
             self.fill.demand_rose.notify_one();
         }
-        let Ok(progress) = self
+
+        let arrival = self
             .progress
-            .wait_for(|progress| position < progress.available || progress.end.is_some())
-            .await
-        else {
+            .wait_for(|progress| position < progress.available || progress.end.is_some());
+        let Ok(progress) = arrival.await else {
             return Next::End(Err(CacheError::Truncated));
         };
-        match progress.end.filter(|_| position >= progress.available) {
-            Some(end) => Next::End(end),
-            None => progress
-                .bytes_at(position)
-                .map_or(Next::Absent, Next::Bytes),
+        if let Some(end) = progress.end
+            && position >= progress.available
+        {
+            return Next::End(end);
+        }
+        match progress.bytes_at(position) {
+            Some(bytes) => Next::Bytes(bytes),
+            None => Next::Absent,
         }
     }
 }
 
 impl Progress {
+    /// Returns the bytes from `position` to the end of their chunk, if they are in memory.
     fn bytes_at(&self, position: u64) -> Option<Bytes> {
         let (start, chunk) = self.chunks.range(..=position).next_back()?;
-        usize::try_from(position - start)
-            .ok()
-            .filter(|offset| *offset < chunk.len())
-            .map(|offset| chunk.slice(offset..))
+        let offset = usize::try_from(position - start).ok()?;
+        (offset < chunk.len()).then(|| chunk.slice(offset..))
+    }
+
+    /// Drops the chunks that lie entirely before `position` from memory.
+    fn drop_chunks_before(&mut self, position: u64) {
+        while let Some((start, chunk)) = self.chunks.first_key_value() {
+            if start + chunk.len() as u64 > position {
+                break;
+            }
+            self.chunks.pop_first();
+        }
     }
 }
 
 impl FillWriter {
-    /// Receives the bytes of the fill from a body that begins at `position`, and stores the
-    /// complete slices.
+    /// Reads the fill's range from `chunks`, a body whose first byte is at `position`. Passes the
+    /// bytes to the readers, and stores each slice when it is complete.
     pub(crate) async fn receive(
         &mut self,
         entries: &Arc<Entries>,
@@ -294,47 +315,65 @@ impl FillWriter {
     ) -> Result<(), CacheError> {
         self.fill
             .progress
-            .send_modify(|progress| progress.is_open = true);
+            .send_modify(|progress| progress.has_started = true);
         let end = self.fill.range.end;
-        let mut limit = None;
+        let mut stop_at = None;
         while self.received < end {
             self.publish();
-            self.wait_for_readers(position, &mut limit).await?;
-            let Some(chunk) = chunks.next().await.transpose()? else {
-                return if end == u64::MAX {
-                    Ok(())
-                } else {
-                    Err(CacheError::Truncated)
-                };
+            if self.has_readers() {
+                stop_at = None;
+            }
+            if !self.wait_for_demand().await {
+                // Without readers, the download goes on a little, but only to store the bytes.
+                let limit = *stop_at.get_or_insert(self.limit_without_readers(position));
+                if !self.is_storing() || position >= limit {
+                    return Err(CacheError::Truncated);
+                }
+            }
+
+            let chunk = match chunks.next().await {
+                Some(chunk) => chunk?,
+                // A body of unknown length may end anywhere.
+                None if end == u64::MAX => return Ok(()),
+                None => return Err(CacheError::Truncated),
             };
-            // An origin that ignores ranges sends bytes before and after the wanted ones.
-            let offset = |wanted: u64| {
-                usize::try_from(wanted.saturating_sub(position))
-                    .map_or(chunk.len(), |offset| offset.min(chunk.len()))
-            };
-            let wanted = chunk.slice(offset(self.received)..offset(end));
+            self.buffer(&chunk, position);
             position += chunk.len() as u64;
-            let start = self.received;
-            self.received += wanted.len() as u64;
-            self.fill.progress.send_if_modified(|progress| {
-                progress
-                    .chunks
-                    .extend(Some((start, wanted)).filter(|(_, wanted)| !wanted.is_empty()));
-                false
-            });
             while self.received >= self.unstored + SLICE {
                 self.store_slice(entries).await;
             }
         }
-        // Only a connection whose body was read to its end is used again.
+
+        // A connection is reused only if its body was polled to the end.
         if position == end {
             chunks.next().now_or_never();
         }
         Ok(())
     }
 
-    /// Stores what has arrived of the next slice. Call it only for a complete one, or for the last
-    /// one of a body.
+    /// Keeps those bytes of a chunk at `position` that the fill still needs. An origin that ignores
+    /// ranges also sends bytes before and after them.
+    fn buffer(&mut self, chunk: &Bytes, position: u64) {
+        let offset_of = |target: u64| {
+            let offset = usize::try_from(target.saturating_sub(position)).unwrap_or(usize::MAX);
+            offset.min(chunk.len())
+        };
+        let needed = chunk.slice(offset_of(self.received)..offset_of(self.fill.range.end));
+        if needed.is_empty() {
+            return;
+        }
+
+        let start = self.received;
+        self.received += needed.len() as u64;
+        // Returning false wakes no reader. They get these bytes when they are published.
+        self.fill.progress.send_if_modified(|progress| {
+            progress.chunks.insert(start, needed);
+            false
+        });
+    }
+
+    /// Stores what has arrived of the next slice. Call it only when that slice is complete, or is
+    /// the last one of its body.
     pub(crate) async fn store_slice(&mut self, entries: &Arc<Entries>) {
         if self.permit.is_some() && self.unstored < self.received {
             entries
@@ -344,86 +383,73 @@ impl FillWriter {
         self.unstored += SLICE;
     }
 
-    /// What has arrived of the next slice.
+    /// Copies what has arrived of the next slice to store into one buffer.
     pub(crate) fn next_slice(&self) -> Vec<u8> {
         let progress = self.fill.progress.borrow();
-        let end = self.received.min(self.unstored + SLICE);
-        let length = usize::try_from(end.saturating_sub(self.unstored)).unwrap_or_default();
+        let length = self.received.saturating_sub(self.unstored).min(SLICE);
+        let length = usize::try_from(length).unwrap_or_default();
+
         let mut slice = Vec::with_capacity(length);
-        while let Some(chunk) = progress
-            .bytes_at(self.unstored + slice.len() as u64)
-            .filter(|_| slice.len() < length)
-        {
-            slice.extend_from_slice(&chunk[..chunk.len().min(length - slice.len())]);
+        while slice.len() < length {
+            let Some(mut chunk) = progress.bytes_at(self.unstored + slice.len() as u64) else {
+                break;
+            };
+            chunk.truncate(length - slice.len());
+            slice.extend_from_slice(&chunk);
         }
         slice
     }
 
-    /// Whether it has kept every byte, in memory or on the disk.
+    /// Returns whether the fill stores its slices, so that every byte is in memory or on the disk.
     pub(crate) fn is_storing(&self) -> bool {
         self.permit.is_some()
     }
 
-    /// Lets the readers have the rest, and tells them how the fill has ended.
+    /// Publishes the remaining bytes to the readers, together with the result of the fill.
     pub(crate) fn finish(self, end: Result<(), CacheError>) {
         self.fill.progress.send_modify(|progress| {
-            (progress.available, progress.end) = (self.received, Some(end))
+            progress.available = self.received;
+            progress.end = Some(end);
         });
     }
 
-    /// Lets the readers have what has arrived, and drops what nobody needs from memory any more.
+    /// Lets the readers have what has arrived. Drops the chunks that the fastest reader has passed,
+    /// unless they still have to be stored.
     fn publish(&self) {
-        let needed = self
-            .fill
-            .demand
-            .load(Ordering::Relaxed)
-            .min(if self.is_storing() {
-                self.unstored
-            } else {
-                u64::MAX
-            });
+        let mut first_needed = self.fill.demand.load(Ordering::Relaxed);
+        if self.is_storing() {
+            first_needed = first_needed.min(self.unstored);
+        }
         self.fill.progress.send_modify(|progress| {
             progress.available = self.received;
-            while let Some(first) = progress
-                .chunks
-                .first_entry()
-                .filter(|first| first.key() + first.get().len() as u64 <= needed)
-            {
-                first.remove();
-            }
+            progress.drop_chunks_before(first_needed);
         });
     }
 
-    /// Waits until a reader needs more. Without readers, fails when the body has reached `limit`,
-    /// which it sets.
-    async fn wait_for_readers(
-        &self,
-        position: u64,
-        limit: &mut Option<u64>,
-    ) -> Result<(), CacheError> {
+    /// Waits until the fastest reader needs more bytes. Returns false if there are no readers.
+    async fn wait_for_demand(&self) -> bool {
+        // A fill that is not stored reads on only when a reader waits for its next byte.
+        let read_ahead = if self.is_storing() { READ_AHEAD } else { 1 };
         while self.has_readers() {
-            *limit = None;
-            if self.received
-                < self.fill.demand.load(Ordering::Relaxed)
-                    + if self.is_storing() { READ_AHEAD } else { 1 }
-            {
-                return Ok(());
+            if self.received < self.fill.demand.load(Ordering::Relaxed) + read_ahead {
+                return true;
             }
             tokio::select! {
                 () = self.fill.demand_rose.notified() => {}
                 () = self.fill.progress.closed() => {}
             }
         }
+        false
+    }
+
+    /// Returns where the download stops if its last reader leaves at `position`: at the end of the
+    /// fill if that is near, and otherwise at the end of the current slice.
+    fn limit_without_readers(&self, position: u64) -> u64 {
         let end = self.fill.range.end;
-        let limit = *limit.get_or_insert(if end.saturating_sub(position) <= SHORT_REST {
+        if end.saturating_sub(position) <= SHORT_REST {
             end
         } else {
-            (position / SLICE + 1) * SLICE
-        });
-        if self.is_storing() && position < limit {
-            Ok(())
-        } else {
-            Err(CacheError::Truncated)
+            slice_start(position) + SLICE
         }
     }
 
@@ -434,15 +460,19 @@ impl FillWriter {
 
 impl Drop for FillWriter {
     fn drop(&mut self) {
+        // A fill that was not finished has failed.
         self.fill.progress.send_modify(|progress| {
-            progress.end = progress.end.or(Some(Err(CacheError::Truncated)))
+            if progress.end.is_none() {
+                progress.end = Some(Err(CacheError::Truncated));
+            }
         });
+
         let mut running = self.fills.running.lock();
-        running
-            .entry(self.body)
-            .and_modify(|all| all.retain(|fill| fill.as_ptr() != Arc::as_ptr(&self.fill)));
-        if running.get(&self.body).is_some_and(Vec::is_empty) {
-            running.remove(&self.body);
+        if let Some(fills) = running.get_mut(&self.body) {
+            fills.retain(|fill| fill.as_ptr() != Arc::as_ptr(&self.fill));
+            if fills.is_empty() {
+                running.remove(&self.body);
+            }
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The fetches that are under way, so that concurrent requests for a URL share one (request
 //! collapsing).
 //!
-//! A fetch stays here until its response is stored, so a request always finds the one or the other.
+//! A fetch stays here until its response is stored, so a request always finds either the fetch or
+//! the entry.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,13 +18,13 @@ use crate::fill::Fill;
 use crate::id::Id;
 use crate::status::CacheError;
 
-/// For how many milliseconds a node remembers that it could not store the response to a kind of
-/// request.
-const REMEMBERED_FOR: u64 = 60_000;
-/// How many such kinds it remembers.
-const MAX_REMEMBERED: usize = 65_536;
+/// For how many milliseconds a node remembers that it could not store the response for a class of
+/// requests.
+const UNSTORABLE_FOR: u64 = 60_000;
+/// The most such classes that a node remembers.
+const MAX_UNSTORABLE: usize = 65_536;
 
-/// How a fetch has ended, for those who wait for it.
+/// The result of a fetch, for the requests that wait for it.
 #[derive(Clone)]
 pub(crate) enum FlightResult {
     /// Its response is being stored. The body may still be arriving.
@@ -33,33 +34,38 @@ pub(crate) enum FlightResult {
     Failed(CacheError),
 }
 
-/// A fetch of a URL.
+/// A running fetch of a URL.
 pub(crate) struct Flight {
-    /// The requests that may wait for it; `None` if none may.
+    /// The class of requests that may wait for it; `None` if none may.
     class: Option<Id>,
-    /// The number of the purges when it began.
+    /// The number of the latest purge when it began.
     pub(crate) begun: PurgeNumber,
-    /// Whether a write to the URL has overtaken it.
+    /// Whether the URL was written to since it began, so that its response may be outdated.
     is_invalidated: AtomicBool,
     result: watch::Sender<Option<FlightResult>>,
 }
 
-/// The duty to run a fetch. Dropping it ends the fetch, and releases all who still wait.
+/// Held by the task that runs a fetch. Dropping it unregisters the fetch, and wakes the requests
+/// that still wait.
 pub(crate) struct FlightGuard {
     flights: Arc<Flights>,
     key: Id,
     pub(crate) flight: Arc<Flight>,
 }
 
+/// What a request has to do after [`Flights::join`].
 pub(crate) enum Role {
+    /// Run a new fetch.
     Lead(FlightGuard),
+    /// Wait for a fetch that is already running.
     Follow(Arc<Flight>),
 }
 
 /// The fetches of a node, by the keys of their URLs.
 pub(crate) struct Flights {
     running: Mutex<HashMap<Id, Vec<Arc<Flight>>>>,
-    /// When the response to a kind of request last could not be stored (Varnish's *hit-for-miss*).
+    /// When the response for a class of requests last could not be stored (Varnish's
+    /// *hit-for-miss*).
     unstorable: quick_cache::sync::Cache<Id, WallTime>,
 }
 
@@ -68,28 +74,28 @@ impl Flight {
         self.is_invalidated.load(Ordering::SeqCst)
     }
 
-    /// How it has ended; `None` while it waits for the headers of its response.
+    /// Returns the result, or `None` while the fetch still waits for the headers of its response.
     pub(crate) fn result(&self) -> Option<FlightResult> {
         self.result.borrow().clone()
     }
 
-    /// Completes when no other request waits for it.
+    /// Waits until no other request waits for this fetch.
     pub(crate) async fn abandoned(&self) {
         self.result.closed().await;
     }
 
+    /// Waits for the result of the fetch.
     pub(crate) async fn wait(&self) -> FlightResult {
-        let mut result = self.result.subscribe();
-        result
-            .wait_for(Option::is_some)
-            .await
-            .ok()
-            .and_then(|result| result.clone())
-            .unwrap_or(FlightResult::NotStored)
+        let mut receiver = self.result.subscribe();
+        let Ok(result) = receiver.wait_for(Option::is_some).await else {
+            return FlightResult::NotStored;
+        };
+        result.clone().unwrap_or(FlightResult::NotStored)
     }
 }
 
 impl FlightGuard {
+    /// Publishes the result to the requests that wait for this fetch.
     pub(crate) fn complete(&self, result: FlightResult) {
         self.flight.result.send_replace(Some(result));
     }
@@ -98,15 +104,18 @@ impl FlightGuard {
 impl Drop for FlightGuard {
     fn drop(&mut self) {
         let mut running = self.flights.running.lock();
-        running
-            .entry(self.key)
-            .and_modify(|all| all.retain(|flight| !Arc::ptr_eq(flight, &self.flight)));
-        if running.get(&self.key).is_some_and(Vec::is_empty) {
-            running.remove(&self.key);
+        if let Some(flights) = running.get_mut(&self.key) {
+            flights.retain(|flight| !Arc::ptr_eq(flight, &self.flight));
+            if flights.is_empty() {
+                running.remove(&self.key);
+            }
         }
-        self.flight
-            .result
-            .send_modify(|result| _ = result.get_or_insert(FlightResult::NotStored));
+        // If the fetch ends without a result, each waiting request fetches for itself.
+        self.flight.result.send_modify(|result| {
+            if result.is_none() {
+                *result = Some(FlightResult::NotStored);
+            }
+        });
     }
 }
 
@@ -114,11 +123,13 @@ impl Flights {
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
             running: Mutex::default(),
-            unstorable: quick_cache::sync::Cache::new(MAX_REMEMBERED),
+            unstorable: quick_cache::sync::Cache::new(MAX_UNSTORABLE),
         })
     }
 
-    /// Follows a running fetch of that kind which `is_usable` accepts, or else begins one.
+    /// Finds a running fetch of the URL `key` that has the same `class`, and that `is_usable`
+    /// accepts. Otherwise registers a new fetch, for which `begun` is the number of the latest
+    /// purge. A fetch without a class is never shared.
     pub(crate) fn join(
         self: &Arc<Self>,
         key: Id,
@@ -127,22 +138,22 @@ impl Flights {
         is_usable: impl Fn(&Flight) -> bool,
     ) -> Role {
         let mut running = self.running.lock();
-        let all = running.entry(key).or_default();
-        if let Some(flight) = all.iter().find(|flight| {
-            class.is_some()
-                && flight.class == class
-                && !flight.is_invalidated()
-                && is_usable(flight)
-        }) {
-            return Role::Follow(Arc::clone(flight));
+        let flights = running.entry(key).or_default();
+        if class.is_some() {
+            for flight in flights.iter() {
+                if flight.class == class && !flight.is_invalidated() && is_usable(flight) {
+                    return Role::Follow(Arc::clone(flight));
+                }
+            }
         }
+
         let flight = Arc::new(Flight {
             class,
             begun,
-            is_invalidated: false.into(),
+            is_invalidated: AtomicBool::new(false),
             result: watch::Sender::new(None),
         });
-        all.push(Arc::clone(&flight));
+        flights.push(Arc::clone(&flight));
         Role::Lead(FlightGuard {
             flights: Arc::clone(self),
             key,
@@ -152,18 +163,18 @@ impl Flights {
 
     /// Keeps the running fetches of a URL from being stored or joined.
     pub(crate) fn invalidate(&self, key: Id) {
-        self.running
-            .lock()
-            .get(&key)
-            .into_iter()
-            .flatten()
-            .for_each(|flight| flight.is_invalidated.store(true, Ordering::SeqCst));
+        if let Some(flights) = self.running.lock().get(&key) {
+            for flight in flights {
+                flight.is_invalidated.store(true, Ordering::SeqCst);
+            }
+        }
     }
 
+    /// Returns whether the response for this class of requests recently could not be stored.
     pub(crate) fn is_unstorable(&self, class: Id, now: WallTime) -> bool {
         self.unstorable
             .get(&class)
-            .is_some_and(|since| now.0.abs_diff(since.0) < REMEMBERED_FOR)
+            .is_some_and(|since| now.0.abs_diff(since.0) < UNSTORABLE_FOR)
     }
 
     pub(crate) fn on_unstorable(&self, class: Id, now: WallTime) {

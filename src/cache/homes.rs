@@ -32,6 +32,7 @@ use crate::Worker;
 use crate::departures::unless_departed;
 use crate::id::Id;
 use crate::origins::{Origin, PublicUrl, Terms};
+use crate::reply::Answer;
 use crate::request::{Message, Request, Sender};
 use crate::rules::forwarding::{self, BETWEEN_NODES};
 use crate::status::{CacheError, Status};
@@ -40,17 +41,19 @@ use crate::upstream::{Chunks, Response};
 /// How many homes are tried.
 const MAX_HOMES: usize = 2;
 /// How long a home may take to learn the purges that its caller knows.
-const CATCH_UP: Duration = Duration::from_millis(200);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long a home may take to drop a URL.
-const INVALIDATION: Duration = Duration::from_secs(2);
+const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a node that waits for a home checks that it is alive.
-const LOOK: Duration = Duration::from_millis(250);
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The values of [`BETWEEN_NODES`] in a response. It is the origin's:
+// The values of `BETWEEN_NODES` in the response of a home.
+
+/// The response is the origin's.
 const ANSWERED: &str = "answered";
-/// It is stale, because the origin has failed.
+/// The response is stale, because the origin has failed.
 const STALE: &str = "stale";
-/// It cannot be shared.
+/// The response cannot be shared.
 const NOT_SHARED: &str = "not-shared";
 /// The origin is silent.
 const TIMEOUT: &str = "timeout";
@@ -74,60 +77,64 @@ struct Call {
 }
 
 impl Request {
-    /// Gets the URL with those headers from its home. `None` if this node has to ask the origin
-    /// itself. With `has_fallback`, the home does not wait for an origin that is down.
+    /// Requests the URL from its home node, with the given headers. Returns `None` if this node has
+    /// to ask the origin itself. With `has_fallback`, the home does not wait for an origin that is
+    /// down.
     pub(crate) async fn ask_home(
         &self,
         headers: &HeaderMap,
         has_fallback: bool,
     ) -> Option<Result<Response, CacheError>> {
-        let server = self
-            .origin
-            .servers
+        let servers = &self.origin.servers;
+        let preferred_server = servers
             .iter()
             .position(|server| !server.is_down())
-            .unwrap_or_default();
+            .unwrap_or(0);
         for (id, home) in self.homes(self.key).await {
+            let call = self.call_home(&home, Method::GET, &self.url, headers, has_fallback);
             let answer = tokio::select! {
-                answer = self.call(&home, Method::GET, &self.url, headers, has_fallback) => answer,
-                () = suspected(Data::clone(&self.worker), id) => None,
-                // The home may be waiting for an origin that hangs. This node should learn that
-                // too.
-                never = self.watch(server) => match never {},
+                answer = call => answer,
+                () = until_suspected(Data::clone(&self.worker), id) => None,
+                // The home may be waiting for an origin that hangs, so probe the origin meanwhile.
+                never = self.probe_while_silent(preferred_server) => match never {},
             };
-            if let Some(answer) = answer {
-                return Some(answer.map(|response| Response {
-                    body: while_alive(&self.worker, id, response.body),
-                    ..response
-                }));
+            match answer {
+                Some(Ok(mut response)) => {
+                    response.body = while_alive(&self.worker, id, response.body);
+                    return Some(Ok(response));
+                }
+                Some(Err(error)) => return Some(Err(error)),
+                // This home has failed, so try the next one.
+                None => {}
             }
         }
         None
     }
 
-    /// Drops the URL here and at its home, for both schemes.
+    /// Removes the entries of the URL, for HTTP and for HTTPS, here and at their home nodes.
     pub(crate) async fn invalidate(&self) {
-        let invalidate = async |is_https| {
-            let url = PublicUrl {
-                is_https,
-                ..self.url.clone()
-            };
-            let key = self.origin.key(&url, &self.terms);
-            // The home comes first, or this node could fetch the old response from it again.
-            if let Some((_, home)) = self.homes(key).await.first() {
-                timeout(
-                    INVALIDATION,
-                    self.call(home, Method::DELETE, &url, &HeaderMap::new(), false),
-                )
-                .await
-                .ok();
-            }
-            self.cache().invalidate(key).await;
-        };
-        tokio::join!(invalidate(false), invalidate(true));
+        let [http, https] = [false, true].map(|is_https| PublicUrl {
+            is_https,
+            ..self.url.clone()
+        });
+        tokio::join!(self.invalidate_url(&http), self.invalidate_url(&https));
     }
 
-    /// The live nodes that rank before this one for a key.
+    /// Removes the entries of one URL at its home node, and then here. In the other order, this
+    /// node could fetch the old response from the home again.
+    async fn invalidate_url(&self, url: &PublicUrl) {
+        let key = self.origin.key(url, &self.terms);
+        if let Some((_, home)) = self.homes(key).await.first() {
+            let headers = HeaderMap::new();
+            let has_fallback = false;
+            let call = self.call_home(home, Method::DELETE, url, &headers, has_fallback);
+            timeout(INVALIDATION_TIMEOUT, call).await.ok();
+        }
+        self.cache().invalidate(key).await;
+    }
+
+    /// Returns the live nodes that rank above this one for the URL `key`, the best first. The list
+    /// is empty if this node is the home, or if the request comes from another node.
     async fn homes(&self, key: Id) -> Vec<(NodeId, Target)> {
         let service = &self.worker.service;
         if self.sender != Sender::Client || service.is_alone() {
@@ -137,25 +144,22 @@ impl Request {
             Some(zone) => service.nodes_in_zone(zone).await.unwrap_or_default(),
             None => Vec::new(),
         };
-        let score = |id: NodeId| {
-            (
-                shield.contains(&id),
-                Id::of([key.bytes(), id.0.into_bytes()]),
-            )
-        };
-        let own = score(self.worker.id());
-        let members = service.own_members().await.unwrap_or_default();
-        let live = members
-            .into_iter()
-            .filter(|(id, state, _)| *state == MemberState::Alive && score(*id) > own);
-        let mut homes: Vec<_> = live.map(|(id, _, target)| (id, target)).collect();
-        homes.sort_by_cached_key(|(id, _)| Reverse(score(*id)));
+
+        let own_rank = Rank::of(self.worker.id(), key, &shield);
+        let mut homes = Vec::new();
+        for (id, state, target) in service.own_members().await.unwrap_or_default() {
+            if state == MemberState::Alive && Rank::of(id, key, &shield) > own_rank {
+                homes.push((id, target));
+            }
+        }
+        homes.sort_by_cached_key(|(id, _)| Reverse(Rank::of(*id, key, &shield)));
         homes.truncate(MAX_HOMES);
         homes
     }
 
-    /// `None` if the home does not help.
-    async fn call(
+    /// Sends one request to a home node. Returns the response or the origin's error, or `None` if
+    /// the home is unreachable or refuses the request.
+    async fn call_home(
         &self,
         home: &Target,
         method: Method,
@@ -163,7 +167,6 @@ impl Request {
         headers: &HeaderMap,
         has_fallback: bool,
     ) -> Option<Result<Response, CacheError>> {
-        let Worker { service, cache, .. } = &**self.worker;
         let config = &self.origin.config;
         let call = Call {
             site: config.site.clone(),
@@ -171,28 +174,29 @@ impl Request {
             url: url.clone(),
             terms: self.terms.clone(),
             key: self.origin.key(url, &self.terms),
-            purges: cache.purges.read().fingerprint(),
+            purges: self.cache().purges.read().fingerprint(),
             client: self.client,
             has_fallback,
         };
+
         let sent = self.now();
-        let mut request = service
-            .peers
+        let peers = &self.worker.service.peers;
+        // The margin lets the home time out first, and say so.
+        let mut request = peers
             .request(method, self.worker.id(), home, OwnerCall::Cache)
-            .timeout(config.timeout + INVALIDATION);
+            .timeout(config.timeout + INVALIDATION_TIMEOUT);
         *request.headers_mut() = headers.clone();
-        let response = request
-            .insert_header((BETWEEN_NODES, serde_json::to_vec(&call).ok()?))
-            .send()
-            .await
-            .ok()?;
-        let status = response.status();
-        let headers = response.headers().clone();
-        match headers.get(BETWEEN_NODES)?.to_str().ok()? {
-            kind @ (ANSWERED | STALE) => Some(Ok(Response {
-                is_stale: kind == STALE,
-                ..Response::new(self, sent, status, &headers, response)
-            })),
+        let request = request.insert_header((BETWEEN_NODES, serde_json::to_vec(&call).ok()?));
+        let answer = request.send().await.ok()?;
+
+        let answer_headers = answer.headers().clone();
+        match answer_headers.get(BETWEEN_NODES)?.to_str().ok()? {
+            verdict @ (ANSWERED | STALE) => {
+                let mut response =
+                    Response::new(self, sent, answer.status(), &answer_headers, answer);
+                response.is_stale = verdict == STALE;
+                Some(Ok(response))
+            }
             NOT_SHARED => Some(Err(CacheError::NotShared)),
             TIMEOUT => Some(Err(CacheError::Timeout)),
             FAILED => Some(Err(CacheError::Closed)),
@@ -201,80 +205,97 @@ impl Request {
     }
 }
 
-/// Completes when a node no longer counts as alive.
-async fn suspected(worker: Data<Worker>, home: NodeId) {
+/// The rank of a node as the home of a URL. The highest wins, and the fields are compared in their
+/// order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_in_shield_zone: bool,
+    rendezvous_hash: Id,
+}
+
+impl Rank {
+    /// Ranks a node for the URL `key`. `shield` lists the nodes in the origin's shield zone.
+    fn of(node: NodeId, key: Id, shield: &[NodeId]) -> Self {
+        Self {
+            is_in_shield_zone: shield.contains(&node),
+            rendezvous_hash: Id::of([key.bytes(), node.0.into_bytes()]),
+        }
+    }
+}
+
+/// Waits until the node `home` no longer counts as alive.
+async fn until_suspected(worker: Data<Worker>, home: NodeId) {
     loop {
-        sleep(LOOK).await;
+        sleep(LIVENESS_INTERVAL).await;
         let members = worker.service.own_members().await.unwrap_or_default();
-        if !members
+        let is_alive = members
             .iter()
-            .any(|(id, state, _)| *id == home && *state == MemberState::Alive)
-        {
+            .any(|(id, state, _)| *id == home && *state == MemberState::Alive);
+        if !is_alive {
             return;
         }
     }
 }
 
-/// A body from a home, which fails if it pauses while the home is suspect. Its reader then fetches
-/// the rest in another way.
+/// Wraps a body from the node `home` so that it fails if it pauses while that node is suspect. The
+/// reader then fetches the rest elsewhere.
 fn while_alive(worker: &Data<Worker>, home: NodeId, body: Chunks) -> Chunks {
-    let watched = stream::try_unfold(
-        (Data::clone(worker), body),
-        move |(worker, mut body)| async move {
-            let chunk = tokio::select! {
-                biased;
-                chunk = body.next() => chunk.transpose()?,
-                () = suspected(Data::clone(&worker), home) => return Err(CacheError::Truncated),
-            };
-            Ok(chunk.map(|chunk| (chunk, (worker, body))))
-        },
-    );
+    let state = (Data::clone(worker), body);
+    let watched = stream::try_unfold(state, move |(worker, mut body)| async move {
+        let next = tokio::select! {
+            biased;
+            next = body.next() => next,
+            () = until_suspected(Data::clone(&worker), home) => Some(Err(CacheError::Truncated)),
+        };
+        match next {
+            Some(chunk) => Ok(Some((chunk?, (worker, body)))),
+            None => Ok(None),
+        }
+    });
     watched.fuse().boxed_local()
 }
 
-/// Answers an [`OwnerCall::Cache`] of the node `caller`, which has been admitted. `origin_of` finds
-/// an origin by the name of its site and its own.
+/// Handles an [`OwnerCall::Cache`] from the authenticated node `caller`: looks up a URL for which
+/// this node is the home, or invalidates it. `origin_of` finds an origin by the name of its site
+/// and its own name.
 pub async fn answer_as_home(
     worker: Data<Worker>,
     call: &HttpRequest,
     caller: Target,
     origin_of: impl Fn(&str, &str) -> Option<Arc<Origin>>,
 ) -> Result<HttpResponse, Problem> {
-    let refusal = |why: &str| Problem::new(StatusCode::CONFLICT, "not-home", why);
-    let (request, fingerprint) =
-        parse(worker, call, origin_of).ok_or_else(|| refusal("This node has no such origin."))?;
+    let Some((request, fingerprint)) = parse_call(worker, call, origin_of) else {
+        return Err(refusal("This node has no such origin."));
+    };
     if call.method() == Method::DELETE {
         request.cache().invalidate(request.key).await;
         return Ok(HttpResponse::NoContent().finish());
     }
-    let is_behind = request.cache().purges.read().may_be_behind(fingerprint);
-    if is_behind
-        && !matches!(
-            timeout(CATCH_UP, request.worker.exchange_purges(&caller, false)).await,
-            Ok(Some(_))
-        )
-    {
-        return Err(refusal("This node has not learned of all purges yet."));
+
+    // The caller must not get an entry that one of its own purges covers.
+    let may_be_behind = request.cache().purges.read().may_be_behind(fingerprint);
+    if may_be_behind {
+        let pull = timeout(CATCH_UP_TIMEOUT, request.worker.pull_purges(&caller));
+        let has_caught_up = pull.await.unwrap_or(false);
+        if !has_caught_up {
+            return Err(refusal("This node has not learned of all purges yet."));
+        }
     }
-    let (mut response, description) = match unless_departed(&request.departure, request.look_up())
-        .await
-        .unwrap_or(Err(CacheError::Timeout))
-    {
-        Ok((response, status)) => (
-            response,
-            if status == Status::IN_PLACE_OF_ERROR {
-                STALE
-            } else {
-                ANSWERED
-            },
-        ),
-        Err(CacheError::NotShared) => (HttpResponse::NoContent().finish(), NOT_SHARED),
-        Err(CacheError::Timeout | CacheError::Busy) => {
-            (HttpResponse::NoContent().finish(), TIMEOUT)
-        }
-        Err(CacheError::Closed | CacheError::ServerError) => {
-            (HttpResponse::NoContent().finish(), FAILED)
-        }
+
+    let answer = unless_departed(&request.departure, request.look_up()).await;
+    response_for_caller(answer.unwrap_or(Err(CacheError::Timeout)))
+}
+
+/// Converts the result of a lookup into the response for the calling node, and describes it in
+/// [`BETWEEN_NODES`].
+fn response_for_caller(answer: Result<Answer, CacheError>) -> Result<HttpResponse, Problem> {
+    let no_content = || HttpResponse::NoContent().finish();
+    let (mut response, verdict) = match answer {
+        Ok((response, Status::IN_PLACE_OF_ERROR)) => (response, STALE),
+        Ok((response, _)) => (response, ANSWERED),
+        Err(CacheError::NotShared) => (no_content(), NOT_SHARED),
+        Err(CacheError::Timeout | CacheError::Busy) => (no_content(), TIMEOUT),
+        Err(CacheError::Closed | CacheError::ServerError) => (no_content(), FAILED),
         // The caller may have a better connection to the origin.
         Err(CacheError::Unreachable | CacheError::Truncated | CacheError::Changed) => {
             return Err(refusal("The origin has failed."));
@@ -282,24 +303,32 @@ pub async fn answer_as_home(
     };
     response
         .headers_mut()
-        .insert(BETWEEN_NODES, HeaderValue::from_static(description));
+        .insert(BETWEEN_NODES, HeaderValue::from_static(verdict));
     Ok(response)
 }
 
-/// The request that a call describes, and the fingerprint of the caller's purges.
-fn parse(
+/// Builds the error that makes the caller try the next home, or the origin.
+fn refusal(why: &str) -> Problem {
+    Problem::new(StatusCode::CONFLICT, "not-home", why)
+}
+
+/// Returns the request that another node's call describes, and the fingerprint of that node's
+/// purges. Returns `None` if the call is malformed, or if this node does not have the same origin
+/// with the same settings.
+fn parse_call(
     worker: Data<Worker>,
     http: &HttpRequest,
     origin_of: impl Fn(&str, &str) -> Option<Arc<Origin>>,
 ) -> Option<(Rc<Request>, u64)> {
-    let call: Call = serde_json::from_slice(http.headers().get(BETWEEN_NODES)?.as_bytes()).ok()?;
-    // Anything else would become part of the server's name.
-    let is_path = call
-        .terms
-        .target
-        .as_ref()
-        .unwrap_or(&call.url.path)
-        .starts_with('/');
+    let json = http.headers().get(BETWEEN_NODES)?;
+    let call: Call = serde_json::from_slice(json.as_bytes()).ok()?;
+    // The path is appended to the server's URL. Without a slash it would change the server's name.
+    let path = call.terms.target.as_ref().unwrap_or(&call.url.path);
+    if !path.starts_with('/') {
+        return None;
+    }
+
+    let origin = origin_of(&call.site, &call.origin)?;
     let message = Message {
         method: Method::GET,
         url: call.url,
@@ -312,12 +341,9 @@ fn parse(
     let sender = Sender::Node {
         has_fallback: call.has_fallback,
     };
-    let request = Request::new(
-        worker,
-        origin_of(&call.site, &call.origin)?,
-        message,
-        sender,
-        Departure::of(http),
-    );
-    (is_path && request.key == call.key).then_some((request, call.purges))
+    let request = Request::new(worker, origin, message, sender, Departure::of(http));
+    if request.key != call.key {
+        return None;
+    }
+    Some((request, call.purges))
 }

@@ -10,26 +10,21 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Id(pub(crate) u128);
 
 impl Id {
-    /// The hash of a list. Each part is preceded by its length, so that different lists have
+    /// Hashes a list of byte strings. Each is preceded by its length, so that different lists have
     /// different ids.
-    pub(crate) fn of(parts: impl IntoIterator<Item: AsRef<[u8]>>) -> Self {
+    pub(crate) fn of(fields: impl IntoIterator<Item: AsRef<[u8]>>) -> Self {
         let mut hasher = blake3::Hasher::new();
-        for part in parts {
-            hasher
-                .update(&(part.as_ref().len() as u64).to_le_bytes())
-                .update(part.as_ref());
+        for field in fields {
+            let field = field.as_ref();
+            hasher.update(&(field.len() as u64).to_le_bytes());
+            hasher.update(field);
         }
-        Self(
-            hasher
-                .finalize()
-                .as_bytes()
-                .first_chunk()
-                .copied()
-                .map_or(0, u128::from_le_bytes),
-        )
+        let mut prefix = [0; 16];
+        prefix.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
+        Self(u128::from_le_bytes(prefix))
     }
 
-    /// The id of a numbered part of what this id names.
+    /// Derives a numbered id from this one, for example that of a slice from that of its body.
     pub(crate) fn child(self, number: u64) -> Self {
         Self::of([&self.bytes()[..], &number.to_le_bytes()])
     }
@@ -38,7 +33,7 @@ impl Id {
         self.0.to_le_bytes()
     }
 
-    /// Half of the id, for tables in memory.
+    /// Returns the upper half of the id, which is the key for tables in memory.
     pub(crate) fn short(self) -> u64 {
         (self.0 >> 64) as u64
     }

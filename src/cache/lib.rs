@@ -9,20 +9,22 @@
 //! The caller names the origin of each request, and what the rules of its site say. The cache knows
 //! no sites.
 //!
-//! | module | contents |
-//! |---|---|
-//! | `rules` | the rules of HTTP caching, without I/O |
-//! | `visit`, `explain` | a visitor's request: whether it may be shared, and in which form |
-//! | `request`, `lookup`, `reply`, `bypass` | the way of a request: its key, where its response comes from, and its form |
-//! | `flights`, `fetch` | sharing a fetch among requests; storing its response |
-//! | `fill`, `reader` | following a body while it arrives; fetching missing slices |
-//! | `homes`, `upstream`, `connections` | requests to other nodes and to origins; the pools and TLS for origins |
-//! | `origins` | the settings, health, limits and counters of an origin |
-//! | `departures` | ending the work for a client that has left |
-//! | `entries`, `disk`, `id` | what is stored, and its eviction |
-//! | `purges` | spreading and saving purges |
-//! | `compression` | brotli and gzip, for sites too |
-//! | `status` | `Cache-Status`, and errors |
+//! The modules:
+//!
+//! - `rules`: the rules of HTTP caching, without I/O.
+//! - `visit`, `explain`: whether a visitor's request may be shared, and in which form.
+//! - `request`, `lookup`, `reply`, `bypass`: the key of a request, where its response comes from,
+//!   and how that is sent.
+//! - `flights`, `fetch`: sharing a fetch among requests, and storing its response.
+//! - `fill`, `reader`: reading a body while it arrives, and fetching missing slices.
+//! - `homes`, `upstream`, `connections`: requests to other nodes and to origins, and the pools and
+//!   TLS for origins.
+//! - `origins`: the settings, health, limits and counters of an origin.
+//! - `departures`: ending the work for a client that has left.
+//! - `entries`, `disk`, `id`: what is stored, and its eviction.
+//! - `purges`: spreading and saving purges.
+//! - `compression`: brotli and gzip, for sites too.
+//! - `status`: `Cache-Status`, and errors.
 
 mod bypass;
 mod compression;
@@ -83,7 +85,7 @@ const BUFFERS: usize = 64 << 20;
 
 /// The cache of a node, which all its workers share.
 pub struct Cache {
-    /// Signals the first origin.
+    /// Becomes true when the first origin is created.
     is_in_use: watch::Sender<bool>,
     entries: Arc<Entries>,
     purges: PurgeLog,
@@ -125,22 +127,20 @@ impl Cache {
         }))
     }
 
-    /// An origin with those settings. From the first one on, the node follows the purges of the
-    /// others.
+    /// Creates an origin with the given settings. From the first origin on, the node follows the
+    /// purges of the other nodes.
     pub fn origin(&self, config: OriginConfig) -> Arc<Origin> {
         self.is_in_use.send_replace(true);
         Arc::new(Origin::new(config))
     }
 
-    /// Its size, and the state of these origins.
+    /// Reports the size of the cache, and the state of the given origins.
     pub fn describe(&self, origins: &[Arc<Origin>]) -> CacheResponse {
         let origins = origins
             .iter()
             .map(|origin| {
-                (
-                    format!("{}/{}", origin.config.site, origin.config.name),
-                    origin.describe(),
-                )
+                let name = format!("{}/{}", origin.config.site, origin.config.name);
+                (name, origin.describe())
             })
             .collect();
         CacheResponse {
@@ -150,7 +150,7 @@ impl Cache {
         }
     }
 
-    /// Drops the entries of a URL, and what its running fetches would store.
+    /// Removes the entries of a URL, and keeps its running fetches from storing their responses.
     async fn invalidate(&self, key: Id) {
         self.flights.invalidate(key);
         self.entries.remove(key, |_| true).await;
@@ -158,7 +158,7 @@ impl Cache {
 }
 
 impl Worker {
-    /// The cache for the thread of that service.
+    /// Creates the worker for the thread of `service`.
     pub fn new(cache: Arc<Cache>, service: Data<Service>) -> Self {
         Self {
             cache,

@@ -7,7 +7,6 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use actix_web::HttpResponse;
 use actix_web::http::Method;
 use gossip_cdn_schema::site::misses::MissReason;
 use tokio::sync::oneshot;
@@ -17,6 +16,7 @@ use crate::fetch::{Fetch, Fetched};
 use crate::fill::Fill;
 use crate::flights::{Flight, FlightGuard, FlightResult, Role};
 use crate::id::Id;
+use crate::reply::Answer;
 use crate::request::{Request, Sender};
 use crate::rules::{Reuse, conditions, storing};
 use crate::status::{CacheError, Status};
@@ -25,14 +25,11 @@ use crate::status::{CacheError, Status};
 /// request.
 const MAX_ATTEMPTS: usize = 5;
 
-/// A response, and how the cache came by it.
-pub(crate) type Answer = (HttpResponse, Status);
-
 /// How a request goes on if there is no fresh entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// It shares a fetch with similar requests; only with those for this variant, if it knows how
-    /// the responses vary.
+    /// It shares a fetch with similar requests. If it is known how the responses vary, this holds
+    /// its variant, and it shares only with requests for that variant.
     Shared(Option<Id>),
     /// It has a fetch of its own.
     Alone,
@@ -47,6 +44,7 @@ enum AttemptError {
 }
 
 impl From<CacheError> for AttemptError {
+    /// Decides whether an error is worth another attempt, and in which mode.
     fn from(failure: CacheError) -> Self {
         match failure {
             CacheError::Changed => Self::Retry(Mode::Shared(None)),
@@ -62,121 +60,121 @@ impl From<CacheError> for AttemptError {
 }
 
 impl Request {
+    /// Answers a `GET` or `HEAD` from the cache, or by a fetch. Tries again if a shared response
+    /// turns out to be unusable.
     pub(crate) async fn look_up(self: &Rc<Self>) -> Result<Answer, CacheError> {
         self.cache().purges.reconciled().await;
         let mut mode = Mode::Shared(None);
-        for left in (0..MAX_ATTEMPTS).rev() {
-            mode = match self.attempt(mode).await {
+        for attempts_left in (0..MAX_ATTEMPTS).rev() {
+            let suggested_mode = match self.attempt(mode).await {
                 Ok(answer) => return Ok(answer),
-                Err(AttemptError::Failed(failure)) => return Err(failure),
-                Err(AttemptError::Retry(_)) if left == 1 => Mode::Direct,
-                Err(AttemptError::Retry(Mode::Shared(_))) if left == 2 => Mode::Alone,
+                Err(AttemptError::Failed(error)) => return Err(error),
                 Err(AttemptError::Retry(mode)) => mode,
+            };
+            // The last two attempts do not depend on other requests.
+            mode = match (attempts_left, suggested_mode) {
+                (1, _) => Mode::Direct,
+                (2, Mode::Shared(_)) => Mode::Alone,
+                _ => suggested_mode,
             };
         }
         Err(CacheError::Changed)
     }
 
+    /// Makes one attempt: answers from a stored entry if possible, and otherwise fetches the URL.
+    /// If the fetch fails, a stale entry may replace the error.
     async fn attempt(self: &Rc<Self>, mode: Mode) -> Result<Answer, AttemptError> {
-        let found = self
-            .cache()
-            .entries
-            .find(self.key, &self.headers, self.context)
-            .await
-            .filter(|entry| self.can_read(entry, None));
-        if let Some(entry) = found.as_ref().filter(|entry| !self.is_purged(entry)) {
-            match entry.head.reuse(&self.headers, self.now()) {
-                // The origin has refused this client the slices that the entry lacks.
-                _ if mode == Mode::Direct && entry.slices().is_some() => {}
-                Reuse::Fresh => return Ok(self.reply(entry, None, Status::HIT).await?),
-                Reuse::WhileRevalidating => {
-                    return Ok(self
-                        .reply_and_revalidate(entry, Status::WHILE_REVALIDATING)
-                        .await?);
-                }
-                // Behind a shield, this node may not be meant to reach the origin.
-                Reuse::Never
-                    if self.origin.is_down()
-                        && self.origin.config.shield.is_none()
-                        && self.may_replace_error(entry) =>
-                {
-                    return Ok(self
-                        .reply_and_revalidate(entry, Status::IN_PLACE_OF_ERROR)
-                        .await?);
-                }
-                Reuse::Never => {}
+        let entries = &self.cache().entries;
+        let stored = entries.find(self.key, &self.headers, self.context).await;
+        let stored = stored.filter(|entry| self.can_read(entry, None));
+        if let Some(entry) = &stored
+            && let Some(status) = self.status_without_fetch(entry, mode)
+        {
+            let is_stale = status != Status::HIT;
+            if is_stale {
+                self.revalidate_in_background(entry);
             }
+            return Ok(self.reply(entry, None, status).await?);
         }
-        self.reason.set(Some(self.why_unusable(found.as_deref())));
-        let failed = match Box::pin(self.forward(mode, found.as_ref())).await {
-            Ok(answer) => return Ok(answer),
-            Err(failed) => failed,
+
+        self.reason.set(Some(self.why_unusable(stored.as_deref())));
+        let error = match Box::pin(self.forward(mode, stored.as_ref())).await {
+            Err(AttemptError::Failed(error)) => error,
+            result @ (Ok(_) | Err(AttemptError::Retry(_))) => return result,
         };
-        match (failed, found.filter(|entry| self.may_replace_error(entry))) {
-            (AttemptError::Failed(_), Some(stale)) => {
-                Ok(self.reply(&stale, None, Status::IN_PLACE_OF_ERROR).await?)
+
+        if let Some(stale) = &stored
+            && self.may_replace_error(stale)
+        {
+            return Ok(self.reply(stale, None, Status::IN_PLACE_OF_ERROR).await?);
+        }
+        // A shared fetch discards the origin's error page if its own request has a stale entry.
+        // This request has none, so it fetches that page itself.
+        if error == CacheError::ServerError && !self.sender_has_fallback() {
+            return Err(AttemptError::Retry(Mode::Alone));
+        }
+        Err(AttemptError::Failed(error))
+    }
+
+    /// Returns the status with which a stored entry answers this request at once, or `None` if the
+    /// request must wait for a fetch.
+    fn status_without_fetch(&self, entry: &Entry, mode: Mode) -> Option<Status> {
+        if self.is_purged(entry) {
+            return None;
+        }
+        // The origin has refused this client the slices that the entry lacks.
+        if mode == Mode::Direct && entry.slices().is_some() {
+            return None;
+        }
+        match entry.head.reuse(&self.headers, self.now()) {
+            Reuse::Fresh => Some(Status::HIT),
+            Reuse::WhileRevalidating => Some(Status::WHILE_REVALIDATING),
+            Reuse::Never => {
+                // Behind a shield, this node may not be meant to reach the origin, so its own view
+                // of the origin's health does not count.
+                let is_down = self.origin.is_down() && self.origin.config.shield.is_none();
+                if is_down && self.may_replace_error(entry) {
+                    Some(Status::IN_PLACE_OF_ERROR)
+                } else {
+                    None
+                }
             }
-            // The request that had the error had a stale response to replace it. This one gets the
-            // error itself.
-            (AttemptError::Failed(CacheError::ServerError), None)
-                if self.sender != (Sender::Node { has_fallback: true }) =>
-            {
-                Err(AttemptError::Retry(Mode::Alone))
-            }
-            (failed, _) => Err(failed),
         }
     }
 
-    async fn reply_and_revalidate(
-        self: &Rc<Self>,
-        entry: &Arc<Entry>,
-        status: Status,
-    ) -> Result<Answer, CacheError> {
+    /// Spawns a revalidation of an entry, unless one is already running.
+    fn revalidate_in_background(&self, entry: &Arc<Entry>) {
         let request = self.background_request(entry);
         if let Role::Lead(guard) = request.join(Mode::Shared(Some(entry.variant))) {
-            actix_rt::spawn(Box::pin(
-                request
-                    .fetch(guard, Mode::Alone, Some(entry))
-                    .run_in_background(),
-            ));
+            let fetch = request.new_fetch(guard, Mode::Alone, Some(entry));
+            actix_rt::spawn(Box::pin(fetch.run_in_background()));
         }
-        self.reply(entry, None, status).await
     }
 
+    /// Answers the request by a fetch: waits for a running one, or starts a new one. `stored` is
+    /// the entry that could not answer at once.
     async fn forward(
         self: &Rc<Self>,
         mode: Mode,
-        found: Option<&Arc<Entry>>,
+        stored: Option<&Arc<Entry>>,
     ) -> Result<Answer, AttemptError> {
-        let mode = match (mode, found) {
-            // The origin gets the method that the client has sent, and sends no body that nobody
-            // wants.
-            _ if self.method == Method::HEAD => Mode::Direct,
-            _ if self.is_stripped
-                && self
-                    .cache()
-                    .flights
-                    .is_unstorable(self.stripped_class(), self.now()) =>
-            {
-                Mode::Direct
-            }
-            _ if self.cache().flights.is_unstorable(self.class(), self.now()) => Mode::Direct,
-            (Mode::Shared(_), Some(entry)) if !entry.head.has_lifetime() => Mode::Alone,
-            (Mode::Shared(None), Some(entry)) => Mode::Shared(Some(entry.variant)),
-            (mode, _) => mode,
-        };
-        if mode == Mode::Direct && (self.is_stripped || matches!(self.sender, Sender::Node { .. }))
-        {
+        let mode = self.refine_mode(mode, stored);
+        // A direct response is for one client. A stripped request or another node cannot use it,
+        // and must repeat the original request instead.
+        let needs_shared_response = self.is_stripped || self.sender != Sender::Client;
+        if mode == Mode::Direct && needs_shared_response {
             return Err(AttemptError::Failed(CacheError::NotShared));
         }
+
         let guard = match self.join(mode) {
             Role::Lead(guard) => guard,
             Role::Follow(flight) => return self.follow(&flight).await,
         };
-        let fetch = self.fetch(guard, mode, found);
-        let (sender, fetched) = oneshot::channel();
+        // The fetch has a task of its own, so that it goes on for the others if this client leaves.
+        let fetch = self.new_fetch(guard, mode, stored);
+        let (sender, receiver) = oneshot::channel();
         actix_rt::spawn(Box::pin(fetch.run_while_awaited(sender)));
-        match fetched.await.unwrap_or(Err(CacheError::Truncated))? {
+        match receiver.await.unwrap_or(Err(CacheError::Truncated))? {
             Fetched::Entry(entry, subscription, status) => {
                 Ok(self.reply(&entry, subscription, status).await?)
             }
@@ -184,93 +182,114 @@ impl Request {
         }
     }
 
-    fn join(&self, mode: Mode) -> Role {
-        let Mode::Shared(variant) = mode else {
-            return self.cache().flights.join(
-                self.key,
-                None,
-                self.cache().purges.read().number(),
-                |_| false,
-            );
+    /// Adjusts the mode of a fetch to what earlier responses for this URL have shown.
+    fn refine_mode(&self, mode: Mode, stored: Option<&Arc<Entry>>) -> Mode {
+        // A `HEAD` is forwarded as it is, so that the origin sends no body that nobody wants.
+        if self.method == Method::HEAD || self.is_marked_unstorable() {
+            return Mode::Direct;
+        }
+        let Some(entry) = stored else {
+            return mode;
         };
+        match mode {
+            // The next response will probably have no lifetime either, so nobody could share it.
+            Mode::Shared(_) if !entry.head.has_lifetime() => Mode::Alone,
+            Mode::Shared(None) => Mode::Shared(Some(entry.variant)),
+            Mode::Shared(Some(_)) | Mode::Alone | Mode::Direct => mode,
+        }
+    }
+
+    /// Finds a running fetch to wait for, if `mode` allows sharing one. Otherwise registers a new
+    /// fetch, which this request must run.
+    fn join(&self, mode: Mode) -> Role {
+        let cache = self.cache();
+        let latest_purge = cache.purges.read().number();
+        let Mode::Shared(variant) = mode else {
+            return cache.flights.join(self.key, None, latest_purge, |_| false);
+        };
+
+        // Requests share a fetch only if they want the same variant and the same slices.
+        let variant = variant.unwrap_or_default();
         let range = conditions::widened_range(&self.headers).unwrap_or_default();
-        let kind = Id::of([
+        let class = Id::of([
             &self.class().bytes()[..],
-            &variant.unwrap_or_default().bytes(),
+            &variant.bytes(),
             range.as_bytes(),
         ]);
+
         let targets = self.targets();
-        let begun = self.cache().purges.read().number();
-        self.cache()
+        let is_usable = |flight: &Flight| match flight.result() {
+            None => cache.purges.read().allow_sharing(flight.begun, &targets),
+            Some(FlightResult::Stored(entry, fill)) => {
+                self.check_shareable(&entry, fill.as_ref()).is_ok()
+            }
+            Some(FlightResult::NotStored | FlightResult::Failed(_)) => false,
+        };
+        cache
             .flights
-            .join(self.key, Some(kind), begun, |flight| {
-                match flight.result() {
-                    None => self
-                        .cache()
-                        .purges
-                        .read()
-                        .allow_sharing(flight.begun, &targets),
-                    Some(FlightResult::Stored(entry, fill)) => {
-                        self.obstacle(&entry, fill.as_ref()).is_none()
-                    }
-                    Some(FlightResult::NotStored | FlightResult::Failed(_)) => false,
-                }
-            })
+            .join(self.key, Some(class), latest_purge, is_usable)
     }
 
+    /// Waits for another request's fetch, and answers with its response if that can be shared.
     async fn follow(self: &Rc<Self>, flight: &Flight) -> Result<Answer, AttemptError> {
         match flight.wait().await {
-            FlightResult::Stored(entry, fill) => match self.obstacle(&entry, fill.as_ref()) {
-                None => Ok(self
-                    .reply(
-                        &entry,
-                        fill.as_ref().map(Fill::subscribe),
-                        Status::COLLAPSED,
-                    )
-                    .await?),
-                Some(mode) => Err(AttemptError::Retry(mode)),
-            },
+            FlightResult::Stored(entry, fill) => {
+                self.check_shareable(&entry, fill.as_ref())?;
+                let subscription = fill.as_ref().map(Fill::subscribe);
+                Ok(self.reply(&entry, subscription, Status::COLLAPSED).await?)
+            }
             FlightResult::NotStored => Err(AttemptError::Retry(Mode::Alone)),
-            FlightResult::Failed(failure) => Err(failure.into()),
+            FlightResult::Failed(error) => Err(error.into()),
         }
     }
 
-    /// How to go on if this request cannot share the response to another one.
-    fn obstacle(&self, entry: &Entry, fill: Option<&Arc<Fill>>) -> Option<Mode> {
-        if !entry.matches(&self.headers, self.context)
-            || !self
-                .cache()
-                .purges
-                .read()
-                .allow_sharing(entry.number, &entry.targets)
-        {
-            return Some(Mode::Shared(Some(storing::variant(
-                &entry.head.headers,
-                &self.headers,
-            ))));
+    /// Checks that this request may use an entry that another request has fetched. If not, the
+    /// error says in which mode to try again.
+    fn check_shareable(&self, entry: &Entry, fill: Option<&Arc<Fill>>) -> Result<(), AttemptError> {
+        let purges = &self.cache().purges;
+        let is_right_response = entry.matches(&self.headers, self.context)
+            && purges.read().allow_sharing(entry.number, &entry.targets);
+        if !is_right_response {
+            // The entry shows how responses vary, so the requests for this variant can share the
+            // next fetch.
+            let variant = storing::variant(&entry.head.headers, &self.headers);
+            return Err(AttemptError::Retry(Mode::Shared(Some(variant))));
         }
-        (!entry.head.is_fresh(self.now()) || !self.can_read(entry, fill)).then_some(Mode::Alone)
+        if !entry.head.is_fresh(self.now()) || !self.can_read(entry, fill) {
+            return Err(AttemptError::Retry(Mode::Alone));
+        }
+        Ok(())
     }
 
-    fn fetch(self: &Rc<Self>, guard: FlightGuard, mode: Mode, found: Option<&Arc<Entry>>) -> Fetch {
-        // After a purge, a date or a weak tag is not enough to keep the bytes.
-        let old = found.filter(|entry| {
-            mode != Mode::Direct
-                && (!self.is_purged(entry) || conditions::strong_tag(&entry.head).is_some())
-        });
-        let has_fallback = found.is_some_and(|entry| self.may_replace_error(entry))
-            || self.sender == Sender::Node { has_fallback: true };
-        Fetch {
+    /// Prepares a fetch for this request, which revalidates the `stored` entry if possible.
+    fn new_fetch(
+        self: &Rc<Self>,
+        guard: FlightGuard,
+        mode: Mode,
+        stored: Option<&Arc<Entry>>,
+    ) -> Fetch {
+        let mut fetch = Fetch {
             request: Rc::clone(self),
             guard,
             is_direct: mode == Mode::Direct,
-            old: old.cloned(),
-            has_fallback,
+            old: None,
+            has_fallback: self.sender_has_fallback(),
+        };
+        if let Some(entry) = stored {
+            // After a purge, a date or a weak tag is not enough to keep the bytes.
+            let can_revalidate =
+                !self.is_purged(entry) || conditions::strong_tag(&entry.head).is_some();
+            if can_revalidate && !fetch.is_direct {
+                fetch.old = Some(Arc::clone(entry));
+            }
+            fetch.has_fallback |= self.may_replace_error(entry);
         }
+        fetch
     }
 
-    fn why_unusable(&self, found: Option<&Entry>) -> MissReason {
-        match found {
+    /// Returns, for the statistics, why the `stored` entry could not answer this request.
+    fn why_unusable(&self, stored: Option<&Entry>) -> MissReason {
+        match stored {
             None if self.method == Method::HEAD => MissReason::Head,
             None => MissReason::Absent,
             Some(entry) if self.is_purged(entry) => MissReason::Purged,
@@ -280,11 +299,14 @@ impl Request {
         }
     }
 
+    /// Returns whether the request comes from another node that has a stale response of its own.
+    fn sender_has_fallback(&self) -> bool {
+        matches!(self.sender, Sender::Node { has_fallback: true })
+    }
+
     fn is_purged(&self, entry: &Entry) -> bool {
-        self.cache()
-            .purges
-            .read()
-            .cover(entry.number, &entry.targets)
+        let purges = self.cache().purges.read();
+        purges.cover(entry.number, &entry.targets)
     }
 
     fn may_replace_error(&self, entry: &Entry) -> bool {

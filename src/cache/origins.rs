@@ -21,8 +21,8 @@ use crate::status::Outcome;
 
 /// The least time between two log lines about the errors of an origin.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// After a page that could not be shared, so many that could must follow before new pages go
-/// through their homes again.
+/// After a page that could not be shared, this many shareable pages must follow before new pages
+/// are fetched through their homes again.
 const PAGES_TO_TRUST: u8 = 9;
 
 /// The settings of an origin.
@@ -95,46 +95,42 @@ pub struct Origin {
     pub(crate) servers: Vec<Server>,
     pub(crate) lanes: Lanes,
     /// How many more pages must turn out to be shared: see [`PAGES_TO_TRUST`].
-    distrust: AtomicU8,
+    pages_until_shared: AtomicU8,
     /// When an error was last logged.
-    logged: Mutex<Option<Instant>>,
-    /// By the position in [`Outcome::ALL`].
-    requests: [AtomicU64; Outcome::ALL.len()],
+    last_logged: Mutex<Option<Instant>>,
+    /// The number of requests with each [`Outcome`].
+    requests: [AtomicU64; Outcome::NAMES.len()],
     pub(crate) sent_requests: AtomicU64,
     pub(crate) received_bytes: AtomicU64,
 }
 
 impl PublicUrl {
-    /// The name with the port, as in `Host`.
+    /// Returns the name with the port, as in `Host`.
     pub(crate) fn host(&self) -> String {
-        self.port
-            .map_or_else(|| self.name.clone(), |port| format!("{}:{port}", self.name))
+        match self.port {
+            Some(port) => format!("{}:{port}", self.name),
+            None => self.name.clone(),
+        }
     }
 }
 
 impl Origin {
+    /// Creates an origin whose servers are all assumed to be up.
     pub(crate) fn new(config: OriginConfig) -> Self {
-        let OriginConfig {
-            urls,
-            host,
-            sni,
-            is_mirror,
-            anonymous_headers,
-            ..
-        } = &config;
+        // These settings can change a response, so their hash is in every cache key.
+        let settings = serde_json::json!([
+            config.urls.first(),
+            config.host,
+            config.sni,
+            config.is_mirror,
+            config.anonymous_headers
+        ]);
         Self {
-            id: Id::of([serde_json::json!([
-                urls.first(),
-                host,
-                sni,
-                is_mirror,
-                anonymous_headers
-            ])
-            .to_string()]),
-            servers: urls.iter().cloned().map(Server::new).collect(),
+            id: Id::of([settings.to_string()]),
+            servers: config.urls.iter().cloned().map(Server::new).collect(),
             lanes: Lanes::new(),
-            distrust: AtomicU8::default(),
-            logged: Mutex::default(),
+            pages_until_shared: AtomicU8::default(),
+            last_logged: Mutex::default(),
             requests: Default::default(),
             sent_requests: AtomicU64::default(),
             received_bytes: AtomicU64::default(),
@@ -142,8 +138,8 @@ impl Origin {
         }
     }
 
-    /// The key of a URL. The origin learns the client's scheme and port, so these are part of the
-    /// key.
+    /// Computes the cache key of a URL. The origin learns the client's scheme and port, so both are
+    /// in the key.
     pub(crate) fn key(&self, url: &PublicUrl, terms: &Terms) -> Id {
         let mut text = Vec::with_capacity(256);
         serde_json::to_writer(&mut text, &(url, terms))
@@ -151,70 +147,72 @@ impl Origin {
         Id::of([&self.id.bytes()[..], &text])
     }
 
-    /// Whether all its servers are down.
+    /// Returns whether all servers of the origin are down.
     pub(crate) fn is_down(&self) -> bool {
         self.servers.iter().all(Server::is_down)
     }
 
-    /// Whether a page that this node has not seen yet can probably be shared.
+    /// Returns whether a page that this node has not seen yet can probably be shared.
     pub(crate) fn shares_pages(&self) -> bool {
-        self.distrust.load(Ordering::Relaxed) == 0
+        self.pages_until_shared.load(Ordering::Relaxed) == 0
     }
 
-    /// Notes whether a page had a lifetime, and could be stored.
+    /// Records whether a page could be shared. One that could not makes [`Self::shares_pages`]
+    /// false, until [`PAGES_TO_TRUST`] shareable pages have followed.
     pub(crate) fn on_page(&self, is_shared: bool) {
-        let left = if is_shared {
-            self.distrust.load(Ordering::Relaxed).saturating_sub(1)
+        let remaining = if is_shared {
+            self.pages_until_shared
+                .load(Ordering::Relaxed)
+                .saturating_sub(1)
         } else {
             PAGES_TO_TRUST
         };
-        self.distrust.store(left, Ordering::Relaxed);
+        self.pages_until_shared.store(remaining, Ordering::Relaxed);
     }
 
-    /// Logs why a server has not answered, but not for every request of an outage.
+    /// Logs why a server has not answered, at most once in each [`LOG_INTERVAL`].
     pub(crate) fn on_error(&self, server: &Server, error: &(dyn Error + 'static)) {
-        let mut logged = self.logged.lock();
-        if logged.is_none_or(|logged| logged.elapsed() > LOG_INTERVAL) {
-            *logged = Some(Instant::now());
-            let causes: Vec<_> = std::iter::successors(Some(error), |error| (*error).source())
-                .map(ToString::to_string)
-                .collect();
-            tracing::warn!(
-                site = self.config.site,
-                origin = server.url,
-                "a request to the origin got no response: {}",
-                causes.join(": ")
-            );
+        let mut last_logged = self.last_logged.lock();
+        if last_logged.is_some_and(|time| time.elapsed() <= LOG_INTERVAL) {
+            return;
         }
+        *last_logged = Some(Instant::now());
+
+        let causes: Vec<_> = std::iter::successors(Some(error), |error| (*error).source())
+            .map(ToString::to_string)
+            .collect();
+        tracing::warn!(
+            site = self.config.site,
+            origin = server.url,
+            "a request to the origin got no response: {}",
+            causes.join(": ")
+        );
     }
 
     pub(crate) fn count(&self, outcome: Outcome) {
         self.requests[outcome as usize].fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Reports the settings, the health and the counters of the origin.
     pub(crate) fn describe(&self) -> OriginResponse {
-        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let requests: BTreeMap<_, _> = Outcome::ALL
-            .map(str::to_owned)
-            .into_iter()
-            .zip(self.requests.iter().map(read))
-            .collect();
-        let hit_rate = read(&self.requests[Outcome::Hit as usize]) as f64
-            / requests.values().sum::<u64>().max(1) as f64;
+        let mut requests = BTreeMap::new();
+        for (name, counter) in Outcome::NAMES.into_iter().zip(&self.requests) {
+            requests.insert(name.to_owned(), counter.load(Ordering::Relaxed));
+        }
+        let hits = requests[Outcome::Hit.name()];
+        let total: u64 = requests.values().sum();
+        let hit_rate = hits as f64 / total.max(1) as f64;
+
+        let down = self.servers.iter().filter(|server| server.is_down());
         OriginResponse {
             domain: self.config.domain.clone(),
             urls: self.config.urls.clone(),
-            down: self
-                .servers
-                .iter()
-                .filter(|server| server.is_down())
-                .map(|server| server.url.clone())
-                .collect(),
+            down: down.map(|server| server.url.clone()).collect(),
             shield: self.config.shield.clone(),
             requests,
             hit_rate: (hit_rate * 1000.0).round() / 1000.0,
-            origin_requests: read(&self.sent_requests),
-            origin_bytes: read(&self.received_bytes),
+            origin_requests: self.sent_requests.load(Ordering::Relaxed),
+            origin_bytes: self.received_bytes.load(Ordering::Relaxed),
         }
     }
 }

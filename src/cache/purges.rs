@@ -15,9 +15,9 @@ use actix_web::HttpResponse;
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::Payload;
 use futures_util::{StreamExt as _, stream};
+use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::model::purge::{PurgeList, PurgeMessage, PurgeTarget, Purges};
-use gossip_cdn_protocol::{MemberState, NodeId};
 use gossip_cdn_runtime::owner_calls::OwnerCall;
 use gossip_cdn_schema::cache::PurgeResponse;
 use gossip_cdn_server::problem::Problem;
@@ -33,108 +33,119 @@ const MAX_MESSAGE: usize = 4 << 20;
 /// How long an exchange may take.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between two rounds of anti-entropy.
-const ROUND: Duration = Duration::from_secs(1);
-/// So many nodes are called at once.
-const AT_ONCE: usize = 64;
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+/// The most nodes that are called at once.
+const MAX_CONCURRENT_CALLS: usize = 64;
 
 impl Worker {
-    /// Purges at all nodes of the owner. It takes at most
-    /// [`gossip_cdn_protocol::model::purge::WINDOW`] targets.
+    /// Purges the targets at all nodes of the owner, and reports which nodes have confirmed that.
+    /// Accepts at most [`gossip_cdn_protocol::model::purge::WINDOW`] targets.
     pub async fn purge(&self, targets: Vec<PurgeTarget>) -> PurgeResponse {
-        let me = self.id();
-        let now = self.service.now().0 * 1000;
-        let (sender, stamp) = oneshot::channel();
-        let saving = self.take(move |purges| {
-            let list = purges.next(me, now, &targets);
-            sender.send(list.last()).ok();
-            vec![(me, list)]
-        });
-        let is_saved = saving.await;
-        let stamp = stamp.await.unwrap_or(u64::MAX);
-        let push = |(_, state, target): (NodeId, MemberState, Target)| async move {
-            let answer = if state.is_live() {
-                self.exchange_purges(&target, true).await
-            } else {
-                None
-            };
-            (
-                answer.is_some_and(|answer| {
-                    self.cache
-                        .purges
-                        .read()
-                        .is_confirmed(&answer.stamps, me, stamp)
-                }),
-                target.address,
-            )
-        };
-        let others = stream::iter(self.service.own_members().await.unwrap_or_default())
-            .map(push)
-            .buffer_unordered(AT_ONCE);
-        let all: Vec<_> = others
-            .chain(stream::iter([(
-                is_saved,
-                self.service.settings.address.clone(),
-            )]))
+        let (stamp, is_saved) = self.purge_locally(targets).await;
+
+        let members = self.service.own_members().await.unwrap_or_default();
+        let mut results: Vec<(String, bool)> = stream::iter(members)
+            .map(|(_, state, target)| async move {
+                let is_confirmed = state.is_live() && self.push_purges(&target, stamp).await;
+                (target.address, is_confirmed)
+            })
+            .buffer_unordered(MAX_CONCURRENT_CALLS)
             .collect()
             .await;
-        let confirmed = all.iter().filter(|(is_confirmed, _)| *is_confirmed).count();
-        PurgeResponse {
-            confirmed,
-            unconfirmed: all
-                .into_iter()
-                .filter(|(is_confirmed, _)| !is_confirmed)
-                .map(|(_, address)| address)
-                .collect(),
+        results.push((self.service.settings.address.clone(), is_saved));
+
+        let mut response = PurgeResponse {
+            confirmed: 0,
+            unconfirmed: Vec::new(),
+        };
+        for (address, is_confirmed) in results {
+            if is_confirmed {
+                response.confirmed += 1;
+            } else {
+                response.unconfirmed.push(address);
+            }
         }
+        response
     }
 
-    /// Learns the purges of other nodes, from the time that this node has an origin. Never returns.
+    /// Appends purges to this node's own list. Returns the stamp of the last one, and whether they
+    /// are durable.
+    async fn purge_locally(&self, targets: Vec<PurgeTarget>) -> (u64, bool) {
+        let me = self.id();
+        let now_micros = self.service.now().0 * 1000;
+        let (stamp_sender, stamp_receiver) = oneshot::channel();
+        let is_saved = self
+            .merge(move |purges| {
+                let list = purges.next(me, now_micros, &targets);
+                stamp_sender.send(list.last()).ok();
+                vec![(me, list)]
+            })
+            .await;
+        // If the merge has not run, no node can confirm this stamp.
+        let stamp = stamp_receiver.await.unwrap_or(u64::MAX);
+        (stamp, is_saved)
+    }
+
+    /// Keeps pulling the purges of other nodes, once this node has an origin. Never returns.
     pub async fn follow_purges(&self) {
-        self.cache
-            .is_in_use
-            .subscribe()
-            .wait_for(|is_in_use| *is_in_use)
-            .await
-            .ok();
-        // The numbers of this run must be on the disk before an entry gets one.
-        self.take(|_| Vec::new()).await;
-        let members = stream::iter(self.service.own_members().await.unwrap_or_default());
-        members
-            .for_each_concurrent(AT_ONCE, async |(.., target)| {
-                drop(self.exchange_purges(&target, false).await)
+        let mut is_in_use = self.cache.is_in_use.subscribe();
+        is_in_use.wait_for(|is_in_use| *is_in_use).await.ok();
+
+        // The purge numbers of this run must be on the disk before an entry gets one.
+        self.merge(|_| Vec::new()).await;
+
+        // Catch up with all other nodes before any entry is served.
+        let members = self.service.own_members().await.unwrap_or_default();
+        stream::iter(members)
+            .for_each_concurrent(MAX_CONCURRENT_CALLS, async |(_, _, target)| {
+                self.pull_purges(&target).await;
             })
             .await;
         self.cache.purges.is_reconciled.send_replace(true);
-        for round in 0.. {
-            sleep(ROUND).await;
-            let live = self.service.own_nodes(None).await.unwrap_or_default();
-            if let Some(target) = live.get(round % live.len().max(1)) {
-                self.exchange_purges(target, false).await;
+
+        // From then on, pull from each live node in turn.
+        for round in 0_usize.. {
+            sleep(ROUND_INTERVAL).await;
+            let live_nodes = self.service.own_nodes(None).await.unwrap_or_default();
+            if !live_nodes.is_empty() {
+                self.pull_purges(&live_nodes[round % live_nodes.len()])
+                    .await;
             }
         }
     }
 
-    /// Takes in the lists that another node has and this one lacks, and perhaps pushes this node's
-    /// own. Returns the other node's stamps; `None` if it does not answer.
-    pub(crate) async fn exchange_purges(
-        &self,
-        other: &Target,
-        pushes: bool,
-    ) -> Option<PurgeMessage> {
+    /// Fetches the purges that another node has and this one lacks. Returns whether that node has
+    /// answered.
+    pub(crate) async fn pull_purges(&self, other: &Target) -> bool {
+        let only_stamps = self.cache.purges.read().message(|_, _| false);
+        self.exchange_purges(other, &only_stamps).await.is_some()
+    }
+
+    /// Sends this node's own purges to another node. Returns whether that node confirms the purge
+    /// with `stamp`.
+    async fn push_purges(&self, other: &Target, stamp: u64) -> bool {
         let me = self.id();
-        let message = self
-            .cache
+        let message = self.cache.purges.read().message(|author, _| author == me);
+        let Some(answer) = self.exchange_purges(other, &message).await else {
+            return false;
+        };
+        self.cache
             .purges
             .read()
-            .message(|author, _| pushes && author == me);
+            .is_confirmed(&answer.stamps, me, stamp)
+    }
+
+    /// Sends a message to another node, and merges the lists in its answer. Returns the answer
+    /// without those lists, or `None` if the node does not answer in time.
+    async fn exchange_purges(
+        &self,
+        other: &Target,
+        message: &PurgeMessage,
+    ) -> Option<PurgeMessage> {
         let exchange = async {
-            let mut response = self
-                .service
-                .peers
-                .request(Method::POST, me, other, OwnerCall::Purges)
-                .send_json(&message)
-                .await
-                .ok()?;
+            let peers = &self.service.peers;
+            let request = peers.request(Method::POST, self.id(), other, OwnerCall::Purges);
+            let mut response = request.send_json(message).await.ok()?;
             response
                 .json::<PurgeMessage>()
                 .limit(MAX_MESSAGE)
@@ -142,49 +153,58 @@ impl Worker {
                 .ok()
         };
         let mut answer = timeout(TIMEOUT, exchange).await.ok()??;
-        self.take_lists(&mut answer).await;
+        self.merge_message(&mut answer).await;
         Some(answer)
     }
 
-    /// Answers an [`OwnerCall::Purges`] of a node that has been admitted.
+    /// Handles an [`OwnerCall::Purges`] from an authenticated node: merges the caller's lists, and
+    /// answers with the lists that the caller lacks.
     pub async fn on_purges(&self, body: Payload) -> Result<HttpResponse, Problem> {
-        let json = timeout(TIMEOUT, body.to_bytes_limited(MAX_MESSAGE))
-            .await
-            .ok()
-            .and_then(|read| read.ok()?.ok());
-        let message = json.and_then(|json| serde_json::from_slice::<PurgeMessage>(&json).ok());
-        let mut message = message.ok_or_else(|| {
-            Problem::new(
+        let Some(mut message) = read_message(body).await else {
+            return Err(Problem::new(
                 StatusCode::BAD_REQUEST,
                 "malformed",
                 "The body is not a list of purges.",
-            )
-        })?;
-        if !self.take_lists(&mut message).await {
+            ));
+        };
+        if !self.merge_message(&mut message).await {
             return Err(Problem::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "store",
                 "This node cannot save the purges.",
             ));
         }
-        Ok(HttpResponse::Ok().json(self.cache.purges.read().answer(&message.stamps)))
+        let answer = self.cache.purges.read().answer(&message.stamps);
+        Ok(HttpResponse::Ok().json(answer))
     }
 
-    async fn take_lists(&self, message: &mut PurgeMessage) -> bool {
+    /// Takes the lists out of a message, and merges them. Returns false if they cannot be saved.
+    async fn merge_message(&self, message: &mut PurgeMessage) -> bool {
         let lists = std::mem::take(&mut message.lists);
-        lists.is_empty() || self.take(|_| lists.into_iter().collect()).await
+        if lists.is_empty() {
+            return true;
+        }
+        self.merge(|_| lists.into_iter().collect()).await
     }
 
-    /// Returns whether the purges are durable.
-    async fn take(
+    /// Runs [`PurgeLog::merge`] on a blocking thread. Returns whether the purges are durable.
+    async fn merge(
         &self,
-        lists: impl FnOnce(&Purges) -> Vec<(NodeId, PurgeList)> + Send + 'static,
+        make_lists: impl FnOnce(&Purges) -> Vec<(NodeId, PurgeList)> + Send + 'static,
     ) -> bool {
         let cache = Arc::clone(&self.cache);
         let me = self.id();
-        matches!(
-            spawn_blocking(move || cache.purges.take(me, lists)).await,
-            Ok(Ok(()))
-        )
+        let result = spawn_blocking(move || cache.purges.merge(me, make_lists)).await;
+        matches!(result, Ok(Ok(())))
     }
+}
+
+/// Reads a message from the body of a request. Returns `None` if the body is too slow, too large or
+/// malformed.
+async fn read_message(body: Payload) -> Option<PurgeMessage> {
+    let reading = body.to_bytes_limited(MAX_MESSAGE);
+    let Ok(Ok(Ok(json))) = timeout(TIMEOUT, reading).await else {
+        return None;
+    };
+    serde_json::from_slice(&json).ok()
 }

@@ -18,34 +18,41 @@ use crate::compression::Content;
 use crate::departures::until_departed;
 use crate::entries::{Body, Entry};
 use crate::fill::{Fill, Subscription};
-use crate::lookup::Answer;
 use crate::reader::Reader;
 use crate::request::Request;
-use crate::rules::codings;
-use crate::rules::conditions::{self, SLICE};
-use crate::rules::storing;
+use crate::rules::conditions::{self, slice_start, whole_range};
+use crate::rules::{codings, storing};
 use crate::status::{CacheError, Outcome, Status};
 use crate::upstream::{Chunks, Response};
 
+/// A response, and how the cache has obtained it.
+pub(crate) type Answer = (HttpResponse, Status);
+
 impl Request {
-    /// Whether the whole body of an entry can be had: from the disk, from that fill, or from the
-    /// origin.
+    /// Returns whether every byte of an entry's body is available: from the disk, from `fill`, or
+    /// from the origin.
     pub(crate) fn can_read(&self, entry: &Entry, fill: Option<&Arc<Fill>>) -> bool {
-        let Some(slices) = entry.slices().filter(|slices| slices.validator.is_none()) else {
+        let Body::Sliced(slices) = &entry.body else {
             return true;
         };
-        let on_disk = fill.map_or(slices.length, |fill| {
-            fill.first_in_memory().map(|first| first - first % SLICE)
-        });
-        on_disk.is_some_and(|end| {
-            self.cache()
-                .entries
-                .first_gap(slices.id, &(0..end))
-                .is_none()
-        })
+        if slices.is_resumable() {
+            return true;
+        }
+
+        // No slice can be fetched again, so the disk must have all that the fill cannot supply.
+        let needed_from_disk = match fill {
+            Some(fill) => fill.first_in_memory().map(slice_start),
+            None => slices.length,
+        };
+        let Some(end) = needed_from_disk else {
+            return false;
+        };
+        let gap = self.cache().entries.first_gap(slices.id, &(0..end));
+        gap.is_none()
     }
 
-    /// Answers with an entry. `subscription` is for the fill that brings its body.
+    /// Builds the response from an entry, applying the client's conditions and range.
+    /// `subscription` supplies the body if that is still arriving.
     pub(crate) async fn reply(
         self: &Rc<Self>,
         entry: &Arc<Entry>,
@@ -53,106 +60,91 @@ impl Request {
         mut status: Status,
     ) -> Result<Answer, CacheError> {
         let head = &entry.head;
-        let length = entry.length();
-        let mut headers = entry.head.headers.clone();
-        headers.insert(header::AGE, (head.age(self.now()) / 1000).into());
+        let mut headers = head.headers.clone();
+        let age_in_seconds = head.age(self.now()) / 1000;
+        headers.insert(header::AGE, age_in_seconds.into());
         if conditions::is_not_modified(head, &self.headers) {
-            return Ok((
-                respond(
-                    StatusCode::NOT_MODIFIED,
-                    headers,
-                    BoxBody::new(body::None::new()),
-                ),
-                status,
-            ));
+            let no_body = BoxBody::new(body::None::new());
+            return Ok((respond(StatusCode::NOT_MODIFIED, headers, no_body), status));
         }
-        let selection = length
-            .filter(|_| self.method == Method::GET)
-            .map(|length| (conditions::selection(head, length, &self.headers), length));
-        let (code, range) = match selection {
-            None | Some((Selection::Whole | Selection::Parts(_), _)) => {
-                (head.status, 0..length.unwrap_or(u64::MAX))
+
+        let length = entry.length();
+        let mut code = head.status;
+        let mut range = whole_range(length);
+        if let Some(length) = length
+            && self.method == Method::GET
+        {
+            match conditions::selection(head, length, &self.headers) {
+                Selection::Whole | Selection::Parts(_) => {}
+                Selection::Part(selected) => {
+                    let text = format!("{}-{}/{length}", selected.start, selected.end - 1);
+                    set_content_range(&mut headers, &text);
+                    code = StatusCode::PARTIAL_CONTENT;
+                    range = selected;
+                }
+                Selection::Unsatisfiable => return Ok((range_not_satisfiable(length), status)),
             }
-            Some((Selection::Part(range), length)) => {
-                set_content_range(
-                    &mut headers,
-                    &format!("{}-{}/{length}", range.start, range.end - 1),
-                );
-                (StatusCode::PARTIAL_CONTENT, range)
-            }
-            Some((Selection::Unsatisfiable, length)) => {
-                // The entry's headers would let another cache store this response for the URL.
-                headers.clear();
-                set_content_range(&mut headers, &format!("*/{length}"));
-                return Ok((
-                    respond(StatusCode::RANGE_NOT_SATISFIABLE, headers, BoxBody::new(())),
-                    status,
-                ));
-            }
-        };
-        let size = length.map(|_| range.end - range.start);
+        }
+
+        let size = length.is_some().then(|| range.end - range.start);
         let body = match &entry.body {
             _ if self.method == Method::HEAD => self.streamed(size, stream::empty().boxed_local()),
-            Body::Inline(bytes, _) => BoxBody::new(bytes.slice(in_memory(&range))),
+            Body::Inline(bytes, _) => BoxBody::new(bytes.slice(to_usize_range(&range))),
             Body::Sliced(slices) => {
-                let is_hit = status.0 != Outcome::Miss;
                 let mut reader = Reader {
                     request: Rc::clone(self),
                     entry: Arc::clone(entry),
                     slices: slices.clone(),
                     range,
                     subscription,
-                    is_hit,
+                    is_hit: status.outcome != Outcome::Miss,
                 };
-                if Box::pin(reader.prepare()).await? && status == Status::HIT {
+                let has_missing_slices = Box::pin(reader.prepare()).await?;
+                if has_missing_slices && status == Status::HIT {
                     status = Status::PARTIAL;
                 }
                 self.streamed(size, reader.into_stream())
             }
         };
+
         let mut response = respond(code, headers, body);
-        if let Some(length) =
-            length.filter(|length| codings::is_compressible(&head.headers, *length))
+        if let Some(length) = length
+            && codings::is_compressible(&head.headers, length)
         {
-            response
-                .extensions_mut()
-                .insert(Content(entry.body.id(), length));
+            let id = entry.body.id();
+            response.extensions_mut().insert(Content { id, length });
         }
         Ok((response, status))
     }
 
-    /// Answers with a response that is not stored.
-    pub(crate) fn pass_on(
-        &self,
-        Response {
-            head, length, body, ..
-        }: Response,
-    ) -> HttpResponse {
-        // A 206 or a 304 has the headers that have kept the whole response out of the cache.
-        let is_derived = matches!(
-            head.status,
-            StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED
-        );
-        let status = if is_derived {
-            StatusCode::OK
-        } else {
-            head.status
+    /// Forwards a response to the client without storing it, and records why it cannot be stored.
+    pub(crate) fn pass_on(&self, response: Response) -> HttpResponse {
+        let head = response.head;
+        // A 206 or a 304 is judged as a 200, because it has the headers that keep the whole
+        // response out of the cache.
+        let judged_status = match head.status {
+            StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED => StatusCode::OK,
+            status => status,
         };
-        if let Some((reason, _)) = storing::obstacle_with_status(status, &head, &self.headers) {
-            self.reason.set(Some(reason));
+        if let Some(unstorable) = storing::why_unstorable(judged_status, &head, &self.headers) {
+            self.reason.set(Some(unstorable.reason));
         }
-        let body = match (head.status, &self.method) {
-            (StatusCode::NOT_MODIFIED | StatusCode::NO_CONTENT, _) => {
-                BoxBody::new(body::None::new())
-            }
-            (_, &Method::HEAD) => self.streamed(length, stream::empty().boxed_local()),
-            _ => self.streamed(length, body),
+
+        let body = if matches!(
+            head.status,
+            StatusCode::NOT_MODIFIED | StatusCode::NO_CONTENT
+        ) {
+            BoxBody::new(body::None::new())
+        } else if self.method == Method::HEAD {
+            self.streamed(response.length, stream::empty().boxed_local())
+        } else {
+            self.streamed(response.length, response.body)
         };
         respond(head.status, head.headers, body)
     }
 
-    /// An error in `chunks` closes the connection, so that the client does not take a part for the
-    /// whole.
+    /// Turns a stream into the body of a response. An error in the stream closes the connection, so
+    /// that the client does not mistake a truncated body for a whole one.
     pub(crate) fn streamed(&self, length: Option<u64>, chunks: Chunks) -> BoxBody {
         let chunks = until_departed(&self.departure, chunks).map_err(io::Error::from);
         match length {
@@ -162,6 +154,8 @@ impl Request {
     }
 }
 
+/// Builds a response. An error status is marked as the origin's, so that the server does not
+/// replace the body with its own error page.
 pub(crate) fn respond(status: StatusCode, headers: HeaderMap, body: BoxBody) -> HttpResponse {
     let mut response = HttpResponse::with_body(status, body);
     *response.headers_mut() = headers;
@@ -171,13 +165,21 @@ pub(crate) fn respond(status: StatusCode, headers: HeaderMap, body: BoxBody) -> 
     response
 }
 
-fn set_content_range(headers: &mut HeaderMap, range: &str) {
-    HeaderValue::try_from(format!("bytes {range}"))
-        .map(|value| headers.insert(header::CONTENT_RANGE, value))
-        .ok();
+/// Builds the 416 for a body of `length` bytes. It has none of the entry's headers, which would let
+/// another cache store it for the URL.
+fn range_not_satisfiable(length: u64) -> HttpResponse {
+    let mut headers = HeaderMap::new();
+    set_content_range(&mut headers, &format!("*/{length}"));
+    respond(StatusCode::RANGE_NOT_SATISFIABLE, headers, BoxBody::new(()))
 }
 
-/// A range of an inline body, which is short.
-fn in_memory(range: &Range<u64>) -> Range<usize> {
+fn set_content_range(headers: &mut HeaderMap, range: &str) {
+    if let Ok(value) = HeaderValue::try_from(format!("bytes {range}")) {
+        headers.insert(header::CONTENT_RANGE, value);
+    }
+}
+
+/// Converts a range of an inline body, which is short enough to fit.
+fn to_usize_range(range: &Range<u64>) -> Range<usize> {
     usize::try_from(range.start).unwrap_or_default()..usize::try_from(range.end).unwrap_or_default()
 }

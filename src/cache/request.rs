@@ -43,12 +43,12 @@ pub(crate) struct Message {
     pub(crate) terms: Terms,
     /// The visitor's address, also if the request comes from another node.
     pub(crate) client: IpAddr,
-    /// Whether parts of the visitor's request are left out, so that only a shared response can
-    /// answer it.
+    /// Whether cookies or query parameters were stripped from the visitor's request. Only a
+    /// response that can be shared may then answer it.
     pub(crate) is_stripped: bool,
 }
 
-/// A [`Message`], and what follows from it.
+/// A [`Message`], with its origin, its cache key and its context.
 pub(crate) struct Request {
     pub(crate) worker: Data<Worker>,
     pub(crate) origin: Arc<Origin>,
@@ -60,8 +60,9 @@ pub(crate) struct Request {
     pub(crate) client: IpAddr,
     pub(crate) is_stripped: bool,
     pub(crate) sender: Sender,
-    /// Tells when the sender has closed its connection.
+    /// Signals when the sender has closed its connection.
     pub(crate) departure: Departure,
+    /// The hash of the URL, the site's terms and the origin's settings.
     pub(crate) key: Id,
     pub(crate) context: Context,
     /// Why no stored response has answered it, as far as that is known.
@@ -69,6 +70,7 @@ pub(crate) struct Request {
 }
 
 impl Request {
+    /// Creates the request for a message, and computes its cache key and its context.
     pub(crate) fn new(
         worker: Data<Worker>,
         origin: Arc<Origin>,
@@ -105,16 +107,14 @@ impl Request {
         })
     }
 
-    /// This request as the cache sends it to renew or complete an entry.
+    /// Derives the `GET` with which the cache revalidates or completes `entry` for all clients. It
+    /// goes on if this request's client leaves.
     pub(crate) fn background_request(&self, entry: &Entry) -> Rc<Self> {
+        let terms = site_terms(&self.origin, &self.terms);
         let message = Message {
             method: Method::GET,
             url: self.url.clone(),
-            headers: storing::background_headers(
-                &entry.head,
-                &self.headers,
-                site_terms(&self.origin, &self.terms),
-            ),
+            headers: storing::background_headers(&entry.head, &self.headers, terms),
             codings: None,
             terms: self.terms.clone(),
             client: self.client,
@@ -129,13 +129,13 @@ impl Request {
         )
     }
 
-    /// Whom the pools charge for it.
+    /// Returns the client whose share of memory and of the origin's capacity this request uses.
     pub(crate) fn pool_client(&self) -> Client {
         Client::at(self.client)
     }
 
-    /// The headers for a response that is expected to be for this client alone, so that the origin
-    /// may compress it.
+    /// Returns the headers to send if the response is expected to serve only this client. They
+    /// include the client's `Accept-Encoding`, so that the origin may compress the response.
     pub(crate) fn passthrough_headers(&self) -> HeaderMap {
         let mut headers = self.headers.clone();
         if let Some(codings) = &self.codings {
@@ -152,29 +152,48 @@ impl Request {
         self.worker.service.now()
     }
 
-    /// The purges that cover its URL.
+    /// Returns the purge targets that cover the URL.
     pub(crate) fn targets(&self) -> Vec<PurgeTarget> {
         PurgeTarget::covering(&self.url.name, &self.url.path)
     }
 
-    /// Names the requests whose responses are likely to be as storable as this one's. A client with
-    /// a cookie or a range must not spoil the sharing for the others.
+    /// Returns an id for the class of requests whose responses are probably as storable as this
+    /// one's. Requests with a cookie or a range have classes of their own, so that they cannot turn
+    /// off sharing for the others.
     pub(crate) fn class(&self) -> Id {
+        let forbids_storing = storing::forbids_storing(&self.headers);
         let is_partial = conditions::widened_range(&self.headers).is_some();
-        let traits = [
+        let properties = [
             self.context.identity as u8,
-            storing::forbids_storing(&self.headers).into(),
-            is_partial.into(),
+            u8::from(forbids_storing),
+            u8::from(is_partial),
         ];
-        Id::of([&self.key.bytes()[..], &traits])
+        Id::of([&self.key.bytes()[..], &properties])
     }
 
-    /// The same for the trials whose responses are likely to be as usable as this one's.
+    /// Returns an id for the stripped requests within [`Self::class`]. A response may be useless
+    /// for them, and still be stored for the others.
     pub(crate) fn stripped_class(&self) -> Id {
         self.class().child(0)
     }
+
+    /// Makes the requests of this class go straight to the origin for a while.
+    pub(crate) fn mark_unstorable(&self) {
+        self.cache().flights.on_unstorable(self.class(), self.now());
+    }
+
+    /// Returns whether a recent request like this one got a response that could not be shared.
+    pub(crate) fn is_marked_unstorable(&self) -> bool {
+        let flights = &self.cache().flights;
+        let now = self.now();
+        if self.is_stripped && flights.is_unstorable(self.stripped_class(), now) {
+            return true;
+        }
+        flights.is_unstorable(self.class(), now)
+    }
 }
 
+/// Gathers the settings of an origin and of its site's rules that affect caching.
 fn site_terms<'a>(origin: &'a Origin, terms: &Terms) -> SiteTerms<'a> {
     let config = &origin.config;
     SiteTerms {

@@ -1,15 +1,17 @@
 //! The rules of a shared HTTP cache, as pure functions. Time is an argument.
 //!
-//! | module | contents | source |
-//! |---|---|---|
-//! | `fields` | lists, dates and directives in header fields | RFC 9110 section 5, RFC 9111 section 5, RFC 9213 |
-//! | `context` | whether a request is anonymous, and whether it is for a static file | |
-//! | `sharing` | which cookies and query parameters are left out of a request | |
-//! | `freshness` | the age and the lifetime of a response, and when it may be reused | RFC 9111 section 4, RFC 5861 |
-//! | `storing` | what may be stored, for which requests, and in which groups | RFC 9111 section 3, RFC 9875 |
-//! | `conditions` | validators, conditional requests and ranges | RFC 9110 sections 13 and 14 |
-//! | `codings` | what is compressed, and how | RFC 9110 sections 8.4 and 12.5.3 |
-//! | `forwarding` | what is removed from and added to a message on its way | RFC 9110 section 7.6, RFC 8586 |
+//! - `fields`: lists, dates and directives in header fields (RFC 9110 section 5, RFC 9111 section
+//!   5, RFC 9213).
+//! - `context`: whether a request is anonymous, and whether it is for a static file.
+//! - `sharing`: which cookies and query parameters are stripped from a request.
+//! - `freshness`: the age and the lifetime of a response, and when it may be reused (RFC 9111
+//!   section 4, RFC 5861).
+//! - `storing`: what may be stored, for which requests, and in which groups (RFC 9111 section 3,
+//!   RFC 9875).
+//! - `conditions`: validators, conditional requests and ranges (RFC 9110 sections 13 and 14).
+//! - `codings`: what is compressed, and how (RFC 9110 sections 8.4 and 12.5.3).
+//! - `forwarding`: which headers are removed from and added to a forwarded message (RFC 9110
+//!   section 7.6, RFC 8586).
 
 pub(crate) mod codings;
 pub(crate) mod conditions;
@@ -21,6 +23,7 @@ pub(crate) mod sharing;
 pub(crate) mod storing;
 
 pub(crate) use self::context::{Context, SiteTerms};
+pub(crate) use self::fields::latin1_text;
 pub(crate) use self::freshness::{Head, Reuse};
 
 #[cfg(test)]

@@ -18,55 +18,66 @@ pub(crate) enum Outcome {
 
 impl Outcome {
     /// The names of the variants, in their order.
-    pub(crate) const ALL: [&str; 6] = ["hit", "stale", "revalidated", "miss", "bypass", "error"];
+    pub(crate) const NAMES: [&str; 6] = ["hit", "stale", "revalidated", "miss", "bypass", "error"];
+
+    pub(crate) fn name(self) -> &'static str {
+        Self::NAMES[self as usize]
+    }
 }
 
-/// An outcome, and its description in `Cache-Status`.
+/// How the cache has answered a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Status(pub(crate) Outcome, pub(crate) &'static str);
+pub(crate) struct Status {
+    pub(crate) outcome: Outcome,
+    /// The value of `Cache-Status`.
+    pub(crate) header: &'static str,
+}
 
 impl Status {
-    pub(crate) const HIT: Self = Self(Outcome::Hit, "gossip-cdn; hit");
-    pub(crate) const WHILE_REVALIDATING: Self = Self(
+    pub(crate) const HIT: Self = Self::new(Outcome::Hit, "gossip-cdn; hit");
+    pub(crate) const WHILE_REVALIDATING: Self = Self::new(
         Outcome::Stale,
         "gossip-cdn; hit; detail=stale-while-revalidate",
     );
-    pub(crate) const IN_PLACE_OF_ERROR: Self = Self(
+    pub(crate) const IN_PLACE_OF_ERROR: Self = Self::new(
         Outcome::Stale,
         "gossip-cdn; fwd=stale; detail=stale-if-error",
     );
-    pub(crate) const REVALIDATED: Self = Self(
+    pub(crate) const REVALIDATED: Self = Self::new(
         Outcome::Revalidated,
         "gossip-cdn; fwd=stale; fwd-status=304",
     );
-    pub(crate) const STORED: Self = Self(Outcome::Miss, "gossip-cdn; fwd=miss; stored");
-    pub(crate) const COLLAPSED: Self = Self(Outcome::Miss, "gossip-cdn; fwd=miss; collapsed");
-    pub(crate) const PARTIAL: Self = Self(Outcome::Miss, "gossip-cdn; fwd=partial");
-    pub(crate) const NOT_STORED: Self = Self(Outcome::Miss, "gossip-cdn; fwd=miss; stored=?0");
-    pub(crate) const NO_ROOM: Self = Self(
+    pub(crate) const STORED: Self = Self::new(Outcome::Miss, "gossip-cdn; fwd=miss; stored");
+    pub(crate) const COLLAPSED: Self = Self::new(Outcome::Miss, "gossip-cdn; fwd=miss; collapsed");
+    pub(crate) const PARTIAL: Self = Self::new(Outcome::Miss, "gossip-cdn; fwd=partial");
+    pub(crate) const NOT_STORED: Self = Self::new(Outcome::Miss, "gossip-cdn; fwd=miss; stored=?0");
+    pub(crate) const NO_ROOM: Self = Self::new(
         Outcome::Miss,
         "gossip-cdn; fwd=miss; stored=?0; detail=busy",
     );
-    pub(crate) const BYPASS: Self = Self(Outcome::Bypass, "gossip-cdn; fwd=bypass");
-    pub(crate) const METHOD: Self = Self(Outcome::Bypass, "gossip-cdn; fwd=method");
+    pub(crate) const BYPASS: Self = Self::new(Outcome::Bypass, "gossip-cdn; fwd=bypass");
+    pub(crate) const METHOD: Self = Self::new(Outcome::Bypass, "gossip-cdn; fwd=method");
 
-    /// Why a request with this status was a miss, if it was one. `found` is what its lookup or its
-    /// response has shown.
-    pub(crate) fn reason(
+    const fn new(outcome: Outcome, header: &'static str) -> Self {
+        Self { outcome, header }
+    }
+
+    /// Returns why a request with this status was a miss, or `None` if it was a hit. `recorded` is
+    /// the reason that was noted while the request was handled.
+    pub(crate) fn miss_reason(
         self,
         response: StatusCode,
-        found: Option<MissReason>,
+        recorded: Option<MissReason>,
     ) -> Option<MissReason> {
-        Some(match self {
-            Self::HIT | Self::WHILE_REVALIDATING => return None,
-            Self::METHOD => MissReason::Method,
-            Self::PARTIAL => MissReason::Partial,
-            Self::NO_ROOM => MissReason::Busy,
-            _ if self == Self::IN_PLACE_OF_ERROR || response.is_server_error() => {
-                MissReason::OriginFailed
-            }
-            _ => found.unwrap_or(MissReason::Request),
-        })
+        match self {
+            Self::HIT | Self::WHILE_REVALIDATING => None,
+            Self::METHOD => Some(MissReason::Method),
+            Self::PARTIAL => Some(MissReason::Partial),
+            Self::NO_ROOM => Some(MissReason::Busy),
+            Self::IN_PLACE_OF_ERROR => Some(MissReason::OriginFailed),
+            _ if response.is_server_error() => Some(MissReason::OriginFailed),
+            _ => Some(recorded.unwrap_or(MissReason::Request)),
+        }
     }
 }
 
@@ -92,7 +103,7 @@ pub(crate) enum CacheError {
 }
 
 impl CacheError {
-    /// The response for a client.
+    /// Converts the error into the response for a client.
     pub(crate) fn problem(self) -> Problem {
         let (status, kind, detail) = match self {
             Self::Unreachable | Self::Closed => (

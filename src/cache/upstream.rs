@@ -6,6 +6,8 @@
 //! 2. A read also moves on if its server goes down or closes the connection. A write that was sent
 //!    is never repeated.
 
+mod probes;
+
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
@@ -28,7 +30,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::connections::{ConnectionReuse, Names, Outgoing};
 use crate::origins::{Lane, PublicUrl, Server};
 use crate::request::Request;
-use crate::rules::{Head, forwarding};
+use crate::rules::Head;
+use crate::rules::forwarding::{self, as_gateways_read};
 use crate::status::CacheError;
 
 /// The body of a response.
@@ -47,8 +50,8 @@ pub(crate) struct Response {
 }
 
 impl Response {
-    /// The response to a request that was sent at that time, with its headers as they came from the
-    /// network.
+    /// Wraps a response from the network, whose request left at `sent`. Removes the hop-by-hop
+    /// headers, and makes the body fail if it pauses for longer than the origin's timeout.
     pub(crate) fn new<E>(
         request: &Request,
         sent: WallTime,
@@ -68,15 +71,14 @@ impl Response {
         } else {
             forwarding::stated_length(headers)
         };
-        let silence = request.origin.config.timeout;
+        let max_pause = request.origin.config.timeout;
         let body = stream::try_unfold(body, move |mut body| async move {
-            let next = timeout(silence, body.next())
-                .await
-                .map_err(|_| CacheError::Timeout)?;
-            Ok(next
-                .transpose()
-                .map_err(|_| CacheError::Truncated)?
-                .map(|chunk| (chunk, body)))
+            match timeout(max_pause, body.next()).await {
+                Ok(Some(Ok(chunk))) => Ok(Some((chunk, body))),
+                Ok(Some(Err(_))) => Err(CacheError::Truncated),
+                Ok(None) => Ok(None),
+                Err(_) => Err(CacheError::Timeout),
+            }
         });
         Self {
             head,
@@ -91,7 +93,8 @@ impl Response {
 struct OriginRequest<'a> {
     method: &'a Method,
     headers: &'a HeaderMap,
-    /// A server that gets no connection has read nothing of it.
+    /// The client's body. It is shared, so that it can go to the next server if the first gets no
+    /// connection.
     body: Option<Rc<RefCell<Upload>>>,
     /// Whether a stale response can replace an error, so that it need not wait for a server that is
     /// down.
@@ -99,13 +102,18 @@ struct OriginRequest<'a> {
 }
 
 /// A response whose body is unread, and the server that has sent it.
-type ServerResponse<'a> = (http1::Response<Incoming>, &'a Server);
+struct ServerResponse<'a> {
+    response: http1::Response<Incoming>,
+    server: &'a Server,
+}
 
 impl OriginRequest<'_> {
+    /// Returns whether the request may be sent again after a server may have received it.
     fn is_repeatable(&self) -> bool {
         self.method.is_safe() && self.body.is_none()
     }
 
+    /// Returns the body for one attempt, in the form that the HTTP client needs.
     fn body(&self) -> Outgoing {
         let Some(body) = self.body.clone() else {
             return Outgoing::default();
@@ -114,15 +122,20 @@ impl OriginRequest<'_> {
         let frames = chunks
             .map_ok(Frame::data)
             .map_err(|error| io::Error::other(error.to_string()));
-        // The connection's task runs on this thread too.
+        // The body must be `Send`, but never leaves this thread, where the connection's task runs
+        // too.
         StreamBody::new(SendWrapper::new(frames)).boxed_unsync()
     }
 
+    /// Returns which connections the request may use.
     fn reuse(&self) -> ConnectionReuse {
-        match self.is_repeatable() {
-            _ if forwarding::may_bind_connection(self.headers) => ConnectionReuse::Never,
-            true => ConnectionReuse::Any,
-            false => ConnectionReuse::BarelyIdle,
+        if forwarding::may_bind_connection(self.headers) {
+            ConnectionReuse::Never
+        } else if self.is_repeatable() {
+            ConnectionReuse::Any
+        } else {
+            // The request cannot be repeated if the server has just closed an idle connection.
+            ConnectionReuse::BarelyIdle
         }
     }
 }
@@ -135,11 +148,13 @@ impl Request {
         method: &Method,
         headers: &HeaderMap,
     ) -> Result<Response, CacheError> {
-        self.ask_origin_unless_down(lane, method, headers, false)
+        let has_fallback = false;
+        self.ask_origin_unless_down(lane, method, headers, has_fallback)
             .await
     }
 
-    /// The same. With `has_fallback`, it fails as soon as the origin is down.
+    /// Sends a request without a body to the origin. With `has_fallback`, the caller has a stale
+    /// response to use instead, so the request fails as soon as the origin is down.
     pub(crate) async fn ask_origin_unless_down(
         &self,
         lane: Lane,
@@ -147,23 +162,22 @@ impl Request {
         headers: &HeaderMap,
         has_fallback: bool,
     ) -> Result<Response, CacheError> {
+        let request = OriginRequest {
+            method,
+            headers,
+            body: None,
+            has_fallback,
+        };
         let asking = async {
             let sent = self.now();
-            Ok(self.response(
-                self.send(&OriginRequest {
-                    method,
-                    headers,
-                    body: None,
-                    has_fallback,
-                })
-                .await?,
-                sent,
-            ))
+            let answer = self.send(&request).await?;
+            Ok(self.convert_response(answer, sent))
         };
         self.run_in_lane(lane, Box::pin(asking)).await
     }
 
-    /// Sends this request to the origin with the client's body, of that length if it is known.
+    /// Sends this request to the origin with the client's body, which has `length` bytes if that is
+    /// known. Times out if the body pauses, or has ended, and no response arrives.
     pub(crate) async fn upload(
         &self,
         body: Upload,
@@ -177,65 +191,71 @@ impl Request {
                 HeaderValue::from_static("chunked"),
             ),
         };
-        let active = Rc::new(Cell::new(Instant::now()));
-        let activity = Rc::clone(&active);
-        let body = Some(Rc::new(RefCell::new(
-            body.inspect(move |_| activity.set(Instant::now()))
-                .boxed_local(),
-        )));
-        let sending = OriginRequest {
+
+        // Each chunk of the body restarts the timeout.
+        let last_chunk = Rc::new(Cell::new(Instant::now()));
+        let body = body.inspect({
+            let last_chunk = Rc::clone(&last_chunk);
+            move |_| last_chunk.set(Instant::now())
+        });
+        let max_pause = self.origin.config.timeout;
+        let silence = async {
+            while last_chunk.get().elapsed() < max_pause {
+                sleep_until(last_chunk.get() + max_pause).await;
+            }
+        };
+
+        let request = OriginRequest {
             method: &self.method,
             headers: &headers,
-            body,
+            body: Some(Rc::new(RefCell::new(body.boxed_local()))),
             has_fallback: false,
-        };
-        let silence = async {
-            while active.get().elapsed() < self.origin.config.timeout {
-                sleep_until(active.get() + self.origin.config.timeout).await;
-            }
         };
         let sent = self.now();
         tokio::select! {
-            begun = self.send(&sending) => Ok(self.response(begun?, sent)),
+            answer = self.send(&request) => Ok(self.convert_response(answer?, sent)),
             () = silence => Err(CacheError::Timeout),
         }
     }
 
-    /// Asks the origin for a WebSocket. If it agrees, the connection comes with the response.
+    /// Asks the origin for a WebSocket. Returns its response, and the connection if it has agreed.
     pub(crate) async fn upgrade(
         &self,
     ) -> Result<(Response, Option<hyper::upgrade::Upgraded>), CacheError> {
         let mut headers = self.headers.clone();
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+        let request = OriginRequest {
+            method: &Method::GET,
+            headers: &headers,
+            body: None,
+            has_fallback: false,
+        };
         let asking = async {
             let sent = self.now();
-            let (mut response, server) = self
-                .send(&OriginRequest {
-                    method: &Method::GET,
-                    headers: &headers,
-                    body: None,
-                    has_fallback: false,
-                })
-                .await?;
-            let upgraded = hyper::upgrade::on(&mut response).await.ok();
-            Ok((self.response((response, server), sent), upgraded))
+            let mut answer = self.send(&request).await?;
+            let upgraded = hyper::upgrade::on(&mut answer.response).await.ok();
+            Ok((self.convert_response(answer, sent), upgraded))
         };
         self.run_in_lane(Lane::Passthrough, Box::pin(asking)).await
     }
 
-    /// The names with which it would go to the origin under that host name and port.
-    pub(crate) fn names(&self, url: &PublicUrl) -> Names {
+    /// Chooses the names that the origin gets in `Host` and in TLS when a visitor asks for `url`.
+    fn names(&self, url: &PublicUrl) -> Names {
         let config = &self.origin.config;
+        // A mirror, and the target of a proxy rule, get their own name instead of the public one.
         let uses_own_name = config.is_mirror || self.terms.target.is_some();
-        let host = config
-            .host
-            .clone()
-            .or_else(|| (!uses_own_name).then(|| url.host()));
+        let host = match &config.host {
+            Some(host) => Some(host.clone()),
+            None if uses_own_name => None,
+            None => Some(url.host()),
+        };
+        let host_without_port = host.as_ref().and_then(|host| host.split(':').next());
         let tls = config
             .sni
-            .clone()
-            .or_else(|| Some(host.as_ref()?.split(':').next()?.to_owned()));
+            .as_deref()
+            .or(host_without_port)
+            .map(str::to_owned);
         Names {
             public: url.name.clone(),
             host,
@@ -243,130 +263,135 @@ impl Request {
         }
     }
 
+    /// Runs `asking` when it gets its turn in `lane`. The origin's timeout includes the wait for
+    /// the turn.
     async fn run_in_lane<T>(
         &self,
         lane: Lane,
         asking: impl Future<Output = Result<T, CacheError>>,
     ) -> Result<T, CacheError> {
+        let lanes = &self.origin.lanes;
         timeout(
             self.origin.config.timeout,
-            self.origin.lanes.run(lane, self.pool_client(), asking),
+            lanes.run(lane, self.pool_client(), asking),
         )
         .await
         .unwrap_or(Err(CacheError::Timeout))
     }
 
-    async fn send(&self, sending: &OriginRequest<'_>) -> Result<ServerResponse<'_>, CacheError> {
+    /// Tries the origin's servers in their order, but those that are down last. Returns the first
+    /// response, or the last error.
+    async fn send(&self, request: &OriginRequest<'_>) -> Result<ServerResponse<'_>, CacheError> {
         let servers = &self.origin.servers;
-        let mut order = Vec::from_iter(0..servers.len());
-        order.sort_by_cached_key(|at| servers[*at].is_down());
-        let mut error = CacheError::Unreachable;
-        for (tried, &at) in order.iter().enumerate() {
-            let given_up = async {
-                servers[at].down().await;
-                let has_alternative = sending.has_fallback
-                    || order[tried + 1..]
-                        .iter()
-                        .any(|next| !servers[*next].is_down());
-                if !(sending.is_repeatable() && has_alternative) {
-                    pending::<()>().await;
-                }
-            };
+        let mut order: Vec<usize> = (0..servers.len()).collect();
+        order.sort_by_cached_key(|index| servers[*index].is_down());
+
+        let mut last_error = CacheError::Unreachable;
+        for (attempt, &index) in order.iter().enumerate() {
+            let untried = &order[attempt + 1..];
             let result = tokio::select! {
                 biased;
-                () = given_up => Err(CacheError::Timeout),
-                result = self.send_to(at, sending) => result,
-                never = self.watch(at) => match never {},
+                () = self.give_up_when_down(index, untried, request) => Err(CacheError::Timeout),
+                result = self.send_to(index, request) => result,
+                never = self.probe_while_silent(index) => match never {},
             };
             match result {
-                Ok(response) => return Ok((response, &servers[at])),
-                Err(CacheError::Closed) if !sending.is_repeatable() => {
+                Ok(response) => {
+                    return Ok(ServerResponse {
+                        response,
+                        server: &servers[index],
+                    });
+                }
+                // The server may have acted on the request before it closed the connection.
+                Err(CacheError::Closed) if !request.is_repeatable() => {
                     return Err(CacheError::Closed);
                 }
-                Err(found) => error = found,
+                Err(error) => last_error = error,
             }
         }
-        Err(error)
+        Err(last_error)
     }
 
+    /// Completes when the server at `index` is down, if the request can then be answered otherwise:
+    /// by a stale response, or by one of the `untried` servers. If not, it never completes.
+    async fn give_up_when_down(
+        &self,
+        index: usize,
+        untried: &[usize],
+        request: &OriginRequest<'_>,
+    ) {
+        let servers = &self.origin.servers;
+        servers[index].wait_until_down().await;
+
+        let has_backup = untried.iter().any(|other| !servers[*other].is_down());
+        let has_alternative = request.has_fallback || has_backup;
+        if !request.is_repeatable() || !has_alternative {
+            pending::<()>().await;
+        }
+    }
+
+    /// Sends a request to the origin's server at `index`, and updates that server's health.
     async fn send_to(
         &self,
-        at: usize,
-        sending: &OriginRequest<'_>,
+        index: usize,
+        request: &OriginRequest<'_>,
     ) -> Result<http1::Response<Incoming>, CacheError> {
-        let server = &self.origin.servers[at];
+        let config = &self.origin.config;
+        let server = &self.origin.servers[index];
         let start = Instant::now();
-        let result = match self.send_once(server, sending).await {
+        let result = match self.send_once(server, request).await {
             // The server may just have closed a pooled connection.
-            Err(CacheError::Closed) if sending.is_repeatable() => {
-                self.send_once(server, sending).await
+            Err(CacheError::Closed) if request.is_repeatable() => {
+                self.send_once(server, request).await
             }
             result => result,
         };
+
         match &result {
             Ok(_) => {
                 server.on_response();
-                // The time of an upload depends on its client.
-                if sending.is_repeatable() {
-                    self.cache().traffic.count_origin(
-                        &self.origin.config.site,
-                        self.now(),
-                        start.elapsed(),
-                    );
+                // Only reads count towards the latency, because an upload's time depends on its
+                // client.
+                if request.is_repeatable() {
+                    let traffic = &self.cache().traffic;
+                    traffic.count_origin(&config.site, self.now(), start.elapsed());
                 }
             }
             Err(CacheError::Unreachable) => {
-                // A failure under the name of a preview, which visitors choose, could otherwise
-                // mark it down for all.
-                if self.url.name == self.origin.config.domain || !server.url.starts_with("https:") {
+                // TLS may fail only for this host name, such as that of a preview, which visitors
+                // can choose. That must not mark the server down for everybody.
+                let may_depend_on_name =
+                    server.url.starts_with("https:") && self.url.name != config.domain;
+                if !may_depend_on_name {
                     server.mark_down();
                 }
-                self.probe(at);
+                self.start_probing(index);
             }
-            Err(_) => self.probe(at),
+            Err(_) => self.start_probing(index),
         }
         result
     }
 
+    /// Makes one attempt to send a request to a server. Fails with [`CacheError::Unreachable`] if
+    /// there is no connection, and otherwise with [`CacheError::Closed`].
     async fn send_once(
         &self,
         server: &Server,
-        sending: &OriginRequest<'_>,
+        request: &OriginRequest<'_>,
     ) -> Result<http1::Response<Incoming>, CacheError> {
         let names = self.names(&self.url);
-        let ruled = &self.terms.headers;
-        let is_ruled = |name: &str| {
-            ruled.iter().any(|(set, _)| {
-                forwarding::as_gateways_read(set) == forwarding::as_gateways_read(name)
-            })
-        };
-        let kept = sending
-            .headers
-            .iter()
-            .filter(|(name, _)| !is_ruled(name.as_str()));
-        let set = ruled
-            .iter()
-            .filter(|(_, value)| !value.is_empty())
-            .map(|(name, value)| (name.as_str(), value.as_bytes()));
-        let url = [
-            server.url.as_str(),
-            self.terms.target.as_ref().unwrap_or(&self.url.path),
-        ]
-        .concat();
-        let mut head = names.request(sending.method.as_str(), &url);
-        for (name, value) in kept
-            .map(|(name, value)| (name.as_str(), value.as_bytes()))
-            .chain(set)
-        {
-            head = head.header(name, value);
-        }
-        let request = head.body(sending.body()).map_err(|_| CacheError::Closed)?;
+        let path = self.terms.target.as_ref().unwrap_or(&self.url.path);
+        let url = format!("{}{path}", server.url);
+        let builder = names.request(request.method.as_str(), &url);
+        let outgoing = self
+            .add_headers(builder, request.headers)
+            .body(request.body())
+            .map_err(|_| CacheError::Closed)?;
+
         self.origin.sent_requests.fetch_add(1, Ordering::Relaxed);
-        let client = self
-            .worker
-            .connections
-            .client(&self.origin, &names, sending.reuse());
-        client.request(request).await.map_err(|error| {
+        let connections = &self.worker.connections;
+        let client = connections.client(&self.origin, &names, request.reuse());
+        client.request(outgoing).await.map_err(|error| {
             self.origin.on_error(server, &error);
             if error.is_connect() {
                 CacheError::Unreachable
@@ -376,37 +401,65 @@ impl Request {
         })
     }
 
-    fn response(&self, (response, server): ServerResponse<'_>, sent: WallTime) -> Response {
-        let (parts, body) = response.into_parts();
-        let origin = Arc::clone(&self.origin);
+    /// Adds `headers` to an outgoing request. A header that the site's rules set replaces the
+    /// client's, in any spelling, and an empty value removes it.
+    fn add_headers(
+        &self,
+        mut builder: http1::request::Builder,
+        headers: &HeaderMap,
+    ) -> http1::request::Builder {
+        let rule_headers = &self.terms.headers;
+        for (name, value) in headers.iter() {
+            let is_replaced = rule_headers.iter().any(|(rule_name, _)| {
+                as_gateways_read(rule_name) == as_gateways_read(name.as_str())
+            });
+            if !is_replaced {
+                builder = builder.header(name.as_str(), value.as_bytes());
+            }
+        }
+        for (name, value) in rule_headers {
+            if !value.is_empty() {
+                builder = builder.header(name.as_str(), value.as_bytes());
+            }
+        }
+        builder
+    }
+
+    /// Converts a server's response from the types of the HTTP client to those of the cache. The
+    /// bytes of its body are counted as they arrive.
+    fn convert_response(&self, answer: ServerResponse<'_>, sent: WallTime) -> Response {
+        let (head, body) = answer.response.into_parts();
+        let status = StatusCode::from_u16(head.status.as_u16()).unwrap_or(StatusCode::BAD_GATEWAY);
         let mut headers = HeaderMap::new();
-        for (name, value) in &parts.headers {
-            if let (Ok(name), Ok(value)) = (
-                HeaderName::try_from(name.as_str()),
-                HeaderValue::from_bytes(value.as_bytes()),
-            ) {
+        for (name, value) in &head.headers {
+            if let Ok(name) = HeaderName::try_from(name.as_str())
+                && let Ok(value) = HeaderValue::from_bytes(value.as_bytes())
+            {
                 headers.append(name, value);
             }
         }
+        self.rewrite_redirect(&mut headers, answer.server);
+
+        let origin = Arc::clone(&self.origin);
+        let body = body.into_data_stream().inspect_ok(move |chunk| {
+            let length = chunk.len() as u64;
+            origin.received_bytes.fetch_add(length, Ordering::Relaxed);
+        });
+        Response::new(self, sent, status, &headers, body)
+    }
+
+    /// Makes a redirect relative if it would lead the client past the cache to `server`.
+    fn rewrite_redirect(&self, headers: &mut HeaderMap, server: &Server) {
         // The paths of a proxy rule's server are not those of the site.
         if self.terms.target.is_none() {
-            forwarding::hide_origin(&mut headers, &server.url);
+            forwarding::hide_origin(headers, &server.url);
         }
         // By default, nginx redirects to the name in `Host` together with its own port.
         if let Ok(url) = server.url.parse::<http1::Uri>()
-            && let Some((scheme, port)) = url.scheme_str().zip(url.port_u16())
+            && let Some(scheme) = url.scheme_str()
+            && let Some(port) = url.port_u16()
         {
-            forwarding::hide_origin(
-                &mut headers,
-                &format!("{scheme}://{}:{port}", self.url.name),
-            );
+            forwarding::hide_origin(headers, &format!("{scheme}://{}:{port}", self.url.name));
         }
-        let body = body.into_data_stream().inspect_ok(move |chunk| {
-            _ = origin
-                .received_bytes
-                .fetch_add(chunk.len() as u64, Ordering::Relaxed)
-        });
-        let status = StatusCode::from_u16(parts.status.as_u16()).unwrap_or(StatusCode::BAD_GATEWAY);
-        Response::new(self, sent, status, &headers, body)
     }
 }

@@ -1,8 +1,8 @@
 //! Answers a visitor's request: from the cache, or straight from the origin.
 //!
-//! Cookies and query parameters are left out only on *trial*. If the response to a trial cannot be
-//! shared, it is discarded with all its headers, and the request is repeated as it came. The second
-//! response is never stored.
+//! A request may first be tried *stripped* of its cookies or of some query parameters. If that
+//! response cannot be shared, it is discarded with all its headers, and the original request is
+//! sent. The second response is never stored.
 
 use std::cell::Cell;
 use std::net::IpAddr;
@@ -25,8 +25,8 @@ use gossip_cdn_server::serve::Departure;
 use gossip_cdn_server::transport::is_https;
 
 use crate::departures::unless_departed;
-use crate::lookup::Answer;
 use crate::origins::{Origin, PublicUrl, Terms};
+use crate::reply::Answer;
 use crate::request::{Message, Request, Sender};
 use crate::rules::forwarding::{self, Forwarded};
 use crate::rules::sharing::{Plan, Sharing, Stripped};
@@ -70,7 +70,8 @@ pub async fn serve(
         departure: Departure::of(client),
         reason: Cell::default(),
     };
-    // A write goes on without its client anyway.
+
+    // A write goes on even if its client leaves.
     let departure = if client.method().is_safe() {
         visit.departure.clone()
     } else {
@@ -79,36 +80,25 @@ pub async fn serve(
     let answer = unless_departed(&departure, pin!(visit.answer(body)))
         .await
         .unwrap_or(Err(CacheError::Timeout));
-    let (outcome, reason) = match &answer {
-        Ok((response, status)) => (
-            status.0,
-            status.reason(response.status(), visit.reason.get()),
-        ),
-        Err(_) => (Outcome::Error, Some(MissReason::OriginFailed)),
-    };
-    destination.origin.count(outcome);
-    note(client, |details| {
-        details.cache = Some(CacheResult {
-            name: Outcome::ALL[outcome as usize],
-            reason,
-        })
-    });
-    let (mut response, Status(_, status)) = answer.map_err(CacheError::problem)?;
+    visit.record(&answer);
+
+    let (mut response, status) = answer.map_err(CacheError::problem)?;
     if client.version() < Version::HTTP_11 && response.body().size() == BodySize::Stream {
-        // The server would send chunks, which this client cannot read.
-        response.head_mut().no_chunking(true);
-        response
-            .head_mut()
-            .set_connection_type(ConnectionType::Close);
+        // An HTTP/1.0 client cannot read chunks, so closing the connection marks the end instead.
+        let head = response.head_mut();
+        head.no_chunking(true);
+        head.set_connection_type(ConnectionType::Close);
     }
-    response
-        .headers_mut()
-        .append(header::CACHE_STATUS, HeaderValue::from_static(status));
+    response.headers_mut().append(
+        header::CACHE_STATUS,
+        HeaderValue::from_static(status.header),
+    );
     Ok(response)
 }
 
 impl Destination<'_> {
-    /// A visitor's request as it would go to the origin.
+    /// Converts a visitor's request into the message for the origin, without the headers that the
+    /// origin must not get.
     pub(crate) fn message(
         &self,
         method: Method,
@@ -116,17 +106,15 @@ impl Destination<'_> {
         headers: &HeaderMap,
         client: IpAddr,
     ) -> Message {
-        let mut headers = forwarding::for_origin(
-            headers,
-            &Forwarded {
-                name: &url.name,
-                host: &url.host(),
-                client,
-                is_https: url.is_https,
-            },
-        );
+        let forwarded = Forwarded {
+            name: &url.name,
+            host: &url.host(),
+            client,
+            is_https: url.is_https,
+        };
+        let mut headers = forwarding::for_origin(headers, &forwarded);
         headers.retain(|name, _| match Override::of(name.as_str()) {
-            // Another host name may have other guards.
+            // Another host name may have other access rules.
             Some(Override::Host) => false,
             Some(Override::Path) => self.keeps_path_override,
             Some(Override::Method | Override::Scheme) | None => true,
@@ -145,6 +133,7 @@ impl Destination<'_> {
         }
     }
 
+    /// Decides by the site's rules how a message is looked up in the cache.
     pub(crate) fn plan(&self, message: &Message) -> Plan {
         self.sharing.plan(
             &message.url.path,
@@ -155,8 +144,9 @@ impl Destination<'_> {
 }
 
 impl Message {
-    /// The form of it whose response may be stored.
-    pub(crate) fn shared(mut self, stripped: Option<&Stripped>) -> Self {
+    /// Removes what must not influence a stored response: headers that override the URL or the
+    /// method, `Accept-Encoding`, and whatever `stripped` names.
+    pub(crate) fn into_cacheable(mut self, stripped: Option<&Stripped>) -> Self {
         forwarding::remove_overrides(&mut self.headers);
         // The cache stores plain bytes, and compresses them itself.
         self.codings = self.headers.remove(header::ACCEPT_ENCODING).next();
@@ -171,6 +161,7 @@ impl Message {
     }
 }
 
+/// One visitor's request, while it is being answered.
 struct Visit<'a> {
     worker: &'a Data<Worker>,
     destination: &'a Destination<'a>,
@@ -181,95 +172,113 @@ struct Visit<'a> {
 }
 
 impl Visit<'_> {
+    /// Answers the request through the cache if possible, and otherwise straight from the origin.
     async fn answer(&self, body: Payload) -> Result<Answer, CacheError> {
         let client = self.client;
-        let is_read = matches!(*client.method(), Method::GET | Method::HEAD);
         if client.method() == Method::GET && forwarding::is_websocket(client.headers()) {
-            return Ok((
-                Box::pin(self.request(self.message()).tunnel(client, body)).await?,
-                Status::BYPASS,
-            ));
+            let request = self.request(self.message());
+            let response = Box::pin(request.tunnel(client, body)).await?;
+            return Ok((response, Status::BYPASS));
         }
-        if is_read
-            && !bypass::has_body(client)
-            && !conditions::is_for_origin(client.headers())
-            && let Some(answer) = self.shared_answer().await?
-        {
+
+        let is_read = matches!(*client.method(), Method::GET | Method::HEAD);
+        let is_cacheable =
+            is_read && !bypass::has_body(client) && !conditions::is_for_origin(client.headers());
+        if is_cacheable && let Some(answer) = self.answer_through_cache().await? {
             return Ok(answer);
         }
+
         let mut message = self.message();
         codings::restore_tags(&mut message.headers);
         let request = self.request(message);
         let response = Box::pin(request.bypass(client, body)).await?;
-        self.reason.set(self.reason.get().or(request.reason.get()));
-        Ok((
-            response,
-            if is_read {
-                Status::BYPASS
-            } else {
-                Status::METHOD
-            },
-        ))
+        if self.reason.get().is_none() {
+            self.reason.set(request.reason.get());
+        }
+        let status = if is_read {
+            Status::BYPASS
+        } else {
+            Status::METHOD
+        };
+        Ok((response, status))
     }
 
-    /// `None` if the request has to go past the cache.
-    async fn shared_answer(&self) -> Result<Option<Answer>, CacheError> {
+    /// Answers a read through the cache. Returns `None` if the request has to bypass the cache:
+    /// because of a rule, or because its stripped form got no usable response.
+    async fn answer_through_cache(&self) -> Result<Option<Answer>, CacheError> {
         let message = self.message();
         let stripped = match self.destination.plan(&message) {
             Plan::Bypass(_) => {
-                self.reason.set(Some(if self.destination.sharing.bypass {
+                let reason = if self.destination.sharing.bypass {
                     MissReason::Rule
                 } else {
                     MissReason::PrivateCookie
-                }));
+                };
+                self.reason.set(Some(reason));
                 return Ok(None);
             }
             Plan::Unchanged => None,
             Plan::Stripped(stripped) => Some(stripped),
         };
-        let request = self.request(message.shared(stripped.as_ref()));
-        match (request.look_up().await, stripped) {
-            (Err(CacheError::NotShared), Some(_)) => Ok(None),
-            (Ok((response, status)), Some(stripped))
-                if status == Status::NOT_STORED
-                    || !stripped.accepts(response.status(), response.headers()) =>
-            {
-                if !response.status().is_server_error() {
-                    request
-                        .cache()
-                        .flights
-                        .on_unstorable(request.stripped_class(), request.now());
+
+        let request = self.request(message.into_cacheable(stripped.as_ref()));
+        let answer = request.look_up().await;
+        // The response to a stripped request counts only if it can be shared.
+        if let Some(stripped) = &stripped {
+            match &answer {
+                Err(CacheError::NotShared) => return Ok(None),
+                Ok((response, status)) if !is_usable(stripped, response, *status) => {
+                    // The next visitors skip the stripped attempt, unless the error may be
+                    // temporary.
+                    if !response.status().is_server_error() {
+                        let flights = &request.cache().flights;
+                        flights.on_unstorable(request.stripped_class(), request.now());
+                    }
+                    return Ok(None);
                 }
-                Ok(None)
-            }
-            (answer, _) => {
-                self.reason.set(request.reason.get());
-                answer.map(Some)
+                Ok(_) | Err(_) => {}
             }
         }
+        self.reason.set(request.reason.get());
+        answer.map(Some)
     }
 
+    /// Counts the outcome for the origin, and notes it for the access log and the statistics.
+    fn record(&self, answer: &Result<Answer, CacheError>) {
+        let (outcome, reason) = match answer {
+            Ok((response, status)) => {
+                let reason = status.miss_reason(response.status(), self.reason.get());
+                (status.outcome, reason)
+            }
+            Err(_) => (Outcome::Error, Some(MissReason::OriginFailed)),
+        };
+        self.destination.origin.count(outcome);
+        let name = outcome.name();
+        note(self.client, |details| {
+            details.cache = Some(CacheResult { name, reason })
+        });
+    }
+
+    /// Builds the message for the origin from the visitor's request.
     fn message(&self) -> Message {
         let client = self.client;
         let path = client
             .uri()
             .path_and_query()
-            .map_or("/", |path| path.as_str())
-            .to_owned();
+            .map_or("/", |path| path.as_str());
         let url = PublicUrl {
             is_https: is_https(client),
             name: self.destination.name.to_owned(),
             port: host_port(client.head()),
-            path,
+            path: path.to_owned(),
         };
-        self.destination.message(
-            client.method().clone(),
-            url,
-            client.headers(),
-            sender_of(client).address,
-        )
+        let method = client.method().clone();
+        let address = sender_of(client).address;
+        self.destination
+            .message(method, url, client.headers(), address)
     }
 
+    /// Creates the cache's request for a message from this visitor.
     fn request(&self, message: Message) -> Rc<Request> {
         Request::new(
             Data::clone(self.worker),
@@ -279,4 +288,9 @@ impl Visit<'_> {
             self.departure.clone(),
         )
     }
+}
+
+/// Returns whether the response to a stripped request may also answer the original request.
+fn is_usable(stripped: &Stripped, response: &HttpResponse, status: Status) -> bool {
+    status != Status::NOT_STORED && stripped.accepts(response.status(), response.headers())
 }

@@ -26,10 +26,12 @@ impl Service<Name> for Resolver {
         Poll::Ready(Ok(()))
     }
 
+    /// Resolves a name, and drops the addresses at which a cloud may serve credentials.
     fn call(&mut self, name: Name) -> Self::Future {
         Box::pin(async move {
-            let found = GaiResolver::new().call(name).await?;
-            let allowed = Vec::from_iter(found.filter(|address| !may_serve_metadata(address.ip())));
+            let addresses = GaiResolver::new().call(name).await?;
+            let allowed =
+                Vec::from_iter(addresses.filter(|address| !may_serve_metadata(address.ip())));
             if allowed.is_empty() {
                 return Err(io::Error::other(
                     "the name leads to a link-local or metadata address; put that address into \

@@ -3,8 +3,8 @@
 //!
 //! 1. A request first waits for its *turn*. The requests of one address get their turns in their
 //!    order.
-//! 2. One that the origin has left waiting for [`SLOW`] moves to a larger limit. So long polls hold
-//!    up nobody.
+//! 2. A request that the origin has left waiting for [`SLOW`] moves to a larger limit. So long
+//!    polls hold up nobody.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -48,8 +48,10 @@ pub(crate) struct Lanes {
 #[derive(Debug)]
 struct Queue {
     running: Pool,
+    /// Signals that a permit of `running` has been released.
     freed: Notify,
-    /// Only the first waiting request of each client looks for room. The others wait for its lock.
+    /// A lock for each client that has waiting requests. Only the request that holds it competes
+    /// for a permit, so a client's requests run in their order.
     lines: Mutex<BTreeMap<Client, Weak<tokio::sync::Mutex<()>>>>,
 }
 
@@ -73,7 +75,8 @@ impl Lanes {
         }
     }
 
-    /// Runs a request when it is its turn.
+    /// Runs a request to the origin once `client` gets a turn in `lane`. Fails with
+    /// [`CacheError::Busy`] if too many requests are already waiting.
     pub(crate) async fn run<T>(
         &self,
         lane: Lane,
@@ -81,22 +84,28 @@ impl Lanes {
         request: impl Future<Output = Result<T, CacheError>>,
     ) -> Result<T, CacheError> {
         let _admitted = self.admitted.take(client, 1).ok_or(CacheError::Busy)?;
-        let turn = self.queues[lane as usize].turn(client).await;
+        let turn = self.queues[lane as usize].wait_for_turn(client).await;
         let mut request = pin!(request);
         if let Ok(response) = timeout(SLOW, &mut request).await {
             return response;
         }
-        let slow = self.slow.take(client, 1);
-        let _turn = slow.is_none().then_some(turn);
+
+        // A slow request gives up its turn, if there is room among the slow ones.
+        let slow_permit = self.slow.take(client, 1);
+        if slow_permit.is_some() {
+            drop(turn);
+        }
         request.await
     }
 }
 
 impl Queue {
-    async fn turn(&self, client: Client) -> Turn<'_> {
-        let line = self.line(client);
-        let _first = line.lock().await;
+    /// Waits until the client's earlier requests have had their turn, and a permit is free.
+    async fn wait_for_turn(&self, client: Client) -> Turn<'_> {
+        let line = self.line_of(client);
+        let _first_in_line = line.lock().await;
         loop {
+            // Subscribe before trying, so that no release is missed.
             let freed = self.freed.notified();
             if let Some(permit) = self.running.take(client, 1) {
                 return Turn {
@@ -108,23 +117,23 @@ impl Queue {
         }
     }
 
-    fn line(&self, client: Client) -> Arc<tokio::sync::Mutex<()>> {
+    /// Returns the lock on which the requests of a client queue up, and creates it if necessary.
+    fn line_of(&self, client: Client) -> Arc<tokio::sync::Mutex<()>> {
         let mut lines = self.lines.lock();
-        lines
-            .get(&client)
-            .and_then(Weak::upgrade)
-            .unwrap_or_else(|| {
-                lines.retain(|_, line| line.strong_count() > 0);
-                let line = Arc::default();
-                lines.insert(client, Arc::downgrade(&line));
-                line
-            })
+        if let Some(line) = lines.get(&client).and_then(Weak::upgrade) {
+            return line;
+        }
+        lines.retain(|_, line| line.strong_count() > 0);
+        let line = Arc::default();
+        lines.insert(client, Arc::downgrade(&line));
+        line
     }
 }
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        self.permit.take();
+        // The permit must be free before the waiting requests wake up.
+        self.permit = None;
         self.queue.freed.notify_waiters();
     }
 }

@@ -1,5 +1,5 @@
 //! Keeps a node's [`Purges`] on the disk, as lines of JSON with checksums: a snapshot, and the
-//! lists that were taken in since.
+//! lists that were merged since.
 //!
 //! The entries of the cache are valid only together with this file. If it is missing, damaged or
 //! another node's, the cache starts empty. So if the file cannot be written, deleting it is enough
@@ -25,15 +25,22 @@ const MAX_APPENDED: usize = 1 << 20;
 pub(crate) struct PurgeLog {
     folder: PathBuf,
     purges: RwLock<Purges>,
-    /// The open file and the bytes after its snapshot; `None` if the next write is a snapshot.
-    /// Whoever changes the purges holds this lock, so the file has the changes in their order.
-    file: Mutex<Option<(Arc<File>, usize)>>,
+    /// `None` if the next write is a snapshot. This lock is held during every change of the purges,
+    /// so the file has the changes in their order.
+    file: Mutex<Option<OpenLog>>,
     /// Whether the node has asked the others for the purges that it has missed while it was down.
     pub(super) is_reconciled: watch::Sender<bool>,
 }
 
+/// The file while lines are appended to it.
+struct OpenLog {
+    file: Arc<File>,
+    /// The number of bytes after the snapshot.
+    appended: usize,
+}
+
 impl PurgeLog {
-    /// Reads the file in the folder of the cache. Without a usable one, it deletes the folder.
+    /// Reads the log in the folder of the cache. If there is no usable log, deletes the folder.
     pub(crate) fn open(folder: &Path, node: NodeId) -> io::Result<Self> {
         let saved = fs::read_to_string(folder.join(FILE))
             .ok()
@@ -58,7 +65,8 @@ impl PurgeLog {
         self.purges.read()
     }
 
-    /// Waits until entries may be served.
+    /// Waits until the node has pulled the purges that it missed while it was down. No entry may be
+    /// served before.
     pub(crate) async fn reconciled(&self) {
         if !*self.is_reconciled.borrow() {
             self.is_reconciled
@@ -69,55 +77,73 @@ impl PurgeLog {
         }
     }
 
-    /// Takes in the lists that `lists` makes from the present state, and blocks until all purges so
-    /// far are durable. They are in force even if that fails.
-    pub(super) fn take(
+    /// Merges the lists that `make_lists` builds from the current purges, and blocks until all
+    /// purges so far are durable. The purges are in force even if that fails.
+    pub(super) fn merge(
         &self,
         node: NodeId,
-        lists: impl FnOnce(&Purges) -> Vec<(NodeId, PurgeList)>,
+        make_lists: impl FnOnce(&Purges) -> Vec<(NodeId, PurgeList)>,
     ) -> io::Result<()> {
-        let mut file = self.file.lock();
+        let mut log = self.file.lock();
+        let lists = make_lists(&self.read());
         let mut lines = Vec::new();
-        let lists = lists(&self.read());
         for (author, list) in lists {
-            let taken = self.purges.write().take(author, list);
-            lines.extend(
-                taken
-                    .map(|new| line(&(author, new)))
-                    .transpose()?
-                    .unwrap_or_default(),
-            );
+            let new_purges = self.purges.write().take(author, list);
+            if let Some(new_purges) = new_purges {
+                lines.extend(encode_line(&(author, new_purges))?);
+            }
         }
-        let written = match file.take().filter(|(_, appended)| *appended < MAX_APPENDED) {
-            Some((open, appended)) => (&*open)
-                .write_all(&lines)
-                .map(|()| (open, appended + lines.len())),
-            None => self.write_snapshot(node).map(|open| (Arc::new(open), 0)),
-        };
-        let open = written.map(|written| Arc::clone(&file.insert(written).0));
-        drop(file);
-        open.and_then(|open| open.sync_data())
-            .or_else(|error| self.discard(&error))
+        let written = self.write(&mut log, node, &lines);
+        drop(log);
+
+        match written.and_then(|file| file.sync_data()) {
+            Ok(()) => Ok(()),
+            Err(error) => self.discard(&error),
+        }
     }
 
-    /// Writes the file unless this run has done so, so that the cache survives a restart. It
-    /// blocks.
+    /// Appends `lines` to the log, or writes a new snapshot if the log is not open or has grown too
+    /// long. Returns the file, which the caller must sync. After an error, the log is closed.
+    fn write(
+        &self,
+        log: &mut Option<OpenLog>,
+        node: NodeId,
+        lines: &[u8],
+    ) -> io::Result<Arc<File>> {
+        let open = match log.take() {
+            Some(mut open) if open.appended < MAX_APPENDED => {
+                open.file.as_ref().write_all(lines)?;
+                open.appended += lines.len();
+                open
+            }
+            Some(_) | None => OpenLog {
+                file: Arc::new(self.write_snapshot(node)?),
+                appended: 0,
+            },
+        };
+        let file = Arc::clone(&open.file);
+        *log = Some(open);
+        Ok(file)
+    }
+
+    /// Writes the log unless it is already open, because a cache without a log does not survive a
+    /// restart. Blocks.
     pub(crate) fn ensure_saved(&self, node: NodeId) {
         if self.file.lock().is_none() {
-            self.take(node, |_| Vec::new()).ok();
+            self.merge(node, |_| Vec::new()).ok();
         }
     }
 
+    /// Atomically replaces the file with one line that holds all purges, and returns the new file.
     fn write_snapshot(&self, node: NodeId) -> io::Result<File> {
-        let snapshot = line(&(node, &*self.read()))?;
+        let snapshot = encode_line(&(node, &*self.read()))?;
         fs::create_dir_all(&self.folder)?;
-        replace(
-            &self.folder.join(FILE),
-            &self.folder.join("purges.new"),
-            &snapshot,
-        )
+        let temporary = self.folder.join("purges.new");
+        replace(&self.folder.join(FILE), &temporary, &snapshot)
     }
 
+    /// Deletes the file after a failed write. The next start then empties the cache, so no purge is
+    /// lost.
     fn discard(&self, error: &io::Error) -> io::Result<()> {
         tracing::warn!(
             "cannot save the purges, so the HTTP cache will be empty after a restart: {error}"
@@ -125,38 +151,48 @@ impl PurgeLog {
         let mut file = self.file.lock();
         *file = None;
         match fs::remove_file(self.folder.join(FILE)) {
+            Ok(()) => File::open(&self.folder)?.sync_all(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed.and_then(|()| File::open(&self.folder)?.sync_all()),
+            Err(error) => Err(error),
         }
     }
 }
 
-fn line(value: &impl serde::Serialize) -> io::Result<Vec<u8>> {
-    Ok([checked_json::to_vec(value)?, b"\n".to_vec()].concat())
+/// Encodes a value as one line of JSON with a checksum.
+fn encode_line(value: &impl serde::Serialize) -> io::Result<Vec<u8>> {
+    let mut line = checked_json::to_vec(value)?;
+    line.push(b'\n');
+    Ok(line)
 }
 
-/// The value of a line. Its last byte may be anything, so that damage to the line break does not
-/// pass for a crash.
-fn parse<T: serde::de::DeserializeOwned>(line: &[u8]) -> Option<T> {
-    checked_json::from_slice(line.split_last()?.1).ok()
+/// Reverses [`encode_line`]. The last byte is ignored, so that a line with a damaged line break is
+/// not mistaken for one that a crash has cut off.
+fn decode_line<T: serde::de::DeserializeOwned>(line: &[u8]) -> Option<T> {
+    let (_line_break, json) = line.split_last()?;
+    checked_json::from_slice(json).ok()
 }
 
+/// Rebuilds the purges from the text of the log. Returns `None` if the log is damaged, or belongs
+/// to another node.
 fn replay(text: &str, node: NodeId) -> Option<Purges> {
     let mut lines = text.as_bytes().split_inclusive(|byte| *byte == b'\n');
-    let (owner, mut purges): (NodeId, Purges) = parse(lines.next()?)?;
+    let (owner, mut purges): (NodeId, Purges) = decode_line(lines.next()?)?;
+    if owner != node {
+        return None;
+    }
+
     for line in lines {
-        let Some((author, list)) = parse(line) else {
-            // A last line without its end was never confirmed.
-            if line.ends_with(b"\n") {
-                return None;
-            } else {
-                break;
+        match decode_line(line) {
+            Some((author, list)) => {
+                purges.take(author, list);
             }
-        };
-        purges.take(author, list);
+            None if line.ends_with(b"\n") => return None,
+            // A crash has cut off the last line, so its purges were never confirmed.
+            None => break,
+        }
     }
     purges.on_start();
-    (owner == node).then_some(purges)
+    Some(purges)
 }
 
 #[cfg(test)]
@@ -173,10 +209,10 @@ mod tests {
         let targets = ["/a", "/b"].map(|path| [PurgeTarget::url("a", path)]);
         let log = PurgeLog::open(&folder, node).unwrap();
         let before = log.read().number();
-        targets.iter().for_each(|target| {
-            log.take(node, |purges| vec![(node, purges.next(node, 0, target))])
-                .unwrap()
-        });
+        for target in &targets {
+            log.merge(node, |purges| vec![(node, purges.next(node, 0, target))])
+                .unwrap();
+        }
         let text = fs::read_to_string(folder.join(FILE)).unwrap();
         for (text, opener, is_kept) in [
             (text.clone() + "[\"cut", node, true),
@@ -207,7 +243,7 @@ mod tests {
         let log = PurgeLog::open(&folder.path().join("cache"), node).unwrap();
         let before = log.read().number();
         for target in &targets {
-            log.take(node, |purges| vec![(node, purges.next(node, 0, target))])
+            log.merge(node, |purges| vec![(node, purges.next(node, 0, target))])
                 .unwrap();
         }
         let intact = fs::read(log.folder.join(FILE)).unwrap();

@@ -7,7 +7,7 @@ use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_server::preconditions::preconditions_of;
 
-use super::fields::{items, joined};
+use super::fields::{contains_token, items, joined};
 
 /// The sizes of the bodies that are compressed, in bytes.
 const SIZES: RangeInclusive<u64> = 1 << 10..=16 << 20;
@@ -26,6 +26,7 @@ const TYPES: [&str; 9] = [
 /// Marks the entity tag of a compressed response if that of the plain one was weak.
 const WEAK: &str = "-weak";
 
+/// A content coding that the cache can produce.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Coding {
     Brotli,
@@ -34,7 +35,7 @@ pub(crate) enum Coding {
 }
 
 impl Coding {
-    /// The better one first.
+    /// All codings, in the order of preference.
     pub(crate) const ALL: [Self; 2] = [Self::Brotli, Self::Gzip];
 
     pub(crate) fn name(self) -> &'static str {
@@ -44,44 +45,40 @@ impl Coding {
         }
     }
 
-    /// Whether a request names it with a weight above 0.
+    /// Returns whether the request's `Accept-Encoding` lists this coding with a weight above 0.
     pub(crate) fn is_accepted(self, request: &HeaderMap) -> bool {
-        items(&joined(request, header::ACCEPT_ENCODING).unwrap_or_default()).any(|item| {
+        let accepted = joined(request, header::ACCEPT_ENCODING).unwrap_or_default();
+        items(&accepted).any(|item| {
             let (name, weight) = item.split_once(';').unwrap_or((item, "q=1"));
-            name.trim().eq_ignore_ascii_case(self.name())
-                && weight.contains(|digit| matches!(digit, '1'..='9'))
+            let has_nonzero_weight = weight.contains(|digit| matches!(digit, '1'..='9'));
+            name.trim().eq_ignore_ascii_case(self.name()) && has_nonzero_weight
         })
     }
 
-    /// The entity tag of a response in this coding. It is weak, because another release may
-    /// compress differently.
+    /// Derives the entity tag for this coding from that of the uncompressed `response`: `"a"`
+    /// becomes `W/"a-br"`. The tag is weak, because another release may compress differently.
     pub(crate) fn tag(self, response: &HeaderMap) -> Option<String> {
-        let tag = response.get(header::ETAG)?.to_str().ok()?;
-        let weakness = if tag.starts_with("W/") { WEAK } else { "" };
-        Some(format!(
-            "W/\"{}{weakness}-{}\"",
-            tag.trim_start_matches("W/").trim_matches('"'),
-            self.name()
-        ))
+        let original = response.get(header::ETAG)?.to_str().ok()?;
+        let opaque = original.trim_start_matches("W/").trim_matches('"');
+        let weak_marker = if original.starts_with("W/") { WEAK } else { "" };
+        Some(format!("W/\"{opaque}{weak_marker}-{}\"", self.name()))
     }
 
-    /// The tag from which [`Self::tag`] has made this one.
+    /// Reverses [`Self::tag`]: `W/"a-br"` becomes `"a"`. Returns `None` for any other kind of tag.
     fn original_tag(self, tag: &str) -> Option<String> {
-        let text = tag
-            .strip_prefix("W/\"")?
-            .strip_suffix('"')?
-            .strip_suffix(self.name())?
-            .strip_suffix('-')?;
-        Some(
-            text.strip_suffix(WEAK)
-                .map_or_else(|| format!("\"{text}\""), |text| format!("W/\"{text}\"")),
-        )
+        let text = tag.strip_prefix("W/\"")?.strip_suffix('"')?;
+        let text = text.strip_suffix(self.name())?.strip_suffix('-')?;
+        match text.strip_suffix(WEAK) {
+            Some(opaque) => Some(format!("W/\"{opaque}\"")),
+            None => Some(format!("\"{text}\"")),
+        }
     }
 
-    /// Whether the client has a response in this coding already.
-    pub(crate) fn is_held(self, response: &HeaderMap, request: &HeaderMap) -> bool {
+    /// Returns whether the request's `If-None-Match` shows that the client already has `response`
+    /// in this coding.
+    pub(crate) fn is_cached_by_client(self, response: &HeaderMap, request: &HeaderMap) -> bool {
         self.tag(response)
-            .is_some_and(|own| preconditions_of(request).lists_copy(&own))
+            .is_some_and(|tag| preconditions_of(request).lists_copy(&tag))
     }
 }
 
@@ -90,45 +87,44 @@ pub(crate) fn restore_tags(request: &mut HeaderMap) {
     let Some(list) = joined(request, header::IF_MATCH) else {
         return;
     };
-    let restore = |tag: &str| {
-        Coding::ALL
+
+    let mut tags = Vec::new();
+    let mut has_changed = false;
+    for tag in items(&list) {
+        let original = Coding::ALL
             .iter()
-            .find_map(|coding| coding.original_tag(tag))
-    };
-    if items(&list).any(|tag| restore(tag).is_some()) {
-        let tags =
-            Vec::from_iter(items(&list).map(|tag| restore(tag).unwrap_or_else(|| tag.to_owned())));
-        HeaderValue::try_from(tags.join(", "))
-            .map(|value| request.insert(header::IF_MATCH, value))
-            .ok();
+            .find_map(|coding| coding.original_tag(tag));
+        has_changed |= original.is_some();
+        tags.push(original.unwrap_or_else(|| tag.to_owned()));
+    }
+    if has_changed && let Ok(value) = HeaderValue::try_from(tags.join(", ")) {
+        request.insert(header::IF_MATCH, value);
     }
 }
 
-/// Whether a response with a body of that length may be compressed, and gains from it.
+/// Returns whether a response with a body of `length` bytes may be compressed, and is worth it.
 pub(crate) fn is_compressible(response: &HeaderMap, length: u64) -> bool {
-    let is_text = |text: &str| {
-        text.starts_with("text/")
-            || text.ends_with("+json")
-            || text.ends_with("+xml")
-            || TYPES.contains(&text)
-    };
-    let is_forbidden = || {
-        items(&joined(response, header::CACHE_CONTROL).unwrap_or_default())
-            .any(|item| item.eq_ignore_ascii_case("no-transform"))
-    };
     SIZES.contains(&length)
-        && response
-            .get(header::CONTENT_TYPE)
-            .and_then(|value| value.to_str().ok())
-            .is_some_and(|text| is_text(&essence(text)))
+        && has_compressible_type(response)
         && !response.contains_key(header::CONTENT_ENCODING)
-        && !is_forbidden()
+        && !contains_token(response, header::CACHE_CONTROL, "no-transform")
 }
 
-/// Whether a response says that it depends on the client's codings.
-pub(crate) fn varies(response: &HeaderMap) -> bool {
-    items(&joined(response, header::VARY).unwrap_or_default())
-        .any(|name| name.eq_ignore_ascii_case("accept-encoding"))
+/// Returns whether the `Content-Type` of a response is one that compresses well.
+fn has_compressible_type(response: &HeaderMap) -> bool {
+    let Some(Ok(content_type)) = response.get(header::CONTENT_TYPE).map(HeaderValue::to_str) else {
+        return false;
+    };
+    let media_type = essence(content_type);
+    media_type.starts_with("text/")
+        || media_type.ends_with("+json")
+        || media_type.ends_with("+xml")
+        || TYPES.contains(&&*media_type)
+}
+
+/// Returns whether the `Vary` header of a response lists `Accept-Encoding`.
+pub(crate) fn varies_by_coding(response: &HeaderMap) -> bool {
+    contains_token(response, header::VARY, "accept-encoding")
 }
 
 #[cfg(test)]

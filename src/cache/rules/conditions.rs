@@ -11,66 +11,74 @@ use gossip_cdn_schema::range::{self, Selection};
 use gossip_cdn_server::preconditions::preconditions_of;
 
 use super::Head;
-use super::fields::{date, joined};
+use super::fields::{body_length, date, joined};
 
 /// The unit in which large bodies are fetched and stored, in bytes.
 pub(crate) const SLICE: u64 = 1 << 20;
 
-/// Whether a request has a condition that only the origin can judge (RFC 9111 section 4.3.2).
+/// Returns whether a request has a precondition that only the origin can evaluate (RFC 9111 section
+/// 4.3.2).
 pub(crate) fn is_for_origin(request: &HeaderMap) -> bool {
     request.contains_key(header::IF_MATCH) || request.contains_key(header::IF_UNMODIFIED_SINCE)
 }
 
-/// Whether the client has this response already.
+/// Returns whether the request's conditions show that the client already has this response, so that
+/// it gets a 304.
 pub(crate) fn is_not_modified(head: &Head, request: &HeaderMap) -> bool {
     if head.status != StatusCode::OK {
         return false;
     }
-    let modified =
-        date(&head.headers, header::LAST_MODIFIED).or_else(|| date(&head.headers, header::DATE));
-    let modified = modified.map(|time| UNIX_EPOCH + Duration::from_millis(time.0));
-    preconditions_of(request).of_response(joined(&head.headers, header::ETAG).as_deref(), modified)
-        == ReadOutcome::NotModified
+    let tag = joined(&head.headers, header::ETAG);
+    let modified = date(&head.headers, header::LAST_MODIFIED)
+        .or_else(|| date(&head.headers, header::DATE))
+        .map(|time| UNIX_EPOCH + Duration::from_millis(time.0));
+    let outcome = preconditions_of(request).of_response(tag.as_deref(), modified);
+    outcome == ReadOutcome::NotModified
 }
 
-/// The bytes of a body of that length that a request wants. For several ranges it gets the whole
-/// body.
+/// Applies the request's `Range` and `If-Range` to a response with a body of `length` bytes. A
+/// request for several ranges gets the whole body.
 pub(crate) fn selection(head: &Head, length: u64, request: &HeaderMap) -> Selection {
-    let Some(ranges) = joined(request, header::RANGE).filter(|_| head.status == StatusCode::OK)
-    else {
+    if head.status != StatusCode::OK {
+        return Selection::Whole;
+    }
+    let Some(ranges) = joined(request, header::RANGE) else {
         return Selection::Whole;
     };
-    let holds = joined(request, header::IF_RANGE).is_none_or(|held| {
-        strong_tag(head)
-            .into_iter()
-            .chain(strong_date(head))
-            .any(|own| own == held)
-    });
-    Some(range::select(&ranges, length))
-        .filter(|selection| holds && !matches!(selection, Selection::Parts(_)))
-        .unwrap_or(Selection::Whole)
+    if let Some(if_range) = joined(request, header::IF_RANGE) {
+        let validator = Some(&*if_range);
+        let is_same_version = validator == strong_tag(head) || validator == strong_date(head);
+        if !is_same_version {
+            return Selection::Whole;
+        }
+    }
+
+    let selection = range::select(&ranges, length);
+    if matches!(selection, Selection::Parts(_)) {
+        return Selection::Whole;
+    }
+    selection
 }
 
-/// The entity tag of a response, if it changes with every byte.
+/// Returns the entity tag of a response, unless it is weak.
 pub(crate) fn strong_tag(head: &Head) -> Option<&str> {
-    head.headers
-        .get(header::ETAG)?
-        .to_str()
-        .ok()
-        .filter(|tag| tag.starts_with('"'))
+    let tag = head.headers.get(header::ETAG)?.to_str().ok()?;
+    tag.starts_with('"').then_some(tag)
 }
 
-/// `Last-Modified`, if no second version can have the same date (RFC 9110 section 8.8.2.2).
+/// Returns `Last-Modified` if it is a strong validator: its second had passed when the response was
+/// sent, so no later version can have the same date (RFC 9110 section 8.8.2.2).
 fn strong_date(head: &Head) -> Option<&str> {
-    let is_over = date(&head.headers, header::LAST_MODIFIED)? < date(&head.headers, header::DATE)?;
-    head.headers
-        .get(header::LAST_MODIFIED)?
-        .to_str()
-        .ok()
-        .filter(|_| is_over)
+    let modified = date(&head.headers, header::LAST_MODIFIED)?;
+    let sent = date(&head.headers, header::DATE)?;
+    if modified >= sent {
+        return None;
+    }
+    head.headers.get(header::LAST_MODIFIED)?.to_str().ok()
 }
 
-/// The value for `If-Range`, if further ranges of this response can be fetched safely.
+/// Returns the strong validator to send in `If-Range`. Without one, further ranges of this response
+/// cannot be fetched safely.
 pub(crate) fn range_validator(head: &Head) -> Option<&str> {
     if head.headers.contains_key(header::ETAG) {
         strong_tag(head)
@@ -79,55 +87,86 @@ pub(crate) fn range_validator(head: &Head) -> Option<&str> {
     }
 }
 
-/// Whether the response to a request with `If-Range` has bytes of that version. A 206 need not
-/// repeat the date.
+/// Returns whether a response has bytes of the version named by `validator`, the entity tag or date
+/// that was sent in `If-Range`.
 pub(crate) fn has_validator(head: &Head, validator: &str) -> bool {
-    let is_tag = validator.starts_with('"');
-    let is_part = head.status == StatusCode::PARTIAL_CONTENT;
-    let own = head.headers.get(if is_tag {
-        header::ETAG
-    } else {
-        header::LAST_MODIFIED
-    });
-    (is_part || head.status == StatusCode::OK)
-        && own.map_or(is_part && !is_tag, |own| own == validator)
-}
+    let is_partial = head.status == StatusCode::PARTIAL_CONTENT;
+    if !is_partial && head.status != StatusCode::OK {
+        return false;
+    }
 
-/// The bytes in a 206, and the length of the whole body.
-pub(crate) fn content_range(head: &Head) -> Option<(Range<u64>, u64)> {
-    let (range, length) = head
-        .headers
-        .get(header::CONTENT_RANGE)?
-        .to_str()
-        .ok()?
-        .strip_prefix("bytes ")?
-        .split_once('/')?;
-    let (first, last) = range.split_once('-')?;
-    let length = length.parse::<i64>().ok()?.try_into().ok()?;
-    let range = first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?;
-    (!range.is_empty() && range.end <= length).then_some((range, length))
-}
-
-/// The `Range` for all slices that the client's range touches; `None` if the client wants
-/// everything, or several ranges.
-pub(crate) fn widened_range(request: &HeaderMap) -> Option<String> {
-    /// Stands for the unknown length of the body.
-    const LONG: u64 = 1 << 62;
-    let Selection::Part(Range { start, end }) =
-        range::select(&joined(request, header::RANGE)?, LONG)
-    else {
-        return None;
-    };
-    match (start - start % SLICE, end) {
-        _ if start > LONG / 2 && end == LONG => Some(format!("bytes=-{}", LONG - start + SLICE)),
-        (0, LONG) => None,
-        (first, LONG) => Some(format!("bytes={first}-")),
-        (first, end) => Some(format!("bytes={first}-{}", end.next_multiple_of(SLICE) - 1)),
+    let is_entity_tag = validator.starts_with('"');
+    if is_entity_tag {
+        return head
+            .headers
+            .get(header::ETAG)
+            .is_some_and(|tag| tag == validator);
+    }
+    match head.headers.get(header::LAST_MODIFIED) {
+        Some(modified) => modified == validator,
+        // A 206 need not repeat the date.
+        None => is_partial,
     }
 }
 
-/// The headers of a client's request without its conditions and its range, so that the response can
-/// serve everybody.
+/// Parses `Content-Range: bytes FIRST-LAST/LENGTH` into the range and the length of the whole body.
+/// Returns `None` unless the range lies within a known length.
+pub(crate) fn content_range(head: &Head) -> Option<(Range<u64>, u64)> {
+    let text = head.headers.get(header::CONTENT_RANGE)?.to_str().ok()?;
+    let (range, length) = text.strip_prefix("bytes ")?.split_once('/')?;
+    let (first, last) = range.split_once('-')?;
+
+    let first: u64 = first.parse().ok()?;
+    let last: u64 = last.parse().ok()?;
+    let length = body_length(length)?;
+    if first > last || last >= length {
+        return None;
+    }
+    Some((first..last + 1, length))
+}
+
+/// Widens the client's range to whole slices, and returns it as a value for `Range`. Returns `None`
+/// if that is the whole body, or if the client asks for several ranges.
+pub(crate) fn widened_range(request: &HeaderMap) -> Option<String> {
+    /// Stands in for the length of the body, which is not known yet.
+    const HUGE_LENGTH: u64 = 1 << 62;
+
+    let ranges = joined(request, header::RANGE)?;
+    let Selection::Part(range) = range::select(&ranges, HUGE_LENGTH) else {
+        return None;
+    };
+    let is_open_ended = range.end == HUGE_LENGTH;
+
+    // For `bytes=-N` the boundaries of the slices are unknown, so one slice more is requested.
+    let is_suffix = is_open_ended && range.start > HUGE_LENGTH / 2;
+    if is_suffix {
+        let suffix_length = HUGE_LENGTH - range.start;
+        return Some(format!("bytes=-{}", suffix_length + SLICE));
+    }
+
+    let first = slice_start(range.start);
+    if !is_open_ended {
+        let last = range.end.next_multiple_of(SLICE) - 1;
+        Some(format!("bytes={first}-{last}"))
+    } else if first > 0 {
+        Some(format!("bytes={first}-"))
+    } else {
+        None
+    }
+}
+
+/// Returns the range of a whole body. Its end is `u64::MAX` if the length is unknown.
+pub(crate) fn whole_range(length: Option<u64>) -> Range<u64> {
+    0..length.unwrap_or(u64::MAX)
+}
+
+/// Rounds a position in a body down to the start of its slice.
+pub(crate) fn slice_start(position: u64) -> u64 {
+    position - position % SLICE
+}
+
+/// Returns the headers of a client's request without its conditions and its range, so that the
+/// response can serve every client.
 pub(crate) fn unconditional(request: &HeaderMap) -> HeaderMap {
     let mut headers = request.clone();
     for name in [
@@ -141,41 +180,40 @@ pub(crate) fn unconditional(request: &HeaderMap) -> HeaderMap {
     headers
 }
 
-/// Makes a request ask whether a stored response is still current. Many servers judge by the date
-/// if they get one, so it is left out beside a strong tag.
+/// Adds the conditions that make `request` revalidate the `stored` response.
 pub(crate) fn add_validators(request: &mut HeaderMap, stored: &Head) {
-    let date = stored
-        .headers
-        .get(header::LAST_MODIFIED)
-        .filter(|_| strong_tag(stored).is_none());
-    for (value, condition) in [
-        (stored.headers.get(header::ETAG), header::IF_NONE_MATCH),
-        (date, header::IF_MODIFIED_SINCE),
-    ] {
-        value.map(|value| request.insert(condition, value.clone()));
+    if let Some(tag) = stored.headers.get(header::ETAG) {
+        request.insert(header::IF_NONE_MATCH, tag.clone());
+    }
+    // Many servers go by the date whenever they get one, so it is not sent with a strong tag.
+    if strong_tag(stored).is_none()
+        && let Some(modified) = stored.headers.get(header::LAST_MODIFIED)
+    {
+        request.insert(header::IF_MODIFIED_SINCE, modified.clone());
     }
 }
 
-/// Whether a 304 is about that stored response (RFC 9111 section 4.3.4).
-pub(crate) fn confirms(confirmation: &Head, stored: &Head) -> bool {
-    let tag = |head: &Head| {
-        joined(&head.headers, header::ETAG).map(|tag| tag.trim_start_matches("W/").to_owned())
-    };
-    tag(confirmation)
-        .zip(tag(stored))
-        .is_none_or(|(new, old)| new == old)
+/// Returns whether a 304 applies to the `stored` response. It does unless the two have different
+/// entity tags, by the weak comparison (RFC 9111 section 4.3.4).
+pub(crate) fn confirms(not_modified: &Head, stored: &Head) -> bool {
+    let new_tag = joined(&not_modified.headers, header::ETAG);
+    let old_tag = joined(&stored.headers, header::ETAG);
+    match (new_tag, old_tag) {
+        (Some(new), Some(old)) => new.trim_start_matches("W/") == old.trim_start_matches("W/"),
+        _ => true,
+    }
 }
 
-/// The head of the whole response of which a 206 is a part.
-pub(crate) fn whole(part: &Head) -> Head {
-    let mut headers = part.headers.clone();
+/// Turns the head of a 206 into the head of the corresponding 200.
+pub(crate) fn whole(partial: &Head) -> Head {
+    let mut headers = partial.headers.clone();
     headers.remove(header::CONTENT_RANGE);
     Head::new(
         StatusCode::OK,
         headers,
-        part.context,
-        part.sent,
-        part.received,
+        partial.context,
+        partial.sent,
+        partial.received,
     )
 }
 

@@ -73,7 +73,7 @@ const ANONYMOUS: &[&str] = &[
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Identity {
     Anonymous,
-    /// A header that is not on the list. At a mirror, `Cookie` is no more than that.
+    /// A header that is not on the list. At a mirror, `Cookie` counts as such a header.
     OtherHeader,
     Cookie,
     Authorization,
@@ -93,7 +93,7 @@ pub(crate) struct Context {
     pub(super) stale: Option<u64>,
 }
 
-/// What the operator has said about the responses to a request.
+/// The operator's settings that affect the caching of a request's response.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct SiteTerms<'a> {
     pub(crate) is_mirror: bool,
@@ -106,7 +106,7 @@ pub(crate) struct SiteTerms<'a> {
 }
 
 impl SiteTerms<'_> {
-    /// Whether an anonymous request may have this header.
+    /// Returns whether an anonymous request may have this header.
     pub(super) fn is_anonymous_header(&self, name: &HeaderName) -> bool {
         ANONYMOUS.binary_search(&name.as_str()).is_ok()
             || self
@@ -117,8 +117,8 @@ impl SiteTerms<'_> {
 }
 
 impl Context {
-    /// The context of a request for `path`, which includes the query, with its headers as they go
-    /// to the origin.
+    /// Classifies a request for `path`, which includes the query. `headers` are those that go to
+    /// the origin.
     pub(crate) fn new(path: &str, headers: &HeaderMap, terms: SiteTerms<'_>) -> Self {
         let SiteTerms {
             is_mirror,
@@ -152,23 +152,23 @@ impl Context {
         matches!(self.identity, Identity::Cookie | Identity::Authorization)
     }
 
-    /// Whether a response with those headers is a static file. Many applications send a page for
-    /// any path.
+    /// Returns whether the response is a static file. The path alone does not show that, because
+    /// many applications answer any path with an HTML page.
     pub(super) fn is_static_file(self, response: &HeaderMap) -> bool {
         self.has_static_path && !is_html(response)
     }
 
-    /// Whether a response with those headers may get a heuristic lifetime from `Last-Modified`.
+    /// Returns whether the response may get a heuristic lifetime from `Last-Modified`.
     pub(super) fn allows_heuristic(self, response: &HeaderMap) -> bool {
-        self.is_mirror || self.is_anonymous() && self.is_static_file(response)
+        self.is_mirror || (self.is_anonymous() && self.is_static_file(response))
     }
 }
 
+/// Returns whether any `Content-Type` of a response contains "html", in any case.
 pub(super) fn is_html(response: &HeaderMap) -> bool {
-    response.get_all(header::CONTENT_TYPE).any(|kind| {
-        kind.as_bytes()
-            .windows(4)
-            .any(|word| word.eq_ignore_ascii_case(b"html"))
+    response.get_all(header::CONTENT_TYPE).any(|content_type| {
+        let mut windows = content_type.as_bytes().windows(b"html".len());
+        windows.any(|window| window.eq_ignore_ascii_case(b"html"))
     })
 }
 

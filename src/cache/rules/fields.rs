@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::time::UNIX_EPOCH;
 
-use actix_web::http::header::{self, AsHeaderName, HeaderMap};
+use actix_web::http::header::{self, AsHeaderName, HeaderMap, HeaderValue};
 use gossip_cdn_protocol::WallTime;
 
 /// The largest number of seconds in a directive (RFC 9111 section 1.2.2).
@@ -29,62 +29,71 @@ pub(super) struct Directives {
 }
 
 impl Directives {
-    /// The directives in `Cache-Control`. The first of two counts, and a malformed time counts
-    /// as 0.
+    /// Parses `Cache-Control`. If a directive is repeated, the first counts. A malformed time
+    /// counts as 0.
     pub(super) fn of(headers: &HeaderMap) -> Self {
+        let list = joined(headers, header::CACHE_CONTROL).unwrap_or_default();
         let mut directives = Self::default();
-        for item in items(&joined(headers, header::CACHE_CONTROL).unwrap_or_default()) {
+        for item in items(&list) {
             let (name, value) = item.split_once('=').unwrap_or((item, ""));
-            directives.set(
-                &name.trim_end().to_ascii_lowercase(),
-                seconds(value.trim_matches('"')).unwrap_or(0),
-            );
+            let name = name.trim_end().to_ascii_lowercase();
+            let seconds = seconds(value.trim_matches('"')).unwrap_or(0);
+            directives.set(&name, seconds);
         }
         directives
     }
 
-    /// The directives of a response. `CDN-Cache-Control` replaces `Cache-Control`, unless it is
-    /// malformed.
+    /// Parses the directives of a response. `CDN-Cache-Control` replaces `Cache-Control`, unless it
+    /// is malformed.
     pub(super) fn of_response(headers: &HeaderMap) -> Self {
         Self::targeted(headers).unwrap_or_else(|| Self::of(headers))
     }
 
-    /// Whether a response may ever be served stale (RFC 9111 section 4.2.4). By the RFC, `s-maxage`
-    /// always forbids that. Here an explicit permission beside it prevails, because that is what
-    /// frameworks mean by the pair.
+    /// Returns whether a response may ever be served stale (RFC 9111 section 4.2.4).
     pub(super) fn allow_stale(&self) -> bool {
-        let is_explicit = self.stale_while_revalidate.is_some() || self.stale_if_error.is_some();
-        !self.must_revalidate && !self.no_cache && (self.s_maxage.is_none() || is_explicit)
+        if self.must_revalidate || self.no_cache {
+            return false;
+        }
+        // By the RFC, `s-maxage` always forbids stale responses. Here an explicit permission
+        // overrides it, because that is what frameworks mean when they send both.
+        let is_explicitly_allowed =
+            self.stale_while_revalidate.is_some() || self.stale_if_error.is_some();
+        is_explicitly_allowed || self.s_maxage.is_none()
     }
 
+    /// Parses `CDN-Cache-Control` (RFC 9213). Returns `None` if it is missing, empty or malformed.
     fn targeted(headers: &HeaderMap) -> Option<Self> {
-        let members: sfv::Dictionary = sfv::Parser::new(&*joined(headers, "cdn-cache-control")?)
-            .parse()
-            .ok()?;
+        let text = joined(headers, "cdn-cache-control")?;
+        let members: sfv::Dictionary = sfv::Parser::new(&*text).parse().ok()?;
+        if members.is_empty() {
+            return None;
+        }
+
         let mut directives = Self {
             is_targeted: true,
             ..Self::default()
         };
         for (name, member) in &members {
-            let sfv::ListEntry::Item(sfv::Item {
-                bare_item: value, ..
-            }) = member
-            else {
+            let sfv::ListEntry::Item(item) = member else {
                 continue;
             };
-            let number = value
+            let value = &item.bare_item;
+            let seconds = value
                 .as_integer()
                 .and_then(|number| u64::try_from(i64::from(number)).ok());
-            if number.is_none() && ["max-age", "s-maxage"].contains(&name.as_str()) {
+            let needs_seconds = matches!(name.as_str(), "max-age" | "s-maxage");
+            if needs_seconds && seconds.is_none() {
                 return None;
             }
-            if value.as_boolean() != Some(false) {
-                directives.set(name.as_str(), number.unwrap_or(0).min(MAX_SECONDS));
+            let is_switched_off = value.as_boolean() == Some(false);
+            if !is_switched_off {
+                directives.set(name.as_str(), seconds.unwrap_or(0).min(MAX_SECONDS));
             }
         }
-        (!members.is_empty()).then_some(directives)
+        Some(directives)
     }
 
+    /// Records one directive, and ignores unknown ones. A time that is already set is not replaced.
     fn set(&mut self, name: &str, seconds: u64) {
         match name {
             "max-age" => self.max_age = self.max_age.or(Some(seconds)),
@@ -105,54 +114,85 @@ impl Directives {
     }
 }
 
-/// All lines of a field as one; `None` if there is none.
+/// Joins all lines of a header field with commas. Returns `None` if the field is missing.
 pub(super) fn joined(headers: &HeaderMap, name: impl AsHeaderName) -> Option<Cow<'_, str>> {
-    let lines = headers
-        .get_all(name)
-        .map(|line| String::from_utf8_lossy(line.as_bytes()));
-    lines.reduce(|all, line| Cow::Owned(all.into_owned() + ", " + &line))
+    let mut lines = headers.get_all(name);
+    let mut text = String::from_utf8_lossy(lines.next()?.as_bytes());
+    for line in lines {
+        text.to_mut().push_str(", ");
+        text.to_mut()
+            .push_str(&String::from_utf8_lossy(line.as_bytes()));
+    }
+    Some(text)
 }
 
-/// The members of a list that is separated by commas. A comma in a quoted string separates nothing.
+/// Returns whether the comma-separated list in a header field contains `token`, in any case.
+pub(super) fn contains_token(headers: &HeaderMap, name: impl AsHeaderName, token: &str) -> bool {
+    let list = joined(headers, name).unwrap_or_default();
+    items(&list).any(|item| item.eq_ignore_ascii_case(token))
+}
+
+/// Decodes a header's value as Latin-1, one character for each byte, so that values which are not
+/// UTF-8 stay distinct.
+pub(crate) fn latin1_text(value: &HeaderValue) -> String {
+    value.as_bytes().iter().copied().map(char::from).collect()
+}
+
+/// Parses the length of a body. It must fit an `i64`, which leaves room to round it up.
+pub(super) fn body_length(text: &str) -> Option<u64> {
+    let length: i64 = text.parse().ok()?;
+    u64::try_from(length).ok()
+}
+
+/// Splits a comma-separated list into its trimmed, non-empty items. Commas within quoted strings do
+/// not split.
 pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
     let mut is_quoted = false;
     let mut is_escaped = false;
-    let is_separator = move |letter| {
-        is_quoted ^= letter == '"' && !is_escaped;
-        is_escaped = is_quoted && letter == '\\' && !is_escaped;
-        letter == ',' && !is_quoted
+    let is_separator = move |character: char| {
+        if is_escaped {
+            is_escaped = false;
+        } else if character == '"' {
+            is_quoted = !is_quoted;
+        } else if character == '\\' && is_quoted {
+            is_escaped = true;
+        }
+        character == ',' && !is_quoted
     };
     list.split(is_separator)
         .map(str::trim)
         .filter(|item| !item.is_empty())
 }
 
-/// A number of seconds, which has only digits.
+/// Parses a number of seconds, which must have only digits, and caps it at [`MAX_SECONDS`].
 pub(super) fn seconds(text: &str) -> Option<u64> {
     let is_number = !text.is_empty() && text.bytes().all(|digit| digit.is_ascii_digit());
     is_number.then(|| text.parse().unwrap_or(MAX_SECONDS).min(MAX_SECONDS))
 }
 
-/// The date in a field. Case does not matter to a cache (RFC 9111 section 4.2).
+/// Parses the date in a header field. A cache must ignore its case (RFC 9111 section 4.2).
 pub(super) fn date(headers: &HeaderMap, name: impl AsHeaderName) -> Option<WallTime> {
     let text = joined(headers, name)?;
-    let mut is_in_word = false;
-    let capitalize =
-        |letter: char| match std::mem::replace(&mut is_in_word, letter.is_ascii_alphabetic()) {
-            true => letter.to_ascii_lowercase(),
-            false => letter.to_ascii_uppercase(),
-        };
-    let time = httpdate::parse_http_date(
-        &text
-            .chars()
-            .map(capitalize)
-            .collect::<String>()
-            .replace("Gmt", "GMT"),
-    )
-    .ok()?;
-    Some(WallTime(
-        time.duration_since(UNIX_EPOCH).ok()?.as_secs() * 1000,
-    ))
+    // The parser accepts only the canonical case, as in "Sun, 09 Sep 2001 01:46:40 GMT".
+    let canonical = capitalize_words(&text).replace("Gmt", "GMT");
+    let time = httpdate::parse_http_date(&canonical).ok()?;
+    let since_epoch = time.duration_since(UNIX_EPOCH).ok()?;
+    Some(WallTime(since_epoch.as_secs() * 1000))
+}
+
+/// Puts the first letter of each word into uppercase, and all other letters into lowercase.
+fn capitalize_words(text: &str) -> String {
+    let mut capitalized = String::with_capacity(text.len());
+    let mut follows_letter = false;
+    for character in text.chars() {
+        if follows_letter {
+            capitalized.push(character.to_ascii_lowercase());
+        } else {
+            capitalized.push(character.to_ascii_uppercase());
+        }
+        follows_letter = character.is_ascii_alphabetic();
+    }
+    capitalized
 }
 
 #[cfg(test)]

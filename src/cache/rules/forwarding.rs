@@ -6,7 +6,7 @@ use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 pub(crate) use gossip_cdn_schema::site::forwarding::as_gateways_read;
 use gossip_cdn_schema::site::forwarding::{Override, is_from_proxy};
 
-use super::fields::{items, joined};
+use super::fields::{body_length, items, joined};
 
 /// The header in which nodes describe a request or a response to each other. No client or origin
 /// sees or sets it.
@@ -36,71 +36,72 @@ const STATELESS_SCHEMES: &[&str] = &["aws4-hmac-sha256", "basic", "bearer", "dig
 pub(crate) struct Forwarded<'a> {
     /// The public host name.
     pub(crate) name: &'a str,
-    /// That name, with the port if the client has given one.
+    /// The public host name, with the port if the client has given one.
     pub(crate) host: &'a str,
     pub(crate) client: IpAddr,
     pub(crate) is_https: bool,
 }
 
-/// The headers of a message that are meant for its final recipient.
+/// Returns a copy of the headers without `Host`, the hop-by-hop headers, and those that
+/// `Connection` names (RFC 9110 section 7.6.1).
 pub(crate) fn end_to_end(headers: &HeaderMap) -> HeaderMap {
-    let mut kept = headers.clone();
-    kept.retain(|name, _| !HOP_BY_HOP.contains(&name.as_str()) && name != header::HOST);
-    for name in items(&joined(headers, header::CONNECTION).unwrap_or_default()) {
-        kept.remove(name);
+    let mut forwarded = headers.clone();
+    forwarded.retain(|name, _| !HOP_BY_HOP.contains(&name.as_str()) && name != header::HOST);
+    let connection = joined(headers, header::CONNECTION).unwrap_or_default();
+    for name in items(&connection) {
+        forwarded.remove(name);
     }
-    kept
+    forwarded
 }
 
-/// The length of a body, if its message states one.
+/// Returns the `Content-Length` of a message, unless `Transfer-Encoding` overrides it.
 pub(crate) fn stated_length(headers: &HeaderMap) -> Option<u64> {
-    let length = headers
-        .get(header::CONTENT_LENGTH)
-        .filter(|_| !headers.contains_key(header::TRANSFER_ENCODING))?;
-    length.to_str().ok()?.parse::<i64>().ok()?.try_into().ok()
+    if headers.contains_key(header::TRANSFER_ENCODING) {
+        return None;
+    }
+    body_length(headers.get(header::CONTENT_LENGTH)?.to_str().ok()?)
 }
 
-/// The headers of a client's request as they go to the origin, without `Host`.
-pub(crate) fn for_origin(
-    request: &HeaderMap,
-    &Forwarded {
-        name,
-        host,
-        client,
-        is_https,
-    }: &Forwarded<'_>,
-) -> HeaderMap {
+/// Returns the headers of a client's request as they go to the origin, without `Host`. The cache
+/// replaces any `X-Forwarded-*` headers with its own, and adds itself to `CDN-Loop`.
+pub(crate) fn for_origin(request: &HeaderMap, forwarded: &Forwarded<'_>) -> HeaderMap {
     let mut headers = end_to_end(request);
+
     headers.retain(|name, _| !is_from_proxy(name.as_str()));
-    if let Ok(host) = HeaderValue::try_from(host) {
+    if let Ok(host) = HeaderValue::try_from(forwarded.host) {
         headers.insert(header::X_FORWARDED_HOST, host);
     }
-    headers.insert(
-        header::X_FORWARDED_PROTO,
-        HeaderValue::from_static(if is_https { "https" } else { "http" }),
-    );
-    if let Ok(client) = HeaderValue::try_from(client.to_canonical().to_string()) {
+    let scheme = if forwarded.is_https { "https" } else { "http" };
+    headers.insert(header::X_FORWARDED_PROTO, HeaderValue::from_static(scheme));
+    if let Ok(client) = HeaderValue::try_from(forwarded.client.to_canonical().to_string()) {
         headers.insert(header::X_FORWARDED_FOR, client);
     }
-    // HTTP/2 has a line for each cookie (RFC 9113 section 8.2.3).
+
+    join_cookies(&mut headers);
+
+    // `CDN-Loop` is copied from the original, so that `Connection` cannot remove it.
+    headers.remove(CDN_LOOP);
+    for value in request.get_all(CDN_LOOP) {
+        headers.append(CDN_LOOP, value.clone());
+    }
+    if let Ok(name) = HeaderValue::try_from(forwarded.name) {
+        headers.append(CDN_LOOP, name);
+    }
+    headers
+}
+
+/// Joins several `Cookie` lines into one. HTTP/2 may have a line for each cookie, but HTTP/1.1 may
+/// not (RFC 9113 section 8.2.3).
+fn join_cookies(headers: &mut HeaderMap) {
     let cookies: Vec<&[u8]> = headers
         .get_all(header::COOKIE)
         .map(HeaderValue::as_bytes)
         .collect();
-    if let Some(Ok(line)) =
-        (cookies.len() > 1).then(|| HeaderValue::try_from(cookies.join(&b"; "[..])))
+    if cookies.len() > 1
+        && let Ok(line) = HeaderValue::try_from(cookies.join(b"; ".as_slice()))
     {
         headers.insert(header::COOKIE, line);
     }
-    // These are copied from the original, so that `Connection` cannot remove them.
-    headers.remove(CDN_LOOP);
-    for value in request
-        .get_all(CDN_LOOP)
-        .chain(&HeaderValue::try_from(name))
-    {
-        headers.append(CDN_LOOP, value.clone());
-    }
-    headers
 }
 
 /// Removes the headers that would poison the cache from a request whose response may be stored.
@@ -108,45 +109,52 @@ pub(crate) fn remove_overrides(request: &mut HeaderMap) {
     request.retain(|name, _| Override::of(name.as_str()).is_none());
 }
 
-/// Whether a request may log in its whole connection, as NTLM and Negotiate do. An unknown scheme
-/// is assumed to.
+/// Returns whether a request may authenticate its whole connection, as NTLM and Negotiate do. Any
+/// unknown scheme is assumed to do so.
 pub(crate) fn may_bind_connection(request: &HeaderMap) -> bool {
-    request.get_all(header::AUTHORIZATION).any(|value| {
-        let scheme = value
-            .as_bytes()
-            .split(|byte| *byte == b' ')
-            .next()
-            .unwrap_or_default();
-        !STATELESS_SCHEMES
-            .iter()
-            .any(|known| known.as_bytes().eq_ignore_ascii_case(scheme))
-    })
+    request
+        .get_all(header::AUTHORIZATION)
+        .any(|authorization| !has_stateless_scheme(authorization))
 }
 
-/// Whether a request has passed the cache of that host name already (RFC 8586).
+/// Returns whether the first word of an `Authorization` header is one of [`STATELESS_SCHEMES`].
+fn has_stateless_scheme(authorization: &HeaderValue) -> bool {
+    let mut words = authorization.as_bytes().split(|byte| *byte == b' ');
+    let scheme = words.next().unwrap_or_default();
+    STATELESS_SCHEMES
+        .iter()
+        .any(|stateless| stateless.as_bytes().eq_ignore_ascii_case(scheme))
+}
+
+/// Returns whether a request has already passed through the cache for the host `name` (RFC 8586).
 pub(crate) fn is_loop(request: &HeaderMap, name: &str) -> bool {
     items(&joined(request, CDN_LOOP).unwrap_or_default()).any(|item| item == name)
 }
 
-/// Whether a request asks for a WebSocket. No other protocol is passed on, because the cache could
-/// not see the requests in it.
+/// Returns whether a request asks for a WebSocket. No other upgrade is forwarded, because the cache
+/// could not see the requests within that protocol.
 pub(crate) fn is_websocket(request: &HeaderMap) -> bool {
     request
         .get(header::UPGRADE)
         .is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
-/// Makes a redirect to the origin's own address relative, so that the client stays with the cache.
+/// Makes a redirect to `origin`, a base URL, relative, so that the client stays with the cache.
 pub(crate) fn hide_origin(response: &mut HeaderMap, origin: &str) {
-    let path = response
-        .get(header::LOCATION)
-        .and_then(|location| location.to_str().ok()?.strip_prefix(origin));
-    // With a second slash, the path would name another host.
-    let path = path.filter(|path| {
-        path.strip_prefix('/')
-            .is_some_and(|rest| !rest.starts_with(['/', '\\', '\t']))
-    });
-    if let Some(Ok(path)) = path.map(HeaderValue::try_from) {
+    let Some(Ok(location)) = response.get(header::LOCATION).map(HeaderValue::to_str) else {
+        return;
+    };
+    let Some(path) = location.strip_prefix(origin) else {
+        return;
+    };
+    let Some(after_slash) = path.strip_prefix('/') else {
+        return;
+    };
+    // Browsers take `//x` for another host. They read a backslash as a slash, and skip tabs.
+    if after_slash.starts_with(['/', '\\', '\t']) {
+        return;
+    }
+    if let Ok(path) = HeaderValue::try_from(path) {
         response.insert(header::LOCATION, path);
     }
 }

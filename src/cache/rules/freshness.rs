@@ -14,13 +14,15 @@ use super::fields::{Directives, date, items, joined, seconds};
 const DAY: u64 = 86_400_000;
 /// A client can force one revalidation of a response in this many milliseconds.
 const FORCED_INTERVAL: u64 = 1000;
+/// How far the clock may go back, in milliseconds, before the age of a response counts as unknown.
+const CLOCK_TOLERANCE: u64 = 1000;
 /// The statuses that may get a heuristic lifetime: those of RFC 9110 section 15.1, without 206
 /// and 501.
-const HEURISTIC: [u16; 10] = [200, 203, 204, 300, 301, 308, 404, 405, 410, 414];
-/// The statuses that may get the lifetime in a rule.
-const RULED: [u16; 3] = [200, 301, 404];
+const HEURISTIC_STATUSES: [u16; 10] = [200, 203, 204, 300, 301, 308, 404, 405, 410, 414];
+/// The statuses that may get their lifetime from a site's rule.
+const RULE_STATUSES: [u16; 3] = [200, 301, 404];
 
-/// The status and the headers of a response, and what follows from them. Durations are in
+/// The status and the headers of a response, and the freshness computed from them. Durations are in
 /// milliseconds.
 #[derive(Debug, Clone)]
 pub(crate) struct Head {
@@ -51,7 +53,8 @@ pub(crate) enum Reuse {
 }
 
 impl Head {
-    /// A response without a date gets that of its arrival (RFC 9110 section 6.6.1).
+    /// Computes the age and the lifetime of a response whose request left at `sent`, and that
+    /// arrived at `received`.
     pub(crate) fn new(
         status: StatusCode,
         mut headers: HeaderMap,
@@ -59,23 +62,21 @@ impl Head {
         sent: WallTime,
         received: WallTime,
     ) -> Self {
-        if !headers.contains_key(header::DATE)
-            && let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(
-                UNIX_EPOCH + Duration::from_millis(received.0),
-            ))
-        {
-            headers.insert(header::DATE, date);
+        // A response without a date gets the time of its arrival (RFC 9110 section 6.6.1).
+        if !headers.contains_key(header::DATE) {
+            let arrival = UNIX_EPOCH + Duration::from_millis(received.0);
+            if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(arrival)) {
+                headers.insert(header::DATE, date);
+            }
         }
+
+        let generated = date(&headers, header::DATE).unwrap_or(received);
+        let initial_age = initial_age(&headers, generated, sent, received);
         let directives = Directives::of_response(&headers);
-        let made = date(&headers, header::DATE).unwrap_or(received);
-        let stated_age = joined(&headers, header::AGE)
-            .and_then(|list| seconds(items(&list).next()?))
-            .unwrap_or(0);
-        // A date has whole seconds, so the response may be a second younger than it looks.
-        let apparent_age = received.0.saturating_sub(made.0 + 999);
-        let initial_age = apparent_age.max(stated_age * 1000 + received.0.saturating_sub(sent.0));
-        let lifetime = lifetime(status, &headers, &directives, context, made);
-        let lifetime = lifetime.map(|lifetime| if directives.no_cache { 0 } else { lifetime });
+        let mut lifetime = lifetime(status, &headers, &directives, context, generated);
+        if directives.no_cache && lifetime.is_some() {
+            lifetime = Some(0);
+        }
         Self {
             status,
             headers,
@@ -88,84 +89,87 @@ impl Head {
         }
     }
 
-    /// This response after a 304 has confirmed it (RFC 9111 section 3.2). What describes the stored
-    /// bytes stays.
-    pub(crate) fn refreshed_by(&self, confirmation: &Self) -> Self {
+    /// Returns this response, updated with the headers of a 304 that has confirmed it (RFC 9111
+    /// section 3.2).
+    pub(crate) fn refreshed_by(&self, not_modified: &Self) -> Self {
         let mut headers = self.headers.clone();
-        let is_updated = |name: &&header::HeaderName| {
-            ![
-                header::CONTENT_ENCODING,
-                header::CONTENT_RANGE,
-                header::ETAG,
-            ]
-            .contains(name)
-        };
-        for name in confirmation
-            .headers
-            .keys()
-            .filter(is_updated)
-            .chain([&header::AGE])
-        {
+        // The old age is obsolete, even if the 304 has none.
+        headers.remove(header::AGE);
+        for name in not_modified.headers.keys() {
+            let describes_stored_bytes =
+                matches!(name.as_str(), "content-encoding" | "content-range" | "etag");
+            if describes_stored_bytes {
+                continue;
+            }
             headers.remove(name);
-            for value in confirmation.headers.get_all(name) {
+            for value in not_modified.headers.get_all(name) {
                 headers.append(name.clone(), value.clone());
             }
         }
         Self::new(
             self.status,
             headers,
-            confirmation.context,
-            confirmation.sent,
-            confirmation.received,
+            not_modified.context,
+            not_modified.sent,
+            not_modified.received,
         )
     }
 
-    /// Its age in milliseconds.
+    /// Returns the age of the response in milliseconds.
     pub(crate) fn age(&self, now: WallTime) -> u64 {
         self.initial_age + now.0.saturating_sub(self.received.0)
     }
 
-    /// Whether it may be served without asking. If the clock has gone back, its age is unknown.
+    /// Returns whether the response may be served without revalidation.
     pub(crate) fn is_fresh(&self, now: WallTime) -> bool {
-        self.age(now) < self.lifetime.unwrap_or(0) && self.received.0 <= now.0 + FORCED_INTERVAL
+        // If the clock has gone back, the age is unknown.
+        let has_clock_gone_back = self.received.0 > now.0 + CLOCK_TOLERANCE;
+        !has_clock_gone_back && self.age(now) < self.lifetime.unwrap_or(0)
     }
 
-    /// Whether it is fresh for any time at all. If not, its successor probably cannot be shared
-    /// either.
+    /// Returns whether the lifetime is above zero. If it is not, the next response for the same URL
+    /// probably cannot be shared either.
     pub(crate) fn has_lifetime(&self) -> bool {
-        self.lifetime > Some(0)
+        self.lifetime.is_some_and(|lifetime| lifetime > 0)
     }
 
     pub(crate) fn lifetime_in_seconds(&self) -> u64 {
         self.lifetime.unwrap_or(0) / 1000
     }
 
-    /// What a cache may do with it, for a request with those headers.
+    /// Decides whether this stored response may answer a request with the headers `request`.
     pub(crate) fn reuse(&self, request: &HeaderMap, now: WallTime) -> Reuse {
-        let requested = Directives::of(request);
-        let may_be_forced = !(self.directives.immutable && self.is_fresh(now))
-            && now.0 > self.received.0 + FORCED_INTERVAL;
-        if may_be_forced
-            && (requested.no_cache
-                || requested
-                    .max_age
-                    .is_some_and(|most| self.age(now) >= most * 1000))
-        {
-            Reuse::Never
-        } else if self.is_fresh(now) {
-            Reuse::Fresh
-        } else if self
-            .directives
-            .stale_while_revalidate
-            .is_some_and(|seconds| self.may_be_served_stale(seconds * 1000, now))
-        {
-            Reuse::WhileRevalidating
-        } else {
-            Reuse::Never
+        if self.is_revalidation_forced(request, now) {
+            return Reuse::Never;
         }
+        if self.is_fresh(now) {
+            return Reuse::Fresh;
+        }
+        if let Some(seconds) = self.directives.stale_while_revalidate
+            && self.may_be_served_stale(seconds * 1000, now)
+        {
+            return Reuse::WhileRevalidating;
+        }
+        Reuse::Never
     }
 
-    /// Whether it may be served if the origin fails.
+    /// Returns whether the request's `no-cache` or `max-age` forces a revalidation. Both are
+    /// ignored for a fresh `immutable` response, and for one that has only just arrived.
+    fn is_revalidation_forced(&self, request: &HeaderMap, now: WallTime) -> bool {
+        let is_immutable = self.directives.immutable && self.is_fresh(now);
+        let has_just_arrived = now.0 <= self.received.0 + FORCED_INTERVAL;
+        if is_immutable || has_just_arrived {
+            return false;
+        }
+
+        let requested = Directives::of(request);
+        let is_too_old = requested
+            .max_age
+            .is_some_and(|seconds| self.age(now) >= seconds * 1000);
+        requested.no_cache || is_too_old
+    }
+
+    /// Returns whether the response may be served if the origin fails.
     pub(crate) fn may_replace_error(&self, now: WallTime) -> bool {
         self.is_fresh(now)
             || self
@@ -173,70 +177,115 @@ impl Head {
                 .is_some_and(|window| self.may_be_served_stale(window, now))
     }
 
-    /// Whether it may be served for some time after its lifetime.
+    /// Returns whether the response may be served for some time after its lifetime, either in place
+    /// of an error or during a revalidation.
     pub(super) fn has_stale_window(&self) -> bool {
-        self.directives.allow_stale()
-            && (self.error_window() > Some(0) || self.directives.stale_while_revalidate > Some(0))
+        let on_error = self.error_window().unwrap_or(0);
+        let while_revalidating = self.directives.stale_while_revalidate.unwrap_or(0);
+        self.directives.allow_stale() && (on_error > 0 || while_revalidating > 0)
     }
 
-    /// Whether it is an error that a stale response may replace (RFC 5861 section 4).
+    /// Returns whether the response is an error that a stale response may replace (RFC 5861 section
+    /// 4).
     pub(crate) fn is_server_error(&self) -> bool {
         [500, 502, 503, 504].contains(&self.status.as_u16())
     }
 
-    /// For how long after its lifetime it may replace an error. That skips the origin's access
-    /// check, at a time that a client may be able to choose. So the origin must have let others
-    /// have it, or else the operator.
+    /// Returns for how many milliseconds after its lifetime the response may replace an error of
+    /// the origin, or `None` if it never may.
     fn error_window(&self) -> Option<u64> {
         if let Some(seconds) = self.directives.stale_if_error {
             return Some(seconds * 1000);
         }
-        let was_fresh = self.lifetime > Some(self.initial_age);
-        // A copy from the home of its URL may have become stale there.
-        let is_for_all =
+
+        // Replacing an error skips the origin's access check, and a client may be able to provoke
+        // the error. So the default window is only for responses that other clients could get
+        // anyway.
+        let was_fresh_on_arrival = self.lifetime.unwrap_or(0) > self.initial_age;
+        // This also covers a shared response that became stale at another node before it got here.
+        let is_public =
             self.context.is_anonymous() && (self.has_lifetime() || self.context.is_mirror);
-        (was_fresh || is_for_all)
-            .then_some(self.context.stale.map_or(DAY, |seconds| seconds * 1000))
+        if was_fresh_on_arrival || is_public {
+            Some(self.context.stale.map_or(DAY, |seconds| seconds * 1000))
+        } else {
+            None
+        }
     }
 
-    fn may_be_served_stale(&self, allowed: u64, now: WallTime) -> bool {
-        self.directives.allow_stale() && self.age(now) < self.lifetime.unwrap_or(0) + allowed
+    /// Returns whether the response may be served stale, and is less than `window` milliseconds
+    /// past its lifetime.
+    fn may_be_served_stale(&self, window: u64, now: WallTime) -> bool {
+        self.directives.allow_stale() && self.age(now) < self.lifetime.unwrap_or(0) + window
     }
 }
 
+/// Computes how old a response was when it arrived, in milliseconds (RFC 9111 section 4.2.3).
+/// `generated` is its `Date`.
+fn initial_age(
+    headers: &HeaderMap,
+    generated: WallTime,
+    sent: WallTime,
+    received: WallTime,
+) -> u64 {
+    let age_header = joined(headers, header::AGE).unwrap_or_default();
+    let stated_seconds = items(&age_header).next().and_then(seconds).unwrap_or(0);
+    let response_delay = received.0.saturating_sub(sent.0);
+    let corrected_age = stated_seconds * 1000 + response_delay;
+
+    // A date has whole seconds, so the response may be up to 999 ms younger than it looks.
+    let apparent_age = received.0.saturating_sub(generated.0 + 999);
+    apparent_age.max(corrected_age)
+}
+
+/// Computes the lifetime of a response in milliseconds. The first source that applies decides:
+/// `s-maxage` or `max-age`, `Expires`, the site's rule, and the heuristic. `generated` is the
+/// response's `Date`.
 fn lifetime(
     status: StatusCode,
     headers: &HeaderMap,
     directives: &Directives,
     context: Context,
-    made: WallTime,
+    generated: WallTime,
 ) -> Option<u64> {
     if let Some(seconds) = directives.s_maxage.or(directives.max_age) {
         return Some(seconds * 1000);
     }
     if headers.contains_key(header::EXPIRES) && !directives.is_targeted {
-        return Some(
-            date(headers, header::EXPIRES).map_or(0, |expiry| expiry.0.saturating_sub(made.0)),
-        );
+        // A malformed date means that the response has already expired.
+        let expires = date(headers, header::EXPIRES).unwrap_or(generated);
+        return Some(expires.0.saturating_sub(generated.0));
     }
-    let is_silent = !directives.is_targeted
-        && ![header::CACHE_CONTROL, header::SET_COOKIE]
-            .iter()
-            .any(|name| headers.contains_key(name));
-    if let Some(seconds) = context
-        .lifetime
-        .filter(|_| is_silent && context.is_anonymous() && RULED.contains(&status.as_u16()))
+
+    let has_caching_headers = directives.is_targeted
+        || headers.contains_key(header::CACHE_CONTROL)
+        || headers.contains_key(header::SET_COOKIE);
+    if let Some(seconds) = context.lifetime
+        && !has_caching_headers
+        && context.is_anonymous()
+        && RULE_STATUSES.contains(&status.as_u16())
     {
         return Some(seconds * 1000);
     }
-    // A client can provoke these errors with a header that is not in the key, so they need an
-    // explicit lifetime.
+
+    if !is_heuristically_cacheable(status, directives) {
+        return None;
+    }
+    // The heuristic is a tenth of the time since the last change (RFC 9111 section 4.2.2).
+    if context.allows_heuristic(headers)
+        && let Some(modified) = date(headers, header::LAST_MODIFIED)
+    {
+        let unchanged_for = generated.0.saturating_sub(modified.0);
+        return Some((unchanged_for / 10).min(DAY));
+    }
+    Some(0)
+}
+
+/// Returns whether a response may be stored without an explicit lifetime.
+fn is_heuristically_cacheable(status: StatusCode, directives: &Directives) -> bool {
+    // A client can provoke these errors with a header that is not in the cache key, so `public` is
+    // not enough for them.
     let can_be_provoked = matches!(status.as_u16(), 400 | 403 | 500..);
-    let modified =
-        date(headers, header::LAST_MODIFIED).filter(|_| context.allows_heuristic(headers));
-    let unchanged = modified.map_or(0, |modified| made.0.saturating_sub(modified.0));
-    (HEURISTIC.contains(&status.as_u16()) || directives.public && !can_be_provoked)
-        .then_some((unchanged / 10).min(DAY))
+    HEURISTIC_STATUSES.contains(&status.as_u16()) || (directives.public && !can_be_provoked)
 }
 
 #[cfg(test)]
@@ -403,8 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_response_that_was_never_fresh_replaces_an_error_only_at_a_mirror_and_if_its_request_was_anonymous()
-     {
+    fn a_never_fresh_response_replaces_an_error_only_at_a_mirror_and_for_an_anonymous_request() {
         for response in [
             "",
             "etag: \"1\"",

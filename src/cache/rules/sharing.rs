@@ -1,7 +1,8 @@
-//! Decides whether a visitor's request may be shared, and what is left out of it for that.
+//! Decides whether a visitor's request may get a shared response, and which cookies and query
+//! parameters are stripped from it for that.
 //!
-//! Whatever leaves the key leaves the request too. Otherwise a visitor could change a response that
-//! others get.
+//! Whatever is left out of the cache key is stripped from the request too. Otherwise a visitor
+//! could change a response that others get.
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderMap};
@@ -14,93 +15,114 @@ use super::storing;
 /// What the rules of a site say about sharing a request. A `*` in a name stands for any text.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Sharing<'a> {
-    /// Whether the request goes past the cache.
+    /// Whether the request bypasses the cache.
     pub bypass: bool,
-    /// The cookies with which it does. If there is a list, all other cookies are left out.
+    /// The cookies that make a request bypass the cache. If there is a list, all other cookies are
+    /// stripped.
     pub private_cookies: Option<&'a [String]>,
-    /// The query parameters that are left out.
+    /// The query parameters that are stripped.
     pub ignore_query: &'a [String],
 }
 
 /// How a `GET` or `HEAD` is answered.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Plan {
-    /// By the origin, for this reason.
+    /// The request bypasses the cache, for the given reason.
     Bypass(String),
-    /// By the cache, as far as the request allows.
+    /// The request is looked up as the client sent it.
     Unchanged,
+    /// The request is first tried without its cookies, or without some query parameters.
     Stripped(Stripped),
 }
 
-/// A request with parts left out. Its response is used only if it may be stored.
+/// What is stripped from a request. The response is used only if it may be stored.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Stripped {
     /// The path, with what remains of the query.
     pub(crate) path: String,
     pub(crate) drops_cookies: bool,
-    /// Whether only its extension suggests that the cookies do not matter.
+    /// Whether no rule, but only the path's extension, suggests that the cookies do not matter.
     is_guess: bool,
 }
 
 impl Sharing<'_> {
-    /// `path` includes the query.
+    /// Decides how a request for `path`, which includes the query, is looked up in the cache.
     pub(crate) fn plan(&self, path: &str, request: &HeaderMap, is_mirror: bool) -> Plan {
         if self.bypass {
             return Plan::Bypass("a rule says so".to_owned());
         }
-        let cookies = joined(request, header::COOKIE);
-        // Some servers separate cookies by commas or spaces too.
-        let mut names = cookies
-            .iter()
-            .flat_map(|line| line.split([';', ',', ' ', '\t']))
-            .filter_map(|cookie| cookie.split('=').next());
-        if let Some(name) = self
-            .private_cookies
-            .and_then(|private| names.find(|name| is_listed(private, name)))
-        {
+        if let Some(name) = self.find_private_cookie(request) {
             return Plan::Bypass(format!("it has the private cookie {name}"));
         }
-        let has_telling_cookies = cookies.is_some() && self.private_cookies.is_none() && !is_mirror;
-        if request.contains_key(header::AUTHORIZATION) || has_telling_cookies && !is_static(path) {
+        if request.contains_key(header::AUTHORIZATION) {
             return Plan::Unchanged;
         }
-        let drops_cookies =
-            cookies.is_some() && (has_telling_cookies || self.private_cookies.is_some());
-        let shorter = without_parameters(path, self.ignore_query);
-        if shorter.is_none() && !drops_cookies || storing::forbids_storing(request) {
+
+        // Without a list of private cookies, any cookie may identify the user, so cookies are
+        // dropped only for static files. A mirror has no users.
+        let has_cookies = request.contains_key(header::COOKIE);
+        let has_cookie_list = self.private_cookies.is_some();
+        let may_identify_user = has_cookies && !has_cookie_list && !is_mirror;
+        if may_identify_user && !is_static(path) {
+            return Plan::Unchanged;
+        }
+
+        let drops_cookies = may_identify_user || (has_cookies && has_cookie_list);
+        let shorter_path = without_parameters(path, self.ignore_query);
+        let strips_something = drops_cookies || shorter_path.is_some();
+        if !strips_something || storing::forbids_storing(request) {
             return Plan::Unchanged;
         }
         Plan::Stripped(Stripped {
-            path: shorter.unwrap_or_else(|| path.to_owned()),
+            path: shorter_path.unwrap_or_else(|| path.to_owned()),
             drops_cookies,
-            is_guess: has_telling_cookies,
+            is_guess: may_identify_user,
         })
+    }
+
+    /// Returns the name of the request's first cookie that is listed as private.
+    fn find_private_cookie(&self, request: &HeaderMap) -> Option<String> {
+        let patterns = self.private_cookies?;
+        let cookies = joined(request, header::COOKIE)?;
+        // Some servers separate cookies by commas or spaces too.
+        cookies
+            .split([';', ',', ' ', '\t'])
+            .filter_map(|cookie| cookie.split('=').next())
+            .find(|name| is_listed(patterns, name))
+            .map(str::to_owned)
     }
 }
 
 impl Stripped {
-    /// Whether a response that may be stored also answers the request as it came.
+    /// Returns whether a storable response to the stripped request may also answer the original
+    /// request.
     pub(crate) fn accepts(&self, status: StatusCode, response: &HeaderMap) -> bool {
+        if !self.is_guess {
+            return true;
+        }
+        // The cookies were dropped because the path looked like a static file. The response must
+        // confirm that.
         let is_success = status.is_success() || status == StatusCode::NOT_MODIFIED;
-        !self.is_guess || is_success && !is_html(response) && !storing::varies_by_cookie(response)
+        is_success && !is_html(response) && !storing::varies_by_cookie(response)
     }
 }
 
-/// A path with its query, without the listed parameters. `None` if it has none of them.
+/// Removes the `listed` parameters from the query of `path`. Returns `None` if it has none of them.
 pub fn without_parameters(path: &str, listed: &[String]) -> Option<String> {
     let (path, query) = path.split_once('?')?;
     let is_ignored = |pair: &str| is_listed(listed, pair.split('=').next().unwrap_or_default());
     if !query.split('&').any(is_ignored) {
         return None;
     }
-    let kept = Vec::from_iter(query.split('&').filter(|pair| !is_ignored(pair)));
-    Some(if kept.is_empty() {
+    let remaining = Vec::from_iter(query.split('&').filter(|pair| !is_ignored(pair)));
+    Some(if remaining.is_empty() {
         path.to_owned()
     } else {
-        format!("{path}?{}", kept.join("&"))
+        format!("{path}?{}", remaining.join("&"))
     })
 }
 
+/// Returns whether the name of a cookie or a parameter matches one of the wildcard patterns.
 fn is_listed(patterns: &[String], name: &str) -> bool {
     !name.is_empty()
         && patterns

@@ -6,7 +6,7 @@ use actix_web::http::header::{self, HeaderMap};
 use gossip_cdn_schema::site::misses::MissReason;
 
 use super::context::Identity;
-use super::fields::{Directives, items, joined};
+use super::fields::{Directives, items, joined, latin1_text};
 use super::forwarding::as_gateways_read;
 use super::{Context, Head, SiteTerms};
 use crate::id::Id;
@@ -15,202 +15,229 @@ use crate::id::Id;
 /// would miss it.
 pub(crate) const MAX_GROUPS: usize = 64;
 
-/// Whether a request forbids storing its response.
+/// Why a response is not stored.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Unstorable {
+    /// The category in the statistics.
+    pub(crate) reason: MissReason,
+    /// The text for the operator. It completes "The response is not stored, because ...".
+    pub(crate) explanation: &'static str,
+}
+
+/// Returns whether a request has `Cache-Control: no-store`.
 pub(crate) fn forbids_storing(request: &HeaderMap) -> bool {
     Directives::of(request).no_store
 }
 
-/// Whether a complete response to a `GET` with those headers may be stored, and can be of use
-/// later.
+/// Returns whether a complete response to a `GET` may be stored, and can be of use later.
 pub(crate) fn may_store(head: &Head, request: &HeaderMap) -> bool {
-    obstacle(head, request).is_none()
+    why_unstorable(head.status, head, request).is_none()
 }
 
-/// Why it may not: for the statistics, and in words.
-pub(crate) fn obstacle(head: &Head, request: &HeaderMap) -> Option<(MissReason, &'static str)> {
-    obstacle_with_status(head.status, head, request)
-}
-
-/// The same if the response had that status.
-pub(crate) fn obstacle_with_status(
+/// Returns the first reason not to store a response, or `None` if it may be stored. `status` is
+/// used in place of `head.status`, so that a 206 or a 304 can be judged as a 200.
+pub(crate) fn why_unstorable(
     status: StatusCode,
     head: &Head,
     request: &HeaderMap,
-) -> Option<(MissReason, &'static str)> {
-    let Head {
-        headers,
-        directives,
-        context,
-        ..
-    } = head;
-    let is_allowed = if directives.must_understand {
-        status.canonical_reason().is_some()
-    } else {
-        !directives.no_store
+) -> Option<Unstorable> {
+    let unstorable = |reason, explanation| {
+        Some(Unstorable {
+            reason,
+            explanation,
+        })
     };
-    Some(
-        if matches!(status.as_u16(), ..200 | 206 | 304 | 412 | 416) {
-            (
-                MissReason::Request,
-                "its status answers the request's conditions or range, and says nothing about the \
-                 URL",
-            )
-        } else if !is_allowed || directives.private {
-            (
-                MissReason::Private,
-                "it has Cache-Control: private or no-store",
-            )
-        } else if headers.contains_key(header::SET_COOKIE) {
-            (MissReason::SetCookie, "it has Set-Cookie")
-        } else if forbids_storing(request) {
-            (
-                MissReason::Request,
-                "the request has Cache-Control: no-store",
-            )
-        } else if has_misspelt_variant(headers, request) {
-            (
-                MissReason::Unstorable,
-                "the request spells a header in Vary differently",
-            )
-        } else if context.has_credentials() && !may_store_despite_credentials(head) {
-            (
-                MissReason::Credentials,
-                "the request has Cookie or Authorization; a rule with private_cookies can say \
-                 which cookies matter",
-            )
-        } else if !head.has_lifetime() && !may_store_without_lifetime(head) {
-            match context.is_anonymous() {
-                true => (
-                    MissReason::NoLifetime,
-                    "it has no lifetime; a rule can give one to a 200, 301 or 404 without \
-                     Cache-Control and Expires",
-                ),
-                false => (
-                    MissReason::UnknownHeader,
-                    "it has no lifetime, and the request has a header that may identify the \
-                     visitor; see anonymous_headers",
-                ),
-            }
-        } else if varying(headers)
-            .iter()
-            .any(|name| name == "*" || name.parse::<header::HeaderName>().is_err())
-        {
-            (
-                MissReason::Unstorable,
-                "its Vary header has a * or is malformed",
-            )
-        } else if groups(headers).is_none_or(|groups| groups.len() > MAX_GROUPS) {
-            (
-                MissReason::Unstorable,
-                "its groups are malformed, or too many",
-            )
-        } else {
-            return None;
-        },
-    )
+
+    if matches!(status.as_u16(), ..200 | 206 | 304 | 412 | 416) {
+        return unstorable(
+            MissReason::Request,
+            "its status answers the request's conditions or range, and says nothing about the URL",
+        );
+    }
+    if is_forbidden_by_directives(status, &head.directives) {
+        return unstorable(
+            MissReason::Private,
+            "it has Cache-Control: private or no-store",
+        );
+    }
+    if head.headers.contains_key(header::SET_COOKIE) {
+        return unstorable(MissReason::SetCookie, "it has Set-Cookie");
+    }
+    if forbids_storing(request) {
+        return unstorable(
+            MissReason::Request,
+            "the request has Cache-Control: no-store",
+        );
+    }
+    if has_misspelt_variant(&head.headers, request) {
+        return unstorable(
+            MissReason::Unstorable,
+            "the request spells a header in Vary differently",
+        );
+    }
+    if head.context.has_credentials() && !may_store_despite_credentials(head) {
+        return unstorable(
+            MissReason::Credentials,
+            "the request has Cookie or Authorization; a rule with private_cookies can say which \
+             cookies matter",
+        );
+    }
+    if !head.has_lifetime() && !may_store_without_lifetime(head) {
+        if head.context.is_anonymous() {
+            return unstorable(
+                MissReason::NoLifetime,
+                "it has no lifetime; a rule can give one to a 200, 301 or 404 without \
+                 Cache-Control and Expires",
+            );
+        }
+        return unstorable(
+            MissReason::UnknownHeader,
+            "it has no lifetime, and the request has a header that may identify the visitor; see \
+             anonymous_headers",
+        );
+    }
+    if has_unusable_vary(&head.headers) {
+        return unstorable(
+            MissReason::Unstorable,
+            "its Vary header has a * or is malformed",
+        );
+    }
+    if groups(&head.headers).is_none_or(|groups| groups.len() > MAX_GROUPS) {
+        return unstorable(
+            MissReason::Unstorable,
+            "its groups are malformed, or too many",
+        );
+    }
+    None
 }
 
-/// Whether the headers of a 304 may become those of the stored response. If the origin may have
-/// recognized the client, the 304 must itself allow sharing: the permission in the stored response
-/// was given for another request.
-pub(crate) fn may_renew(confirmation: &Head) -> bool {
-    let Head {
-        directives,
-        context,
-        ..
-    } = confirmation;
+/// Returns whether the directives of a response forbid a shared cache to store it.
+fn is_forbidden_by_directives(status: StatusCode, directives: &Directives) -> bool {
+    if directives.private {
+        return true;
+    }
+    // `must-understand` overrides `no-store` if the status is known (RFC 9111 section 5.2.2.3).
+    if directives.must_understand {
+        return status.canonical_reason().is_none();
+    }
+    directives.no_store
+}
+
+/// Returns whether `Vary` contains `*`, or something that is not the name of a header.
+fn has_unusable_vary(response: &HeaderMap) -> bool {
+    varying(response)
+        .iter()
+        .any(|name| name == "*" || name.parse::<header::HeaderName>().is_err())
+}
+
+/// Returns whether a 304 may update the headers of the stored response.
+///
+/// If the origin may have recognized the client, the 304 must itself allow sharing, because the
+/// permission in the stored response was given for another request.
+pub(crate) fn may_renew(not_modified: &Head) -> bool {
+    let context = not_modified.context;
     if context.is_anonymous() {
         return true;
     }
-    let is_allowed = if context.has_credentials() {
-        may_store_despite_credentials(confirmation)
+    if not_modified.directives.private || not_modified.directives.no_store {
+        return false;
+    }
+    if context.has_credentials() {
+        may_store_despite_credentials(not_modified)
     } else {
-        context.is_mirror || confirmation.has_lifetime()
-    };
-    is_allowed && !directives.private && !directives.no_store
+        context.is_mirror || not_modified.has_lifetime()
+    }
 }
 
-/// Whether a request spells a header in `Vary` differently, such as `Accept_Language`. The origin
-/// may have read it, but the response would be stored as the variant without it.
+/// Returns whether a request has another spelling of a header in `Vary`, such as `Accept_Language`
+/// for `Accept-Language`. The origin may have read that header, but the response would be stored as
+/// the variant for requests without it.
 fn has_misspelt_variant(response: &HeaderMap, request: &HeaderMap) -> bool {
-    let names = varying(response);
-    request.keys().any(|sent| {
-        names
-            .iter()
-            .any(|name| name != sent.as_str() && *name == as_gateways_read(sent.as_str()))
-    })
+    for vary_name in varying(response) {
+        let is_misspelling = |sent: &str| vary_name != sent && vary_name == as_gateways_read(sent);
+        if request.keys().any(|sent| is_misspelling(sent.as_str())) {
+            return true;
+        }
+    }
+    false
 }
 
-/// RFC 9111 is content with `public` or `s-maxage`, but frameworks send those for pages behind a
-/// login too.
+/// Returns whether the response to a request with `Cookie` or `Authorization` may be stored.
+///
+/// For RFC 9111, `public` or `s-maxage` is enough. But frameworks also send those for pages behind
+/// a login, so they count only at a mirror.
 fn may_store_despite_credentials(head: &Head) -> bool {
-    has_cdn_lifetime(head) || head.context.is_mirror && is_public(head)
+    has_cdn_lifetime(head) || (head.context.is_mirror && is_public(head))
 }
 
-/// The request must have been anonymous. A 304 would not make sharing safe otherwise: two users'
-/// pages may have the same entity tag, and the same page may come with a header for one user. A
-/// mirror has no such pages.
+/// Returns whether a response with a lifetime of zero is worth storing: it can be revalidated, or
+/// served stale.
 fn may_store_without_lifetime(head: &Head) -> bool {
+    // Its status does not allow storing without an explicit lifetime.
+    if head.lifetime.is_none() {
+        return false;
+    }
+
+    let is_mirror = head.context.is_mirror;
     let has_validator = head.headers.contains_key(header::ETAG)
-        || head.context.is_mirror && head.headers.contains_key(header::LAST_MODIFIED);
-    let is_of_use = if head.context.is_anonymous() {
-        has_validator || head.has_stale_window()
-    } else {
-        has_validator && head.context.is_mirror
-    };
-    head.lifetime.is_some() && is_of_use
+        || (is_mirror && head.headers.contains_key(header::LAST_MODIFIED));
+    if head.context.is_anonymous() {
+        return has_validator || head.has_stale_window();
+    }
+    // If the origin may have recognized the client, a 304 does not make sharing safe: two users'
+    // pages may have the same entity tag, or the same page may come with a header for one user. A
+    // mirror has no such pages.
+    has_validator && is_mirror
 }
 
+/// Returns whether `CDN-Cache-Control` gives the response an explicit lifetime above zero.
 fn has_cdn_lifetime(head: &Head) -> bool {
-    let Directives {
-        is_targeted,
-        max_age,
-        s_maxage,
-        ..
-    } = head.directives;
-    is_targeted && s_maxage.or(max_age).is_some() && head.has_lifetime()
+    let directives = &head.directives;
+    let is_explicit = directives.s_maxage.is_some() || directives.max_age.is_some();
+    directives.is_targeted && is_explicit && head.has_lifetime()
 }
 
-/// Whether the origin has addressed shared caches.
+/// Returns whether the origin has explicitly allowed shared caches to store the response.
 fn is_public(head: &Head) -> bool {
     head.directives.public || head.directives.s_maxage.is_some() || has_cdn_lifetime(head)
 }
 
-/// Whether a stored response may answer a request in that context, provided that the variant is
-/// right. A user who has logged in must not get the page for strangers, or their redirect to the
-/// login form.
+/// Returns whether a stored response may answer a request in the given context, if the variant
+/// matches. A user who has logged in must not get the page for anonymous visitors, or their
+/// redirect to the login form.
 pub(crate) fn may_answer(stored: &Head, request: Context) -> bool {
+    let is_for_all_users = request.is_mirror || is_public(stored);
     match request.identity {
         Identity::Anonymous | Identity::OtherHeader => true,
-        Identity::Cookie
-            if stored.status.is_success() && request.is_static_file(&stored.headers) =>
-        {
-            true
+        Identity::Authorization => is_for_all_users,
+        Identity::Cookie => {
+            let is_static_file =
+                stored.status.is_success() && request.is_static_file(&stored.headers);
+            is_for_all_users || is_static_file
         }
-        Identity::Cookie | Identity::Authorization => request.is_mirror || is_public(stored),
     }
 }
 
-/// Whether a response that is not stored itself removes the stored one that could have answered its
-/// request. Only an error of the server does not, and a 304 that cannot renew the stored response
-/// because of who has asked.
+/// Returns whether a response that is not stored itself makes the stored response for its request
+/// obsolete.
 pub(crate) fn supersedes(response: &Head) -> bool {
-    let Head {
-        status,
-        directives,
-        context,
-        ..
-    } = response;
-    let is_confirmation = *status == StatusCode::NOT_MODIFIED
-        && !context.is_anonymous()
-        && !directives.private
-        && !directives.no_store;
-    status.as_u16() < 500 && !is_confirmation
+    if response.status.as_u16() >= 500 {
+        return false;
+    }
+    // Such a 304 still confirms the stored response. It only failed to renew it because of who
+    // asked.
+    let is_confirmation_for_one_client = response.status == StatusCode::NOT_MODIFIED
+        && !response.context.is_anonymous()
+        && !response.directives.private
+        && !response.directives.no_store;
+    !is_confirmation_for_one_client
 }
 
-/// The headers with which the cache renews or completes a stored response on the occasion of a
-/// client's request. They identify the client only as far as the request for the stored response
-/// did.
+/// Returns the headers with which the cache revalidates or completes the `stored` response, based
+/// on the `request` that has triggered this.
+///
+/// The result serves all clients, so the headers identify this client no more than those of the
+/// request that fetched the stored response.
 pub(crate) fn background_headers(
     stored: &Head,
     request: &HeaderMap,
@@ -227,33 +254,29 @@ pub(crate) fn background_headers(
     headers
 }
 
-/// The hash of those request headers on which a response depends. The response answers the requests
-/// with the same hash.
+/// Hashes the request headers that the response's `Vary` names. The response answers all requests
+/// with the same hash. Without `Vary`, the hash is `Id::default()`.
 pub(crate) fn variant(response: &HeaderMap, request: &HeaderMap) -> Id {
     let names = varying(response);
     if names.is_empty() {
         return Id::default();
     }
-    let mut parts = Vec::new();
+
+    let mut fields = Vec::new();
     for name in names {
-        // Each byte becomes a character of its own, so that values which are not UTF-8 stay
-        // distinct.
-        let lines = request.get_all(&name).map(|line| {
-            line.as_bytes()
-                .iter()
-                .copied()
-                .map(char::from)
-                .collect::<String>()
-        });
-        let value = lines
-            .reduce(|all, line| all + "," + &line)
-            .map(|list| normalized(&name, &list));
-        parts.push(value.map_or(name.clone(), |value| format!("{name}:{value}")));
+        let lines: Vec<String> = request.get_all(&name).map(latin1_text).collect();
+        if lines.is_empty() {
+            fields.push(name);
+        } else {
+            let value = normalized(&name, &lines.join(","));
+            fields.push(format!("{name}:{value}"));
+        }
     }
-    Id::of(parts)
+    Id::of(fields)
 }
 
-/// Removes the differences that mean nothing in a list (RFC 9111 section 4.1).
+/// Removes insignificant differences from the value of the header `name`: spaces around commas, and
+/// the case of languages (RFC 9111 section 4.1).
 fn normalized(name: &str, list: &str) -> String {
     let list = items(list).collect::<Vec<_>>().join(",");
     if name == header::ACCEPT_LANGUAGE {
@@ -263,72 +286,63 @@ fn normalized(name: &str, list: &str) -> String {
     }
 }
 
+/// Returns whether `Vary` lists `Cookie`.
 pub(super) fn varies_by_cookie(response: &HeaderMap) -> bool {
     varying(response)
         .iter()
         .any(|name| name == header::COOKIE.as_str())
 }
 
-/// The names in `Vary`, in lowercase. Many servers compress without saying so there, nginx by
-/// default.
+/// Returns the names of the request headers on which a response depends, in lowercase.
 fn varying(response: &HeaderMap) -> Vec<String> {
-    let named = joined(response, header::VARY).unwrap_or_default();
-    let implied = response
-        .contains_key(header::CONTENT_ENCODING)
-        .then_some(header::ACCEPT_ENCODING.as_str());
-    items(&named)
-        .chain(implied)
-        .map(str::to_ascii_lowercase)
-        .collect()
+    let vary = joined(response, header::VARY).unwrap_or_default();
+    let mut names: Vec<String> = items(&vary).map(str::to_ascii_lowercase).collect();
+    // Many servers compress without saying so in `Vary`, as nginx does by default.
+    if response.contains_key(header::CONTENT_ENCODING) {
+        names.push(header::ACCEPT_ENCODING.as_str().to_owned());
+    }
+    names
 }
 
-/// The groups of a response: those in `Cache-Groups`, in Fastly's `Surrogate-Key` and in
-/// Cloudflare's `Cache-Tag`. `None` if they are malformed.
+/// Returns the purge groups of a response: those in `Cache-Groups`, in Fastly's `Surrogate-Key` and
+/// in Cloudflare's `Cache-Tag`. Returns `None` if `Cache-Groups` is malformed.
 pub(crate) fn groups(response: &HeaderMap) -> Option<Vec<String>> {
     let mut groups = strings(response, "cache-groups")?;
-    for list in ["surrogate-key", "cache-tag"]
-        .into_iter()
-        .filter_map(|name| joined(response, name))
-    {
-        groups.extend(
-            list.split([' ', '\t', ','])
-                .filter(|group| !group.is_empty())
-                .map(str::to_owned),
-        );
+    for name in ["surrogate-key", "cache-tag"] {
+        let list = joined(response, name).unwrap_or_default();
+        let tags = list.split([' ', '\t', ',']).filter(|tag| !tag.is_empty());
+        groups.extend(tags.map(str::to_owned));
     }
     Some(groups)
 }
 
-/// The groups that the response to an unsafe request invalidates. `None` if they are malformed.
+/// Returns the groups that the response to an unsafe request invalidates, or `None` if their list
+/// is malformed.
 pub(crate) fn invalidated_groups(response: &HeaderMap) -> Option<Vec<String>> {
     strings(response, "cache-group-invalidation")
 }
 
-/// The strings in a structured list. Tokens count too, because quotation marks are easily
-/// forgotten.
+/// Parses the header `name` as a structured list of strings. A missing header is an empty list.
+/// Returns `None` if the header is malformed.
 fn strings(headers: &HeaderMap, name: &str) -> Option<Vec<String>> {
     let Some(text) = joined(headers, name) else {
         return Some(Vec::new());
     };
-    let string = |member: &sfv::ListEntry| {
-        let sfv::ListEntry::Item(sfv::Item {
-            bare_item: value, ..
-        }) = member
-        else {
+    let list: sfv::List = sfv::Parser::new(&*text).parse().ok()?;
+
+    let mut strings = Vec::new();
+    for member in &list {
+        let sfv::ListEntry::Item(item) = member else {
             return None;
         };
-        value
-            .as_string()
-            .map(sfv::StringRef::as_str)
-            .or(value.as_token().map(sfv::TokenRef::as_str))
-            .map(str::to_owned)
-    };
-    sfv::Parser::new(&*text)
-        .parse::<sfv::List>()
-        .ok()?
-        .iter()
-        .map(string)
-        .collect()
+        let string = match item.bare_item.as_string() {
+            Some(string) => string.as_str(),
+            // Tokens are accepted too, because quotation marks are easily forgotten.
+            None => item.bare_item.as_token()?.as_str(),
+        };
+        strings.push(string.to_owned());
+    }
+    Some(strings)
 }
 
 #[cfg(test)]
