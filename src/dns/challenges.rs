@@ -2,23 +2,23 @@
 //!
 //! A challenge is part of its node's profile, so the name servers learn it from their probes. That
 //! needs no majority, and a name server that returns has it before its first answer. One name has
-//! the challenges of all orders, because an authority is content if any record matches.
+//! the challenges of all orders, because an authority needs only one matching record.
 
 use std::time::Duration;
 
 use gossip_cdn_service::Service;
-use hickory_proto::rr::{Name, RecordType};
+use hickory_proto::rr::RecordType;
 use tokio::time::{sleep, timeout};
 
 use crate::Dns;
 use crate::profile::probe_others;
-use crate::records::name_of;
+use crate::records::{challenge_name, marker, name_of};
 use crate::resolver::resolve;
 
 /// How long an order waits for the name servers: several rounds of their probes.
-const PROPAGATION: Duration = Duration::from_secs(20);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often it asks them meanwhile.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A challenge that the name servers answer with until this is dropped.
 pub struct Challenge<'a> {
@@ -33,65 +33,56 @@ impl Drop for Challenge<'_> {
 }
 
 impl Dns {
-    /// Publishes the text of a challenge, and waits a bounded time until all name servers that
-    /// answer have it.
+    /// Publishes the text of a challenge, and waits a bounded time until all reachable name servers
+    /// serve it.
     pub async fn publish(&self, service: &Service, text: String) -> Challenge<'_> {
         self.challenges.lock().insert(text.clone());
         let challenge = Challenge { dns: self, text };
-        let is_served = async || {
-            let Ok(others) = probe_others(service).await else {
-                return false;
-            };
-            let profiles = others
-                .into_values()
-                .chain([self.profile_if_ready(service).await]);
-            profiles
-                .filter_map(|profile| profile.served)
-                .all(|served| served.contains(&challenge.text))
-        };
-        let waiting = async {
-            while !is_served().await {
-                sleep(LOOK).await;
+        let propagation = async {
+            while !self.is_served_everywhere(service, &challenge.text).await {
+                sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(PROPAGATION, waiting).await.ok();
+        timeout(PROPAGATION_TIMEOUT, propagation).await.ok();
         challenge
+    }
+
+    /// Probes all nodes, and returns whether every name server that answers serves the challenge.
+    async fn is_served_everywhere(&self, service: &Service, challenge: &str) -> bool {
+        let Ok(mut profiles) = probe_others(service).await else {
+            return false;
+        };
+        profiles.insert(service.id(), self.profile_assuming_ready(service).await);
+        profiles
+            .values()
+            .filter_map(|profile| profile.served.as_ref())
+            .all(|served| served.contains(challenge))
     }
 }
 
-/// Whether an authority that looks for the challenge of a host name, which may begin with `*.`,
-/// gets to the owner's name servers. The resolver of this machine is asked, because an authority
-/// allows only a few failed attempts.
+/// Returns whether a certificate authority that looks up the challenge for `host`, which may begin
+/// with `*.`, would reach the owner's name servers.
+///
+/// This asks the machine's resolver first, because an authority allows only a few failed attempts.
 pub async fn has_challenges_delegated(service: &Service, host: &str) -> bool {
     let domains = service.owner_settings().unwrap_or_default().domains;
-    let markers = Vec::from_iter(
-        domains
-            .keys()
-            .filter_map(|domain| name_of(domain))
-            .map(|apex| marker(&apex)),
-    );
-    let Some(name) = challenge_name(host).filter(|_| !markers.is_empty()) else {
+    let markers: Vec<String> = domains
+        .keys()
+        .filter_map(|domain| name_of(domain))
+        .map(|apex| marker(&apex))
+        .collect();
+    if markers.is_empty() {
+        return false;
+    }
+    let Some(name) = challenge_name(host) else {
         return false;
     };
-    let response = resolve(&name, RecordType::TXT).await;
-    response.is_some_and(|response| {
-        response
-            .answers
-            .iter()
-            .any(|record| markers.contains(&record.data.to_string()))
-    })
-}
-
-/// The name at which an authority looks for the challenge of a host name.
-pub(crate) fn challenge_name(host: &str) -> Option<Name> {
-    name_of(&format!(
-        "_acme-challenge.{}",
-        host.trim_start_matches("*.")
-    ))
-}
-
-/// A text that is always among the challenges of a domain. It shows that a name leads there, and
-/// keeps resolvers from remembering that there was no record.
-pub(crate) fn marker(apex: &Name) -> String {
-    format!("gossip-cdn={}", apex.to_ascii())
+    let Some(response) = resolve(&name, RecordType::TXT).await else {
+        return false;
+    };
+    // The owner's name servers add a marker to the challenges of each domain.
+    response
+        .answers
+        .iter()
+        .any(|record| markers.contains(&record.data.to_string()))
 }

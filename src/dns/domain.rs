@@ -13,14 +13,14 @@ use hickory_proto::rr::rdata::{NS, SOA};
 use hickory_proto::rr::{Name, RData, RecordType};
 use ipnet::IpNet;
 
-use crate::challenges::challenge_name;
-use crate::records::{self, host_name, name_of};
+use crate::records::{self, challenge_name, host_name, name_of};
 
 /// For how many seconds a resolver may keep the addresses of nodes, or the absence of a name.
 pub(crate) const SHORT_TTL: u32 = 30;
-/// Most name servers of a domain. Many registries allow no more.
+/// The most name servers of a domain. Many registries allow no more.
 const MAX_NAME_SERVERS: usize = 8;
 
+/// A domain for which the name servers are authoritative.
 pub(crate) struct Domain {
     pub(crate) apex: Name,
     pub(crate) soa: RData,
@@ -29,9 +29,10 @@ pub(crate) struct Domain {
     names: HashMap<Name, Entry>,
 }
 
-/// What a name has.
+/// The records of one name.
 #[derive(Default)]
 pub(crate) struct Entry {
+    /// The records from the settings, and the SOA and NS records.
     pub(crate) fixed: Vec<RData>,
     /// Whether it has the addresses of nodes.
     pub(crate) is_steered: bool,
@@ -50,46 +51,31 @@ impl Entry {
 }
 
 impl Domain {
-    /// Checks the settings of a domain. `hosts` are the names of all sites. The error says what is
-    /// wrong.
+    /// Validates the settings of a domain, and builds its names. `hosts` are the names of all
+    /// sites. The error says what is wrong.
     pub(crate) fn new(
         name: &str,
         settings: &DomainSettings,
         hosts: &[String],
     ) -> Result<Self, String> {
         let apex = host_name(name)?;
-        let servers = settings
+        let servers: Vec<Name> = settings
             .name_servers
             .iter()
             .map(|server| host_name(server))
-            .collect::<Result<Vec<_>, _>>()?;
-        let Some(first) = servers
-            .first()
-            .filter(|_| servers.len() <= MAX_NAME_SERVERS)
-        else {
+            .collect::<Result<_, _>>()?;
+        if servers.is_empty() || servers.len() > MAX_NAME_SERVERS {
             return Err(format!(
                 "it needs the host names of 1 to {MAX_NAME_SERVERS} name servers (--ns)"
             ));
-        };
-        // No secondary copies the domain, so its serial number and its timers mean nothing. These
-        // are the usual ones.
-        let contact = apex
-            .prepend_label("hostmaster")
-            .map_err(|_| "its name is too long")?;
-        let soa = RData::SOA(SOA::new(
-            first.clone(),
-            contact,
-            1,
-            86_400,
-            7200,
-            3_600_000,
-            SHORT_TTL,
-        ));
+        }
+        let soa = soa_record(&apex, &servers[0])?;
         let networks = settings
             .networks
             .iter()
-            .map(|(range, zones)| network(range, zones))
+            .map(|(range, zones)| parse_network(range, zones))
             .collect::<Result<_, _>>()?;
+
         let mut domain = Self {
             apex: apex.clone(),
             soa: soa.clone(),
@@ -98,56 +84,65 @@ impl Domain {
         };
         domain.add(&apex, soa)?;
         for line in &settings.records {
-            let added =
-                records::parse(line, name).and_then(|(owner, data)| domain.add(&owner, data));
-            added.map_err(|why| format!("the record {line:?} is wrong: {why}"))?;
+            records::parse(line, name)
+                .and_then(|(owner, data)| domain.add(&owner, data))
+                .map_err(|why| format!("the record {line:?} is wrong: {why}"))?;
         }
         for server in servers {
-            if apex.zone_of(&server) && !domain.names.get(&server).is_some_and(Entry::has_address) {
+            let has_glue = domain.names.get(&server).is_some_and(Entry::has_address);
+            if apex.zone_of(&server) && !has_glue {
                 return Err(format!(
                     "a name server is within it, so it needs the record \"{server} A ADDRESS\""
                 ));
             }
             domain.add(&apex, RData::NS(NS(server)))?;
         }
-        for host in hosts.iter().map(String::as_str).chain([name]) {
+
+        for host in hosts {
             domain.steer(host);
         }
+        domain.steer(name);
         Ok(domain)
     }
 
-    /// What a name within the domain has; `None` if it does not exist. Wildcards apply as in RFC
-    /// 4592 section 3.3.
+    /// Looks up a name within the domain. Returns `None` if it does not exist. Wildcards apply as
+    /// in RFC 4592 section 3.3.
     pub(crate) fn find(&self, name: &Name) -> Option<&Entry> {
-        self.names.get(name).or_else(|| {
-            // From the top, so that a name with many labels costs no more than one with few.
-            let mut ancestors =
-                (self.apex.iter().len() + 1..=name.iter().len()).map(|labels| name.trim_to(labels));
-            self.names.get(
-                &ancestors
-                    .find(|ancestor| !self.names.contains_key(ancestor))?
-                    .into_wildcard(),
-            )
-        })
+        if let Some(entry) = self.names.get(name) {
+            return Some(entry);
+        }
+        // Walk down from the apex to the first name that does not exist. Only a wildcard in its
+        // place can match. In this direction, a name with many labels costs no more than one with
+        // few.
+        let apex_labels = self.apex.iter().len();
+        for labels in apex_labels + 1..=name.iter().len() {
+            let ancestor = name.trim_to(labels);
+            if !self.names.contains_key(&ancestor) {
+                return self.names.get(&ancestor.into_wildcard());
+            }
+        }
+        None
     }
 
+    /// Adds a fixed record, unless the name already has it. Fails if the name then has a CNAME
+    /// beside other records.
     fn add(&mut self, name: &Name, data: RData) -> Result<(), String> {
         let entry = self.entry(name);
         if !entry.fixed.contains(&data) {
             entry.fixed.push(data);
         }
-        let is_ambiguous = entry.has(RecordType::CNAME) && entry.fixed.len() > 1;
-        if is_ambiguous {
-            Err(
+        if entry.has(RecordType::CNAME) && entry.fixed.len() > 1 {
+            return Err(
                 "a name with a CNAME can have no other record, and the domain itself can have no \
                  CNAME"
                     .to_owned(),
-            )
-        } else {
-            Ok(())
+            );
         }
+        Ok(())
     }
 
+    /// Makes `host` resolve to the nodes, unless it has a fixed address, and serves ACME challenges
+    /// for it. Ignores a host outside the domain.
     fn steer(&mut self, host: &str) {
         let Some(name) = name_of(host).filter(|name| self.apex.zone_of(name)) else {
             return;
@@ -159,6 +154,8 @@ impl Domain {
         }
     }
 
+    /// Returns the entry of a name. Creates it if necessary, together with its ancestors up to the
+    /// apex.
     fn entry(&mut self, name: &Name) -> &mut Entry {
         for labels in self.apex.iter().len()..name.iter().len() {
             self.names.entry(name.trim_to(labels)).or_default();
@@ -167,21 +164,45 @@ impl Domain {
     }
 }
 
-fn network(range: &str, zones: &[String]) -> Result<(IpNet, Vec<String>), String> {
-    let parsed: IpNet = range
+/// Builds the SOA record of a domain. No secondary server copies the domain, so the serial number
+/// and the timers mean nothing, and have their usual values.
+fn soa_record(apex: &Name, primary: &Name) -> Result<RData, String> {
+    let contact = apex
+        .prepend_label("hostmaster")
+        .map_err(|_| "its name is too long")?;
+    let serial = 1;
+    let refresh = 86_400;
+    let retry = 7200;
+    let expire = 3_600_000;
+    let soa = SOA::new(
+        primary.clone(),
+        contact,
+        serial,
+        refresh,
+        retry,
+        expire,
+        SHORT_TTL,
+    );
+    Ok(RData::SOA(soa))
+}
+
+/// Validates a range of client addresses, which must be in its canonical form, and the zones to
+/// which it is steered.
+fn parse_network(range: &str, zones: &[String]) -> Result<(IpNet, Vec<String>), String> {
+    let network: IpNet = range
         .parse()
         .map_err(|_| format!("{range:?} is not a range of addresses, such as 10.1.0.0/16"))?;
-    if parsed.trunc().to_string() != range {
-        Err(format!("write the range {range} as {}", parsed.trunc()))
-    } else if zones.is_empty()
-        || !zones
-            .iter()
-            .all(|zone| (1..=MAX_ZONE).contains(&zone.len()))
-    {
-        Err(format!(
-            "the range {range} needs the names of one or more zones"
-        ))
-    } else {
-        Ok((parsed, zones.to_vec()))
+    let canonical = network.trunc().to_string();
+    if range != canonical {
+        return Err(format!("write the range {range} as {canonical}"));
     }
+    let has_invalid_zone = zones
+        .iter()
+        .any(|zone| zone.is_empty() || zone.len() > MAX_ZONE);
+    if zones.is_empty() || has_invalid_zone {
+        return Err(format!(
+            "the range {range} needs the names of one or more zones"
+        ));
+    }
+    Ok((network, zones.to_vec()))
 }

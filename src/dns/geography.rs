@@ -1,4 +1,4 @@
-//! Places on Earth, and the database that knows those of addresses.
+//! Places on Earth, and the database that locates IP addresses.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::str::FromStr;
 use maxminddb::{LookupResult, Reader, WithinOptions, path};
 use serde::{Deserialize, Serialize};
 
-/// A database must have coordinates for one of its first so many networks.
+/// A database must have coordinates for at least one of this many networks at its start.
 const SAMPLE: usize = 1000;
 
 /// A place, written as `LATITUDE,LONGITUDE` in degrees.
@@ -21,19 +21,22 @@ pub struct Location {
 impl Eq for Location {}
 
 impl Location {
+    /// Returns `None` unless both coordinates are within their ranges.
     fn new(latitude: f64, longitude: f64) -> Option<Self> {
-        (latitude.abs() <= 90.0 && longitude.abs() <= 180.0).then_some(Self {
+        let is_valid = latitude.abs() <= 90.0 && longitude.abs() <= 180.0;
+        is_valid.then_some(Self {
             latitude,
             longitude,
         })
     }
 
-    /// A number that grows with the great-circle distance: the haversine of the central angle.
+    /// Returns a number that grows with the great-circle distance to `other`: the haversine of the
+    /// central angle. It is good only for comparing distances.
     pub(crate) fn remoteness(self, other: Self) -> f64 {
         let haversine = |degrees: f64| (degrees.to_radians() / 2.0).sin().powi(2);
-        let narrowing = self.latitude.to_radians().cos() * other.latitude.to_radians().cos();
+        let longitude_scale = self.latitude.to_radians().cos() * other.latitude.to_radians().cos();
         haversine(self.latitude - other.latitude)
-            + narrowing * haversine(self.longitude - other.longitude)
+            + longitude_scale * haversine(self.longitude - other.longitude)
     }
 }
 
@@ -41,15 +44,11 @@ impl FromStr for Location {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let parse = |(latitude, longitude): (&str, &str)| {
-            Self::new(
-                latitude.trim().parse().ok()?,
-                longitude.trim().parse().ok()?,
-            )
-        };
-        text.split_once(',')
-            .and_then(parse)
-            .ok_or("expected a latitude and a longitude in degrees, such as 40.7,-74.0")
+        let usage = "expected a latitude and a longitude in degrees, such as 40.7,-74.0";
+        let (latitude, longitude) = text.split_once(',').ok_or(usage)?;
+        let latitude = latitude.trim().parse().map_err(|_| usage)?;
+        let longitude = longitude.trim().parse().map_err(|_| usage)?;
+        Self::new(latitude, longitude).ok_or(usage)
     }
 }
 
@@ -57,35 +56,35 @@ impl FromStr for Location {
 pub(crate) struct Geography(Reader<Vec<u8>>);
 
 impl Geography {
-    /// Reads the file. Blocks.
+    /// Reads a database into memory, and checks that it has coordinates. Blocks.
     pub(crate) fn open(file: &Path) -> Result<Self, String> {
         let reader = Reader::open_readfile(file).map_err(|error| error.to_string())?;
         let networks = reader
             .networks(WithinOptions::default())
             .map_err(|error| error.to_string())?;
-        if !networks
+        let has_coordinates = networks
             .take(SAMPLE)
-            .flatten()
-            .any(|found| location_in(&found).is_some())
-        {
+            .filter_map(Result::ok)
+            .any(|record| location_in(&record).is_some());
+        if !has_coordinates {
             return Err("it has no coordinates; use a database of cities".to_owned());
         }
         Ok(Self(reader))
     }
 
-    /// Where an address is, and the length of the prefix for which that answer holds.
+    /// Returns the location of an address, if it is known, and the length of the network prefix for
+    /// which that answer holds.
     pub(crate) fn locate(&self, address: IpAddr) -> (Option<Location>, u8) {
-        let Ok(found) = self.0.lookup(address) else {
+        let Ok(record) = self.0.lookup(address) else {
             return (None, 0);
         };
-        (
-            location_in(&found),
-            found.network().map_or(0, |network| network.prefix()),
-        )
+        let prefix_length = record.network().map_or(0, |network| network.prefix());
+        (location_in(&record), prefix_length)
     }
 }
 
-fn location_in(found: &LookupResult<'_, Vec<u8>>) -> Option<Location> {
-    let degrees = |name: &str| found.decode_path(&path!["location", name]).ok()?;
+/// Reads the coordinates in a record of the database.
+fn location_in(record: &LookupResult<'_, Vec<u8>>) -> Option<Location> {
+    let degrees = |name: &str| record.decode_path(&path!["location", name]).ok()?;
     Location::new(degrees("latitude")?, degrees("longitude")?)
 }

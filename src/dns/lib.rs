@@ -6,14 +6,15 @@
 //!
 //! A query only reads the snapshot. It never waits for the disk, the protocol core or another node.
 //!
-//! | module | contents |
-//! |---|---|
-//! | [`settings`], `domain`, `records` | changing a domain; its names; its fixed records |
-//! | `profile`, `monitor` | what a node says about itself; probing all nodes |
-//! | `steering`, `geography` | which nodes a client gets |
-//! | `reply`, `limiter`, `server` | the response to a packet; the limit on responses; the sockets |
-//! | `challenges` | proving a name to a certificate authority |
-//! | `delegation`, `resolver` | checking what other name servers say |
+//! The modules:
+//!
+//! - [`settings`], `domain`, `records`: changing a domain, its names, and its fixed records.
+//! - `profile`, `monitor`: what a node says about itself, and probing all nodes.
+//! - `steering`, `geography`: which nodes a client gets.
+//! - `reply`, `limiter`, `server`, `transport`: the response to a packet, the rate limit, the
+//!   sockets, and the framing of messages.
+//! - `challenges`: proving a name to a certificate authority.
+//! - `delegation`, `resolver`: checking what other name servers say.
 
 mod challenges;
 mod delegation;
@@ -28,6 +29,7 @@ mod resolver;
 mod server;
 pub mod settings;
 mod steering;
+mod transport;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -64,7 +66,7 @@ pub struct DnsConfig {
     pub location: Option<Location>,
 }
 
-/// The part of a node in DNS, which all its threads share.
+/// The DNS state of a node, which all its threads share.
 #[derive(Default)]
 pub struct Dns {
     config: DnsConfig,
@@ -72,16 +74,16 @@ pub struct Dns {
     inferred_addresses: Mutex<Vec<IpAddr>>,
     /// The challenges of this node's pending orders of certificates.
     challenges: Mutex<BTreeSet<String>>,
-    /// `None` until they have been read.
+    /// The settings and the members; `None` until they have been read.
     inputs: Mutex<Option<Arc<Inputs>>>,
-    /// `None` until the first probes have ended.
+    /// What queries are answered from; `None` until the first probes have ended.
     snapshot: Mutex<Option<Arc<Snapshot>>>,
     queries: Counter,
     limited: Counter,
 }
 
 impl Dns {
-    /// The state of a node that starts now.
+    /// Creates the state of a node that is starting.
     pub fn new(config: DnsConfig) -> Arc<Self> {
         Arc::new(Self {
             config,

@@ -17,16 +17,17 @@ use gossip_cdn_platform::address::network_of;
 
 /// How many responses a second a network gets by default, as from NSD.
 pub const DEFAULT_RATE: u32 = 200;
-/// A response counts once for each so many bytes.
+/// A response counts once for each started unit of this many bytes.
 const UNIT: usize = 160;
+/// The size of the table of networks.
 const SLOTS: u16 = u16::MAX;
 /// A network may use up its allowance for this time at once.
 const BURST: Duration = Duration::from_millis(500);
 /// A flood is forgotten after this time.
 const MAX_DEBT: Duration = Duration::from_secs(5);
-/// One in so many queries beyond the limit gets no response. With more, resolvers would take the
+/// One in this many queries beyond the limit gets no response. With more, resolvers would take the
 /// server for dead.
-const DROPPED: u32 = 5;
+const DROP_ONE_IN: u32 = 5;
 
 /// What to do with a response.
 #[derive(Debug, PartialEq, Eq)]
@@ -36,36 +37,42 @@ pub(crate) enum Verdict {
     Drop,
 }
 
+/// A leaky bucket for each network, in which responses are measured in time.
 pub(crate) struct Limiter {
     /// What a small response costs; zero if there is no limit.
     cost: Duration,
     /// For each slot, the time until which its allowance is spent.
-    spent: Vec<Duration>,
+    spent_until: Vec<Duration>,
     hasher: RandomState,
 }
 
 impl Limiter {
-    /// Allows each network so many responses a second, or any number if that is 0.
+    /// Creates a limiter that allows each network `rate` responses a second, or any number if
+    /// `rate` is 0.
     pub(crate) fn new(rate: u32) -> Self {
         let cost = Duration::from_secs(1).checked_div(rate).unwrap_or_default();
         Self {
             cost,
-            spent: vec![Duration::ZERO; SLOTS.into()],
+            spent_until: vec![Duration::ZERO; SLOTS.into()],
             hasher: RandomState::new(),
         }
     }
 
-    /// Counts a response of so many bytes. `now` is the time since any fixed start.
+    /// Charges a response of `bytes` bytes to the receiver's network, and decides whether it is
+    /// sent. `now` is the time since any fixed start.
     pub(crate) fn judge(&mut self, receiver: IpAddr, bytes: usize, now: Duration) -> Verdict {
         let slot = self.hasher.hash_one(network_of(receiver)) % u64::from(SLOTS);
-        let spent = &mut self.spent[usize::try_from(slot).unwrap_or_default()];
-        let debt = spent.saturating_sub(now);
-        *spent = now
-            + MAX_DEBT
-                .min(debt + self.cost * u32::try_from(bytes.div_ceil(UNIT)).unwrap_or(u32::MAX));
+        let spent_until = &mut self.spent_until[usize::try_from(slot).unwrap_or_default()];
+
+        // The debt is how far the network is ahead of its rate. Even a dropped response adds to it.
+        let debt = spent_until.saturating_sub(now);
+        let units = u32::try_from(bytes.div_ceil(UNIT)).unwrap_or(u32::MAX);
+        let new_debt = (debt + self.cost * units).min(MAX_DEBT);
+        *spent_until = now + new_debt;
+
         if debt < BURST {
             Verdict::Send
-        } else if rand::random_ratio(1, DROPPED) {
+        } else if rand::random_ratio(1, DROP_ONE_IN) {
             Verdict::Drop
         } else {
             Verdict::Truncate

@@ -26,17 +26,18 @@ use crate::reply::Snapshot;
 use crate::steering::Candidate;
 
 /// The time from one round of probes to the next.
-const ROUND: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the settings and the members are read.
-const REFRESH: Duration = Duration::from_millis(500);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What the store and the core say.
+/// The settings and the members, as they were last read from the store and the core.
 pub(crate) struct Inputs {
     domains: Arc<[Domain]>,
     /// The other nodes of the owner.
     others: BTreeMap<NodeId, Target>,
-    /// Those that still have an old network secret, and so must not get certificates.
+    /// The nodes that still have an old network secret, and so must not get certificates.
     outdated: BTreeSet<NodeId>,
+    /// The nodes that the operator has taken out of the answers.
     withheld: BTreeSet<NodeId>,
 }
 
@@ -45,20 +46,38 @@ pub(crate) struct Inputs {
 struct Health {
     /// Its last answer.
     profile: Profile,
-    /// For each of the last probes, whether it got no answer.
+    /// For each of the last probes, the newest first, whether it got no answer.
     missed: [bool; 4],
 }
 
 impl Health {
+    /// Records the answer to a probe, or `None` if there was none. The node counts as silent while
+    /// two of its last four probes are unanswered.
     fn on_probe(&mut self, answer: Option<Profile>) {
         self.missed.rotate_right(1);
         self.missed[0] = answer.is_none();
         if let Some(profile) = answer {
             self.profile = profile;
         }
-        if self.missed.iter().filter(|is_missed| **is_missed).count() >= 2 {
+        let misses = self.missed.iter().filter(|is_missed| **is_missed).count();
+        if misses >= 2 {
             self.profile.obstacle = Some(SILENT.to_owned());
             self.profile.challenges.clear();
+        }
+    }
+
+    /// Records the result of a probe of the node `id`, and logs it if the node's readiness changes.
+    fn update(&mut self, id: NodeId, answer: Option<Profile>) {
+        let was_ready = self.profile.obstacle.is_none();
+        self.on_probe(answer);
+        match &self.profile.obstacle {
+            Some(why) if was_ready => {
+                tracing::info!(node = %id, why, "the name server leaves a node out");
+            }
+            None if !was_ready => {
+                tracing::info!(node = %id, "the name server finds a node ready again");
+            }
+            Some(_) | None => {}
         }
     }
 }
@@ -70,67 +89,66 @@ impl Dns {
             if let Ok(inputs) = read_inputs(service).await {
                 *self.inputs.lock() = Some(Arc::new(inputs));
             }
-            sleep(REFRESH).await;
+            sleep(REFRESH_INTERVAL).await;
         }
     }
 
-    /// Keeps the snapshot up to date. `own_address` leads to this node's HTTP server. Never
-    /// returns.
+    /// Keeps probing all nodes, and rebuilds the snapshot after each round. `own_address` leads to
+    /// this node's HTTP server. Never returns.
     pub(crate) async fn monitor(&self, service: &Service, own_address: SocketAddr) {
         let mut nodes = BTreeMap::<NodeId, Health>::new();
         loop {
             let Some(inputs) = self.inputs.lock().clone() else {
-                sleep(REFRESH).await;
+                sleep(REFRESH_INTERVAL).await;
                 continue;
             };
-            let round = sleep(ROUND);
-            let others = inputs
+            // The timer starts now, so that the probes count towards the interval.
+            let next_round = sleep(PROBE_INTERVAL);
+
+            let other_probes = inputs
                 .others
                 .iter()
                 .map(async |(id, target)| (*id, probe(service, target).await));
-            let (own, others) =
-                join(self.probe_itself(service, own_address), join_all(others)).await;
-            let mut before = std::mem::take(&mut nodes);
-            for (id, answer) in others.into_iter().chain([(service.id(), own)]) {
-                let health = nodes
-                    .entry(id)
-                    .or_insert(before.remove(&id).unwrap_or_default());
-                let was_ready = health.profile.obstacle.is_none();
-                health.on_probe(answer);
-                match (was_ready, &health.profile.obstacle) {
-                    (true, Some(why)) => {
-                        tracing::info!(node = %id, why, "the name server leaves a node out")
-                    }
-                    (false, None) => {
-                        tracing::info!(node = %id, "the name server finds a node ready again")
-                    }
-                    _ => {}
-                }
+            let (own_answer, mut answers) = join(
+                self.probe_itself(service, own_address),
+                join_all(other_probes),
+            )
+            .await;
+            answers.push((service.id(), own_answer));
+
+            nodes.retain(|id, _| *id == service.id() || inputs.others.contains_key(id));
+            for (id, answer) in answers {
+                nodes.entry(id).or_default().update(id, answer);
             }
             *self.snapshot.lock() = Some(Arc::new(snapshot_of(&nodes, &inputs)));
-            round.await;
+            next_round.await;
         }
     }
 
+    /// Probes this node through its own HTTP server at `address`. Returns `None` if that does not
+    /// answer.
     async fn probe_itself(&self, service: &Service, address: SocketAddr) -> Option<Profile> {
+        // A node that is stopping waits until the name servers have noticed, including its own.
         service.shutdown.on_probe();
         let request = awc::Client::new()
             .get(format!("http://{address}/readyz"))
             .timeout(PROBE_TIMEOUT)
             .force_close();
-        let (response, profile) = join(request.send(), self.profile_if_ready(service)).await;
-        let obstacle =
-            (!response.ok()?.status().is_success()).then(|| "It is not ready.".to_owned());
-        Some(Profile {
-            obstacle,
-            ..profile
-        })
+        let (response, mut profile) =
+            join(request.send(), self.profile_assuming_ready(service)).await;
+        let status = response.ok()?.status();
+        if !status.is_success() {
+            profile.obstacle = Some("It is not ready.".to_owned());
+        }
+        Some(profile)
     }
 }
 
+/// Reads the domains and the members. Fails while this node may still lack records, because it
+/// would then deny that names exist.
 async fn read_inputs(service: &Service) -> Result<Inputs, Error> {
-    // A node that lacks records would deny that names exist.
     service.settings.joining.check(Duty::Clients)?;
+
     let settings = service.owner_settings()?;
     let hosts = Vec::from_iter(service.sites.by_domain().into_keys());
     let domains = settings
@@ -153,40 +171,36 @@ async fn read_inputs(service: &Service) -> Result<Inputs, Error> {
     Ok(inputs)
 }
 
+/// Builds the snapshot from which queries are answered: the domains, the nodes that have addresses,
+/// and their pending challenges.
 fn snapshot_of(nodes: &BTreeMap<NodeId, Health>, inputs: &Inputs) -> Snapshot {
-    let mut profiles = nodes
+    let mut profiles: BTreeMap<NodeId, Profile> = nodes
         .iter()
         .map(|(id, health)| (*id, health.profile.clone()))
         .collect();
     keep_reachable_addresses(&mut profiles);
+
+    // If only withheld nodes work, they are still better than those that do not.
+    let can_withhold = profiles
+        .iter()
+        .any(|(id, profile)| !inputs.withheld.contains(id) && profile.is_usable());
+
     let mut snapshot = Snapshot {
         domains: Arc::clone(&inputs.domains),
         candidates: Vec::new(),
         challenges: BTreeSet::new(),
     };
-    // If only withheld nodes are left, they are still better than those that do not work.
-    let can_withhold = profiles
-        .iter()
-        .any(|(id, profile)| profile.why_left_out(inputs.withheld.contains(id)).is_none());
     for (id, profile) in profiles {
-        let is_ready = profile
-            .why_left_out(can_withhold && inputs.withheld.contains(&id))
-            .is_none();
-        let Profile {
-            addresses,
-            zone,
-            location,
-            challenges,
-            ..
-        } = profile;
+        let is_withheld = can_withhold && inputs.withheld.contains(&id);
+        let is_ready = !is_withheld && profile.is_usable();
         if !inputs.outdated.contains(&id) {
-            snapshot.challenges.extend(challenges);
+            snapshot.challenges.extend(profile.challenges);
         }
-        if !addresses.is_empty() {
+        if !profile.addresses.is_empty() {
             snapshot.candidates.push(Candidate {
-                addresses,
-                zone,
-                location,
+                addresses: profile.addresses,
+                zone: profile.zone,
+                location: profile.location,
                 is_ready,
             });
         }

@@ -1,4 +1,5 @@
-//! What a node says about itself when a name server probes it, and whether that lets it be named.
+//! What a node says about itself when a name server probes it, and whether it may be in DNS
+//! answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -22,12 +23,12 @@ use crate::{Dns, Location};
 /// How long a probe may take. It needs three round trips, which take a second to the other side of
 /// the Earth.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a node may take to resolve its advertised name, or to ask its core, before it goes by
-/// what it knew.
+/// How long a node may take to resolve its advertised name, or to ask its core, before it uses
+/// what it already knows.
 const LOCAL_TIMEOUT: Duration = Duration::from_millis(300);
 /// The largest profile, in bytes.
 const MAX_PROFILE: usize = 64 << 10;
-/// Why a node that is silent is not named.
+/// Why a node that does not answer its probes is left out.
 pub(crate) const SILENT: &str = "It does not answer.";
 
 /// The answer to an [`OwnerCall::Probe`].
@@ -51,27 +52,29 @@ pub struct Profile {
 }
 
 impl Dns {
-    /// Describes this node. `ready` tells whether its store works.
+    /// Describes this node, including why it is not ready, if so. `ready` says whether its store
+    /// works.
     pub async fn profile(&self, service: &Service, ready: &Ready) -> Result<Profile, Error> {
-        let obstacle = service.obstacle(ready).await?.map(|(_, why)| why);
-        Ok(Profile {
-            obstacle,
-            ..self.profile_if_ready(service).await
-        })
+        let obstacle = service.obstacle(ready).await?;
+        let mut profile = self.profile_assuming_ready(service).await;
+        profile.obstacle = obstacle.map(|(_, why)| why);
+        Ok(profile)
     }
 
-    pub(crate) async fn profile_if_ready(&self, service: &Service) -> Profile {
+    /// Describes this node without checking whether it is ready.
+    pub(crate) async fn profile_assuming_ready(&self, service: &Service) -> Profile {
         let config = &self.config;
+        let is_hidden = matches!(
+            timeout(LOCAL_TIMEOUT, service.is_hidden()).await,
+            Ok(Ok(true))
+        );
         let is_inferred = config.public_addresses.is_empty();
-        let addresses = match timeout(LOCAL_TIMEOUT, service.is_hidden()).await {
-            Ok(Ok(true)) => Vec::new(),
-            _ if is_inferred => self.infer_addresses(&service.settings.address).await,
-            _ => config.public_addresses.clone(),
-        };
-        let served = || {
-            self.snapshot()
-                .map(|snapshot| snapshot.challenges.clone())
-                .unwrap_or_default()
+        let addresses = if is_hidden {
+            Vec::new()
+        } else if is_inferred {
+            self.infer_addresses(&service.settings.address).await
+        } else {
+            config.public_addresses.clone()
         };
         Profile {
             name: service.settings.name.clone(),
@@ -81,19 +84,29 @@ impl Dns {
             location: config.location,
             obstacle: None,
             challenges: self.challenges.lock().clone(),
-            served: (!config.listen.is_empty()).then(served),
+            served: self.served_challenges(),
         }
     }
 
+    /// Returns the challenges that this node's name server serves, or `None` if it runs none.
+    fn served_challenges(&self) -> Option<BTreeSet<String>> {
+        if self.config.listen.is_empty() {
+            return None;
+        }
+        match self.snapshot() {
+            Some(snapshot) => Some(snapshot.challenges.clone()),
+            None => Some(BTreeSet::new()),
+        }
+    }
+
+    /// Resolves the host in this node's `advertised` URL. If that fails or is slow, returns the
+    /// addresses from the last successful lookup.
     async fn infer_addresses(&self, advertised: &str) -> Vec<IpAddr> {
         let url: Uri = advertised.parse().unwrap_or_default();
-        if let Ok(Ok(found)) = timeout(
-            LOCAL_TIMEOUT,
-            lookup_host((url.host().unwrap_or_default().trim_matches(['[', ']']), 0)),
-        )
-        .await
-        {
-            *self.inferred_addresses.lock() = found.map(|address| address.ip()).collect();
+        // An IPv6 address in a URL is in brackets.
+        let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+        if let Ok(Ok(addresses)) = timeout(LOCAL_TIMEOUT, lookup_host((host, 0))).await {
+            *self.inferred_addresses.lock() = addresses.map(|address| address.ip()).collect();
         }
         self.inferred_addresses.lock().clone()
     }
@@ -105,18 +118,19 @@ impl Dns {
         let mut profiles = others?;
         profiles.insert(service.id(), own?);
         keep_reachable_addresses(&mut profiles);
-        let mut nodes = Vec::from_iter(profiles.into_iter().map(|(id, profile)| {
-            DnsNode {
+
+        let mut nodes = Vec::new();
+        for (id, profile) in profiles {
+            let is_withheld = settings.withheld.contains(&id);
+            nodes.push(DnsNode {
                 id: id.to_string(),
-                left_out: profile
-                    .why_left_out(settings.withheld.contains(&id))
-                    .map(str::to_owned),
+                left_out: profile.why_left_out(is_withheld).map(str::to_owned),
                 name: profile.name,
                 zone: profile.zone,
                 addresses: profile.addresses,
                 name_server: profile.served.is_some(),
-            }
-        }));
+            });
+        }
         nodes.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(DnsResponse {
             domains: settings.domains,
@@ -126,69 +140,92 @@ impl Dns {
 }
 
 impl Profile {
-    /// Why the node is not named while others are.
-    pub(crate) fn why_left_out(&self, is_withheld: bool) -> Option<&str> {
-        let withheld = is_withheld.then_some("It is withheld.");
-        let unreachable = self
-            .addresses
-            .is_empty()
-            .then_some("It is behind a relay, or needs --public-address.");
-        withheld.or(self.obstacle.as_deref()).or(unreachable)
+    /// Returns whether visitors can be sent to the node: it is ready, and has an address.
+    pub(crate) fn is_usable(&self) -> bool {
+        self.obstacle.is_none() && !self.addresses.is_empty()
+    }
+
+    /// Returns why the node is left out of DNS answers, or `None` if it is in them.
+    fn why_left_out(&self, is_withheld: bool) -> Option<&str> {
+        if is_withheld {
+            Some("It is withheld.")
+        } else if let Some(obstacle) = &self.obstacle {
+            Some(obstacle)
+        } else if self.addresses.is_empty() {
+            Some("It is behind a relay, or needs --public-address.")
+        } else {
+            None
+        }
     }
 }
 
-/// Removes the inferred addresses that fewer visitors can reach than some other node's. Otherwise a
-/// node in a private network would be named to the Internet, because the name servers reach it.
+/// From where an address can be reached, in the order of increasing reach.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Reach {
+    Loopback,
+    Private,
+    Public,
+}
+
+impl Reach {
+    fn of(address: IpAddr) -> Self {
+        if address.is_loopback() {
+            Self::Loopback
+        } else if is_private(address) {
+            Self::Private
+        } else {
+            Self::Public
+        }
+    }
+}
+
+/// Removes the inferred addresses that have less reach than the best address of any node. Otherwise
+/// visitors from the Internet would be sent to a node in a private network, only because the name
+/// servers reach it.
 pub(crate) fn keep_reachable_addresses(profiles: &mut BTreeMap<NodeId, Profile>) {
-    let audience = |address: &IpAddr| (!address.is_loopback(), !is_private(*address));
-    let widest = profiles
-        .values()
-        .flat_map(|profile| &profile.addresses)
-        .map(audience)
-        .max();
-    for profile in profiles.values_mut().filter(|profile| profile.is_inferred) {
-        profile
-            .addresses
-            .retain(|address| Some(audience(address)) == widest);
+    let all_addresses = profiles.values().flat_map(|profile| &profile.addresses);
+    let Some(widest) = all_addresses.copied().map(Reach::of).max() else {
+        return;
+    };
+    for profile in profiles.values_mut() {
+        if profile.is_inferred {
+            profile
+                .addresses
+                .retain(|address| Reach::of(*address) == widest);
+        }
     }
 }
 
-/// Asks a node for its profile. The connection is not kept, so the next probe has to be accepted as
-/// a visitor would be.
+/// Asks a node for its profile. Returns `None` if it does not answer in time.
 pub(crate) async fn probe(service: &Service, target: &Target) -> Option<Profile> {
     let asking = async {
+        // The connection is not kept, so that the next probe tests whether the node accepts new
+        // connections, as it must for a visitor.
         let request = service
             .peers
             .request(Method::GET, service.id(), target, OwnerCall::Probe)
             .force_close();
-        request
-            .send()
-            .await
-            .ok()
-            .filter(|response| response.status().is_success())?
-            .json()
-            .limit(MAX_PROFILE)
-            .await
-            .ok()
+        let mut response = request.send().await.ok()?;
+        if !response.status().is_success() {
+            return None;
+        }
+        response.json().limit(MAX_PROFILE).await.ok()
     };
     timeout(PROBE_TIMEOUT, asking).await.ok()?
 }
 
-/// Probes the other nodes of the owner. One that does not answer gets a profile that says so.
+/// Probes the other nodes of the owner concurrently. A node that does not answer gets a profile
+/// that says so.
 pub(crate) async fn probe_others(service: &Service) -> Result<BTreeMap<NodeId, Profile>, Error> {
-    let silent = |target: Target| Profile {
-        name: target.address,
-        obstacle: Some(SILENT.to_owned()),
-        ..Profile::default()
-    };
-    let members = service.own_members().await?.into_iter();
-    let probes = members.map(async |(id, _, target)| {
-        (
-            id,
-            probe(service, &target)
-                .await
-                .unwrap_or_else(|| silent(target)),
-        )
+    let members = service.own_members().await?;
+    let probes = members.into_iter().map(async |(id, _, target)| {
+        let answer = probe(service, &target).await;
+        let profile = answer.unwrap_or_else(|| Profile {
+            name: target.address,
+            obstacle: Some(SILENT.to_owned()),
+            ..Profile::default()
+        });
+        (id, profile)
     });
     Ok(join_all(probes).await.into_iter().collect())
 }

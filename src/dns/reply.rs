@@ -12,14 +12,12 @@ use hickory_proto::rr::{DNSClass, RData, Record, RecordType};
 use hickory_proto::serialize::binary::BinDecodable as _;
 use ipnet::IpNet;
 
-use crate::challenges::marker;
 use crate::domain::{Domain, Entry, SHORT_TTL};
 use crate::geography::Geography;
+use crate::records::marker;
 use crate::steering::{Candidate, Position};
+use crate::transport::MAX_DATAGRAM;
 
-/// The largest query, and the largest response over UDP, in bytes. It needs no fragments on any
-/// IPv6 path.
-pub(crate) const MAX_DATAGRAM: u16 = 1232;
 /// The largest response to a client without EDNS (RFC 1035 section 4.2.1).
 const MAX_PLAIN: u16 = 512;
 /// For how many seconds a resolver may keep a fixed record.
@@ -49,37 +47,56 @@ struct Lookup<'a> {
     scope: u8,
 }
 
-/// The response to a packet from that address; `None` if it deserves none.
+/// The records that answer a query.
+struct RecordSet {
+    /// For how many seconds a resolver may keep them.
+    ttl: u32,
+    records: Vec<RData>,
+}
+
+/// Builds the response to a packet from `sender`. Returns `None` if the packet is not a query.
 pub(crate) fn respond(
     packet: &[u8],
     sender: IpAddr,
     snapshot: Option<&Snapshot>,
     geography: Option<&Geography>,
 ) -> Option<Reply> {
+    let header = Header::from_bytes(packet).ok()?;
+    let metadata = &header.metadata;
     // Two servers that answered responses could be made to do so for ever.
-    let Header { metadata, counts } = Header::from_bytes(packet)
-        .ok()
-        .filter(|header| header.metadata.message_type == MessageType::Query)?;
+    if metadata.message_type != MessageType::Query {
+        return None;
+    }
+
     let mut reply = Reply {
         message: Message::response(metadata.id, metadata.op_code),
         max_bytes: MAX_PLAIN.into(),
     };
     reply.message.metadata.recursion_desired = metadata.recursion_desired;
-    let is_small = counts.queries <= 1
-        && counts.answers == 0
-        && counts.authorities <= 1
-        && counts.additionals <= 2;
-    let request =
-        (is_small && packet.len() <= usize::from(MAX_DATAGRAM)).then(|| Message::from_vec(packet));
-    reply.message.metadata.response_code = match request {
-        Some(Ok(request)) => reply.fill(&request, sender.to_canonical(), snapshot, geography),
-        _ if metadata.op_code != OpCode::Query => ResponseCode::NotImp,
-        Some(Err(_)) | None => ResponseCode::FormErr,
+    reply.message.metadata.response_code = match parse_request(packet, &header) {
+        Some(request) => reply.fill(&request, sender.to_canonical(), snapshot, geography),
+        None if metadata.op_code != OpCode::Query => ResponseCode::NotImp,
+        None => ResponseCode::FormErr,
     };
     Some(reply)
 }
 
+/// Parses a packet. Returns `None` if it is malformed, or has more bytes or records than a query
+/// needs.
+fn parse_request(packet: &[u8], header: &Header) -> Option<Message> {
+    let counts = &header.counts;
+    let has_few_records = counts.queries <= 1
+        && counts.answers == 0
+        && counts.authorities <= 1
+        && counts.additionals <= 2;
+    if !has_few_records || packet.len() > usize::from(MAX_DATAGRAM) {
+        return None;
+    }
+    Message::from_vec(packet).ok()
+}
+
 impl Reply {
+    /// Fills in the response to a parsed request, and returns its response code.
     fn fill(
         &mut self,
         request: &Message,
@@ -88,26 +105,10 @@ impl Reply {
         geography: Option<&Geography>,
     ) -> ResponseCode {
         self.message.queries.clone_from(&request.queries);
-        let mut subnet = None;
-        if let Some(theirs) = &request.edns {
-            self.max_bytes = theirs.max_payload().clamp(MAX_PLAIN, MAX_DATAGRAM).into();
-            self.message
-                .edns
-                .insert(Edns::new())
-                .set_max_payload(MAX_DATAGRAM)
-                .set_dnssec_ok(theirs.flags().dnssec_ok);
-            if theirs.version() != 0 {
-                return ResponseCode::BADVERS;
-            }
-            if let Some(EdnsOption::Subnet(given)) = theirs.option(EdnsCode::Subnet) {
-                subnet = IpNet::new(given.addr(), given.source_prefix())
-                    .ok()
-                    .filter(|range| range.trunc() == *range);
-                if subnet.is_none() {
-                    return ResponseCode::FormErr;
-                }
-            }
-        }
+        let subnet = match self.negotiate_edns(request) {
+            Ok(subnet) => subnet,
+            Err(code) => return code,
+        };
         if request.metadata.op_code != OpCode::Query {
             return ResponseCode::NotImp;
         }
@@ -117,61 +118,99 @@ impl Reply {
         let Some(snapshot) = snapshot else {
             return ResponseCode::ServFail;
         };
-        // With an empty prefix, a client asks its resolver not to reveal it.
-        let revealed = subnet.filter(|range| range.prefix_len() > 0);
+
+        // With an empty prefix, a client asks its resolver not to reveal its address.
+        let client = match subnet {
+            Some(subnet) if subnet.prefix_len() > 0 => subnet.addr(),
+            Some(_) | None => sender,
+        };
         let mut lookup = Lookup {
             snapshot,
             geography,
             query,
-            client: revealed.map_or(sender, |range| range.addr()),
+            client,
             scope: 0,
         };
         let code = lookup.answer(&mut self.message);
-        if let Some((edns, range)) = self.message.edns.as_mut().zip(subnet) {
-            let scope = revealed.map_or(0, |_| lookup.scope.min(range.max_prefix_len()));
-            edns.options_mut()
-                .insert(EdnsOption::Subnet(ClientSubnet::new(
-                    range.addr(),
-                    range.prefix_len(),
-                    scope,
-                )));
+        if let Some(subnet) = subnet {
+            self.echo_subnet(subnet, lookup.scope);
         }
         code
+    }
+
+    /// If the request uses EDNS, adds EDNS to the response and adopts the client's size limit.
+    /// Returns the client subnet in the request (RFC 7871), or the code with which to reject it.
+    fn negotiate_edns(&mut self, request: &Message) -> Result<Option<IpNet>, ResponseCode> {
+        let Some(requested) = &request.edns else {
+            return Ok(None);
+        };
+        self.max_bytes = requested
+            .max_payload()
+            .clamp(MAX_PLAIN, MAX_DATAGRAM)
+            .into();
+        let edns = self.message.edns.insert(Edns::new());
+        edns.set_max_payload(MAX_DATAGRAM);
+        edns.set_dnssec_ok(requested.flags().dnssec_ok);
+        if requested.version() != 0 {
+            return Err(ResponseCode::BADVERS);
+        }
+
+        let Some(EdnsOption::Subnet(option)) = requested.option(EdnsCode::Subnet) else {
+            return Ok(None);
+        };
+        match IpNet::new(option.addr(), option.source_prefix()) {
+            // The address must have no bits set beyond the prefix.
+            Ok(subnet) if subnet.trunc() == subnet => Ok(Some(subnet)),
+            Ok(_) | Err(_) => Err(ResponseCode::FormErr),
+        }
+    }
+
+    /// Repeats the client subnet in the response. `scope` is the number of address bits on which
+    /// the answer depends.
+    fn echo_subnet(&mut self, subnet: IpNet, scope: u8) {
+        // An empty prefix was not used for the answer.
+        let scope = if subnet.prefix_len() == 0 {
+            0
+        } else {
+            scope.min(subnet.max_prefix_len())
+        };
+        if let Some(edns) = &mut self.message.edns {
+            let option = ClientSubnet::new(subnet.addr(), subnet.prefix_len(), scope);
+            edns.options_mut().insert(EdnsOption::Subnet(option));
+        }
     }
 }
 
 impl Lookup<'_> {
+    /// Adds the records that answer the query to `response`, and returns the response code.
     fn answer(&mut self, response: &mut Message) -> ResponseCode {
-        let Self {
-            snapshot, query, ..
-        } = *self;
-        let is_served = query.query_class == DNSClass::IN
-            && !matches!(query.query_type, RecordType::AXFR | RecordType::IXFR);
-        let Some(domain) = snapshot
-            .domains
-            .iter()
-            .find(|domain| is_served && domain.apex.zone_of(&query.name))
-        else {
+        let query = self.query;
+        let is_zone_transfer = matches!(query.query_type, RecordType::AXFR | RecordType::IXFR);
+        if query.query_class != DNSClass::IN || is_zone_transfer {
+            return ResponseCode::Refused;
+        }
+        let mut domains = self.snapshot.domains.iter();
+        let Some(domain) = domains.find(|domain| domain.apex.zone_of(&query.name)) else {
             return ResponseCode::Refused;
         };
+
         let entry = domain.find(&query.name);
         if let Some(entry) = entry {
-            let Some((ttl, found)) = self.records(domain, entry) else {
+            let Some(RecordSet { ttl, records }) = self.records(domain, entry) else {
                 return ResponseCode::ServFail;
             };
-            response.additionals = glue(domain, &found);
-            response.answers = found
+            response.additionals = glue(domain, &records);
+            response.answers = records
                 .into_iter()
                 .map(|data| Record::from_rdata(query.name.clone(), ttl, data))
                 .collect();
         }
+        // The SOA record says for how long a negative answer may be cached (RFC 2308).
         if response.answers.is_empty() {
-            response.authorities.push(Record::from_rdata(
-                domain.apex.clone(),
-                SHORT_TTL,
-                domain.soa.clone(),
-            ));
+            let soa = Record::from_rdata(domain.apex.clone(), SHORT_TTL, domain.soa.clone());
+            response.authorities.push(soa);
         }
+
         response.metadata.authoritative = true;
         if entry.is_some() {
             ResponseCode::NoError
@@ -180,63 +219,76 @@ impl Lookup<'_> {
         }
     }
 
-    /// The TTL and the records of the answer. `None` if it needs nodes and none is known, so
-    /// another server is asked.
-    fn records(&mut self, domain: &Domain, entry: &Entry) -> Option<(u32, Vec<RData>)> {
-        let kind = if entry.has(RecordType::CNAME) {
-            RecordType::CNAME
-        } else if self.query.query_type == RecordType::ANY {
-            // One type is enough (RFC 8482 section 4.1).
-            entry.fixed.first().map_or(
-                if entry.has_challenges {
-                    RecordType::TXT
-                } else {
-                    RecordType::A
-                },
-                RData::record_type,
-            )
-        } else {
-            self.query.query_type
-        };
-        let fixed = entry
+    /// Selects the records of a name that answer the query. Returns `None` if the name leads to the
+    /// nodes and none is known, so that the resolver asks another server.
+    fn records(&mut self, domain: &Domain, entry: &Entry) -> Option<RecordSet> {
+        let kind = self.answer_type(entry);
+        if entry.is_steered && kind.is_ip_addr() {
+            return self.node_addresses(domain, kind);
+        }
+
+        let mut records: Vec<RData> = entry
             .fixed
             .iter()
             .filter(|data| data.record_type() == kind)
-            .cloned();
-        if entry.is_steered && kind.is_ip_addr() {
-            let candidates = Some(&self.snapshot.candidates).filter(|nodes| !nodes.is_empty())?;
-            let position = Position::of(self.client, &domain.networks, self.geography);
-            let addresses = position.choose(candidates, kind == RecordType::A);
-            self.scope = if addresses.is_empty() {
-                0
-            } else {
-                position.scope
-            };
-            Some((SHORT_TTL, addresses.into_iter().map(RData::from).collect()))
-        } else if entry.has_challenges && kind == RecordType::TXT {
-            let texts = self
-                .snapshot
-                .challenges
-                .iter()
-                .cloned()
-                .chain([marker(&domain.apex)]);
-            Some((
-                0,
-                fixed
-                    .chain(
-                        texts
-                            .filter_map(|text| TXT::try_from(text).ok())
-                            .map(RData::TXT),
-                    )
-                    .collect(),
-            ))
-        } else {
-            Some((FIXED_TTL, fixed.collect()))
+            .cloned()
+            .collect();
+        let mut ttl = FIXED_TTL;
+        if entry.has_challenges && kind == RecordType::TXT {
+            let challenges = self.snapshot.challenges.iter().cloned();
+            for text in challenges.chain([marker(&domain.apex)]) {
+                if let Ok(txt) = TXT::try_from(text) {
+                    records.push(RData::TXT(txt));
+                }
+            }
+            // Challenges change with each order, so resolvers must not keep them.
+            ttl = 0;
         }
+        Some(RecordSet { ttl, records })
+    }
+
+    /// Chooses the type of the records in the answer. That is the queried type, except for an alias
+    /// and for `ANY`.
+    fn answer_type(&self, entry: &Entry) -> RecordType {
+        if entry.has(RecordType::CNAME) {
+            return RecordType::CNAME;
+        }
+        if self.query.query_type != RecordType::ANY {
+            return self.query.query_type;
+        }
+        // For `ANY`, one type is enough (RFC 8482 section 4.1).
+        match entry.fixed.first() {
+            Some(data) => data.record_type(),
+            None if entry.has_challenges => RecordType::TXT,
+            None => RecordType::A,
+        }
+    }
+
+    /// Returns the A or AAAA records of the nodes nearest to the client, and sets the scope of the
+    /// answer. Returns `None` if no node is known.
+    fn node_addresses(&mut self, domain: &Domain, kind: RecordType) -> Option<RecordSet> {
+        let candidates = &self.snapshot.candidates;
+        if candidates.is_empty() {
+            return None;
+        }
+        let position = Position::of(self.client, &domain.networks, self.geography);
+        let wants_ipv4 = kind == RecordType::A;
+        let addresses = position.choose(candidates, wants_ipv4);
+        // An empty answer is the same for all clients.
+        self.scope = if addresses.is_empty() {
+            0
+        } else {
+            position.scope
+        };
+        Some(RecordSet {
+            ttl: SHORT_TTL,
+            records: addresses.into_iter().map(RData::from).collect(),
+        })
     }
 }
 
-/// The addresses of the name servers in an answer that are within the domain.
+/// Returns the glue records for an answer: the addresses of those name servers in it that are
+/// within the domain.
 fn glue(domain: &Domain, answer: &[RData]) -> Vec<Record> {
     let mut records = Vec::new();
     for data in answer {
@@ -244,11 +296,13 @@ fn glue(domain: &Domain, answer: &[RData]) -> Vec<Record> {
             && domain.apex.zone_of(server)
             && let Some(entry) = domain.find(server)
         {
-            let addresses = entry.fixed.iter().filter_map(RData::ip_addr);
-            records.extend(
-                addresses
-                    .map(|address| Record::from_rdata(server.clone(), FIXED_TTL, address.into())),
-            );
+            for address in entry.fixed.iter().filter_map(RData::ip_addr) {
+                records.push(Record::from_rdata(
+                    server.clone(),
+                    FIXED_TTL,
+                    address.into(),
+                ));
+            }
         }
     }
     records

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use gossip_cdn_service::Service;
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
+use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -19,12 +19,13 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::Dns;
 use crate::geography::Geography;
 use crate::limiter::{Limiter, Verdict};
-use crate::reply::{MAX_DATAGRAM, Reply, respond};
+use crate::reply::{Reply, respond};
+use crate::transport::{MAX_DATAGRAM, read_frame, write_frame};
 
 /// The room for queries that wait in the kernel, in bytes. The system may grant less.
 const RECEIVE_BUFFER: usize = 4 << 20;
-/// Most TCP connections at one address. A new one displaces the oldest, so idle ones lock nobody
-/// out.
+/// The most TCP connections at one address. A new one displaces the oldest, so idle ones lock
+/// nobody out.
 const MAX_CONNECTIONS: usize = 256;
 /// How long a TCP client may take for a query and its response.
 const TCP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,12 +41,14 @@ pub struct NameServer {
     responder: Responder,
 }
 
+/// The sockets at one address.
 struct Sockets {
     udp: std::net::UdpSocket,
     state: UdpSocketState,
     tcp: std::net::TcpListener,
 }
 
+/// Answers the queries from all sockets.
 struct Responder {
     dns: Arc<Dns>,
     geography: Option<Geography>,
@@ -54,74 +57,73 @@ struct Responder {
 }
 
 impl NameServer {
-    /// Opens the ports and the database of a node's name server, if it has one. Blocks. The error
-    /// names the flag.
+    /// Opens the ports and the geographic database of a node's name server. Returns `None` if the
+    /// node runs none. Blocks. An error names the flag to correct.
     pub fn open(dns: &Arc<Dns>) -> Result<Option<Self>, String> {
         let config = &dns.config;
         if config.listen.is_empty() {
             return Ok(None);
         }
-        let geography = config.geo_database.as_ref().map(|file| {
-            Geography::open(file).map_err(|why| format!("--geo-database {}: {why}", file.display()))
-        });
-        let geography = geography.transpose()?;
+
+        let mut geography = None;
+        if let Some(file) = &config.geo_database {
+            let database = Geography::open(file)
+                .map_err(|why| format!("--geo-database {}: {why}", file.display()))?;
+            geography = Some(database);
+        }
         let sockets = config
             .listen
             .iter()
-            .map(|address| Sockets::open(*address).map_err(|error| explain(*address, &error)));
+            .map(|&address| Sockets::open(address).map_err(|error| explain(address, &error)))
+            .collect::<Result<_, _>>()?;
         let responder = Responder {
             dns: Arc::clone(dns),
             geography,
-            limiter: Limiter::new(config.rate).into(),
+            limiter: RefCell::new(Limiter::new(config.rate)),
             started: Instant::now(),
         };
-        Ok(Some(Self {
-            sockets: sockets.collect::<Result<_, _>>()?,
-            responder,
-        }))
+        Ok(Some(Self { sockets, responder }))
     }
 
     /// Probes the nodes, and answers queries. `http` is where the node's HTTP server listens. Never
     /// returns. Call it on an arbiter of its own, while [`Dns::follow_settings`] runs on another.
     pub async fn run(self, service: Service, mut http: SocketAddr) {
+        // A server that listens on all addresses is probed through loopback.
         if http.ip().is_unspecified() {
-            http.set_ip(if http.is_ipv4() {
-                Ipv4Addr::LOCALHOST.into()
-            } else {
-                Ipv6Addr::LOCALHOST.into()
-            });
+            let loopback = match http {
+                SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+                SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+            };
+            http.set_ip(loopback);
         }
         let responder = Rc::new(self.responder);
         let serving = self
             .sockets
             .into_iter()
-            .map(async |Sockets { udp, state, tcp }| {
-                if let Err(error) =
-                    tokio::try_join!(responder.serve_udp(udp, state), responder.serve_tcp(tcp))
-                {
-                    tracing::error!(
-                        "the name server cannot use its sockets: {error}; restart the node"
-                    );
-                }
-            });
+            .map(|sockets| responder.serve(sockets));
         tokio::join!(join_all(serving), responder.dns.monitor(&service, http));
     }
 }
 
 impl Sockets {
+    /// Binds a TCP listener and a UDP socket to the same port.
     fn open(address: SocketAddr) -> io::Result<Self> {
-        let mut attempts = 1..if address.port() == 0 {
+        // For port 0, the system picks a free TCP port, which may be taken for UDP.
+        let mut attempts_left = if address.port() == 0 {
             PORT_ATTEMPTS
         } else {
             1
         };
         let (tcp, udp) = loop {
+            attempts_left -= 1;
             let tcp = std::net::TcpListener::bind(address)?;
             match std::net::UdpSocket::bind(tcp.local_addr()?) {
-                Err(_) if attempts.next().is_some() => {}
-                udp => break (tcp, udp?),
+                Ok(udp) => break (tcp, udp),
+                Err(error) if attempts_left == 0 => return Err(error),
+                Err(_) => {}
             }
         };
+
         tcp.set_nonblocking(true)?;
         let state = UdpSocketState::new((&udp).into())?;
         state
@@ -132,6 +134,7 @@ impl Sockets {
     }
 }
 
+/// Describes why an address could not be bound, with a remedy for the operator.
 fn explain(address: SocketAddr, error: &io::Error) -> String {
     let remedy = if error.kind() == ErrorKind::PermissionDenied {
         "give the node the capability CAP_NET_BIND_SERVICE"
@@ -145,6 +148,7 @@ fn explain(address: SocketAddr, error: &io::Error) -> String {
 }
 
 impl Responder {
+    /// Counts a packet, and builds its response from the current snapshot.
     fn reply(&self, packet: &[u8], sender: IpAddr) -> Option<Reply> {
         self.dns.queries.inc();
         respond(
@@ -155,6 +159,16 @@ impl Responder {
         )
     }
 
+    /// Answers queries on the sockets of one address. Returns only if the sockets cannot be used.
+    async fn serve(self: &Rc<Self>, sockets: Sockets) {
+        let udp = self.serve_udp(sockets.udp, sockets.state);
+        let tcp = self.serve_tcp(sockets.tcp);
+        if let Err(error) = tokio::try_join!(udp, tcp) {
+            tracing::error!("the name server cannot use its sockets: {error}; restart the node");
+        }
+    }
+
+    /// Answers the queries on a UDP socket for ever.
     async fn serve_udp(
         &self,
         socket: std::net::UdpSocket,
@@ -163,73 +177,70 @@ impl Responder {
         let socket = UdpSocket::from_std(socket)?;
         let mut buffer = vec![0; u16::MAX.into()];
         loop {
-            let mut received = [RecvMeta::default()];
+            let mut metadata = [RecvMeta::default()];
             let receive = || {
-                state.recv(
-                    (&socket).into(),
-                    &mut [IoSliceMut::new(&mut buffer)],
-                    &mut received,
-                )
+                let mut buffers = [IoSliceMut::new(&mut buffer)];
+                state.recv((&socket).into(), &mut buffers, &mut metadata)
             };
             if socket.async_io(Interest::READABLE, receive).await.is_err() {
                 continue;
             }
-            // The kernel may join several datagrams of one sender.
-            let [
-                RecvMeta {
-                    addr: sender,
-                    len,
-                    stride,
-                    dst_ip,
-                    ..
-                },
-            ] = received;
-            for response in buffer[..len]
-                .chunks(stride.max(1))
-                .filter_map(|packet| self.datagram(packet, sender.ip()))
-            {
-                // A resolver accepts a response only from the address that it has asked, and asks
-                // again if it gets none.
+
+            // The kernel may join several datagrams of one sender, each `stride` bytes long.
+            let [received] = metadata;
+            for packet in buffer[..received.len].chunks(received.stride.max(1)) {
+                let Some(response) = self.udp_response(packet, received.addr.ip()) else {
+                    continue;
+                };
                 let transmit = Transmit {
-                    destination: sender,
+                    destination: received.addr,
                     ecn: None,
                     contents: &response,
                     segment_size: None,
-                    src_ip: dst_ip,
+                    // A resolver accepts a response only from the address that it has asked.
+                    src_ip: received.dst_ip,
                 };
+                // If the response is lost, the resolver asks again.
                 state.try_send((&socket).into(), &transmit).ok();
             }
         }
     }
 
-    fn datagram(&self, packet: &[u8], sender: IpAddr) -> Option<Vec<u8>> {
+    /// Encodes the response to a UDP packet, within the rate limit and the client's size limit.
+    /// Returns `None` if nothing is sent.
+    fn udp_response(&self, packet: &[u8], sender: IpAddr) -> Option<Vec<u8>> {
         let Reply { message, max_bytes } = self.reply(packet, sender)?;
         let whole = message.to_vec().ok()?;
-        let verdict = self.limiter.borrow_mut().judge(
-            sender,
-            whole.len().min(max_bytes),
-            self.started.elapsed(),
-        );
-        self.dns.limited.inc_by((verdict != Verdict::Send).into());
+
+        let size = whole.len().min(max_bytes);
+        let now = self.started.elapsed();
+        let verdict = self.limiter.borrow_mut().judge(sender, size, now);
+        if verdict != Verdict::Send {
+            self.dns.limited.inc();
+        }
         match verdict {
             Verdict::Send if whole.len() <= max_bytes => Some(whole),
-            Verdict::Send | Verdict::Truncate => message
-                .truncate()
-                .to_vec()
-                .ok()
-                .filter(|short| short.len() <= packet.len()),
+            Verdict::Send | Verdict::Truncate => {
+                // A truncated response must not be larger than the query, or it would amplify a
+                // flood.
+                let truncated = message.truncate().to_vec().ok()?;
+                (truncated.len() <= packet.len()).then_some(truncated)
+            }
             Verdict::Drop => None,
         }
     }
 
+    /// Accepts TCP connections for ever, and answers the queries of each in a task of its own.
     async fn serve_tcp(self: &Rc<Self>, listener: std::net::TcpListener) -> io::Result<()> {
         let listener = TcpListener::from_std(listener)?;
         let mut connections = VecDeque::<JoinHandle<()>>::new();
         loop {
-            let Ok((mut stream, sender)) = listener.accept().await else {
+            let Ok((stream, sender)) = listener.accept().await else {
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };
+
+            // The oldest connection makes room, so that idle connections lock nobody out.
             connections.retain(|connection| !connection.is_finished());
             if connections.len() == MAX_CONNECTIONS
                 && let Some(oldest) = connections.pop_front()
@@ -237,42 +248,23 @@ impl Responder {
                 oldest.abort();
             }
             stream.set_nodelay(true).ok();
-            let responder = Rc::clone(self);
-            connections.push_back(actix_rt::spawn(async move {
-                while let Ok(Some(())) =
-                    timeout(TCP_TIMEOUT, responder.exchange(&mut stream, sender.ip())).await
-                {
-                    tokio::task::yield_now().await;
-                }
-            }));
+            let serving = Rc::clone(self).serve_connection(stream, sender.ip());
+            connections.push_back(actix_rt::spawn(serving));
         }
     }
 
-    /// Answers one query. `None` ends the connection.
+    /// Answers the queries on a TCP connection, until one fails or takes too long.
+    async fn serve_connection(self: Rc<Self>, mut stream: TcpStream, sender: IpAddr) {
+        while let Ok(Some(())) = timeout(TCP_TIMEOUT, self.exchange(&mut stream, sender)).await {
+            // A client that sends many queries at once must not keep the other tasks waiting.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Reads one query over TCP, and answers it. Returns `None` if the connection should be closed.
     async fn exchange(&self, stream: &mut TcpStream, sender: IpAddr) -> Option<()> {
         let packet = read_frame(stream, MAX_DATAGRAM).await?;
-        write_frame(stream, &self.reply(&packet, sender)?.message.to_vec().ok()?).await
+        let response = self.reply(&packet, sender)?.message.to_vec().ok()?;
+        write_frame(stream, &response).await
     }
-}
-
-/// Reads a message of at most so many bytes, which follows its length (RFC 1035 section 4.2.2).
-pub(crate) async fn read_frame(stream: &mut TcpStream, most: u16) -> Option<Vec<u8>> {
-    let mut message = vec![
-        0;
-        stream
-            .read_u16()
-            .await
-            .ok()
-            .filter(|length| *length <= most)?
-            .into()
-    ];
-    stream.read_exact(&mut message).await.ok().map(|_| message)
-}
-
-/// Writes a message after its length.
-pub(crate) async fn write_frame(stream: &mut TcpStream, message: &[u8]) -> Option<()> {
-    stream
-        .write_all(&[&u16::try_from(message.len()).ok()?.to_be_bytes(), message].concat())
-        .await
-        .ok()
 }

@@ -1,7 +1,7 @@
 //! Chooses the nodes that a client is sent to.
 //!
-//! 1. While any node is ready, only ready nodes are named. Otherwise all are, because a visitor may
-//!    reach a node that the name server does not.
+//! 1. While any node is ready, only ready nodes are in the answers. Otherwise all are, because a
+//!    visitor may reach a node that the name server does not.
 //! 2. All nodes of an answer are in the nearest zone that has one. The client's range in the
 //!    domain's table decides first, and then the distance.
 //! 3. The choice is the same for all addresses within the *scope* of the answer (RFC 7871 section
@@ -14,10 +14,10 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
 use crate::geography::{Geography, Location};
 
-/// Most nodes in an answer.
+/// The most nodes in an answer.
 const MAX_NODES: usize = 3;
 
-/// A node that may be named.
+/// A node that may be in an answer.
 pub(crate) struct Candidate {
     pub(crate) addresses: Vec<IpAddr>,
     pub(crate) zone: Option<String>,
@@ -25,16 +25,30 @@ pub(crate) struct Candidate {
     pub(crate) is_ready: bool,
 }
 
+impl Candidate {
+    fn is_in_zone(&self, zone: &str) -> bool {
+        self.zone.as_deref() == Some(zone)
+    }
+
+    /// Returns the node's IPv4 addresses, or else its IPv6 addresses.
+    fn addresses_of_family(&self, is_ipv4: bool) -> impl Iterator<Item = IpAddr> {
+        let addresses = self.addresses.iter().copied();
+        addresses.filter(move |address| address.is_ipv4() == is_ipv4)
+    }
+}
+
 /// What is known about where a client is.
 pub(crate) struct Position<'a> {
     /// The zones of its range, the nearest first.
     zones: &'a [String],
     location: Option<Location>,
-    /// All addresses that share so many bits with the client's have this position.
+    /// All addresses that share this many leading bits with the client's have this position.
     pub(crate) scope: u8,
 }
 
 impl<'a> Position<'a> {
+    /// Locates a client by the narrowest range in `networks` that contains it, and by the
+    /// geographic database.
     pub(crate) fn of(
         client: IpAddr,
         networks: &'a [(IpNet, Vec<String>)],
@@ -44,94 +58,116 @@ impl<'a> Position<'a> {
             .iter()
             .filter(|(range, _)| range.contains(&client))
             .max_by_key(|(range, _)| range.prefix_len());
-        let found = geography.map(|geography| geography.locate(client));
-        let scopes = networks
-            .iter()
-            .map(|(range, _)| deciding_bits(range, client))
-            .chain(found.map(|(_, bits)| bits));
+        let zones = narrowest.map_or(&[][..], |(_, zones)| zones);
+
+        // The scope covers every bit that the table or the database looks at.
+        let mut scope = 0;
+        for (range, _) in networks {
+            scope = scope.max(deciding_bits(range, client));
+        }
+        let mut location = None;
+        if let Some(geography) = geography {
+            let (client_location, prefix_length) = geography.locate(client);
+            location = client_location;
+            scope = scope.max(prefix_length);
+        }
+
+        // A resolver gives an answer with scope 0 to everybody, even in the other address family.
+        let depends_on_client = !networks.is_empty() || geography.is_some();
+        if depends_on_client {
+            scope = scope.max(1);
+        }
         Self {
-            zones: narrowest.map_or(&[], |(_, zones)| zones),
-            location: found.and_then(|(location, _)| location),
-            // A resolver gives an answer with the scope 0 to everybody, also in the other address
-            // family.
-            scope: scopes.max().map_or(0, |bits| bits.max(1)),
+            zones,
+            location,
+            scope,
         }
     }
 
-    /// The addresses of one family for a client at this position, in random order.
+    /// Chooses up to [`MAX_NODES`] of the nearest ready nodes, or all nodes if none is ready.
+    /// Returns their IPv4 or IPv6 addresses, in random order.
     pub(crate) fn choose(&self, candidates: &[Candidate], wants_ipv4: bool) -> Vec<IpAddr> {
-        let is_wanted = |address: &&IpAddr| address.is_ipv4() == wants_ipv4;
-        let is_any_ready = candidates.iter().any(|node| node.is_ready);
-        let mut nodes = Vec::from_iter(
-            candidates
-                .iter()
-                .filter(|node| node.addresses.iter().any(|address| is_wanted(&address))),
-        );
-        if is_any_ready {
+        let mut nodes: Vec<&Candidate> = candidates
+            .iter()
+            .filter(|node| node.addresses_of_family(wants_ipv4).next().is_some())
+            .collect();
+        if candidates.iter().any(|node| node.is_ready) {
             nodes.retain(|node| node.is_ready);
             self.keep_nearest(&mut nodes, candidates);
             nodes = nodes.sample(&mut rand::rng(), MAX_NODES).copied().collect();
         }
-        let mut addresses = Vec::from_iter(
-            nodes
-                .iter()
-                .flat_map(|node| &node.addresses)
-                .filter(is_wanted)
-                .copied(),
-        );
+
+        let mut addresses: Vec<IpAddr> = nodes
+            .iter()
+            .flat_map(|node| node.addresses_of_family(wants_ipv4))
+            .collect();
         addresses.sort_unstable();
         addresses.dedup();
         addresses.shuffle(&mut rand::rng());
         addresses
     }
 
+    /// Reduces `nodes` to those in the first of the client's zones that has any. Failing that,
+    /// keeps the geographically nearest node, and those in the same place or zone. `all` also has
+    /// the nodes that are not ready.
     fn keep_nearest(&self, nodes: &mut Vec<&Candidate>, all: &[Candidate]) {
-        if let Some(zone) = self
-            .zones
-            .iter()
-            .find(|zone| nodes.iter().any(|node| node.zone.as_ref() == Some(zone)))
-        {
-            return nodes.retain(|node| node.zone.as_ref() == Some(zone));
+        for zone in self.zones {
+            if nodes.iter().any(|node| node.is_in_zone(zone)) {
+                nodes.retain(|node| node.is_in_zone(zone));
+                return;
+            }
         }
-        // No database knows a private address, but such a client is near the nodes of its first
-        // zone.
-        let of_zone = |zone| {
-            all.iter()
-                .filter(|node| node.zone.as_ref() == Some(zone))
-                .find_map(|node| node.location)
-        };
-        let Some(client) = self
-            .location
-            .or_else(|| self.zones.first().and_then(of_zone))
-        else {
+
+        let Some(client) = self.estimate_location(all) else {
             return;
         };
-        let located = nodes
-            .iter()
-            .filter_map(|node| Some((node.location?.remoteness(client), *node)));
-        if let Some((_, nearest)) = located.min_by(|(one, _), (other, _)| one.total_cmp(other)) {
-            nodes.retain(|node| {
-                node.location == nearest.location
-                    || node.zone.is_some() && node.zone == nearest.zone
-            });
+        let Some(nearest) = nearest_to(client, nodes) else {
+            return;
+        };
+        nodes.retain(|node| {
+            let is_in_same_zone = node.zone.is_some() && node.zone == nearest.zone;
+            is_in_same_zone || node.location == nearest.location
+        });
+    }
+
+    /// Returns the client's location. No database knows a private address, so such a client is
+    /// assumed to be where the nodes of its first zone are.
+    fn estimate_location(&self, nodes: &[Candidate]) -> Option<Location> {
+        if self.location.is_some() {
+            return self.location;
         }
+        let zone = self.zones.first()?;
+        nodes
+            .iter()
+            .filter(|node| node.is_in_zone(zone))
+            .find_map(|node| node.location)
     }
 }
 
-/// How many bits of an address decide whether it is in a range.
+/// Returns the node that is nearest to `client`, among those that have a location.
+fn nearest_to<'a>(client: Location, nodes: &[&'a Candidate]) -> Option<&'a Candidate> {
+    let (_, nearest) = nodes
+        .iter()
+        .filter_map(|node| Some((node.location?.remoteness(client), *node)))
+        .min_by(|(one, _), (other, _)| one.total_cmp(other))?;
+    Some(nearest)
+}
+
+/// Returns how many leading bits of `address` decide whether it is in `range`: the whole prefix if
+/// it is inside, and otherwise the bits up to the first that differs.
 fn deciding_bits(range: &IpNet, address: IpAddr) -> u8 {
-    let common = match (range.addr(), address) {
+    let common_bits = match (range.addr(), address) {
         (IpAddr::V4(first), IpAddr::V4(address)) => {
             (first.to_bits() ^ address.to_bits()).leading_zeros()
         }
         (IpAddr::V6(first), IpAddr::V6(address)) => {
             (first.to_bits() ^ address.to_bits()).leading_zeros()
         }
+        // The address families differ.
         _ => return 0,
     };
-    u8::try_from(common + 1)
-        .unwrap_or(u8::MAX)
-        .min(range.prefix_len())
+    let through_first_difference = u8::try_from(common_bits + 1).unwrap_or(u8::MAX);
+    through_first_difference.min(range.prefix_len())
 }
 
 #[cfg(test)]
