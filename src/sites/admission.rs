@@ -8,11 +8,12 @@ use gossip_cdn_service::{Error, Service};
 
 use crate::site::needs_admin_key;
 
-/// The most logins in a site. No more would fit into its record, and each takes time to hash.
+/// The maximum number of logins in a site. More would not fit into its record, and each takes time
+/// to hash.
 const MAX_LOGINS: usize = 100;
 
-/// Checks the settings of the site `name`, that `author` may store them, and that its host names
-/// are free while the API has `hosts`.
+/// Checks that the site `name` may be stored: its settings are valid, `author` may store them, and
+/// its host names belong neither to another site nor to the API, whose names are `hosts`.
 pub fn admit(
     service: &Service,
     author: &Principal,
@@ -24,74 +25,87 @@ pub fn admit(
     if service.settings.is_exposed && crate::needs_locked_node(site) {
         return Err(needs_lock());
     }
-    // Any change of such a site counts, because a new rule or name could open more of its origin.
+
     let owns_machine = matches!(author, Principal::Admin | Principal::Everybody);
-    if needs_admin_key(site) && !owns_machine && stored_site(service, name)?.as_ref() != Some(site)
-    {
-        return Err(Denial::MachineMetadata.into());
+    if needs_admin_key(site) && !owns_machine {
+        // Any change is refused, because a new rule or host name could expose more of the origin.
+        let is_changed = stored_site(service, name)?.as_ref() != Some(site);
+        if is_changed {
+            return Err(Denial::MachineMetadata.into());
+        }
     }
-    if site.files == FileSource::Bucket && site.domains.iter().any(|domain| domain.starts_with('*'))
-    {
+
+    let has_wildcard_domain = site.domains.iter().any(|domain| domain.starts_with('*'));
+    if site.files == FileSource::Bucket && has_wildcard_domain {
         return Err(wrong_site(
             "a domain with * is for previews, which only a site with releases has",
         ));
     }
-    site.names()
-        .try_for_each(|domain| service.check_domain(hosts, name, domain))
+    for domain in site.names() {
+        service.check_domain(hosts, name, domain)?;
+    }
+    Ok(())
 }
 
-/// Refuses settings under which an origin or the bucket would answer the paths that a password of
-/// the live release protects now.
+/// Fails if the new settings `site` would remove a password. That happens if the site stops using
+/// releases, and has no rule with a password for a path that its live release protects.
 pub async fn check_keeps_passwords(
     service: &Service,
     name: &str,
     site: &SiteSettings,
 ) -> Result<(), Error> {
-    if site.uses_releases() || !stored_site(service, name)?.is_some_and(|old| old.uses_releases()) {
+    if site.uses_releases() {
         return Ok(());
     }
+    let used_releases = stored_site(service, name)?.is_some_and(|old| old.uses_releases());
+    if !used_releases {
+        return Ok(());
+    }
+
     let head = service
         .site_head(name, Series::Releases)
         .await?
         .unwrap_or_default();
-    let is_kept = |path: &str| {
-        site.rules.iter().any(|rule| {
-            rule.password.is_some() && rule.host.is_none() && [path, "/*"].contains(&&*rule.path)
-        })
-    };
-    let mut passwords = head
-        .releases
-        .first()
-        .into_iter()
-        .flat_map(|release| &release.passwords);
-    let Some(lifted) = passwords.find(|password| !is_kept(&password.path)) else {
+    let Some(live_release) = head.releases.first() else {
         return Ok(());
     };
-    let why = format!(
-        "Nothing was changed: the site would no longer use its release, so {} would lose its \
-         password. Add a rule with that path and a password, or publish a release without the \
-         password first.",
-        lifted.path
-    );
-    Err(Error::Conflict("lifts-password", why))
+    for password in &live_release.passwords {
+        if !has_password_for(site, &password.path) {
+            let why = format!(
+                "Nothing was changed: the site would no longer use its release, so {} would lose \
+                 its password. Add a rule with that path and a password, or publish a release \
+                 without the password first.",
+                password.path
+            );
+            return Err(Error::Conflict("lifts-password", why));
+        }
+    }
+    Ok(())
 }
 
+/// Returns whether a rule of `site` requires a password for `path` under all host names.
+fn has_password_for(site: &SiteSettings, path: &str) -> bool {
+    site.rules.iter().any(|rule| {
+        let covers_path = rule.path == path || rule.path == "/*";
+        covers_path && rule.password.is_some() && rule.host.is_none()
+    })
+}
+
+/// Returns the current settings of the site `name`, or `None` if there is no such site.
 fn stored_site(service: &Service, name: &str) -> Result<Option<SiteSettings>, Error> {
-    Ok(service
-        .buckets
-        .bucket(name)?
-        .and_then(|bucket| bucket.config.site))
+    let bucket = service.buckets.bucket(name)?;
+    Ok(bucket.and_then(|bucket| bucket.config.site))
 }
 
-/// Checks that a site has few enough passwords to hash.
+/// Fails if a site has too many logins. Call this before their passwords are hashed.
 pub fn check_logins(settings: &SiteSettings) -> Result<(), Error> {
-    if settings
+    let logins: usize = settings
         .rules
         .iter()
-        .flat_map(|rule| rule.password.iter().flatten())
-        .count()
-        > MAX_LOGINS
-    {
+        .filter_map(|rule| rule.password.as_ref())
+        .map(Vec::len)
+        .sum();
+    if logins > MAX_LOGINS {
         return Err(wrong_site(format_args!(
             "a site can have at most {MAX_LOGINS} logins"
         )));
@@ -99,12 +113,13 @@ pub fn check_logins(settings: &SiteSettings) -> Result<(), Error> {
     Ok(())
 }
 
-/// The error for a site with a wrong setting.
+/// Returns the error for a site with an invalid setting.
 pub fn wrong_site(why: impl std::fmt::Display) -> Error {
     Error::Invalid("bad-site", format!("Nothing was changed: {why}."))
 }
 
-/// The error for what an open node must not do for strangers.
+/// Returns the error with which an exposed, open node refuses a site that has origins or restricts
+/// access.
 pub fn needs_lock() -> Error {
     let why = "Anybody who reaches this open node could change a site's origins and passwords. \
                Give it a root key, or use --closed.";

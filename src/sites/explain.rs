@@ -4,19 +4,20 @@
 use std::sync::Arc;
 
 use actix_web::http::Uri;
-use actix_web::http::header::{self, HeaderMap};
+use actix_web::http::header::{self, HeaderMap, HeaderName};
 use actix_web::web::Data;
 use gossip_cdn_cache::{Destination, Origin, Sharing, Terms, Worker};
 use gossip_cdn_protocol::model::bucket::site::FileSource;
 use gossip_cdn_schema::site::admin::{ExplainRequest, ExplainResponse};
 use gossip_cdn_schema::site::paths::{Glob, Spellings};
-use gossip_cdn_schema::site::redirects::Route;
+use gossip_cdn_schema::site::redirects::{Proxy, Route};
 use gossip_cdn_schema::site::{Asked, Password};
 use gossip_cdn_service::sites::SiteName;
 use gossip_cdn_service::{Error, Service};
 use percent_encoding::percent_decode_str;
 
 use crate::Sites;
+use crate::releases::INDEX_WAIT;
 use crate::rules::{Decision, Rule};
 use crate::site::Site;
 
@@ -27,81 +28,45 @@ struct Explanation<'a> {
     name: &'a SiteName,
     url: &'a Uri,
     headers: &'a HeaderMap,
+    /// Whether the request needs a password of the site or of its release.
     has_password: bool,
-    said: ExplainResponse,
+    response: ExplainResponse,
 }
 
 impl Sites {
-    /// Explains a `GET`. If it would go to an origin, the node sends it there, and stores nothing.
+    /// Explains how a site would answer a `GET` request. If an origin would answer it, the node
+    /// really sends the request there, but does not cache the response.
     pub async fn explain(
         &self,
         service: &Service,
         worker: &Data<Worker>,
         request: &ExplainRequest,
     ) -> Result<ExplainResponse, Error> {
-        let invalid = |why: &str| Error::Invalid("bad-request", why.to_owned());
-        let url = request
-            .url
-            .parse::<Uri>()
-            .ok()
-            .filter(|url| url.scheme().is_some());
-        let url = url.ok_or_else(|| {
-            invalid("Give a whole URL as visitors send it, such as https://www.example.org/a%20b.")
-        })?;
-        let headers = headers_in(&request.headers)
-            .ok_or_else(|| invalid("Write each header as `Name: value`."))?;
+        let url = parse_url(&request.url)?;
+        let headers = parse_headers(&request.headers)
+            .ok_or_else(|| bad_request("Write each header as `Name: value`."))?;
         let path = Spellings::of_request(url.path())
-            .ok_or_else(|| invalid("A path with a `..` segment gets 400 at every site."))?;
-        let host = url
-            .host()
-            .unwrap_or_default()
-            .trim_end_matches('.')
-            .to_ascii_lowercase();
-        let unknown = || {
-            Error::NotFound(
-                "no-site",
-                format!("No site has the name {host}. `gossip-cdn site ls` lists all names."),
-            )
-        };
-        let name = self
-            .records
-            .find(|| Some(host.clone()))
-            .ok_or_else(unknown)?;
+            .ok_or_else(|| bad_request("A path with a `..` segment gets 400 at every site."))?;
+
+        let name = self.find_name(&url)?;
         let site = self.site(&name.record).map_err(|error| {
             Error::Conflict("wrong-site", format!("The site is not served: {error}."))
         })?;
         let settings = &name.record.settings;
-        let mut said = ExplainResponse {
+        let mut response = ExplainResponse {
             site: name.record.name.clone(),
             ..ExplainResponse::default()
         };
-        if let Some(domain) = settings
-            .main_domain()
-            .filter(|_| settings.redirect_from.contains(&host))
+        if settings.redirect_from.contains(&name.host)
+            && let Some(domain) = settings.main_domain()
         {
-            return Ok(ExplainResponse {
-                source: format!("a redirect to {domain}, because of redirect_from"),
-                ..said
-            });
+            response.source = format!("a redirect to {domain}, because of redirect_from");
+            return Ok(response);
         }
-        let text = |name| {
-            headers
-                .get(name)
-                .and_then(|value| value.to_str().ok())
-                .unwrap_or_default()
-        };
-        let encoded_path = url.path().strip_prefix('/').unwrap_or_default();
-        let asked = Asked {
-            host: &host,
-            is_https: url.scheme_str() == Some("https"),
-            path: &percent_decode_str(encoded_path).decode_utf8_lossy(),
-            encoded_path,
-            query: url.query().unwrap_or_default(),
-            languages: text(header::ACCEPT_LANGUAGE),
-            cookies: text(header::COOKIE),
-        };
-        said.rules
-            .extend(site.rules.matching(&name, &path).map(describe));
+
+        response
+            .rules
+            .extend(site.rules.matching(&name, &path).map(describe_rule));
         let mut explanation = Explanation {
             worker,
             site: &site,
@@ -109,35 +74,55 @@ impl Sites {
             url: &url,
             headers: &headers,
             has_password: false,
-            said,
+            response,
         };
         explanation.add_guards(&path);
+
+        let encoded_path = url.path().strip_prefix('/').unwrap_or_default();
+        let asked = Asked {
+            host: &name.host,
+            is_https: url.scheme_str() == Some("https"),
+            path: &percent_decode_str(encoded_path).decode_utf8_lossy(),
+            encoded_path,
+            query: url.query().unwrap_or_default(),
+            languages: header_text(&headers, header::ACCEPT_LANGUAGE),
+            cookies: header_text(&headers, header::COOKIE),
+        };
         let decision = site.rules.decide(&name, &path, &asked);
-        match (
-            &decision.redirect,
-            decision.origin.and_then(|origin| site.origins.get(origin)),
-        ) {
-            (Some((location, status)), _) => {
-                explanation.said.source =
-                    format!("a redirect to {location}, with the status {status}")
-            }
-            (None, Some(origin)) => {
-                explanation.add_passwords(&self.live_passwords(service, &name).await?, &[path]);
-                explanation
-                    .add_origin(origin, decision.terms, decision.sharing)
-                    .await;
-            }
-            (None, None) if settings.files == FileSource::Bucket => {
-                explanation.said.source = format!("the bucket {}", name.record.name)
-            }
-            (None, None) => {
-                self.explain_release(service, &mut explanation, &decision, &asked, path)
-                    .await?
-            }
+        if let Some((location, status)) = &decision.redirect {
+            explanation.response.source =
+                format!("a redirect to {location}, with the status {status}");
+        } else if let Some(origin) = decision.origin.and_then(|origin| site.origins.get(origin)) {
+            let passwords = self.live_passwords(service, &name).await?;
+            explanation.add_passwords(&passwords, &[path]);
+            explanation
+                .add_origin(origin, decision.terms, decision.sharing)
+                .await;
+        } else if settings.files == FileSource::Bucket {
+            explanation.response.source = format!("the bucket {}", name.record.name);
+        } else {
+            self.explain_release(service, &mut explanation, &decision, &asked, path)
+                .await?;
         }
-        Ok(explanation.said)
+        Ok(explanation.response)
     }
 
+    /// Looks up the host name of `url` among the names of all sites.
+    fn find_name(&self, url: &Uri) -> Result<SiteName, Error> {
+        let host = url
+            .host()
+            .unwrap_or_default()
+            .trim_end_matches('.')
+            .to_ascii_lowercase();
+        self.records.find(|| Some(host.clone())).ok_or_else(|| {
+            Error::NotFound(
+                "no-site",
+                format!("No site has the name {host}. `gossip-cdn site ls` lists all names."),
+            )
+        })
+    }
+
+    /// Completes the explanation of a request that the site's release answers.
     async fn explain_release(
         &self,
         service: &Service,
@@ -146,12 +131,17 @@ impl Sites {
         asked: &Asked<'_>,
         path: Spellings,
     ) -> Result<(), Error> {
-        let Some(candidates) = self.candidates(service, explanation.name, true).await? else {
-            explanation.said.source =
+        let Some(candidates) = self
+            .candidates(service, explanation.name, INDEX_WAIT)
+            .await?
+        else {
+            explanation.response.source =
                 "nothing: this name has no release, and no rule names an origin".to_owned();
             return Ok(());
         };
         let (_, route) = candidates.route(asked, service, &explanation.name.record.name);
+
+        // The restrictions of the file that is sent apply too.
         let mut paths = vec![path];
         if let Route::File(file) | Route::Rewrite(file, _) = &route {
             paths.extend(Spellings::of_file(file));
@@ -160,7 +150,8 @@ impl Sites {
             explanation.add_guards(path);
         }
         explanation.add_passwords(&candidates.passwords, &paths);
-        explanation.said.source = match route {
+
+        explanation.response.source = match route {
             Route::File(file) => format!("the file {file} of the release"),
             Route::Rewrite(file, status) => {
                 format!("the file {file} with the status {status}, by a rule of the release")
@@ -171,87 +162,76 @@ impl Sites {
             Route::NotFound => {
                 "nothing: the release has no such file, so the status is 404".to_owned()
             }
-            Route::Proxy(proxy) => {
-                let Explanation { site, name, .. } = *explanation;
-                let url = format!("{}{}", proxy.server, proxy.path);
-                match site
-                    .origin_for(&proxy, name)
-                    .zip(Spellings::of_request(proxy.bare_path()))
-                {
-                    Some((origin, target)) => {
-                        let terms = site.rules.terms_for(
-                            name,
-                            decision,
-                            &proxy,
-                            &origin.config.name,
-                            &target,
-                        );
-                        explanation
-                            .add_origin(origin, terms, decision.sharing)
-                            .await;
-                        format!("{url}, by a proxy rule of the release")
-                    }
-                    None => format!(
-                        "nothing: a proxy rule of the release leads to {url}, which the site does \
-                         not allow"
-                    ),
-                }
-            }
+            Route::Proxy(proxy) => explanation.add_proxy(&proxy, decision).await,
         };
         Ok(())
     }
 }
 
 impl Explanation<'_> {
+    /// Adds a line for each restriction that the site's rules put on `path`.
     fn add_guards(&mut self, path: &Spellings) {
-        for (
-            _,
-            Rule {
-                label, settings, ..
-            },
-        ) in self.site.rules.guarding(self.name, path)
-        {
-            self.has_password |= settings.password.is_some();
-            let allow = settings
-                .allow
-                .as_ref()
-                .map(|ranges| format!("an address in {}", ranges.join(", ")));
-            let rate = settings
-                .rate
-                .as_ref()
-                .map(|rate| format!("at most {rate} requests"));
-            for demand in [
-                allow,
-                rate,
-                settings.password.as_ref().map(|_| "a password".to_owned()),
-            ]
-            .into_iter()
-            .flatten()
-            {
-                let line = format!("{demand}, by {label}");
-                if !self.said.access.contains(&line) {
-                    self.said.access.push(line);
-                }
+        for (_, rule) in self.site.rules.guarding(self.name, path) {
+            if let Some(ranges) = &rule.settings.allow {
+                self.add_restriction(&format!("an address in {}", ranges.join(", ")), rule);
+            }
+            if let Some(rate) = &rule.settings.rate {
+                self.add_restriction(&format!("at most {rate} requests"), rule);
+            }
+            if rule.settings.password.is_some() {
+                self.has_password = true;
+                self.add_restriction("a password", rule);
             }
         }
     }
 
-    fn add_passwords(&mut self, of_releases: &[Password], paths: &[Spellings]) {
-        for password in of_releases.iter().filter(|password| {
-            paths
-                .iter()
-                .any(|path| Glob::new(&password.path).may_match(path))
-        }) {
-            self.has_password = true;
-            self.said.access.push(format!(
-                "a password, by the release's rule for {}",
-                password.path
-            ));
+    /// Adds the line for one restriction of `rule`, unless the explanation already has that line.
+    fn add_restriction(&mut self, restriction: &str, rule: &Rule) {
+        let line = format!("{restriction}, by {}", rule.label);
+        if !self.response.access.contains(&line) {
+            self.response.access.push(line);
         }
     }
 
+    /// Adds a line for each password of a release that protects one of `paths`.
+    fn add_passwords(&mut self, release_passwords: &[Password], paths: &[Spellings]) {
+        for password in release_passwords {
+            let glob = Glob::new(&password.path);
+            if paths.iter().any(|path| glob.may_match(path)) {
+                self.has_password = true;
+                self.response.access.push(format!(
+                    "a password, by the release's rule for {}",
+                    password.path
+                ));
+            }
+        }
+    }
+
+    /// Follows a proxy rule of the release to its origin, if the site allows the rule's target.
+    /// Returns the text that names the source of the response.
+    async fn add_proxy(&mut self, proxy: &Proxy, decision: &Decision<'_>) -> String {
+        let Self { site, name, .. } = *self;
+        let url = format!("{}{}", proxy.server, proxy.path);
+        let origin = site.origin_for(proxy, name);
+        let target = Spellings::of_request(proxy.bare_path());
+        let (Some(origin), Some(target)) = (origin, target) else {
+            return format!(
+                "nothing: a proxy rule of the release leads to {url}, which the site does not \
+                 allow"
+            );
+        };
+
+        let terms = site
+            .rules
+            .proxy_terms(name, decision, proxy, &origin.config.name, &target);
+        self.add_origin(origin, terms, decision.sharing).await;
+        format!("{url}, by a proxy rule of the release")
+    }
+
+    /// Names `origin` as the source, sends the request there, and adds whether the cache would
+    /// store the response.
     async fn add_origin(&mut self, origin: &Arc<Origin>, terms: Terms, sharing: Sharing<'_>) {
-        self.said.source = format!(
+        self.response.source = format!(
             "the origin {} at {}",
             origin.config.name,
             origin.config.urls.join(", or else ")
@@ -264,7 +244,7 @@ impl Explanation<'_> {
             has_site_password: self.has_password,
             keeps_path_override: false,
         };
-        self.said.caching = Box::pin(gossip_cdn_cache::explain(
+        self.response.caching = Box::pin(gossip_cdn_cache::explain(
             Data::clone(self.worker),
             destination,
             self.url,
@@ -274,24 +254,22 @@ impl Explanation<'_> {
     }
 }
 
-/// A rule with the names of its settings. Their values may be long, or secret.
-fn describe(rule: &Rule) -> String {
-    let settings = serde_json::json!(rule.settings);
-    let setting = |(name, value): (&String, &serde_json::Value)| {
-        if value.is_array() || value.is_object() {
-            name.clone()
-        } else {
-            format!("{name} = {value}")
+/// Describes a rule and its settings in one line. Lists and tables appear only by name, because
+/// their values may be long or secret.
+fn describe_rule(rule: &Rule) -> String {
+    let mut settings = Vec::new();
+    if let serde_json::Value::Object(fields) = serde_json::json!(rule.settings) {
+        for (name, value) in fields {
+            if name == "path" {
+                continue;
+            }
+            if value.is_array() || value.is_object() {
+                settings.push(name);
+            } else {
+                settings.push(format!("{name} = {value}"));
+            }
         }
-    };
-    let settings = Vec::from_iter(
-        settings
-            .as_object()
-            .into_iter()
-            .flatten()
-            .filter(|(name, _)| *name != "path")
-            .map(setting),
-    );
+    }
     format!(
         "{} for {}: {}",
         rule.label,
@@ -300,7 +278,30 @@ fn describe(rule: &Rule) -> String {
     )
 }
 
-fn headers_in(lines: &[String]) -> Option<HeaderMap> {
+fn bad_request(why: &str) -> Error {
+    Error::Invalid("bad-request", why.to_owned())
+}
+
+/// Parses an absolute URL.
+fn parse_url(text: &str) -> Result<Uri, Error> {
+    match text.parse::<Uri>() {
+        Ok(url) if url.scheme().is_some() => Ok(url),
+        Ok(_) | Err(_) => Err(bad_request(
+            "Give a whole URL as visitors send it, such as https://www.example.org/a%20b.",
+        )),
+    }
+}
+
+/// Returns the value of a header, or an empty string if it is missing or not text.
+fn header_text(headers: &HeaderMap, name: HeaderName) -> &str {
+    headers
+        .get(name)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default()
+}
+
+/// Parses lines of the form `Name: value`. Returns `None` if any line is invalid.
+fn parse_headers(lines: &[String]) -> Option<HeaderMap> {
     let mut headers = HeaderMap::new();
     for line in lines {
         let (name, value) = line.split_once(':')?;

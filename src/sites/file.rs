@@ -4,58 +4,60 @@ use gossip_cdn_platform::password::hash_login;
 use gossip_cdn_protocol::model::bucket::site::SiteSettings;
 use toml::de::{DeTable, DeValue};
 
-use crate::site::{SiteError, check};
+use crate::setting::SiteError;
+use crate::site::check;
 
-/// Reads and checks a site file. The error begins with the line, as in `line 3: `, and does not
-/// quote it, because it may have a password.
+/// Parses and checks a site file. An error begins with the line number, as in `line 3: `. It never
+/// quotes the line, which may contain a password.
 pub fn from_toml(text: &str) -> Result<SiteSettings, String> {
-    let line_at = |offset: usize| {
-        1 + text
-            .bytes()
-            .take(offset)
-            .filter(|byte| *byte == b'\n')
-            .count()
-    };
-    let settings: SiteSettings = toml::from_str(text).map_err(|error| {
-        let line = line_at(error.span().map_or(0, |span| span.start));
-        let has_password = text
-            .lines()
-            .nth(line - 1)
-            .is_some_and(|line| line.trim_start().starts_with("password"));
-        format!(
-            "line {line}: {}",
-            if has_password {
-                r#"write password = ["USER:PASSWORD"] in a rule"#
-            } else {
-                error.message()
-            }
-        )
-    })?;
-    check(&settings)
-        .map_err(|error| format!("line {}: {error}", line_at(offset_of(text, &error))))?;
+    let settings: SiteSettings =
+        toml::from_str(text).map_err(|error| describe_parse_error(text, &error))?;
+    if let Err(error) = check(&settings) {
+        let line = line_number(text, offset_of(text, &error));
+        return Err(format!("line {line}: {error}"));
+    }
     Ok(settings)
 }
 
-/// The file of a site.
+/// Describes an error of the TOML parser. For a line that sets a password, the parser's message is
+/// replaced, because it may quote the value.
+fn describe_parse_error(text: &str, error: &toml::de::Error) -> String {
+    let offset = error.span().map_or(0, |span| span.start);
+    let number = line_number(text, offset);
+    let line = text.lines().nth(number - 1).unwrap_or_default();
+    let message = if line.trim_start().starts_with("password") {
+        r#"write password = ["USER:PASSWORD"] in a rule"#
+    } else {
+        error.message()
+    };
+    format!("line {number}: {message}")
+}
+
+/// Returns the number, counted from 1, of the line that contains the byte at `offset`.
+fn line_number(text: &str, offset: usize) -> usize {
+    let before = text.bytes().take(offset);
+    1 + before.filter(|byte| *byte == b'\n').count()
+}
+
+/// Returns the text of the site file for `settings`.
 pub fn to_toml(settings: &SiteSettings) -> String {
     toml::to_string(settings).expect("a site has only strings, numbers, lists and tables")
 }
 
-/// Replaces the passwords in a site that has passed the checks by their hashes. This blocks for
-/// about 30 ms for each.
+/// Replaces each password of a valid site with its hash. This blocks for about 30 ms per password.
 pub fn hash_passwords(settings: &mut SiteSettings) -> std::io::Result<()> {
-    for login in settings
-        .rules
-        .iter_mut()
-        .filter_map(|rule| rule.password.as_mut())
-        .flatten()
-    {
-        *login = hash_login(login)?;
+    for rule in &mut settings.rules {
+        if let Some(logins) = &mut rule.password {
+            for login in logins {
+                *login = hash_login(login)?;
+            }
+        }
     }
     Ok(())
 }
 
-/// Where the setting of an error is written, or else the table that lacks it.
+/// Returns the byte offset in the site file `text` of the setting that `error` is about. If the
+/// setting is missing, returns the offset of the table that lacks it.
 fn offset_of(text: &str, error: &SiteError) -> usize {
     let Ok(document) = DeTable::parse(text) else {
         return 0;
@@ -63,14 +65,15 @@ fn offset_of(text: &str, error: &SiteError) -> usize {
     let root = DeValue::Table(document.into_inner());
     let mut value = &root;
     let mut offset = 0;
-    for step in &error.place {
-        let next = value.as_array().map_or_else(
-            || value.get(step.as_str()),
-            |entries| entries.get(step.parse::<usize>().ok()?),
-        );
-        let Some(next) = next else { break };
-        offset = next.span().start;
-        value = next.get_ref();
+    for key_or_index in &error.place {
+        let child = match (value.as_array(), key_or_index.parse::<usize>()) {
+            (Some(entries), Ok(index)) => entries.get(index),
+            (Some(_), Err(_)) => None,
+            (None, _) => value.get(key_or_index.as_str()),
+        };
+        let Some(child) = child else { break };
+        offset = child.span().start;
+        value = child.get_ref();
     }
     offset
 }

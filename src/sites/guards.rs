@@ -1,8 +1,8 @@
 //! Restricts access by address, password and rate.
 //!
 //! 1. Guards add up: a request must pass all that match any spelling of its path.
-//! 2. They are checked again for the file or the path that a rule of a release leads to. Each
-//!    counts a request once.
+//! 2. Guards are checked again for the file or the path that a rule of a release leads to. A rate
+//!    limit still counts each request only once.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -19,35 +19,35 @@ use gossip_cdn_server::request::sender_of;
 use gossip_cdn_server::transport::AddressRange;
 use gossip_cdn_service::sites::SiteName;
 
-use crate::passwords::check_login;
+use crate::passwords::has_valid_login;
 use crate::rules::Rules;
-use crate::site::SiteError;
+use crate::setting::SiteError;
 
 /// The restrictions of one rule.
 pub(crate) struct Guard {
     allow: Option<Vec<AddressRange>>,
-    /// Each as `USER:HASH`.
+    /// Each login has the form `USER:HASH`.
     logins: Option<Vec<String>>,
     rate: Option<Limiter>,
 }
 
-/// Why a visitor gets no answer.
+/// Why a guard refuses a request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Refusal {
     Address,
     Password,
-    /// It may try again after this time.
+    /// The visitor has exceeded a rate limit, and may try again after this time.
     Rate(Duration),
 }
 
-/// The checks of one request.
+/// Checks one request against the guards of a site, and remembers what was required.
 pub(crate) struct Checks<'a> {
     request: &'a HttpRequest,
     name: &'a SiteName,
     rules: &'a Rules,
     passwords: &'a Passwords,
-    /// The positions of the rules that it has passed.
-    passed: Vec<usize>,
+    /// The positions of the rules whose guards have already been checked for this request.
+    checked_rules: Vec<usize>,
     /// Whether an address or a password was required, so that no other cache may store the
     /// response.
     pub(crate) is_restricted: bool,
@@ -56,73 +56,70 @@ pub(crate) struct Checks<'a> {
 }
 
 impl Guard {
-    /// `None` if the rule has no restriction.
+    /// Parses the restrictions of a rule. Returns `None` if it has none.
     pub(crate) fn of(rule: &SiteRule) -> Result<Option<Self>, SiteError> {
-        let ranges = |texts: &Vec<String>| {
-            texts
-                .iter()
-                .map(|text| text.parse())
-                .collect::<Result<Vec<_>, _>>()
-        };
-        let allow = rule
-            .allow
-            .as_ref()
-            .map(ranges)
-            .transpose()
-            .map_err(|why| SiteError::new("allow", why))?;
-        if allow.as_ref().is_some_and(Vec::is_empty) {
-            return Err(SiteError::new(
-                "allow",
-                "an empty list would let nobody in, and lifts no earlier list; name a range",
-            ));
+        if rule.allow.is_none() && rule.password.is_none() && rule.rate.is_none() {
+            return Ok(None);
         }
-        let is_login = |login: &String| {
-            login
-                .split_once(':')
-                .is_some_and(|(user, password)| !user.is_empty() && !password.is_empty())
-        };
-        if rule
-            .password
-            .as_ref()
-            .is_some_and(|logins| logins.is_empty() || !logins.iter().all(is_login))
-        {
-            return Err(SiteError::new(
-                "password",
-                r#"expected a list of logins, such as ["USER:PASSWORD"]"#,
-            ));
-        }
-        let wrong_rate = || {
-            SiteError::new(
-                "rate",
-                "expected a number of requests in a second, minute or hour, such as 10/s or 600/m",
-            )
-        };
-        let rate = rule
-            .rate
-            .as_deref()
-            .map(|text| limiter_of(text).ok_or_else(wrong_rate))
-            .transpose()?;
-        let guard = Self {
-            allow,
-            logins: rule.password.clone(),
-            rate,
-        };
-        Ok(
-            (guard.allow.is_some() || guard.logins.is_some() || guard.rate.is_some())
-                .then_some(guard),
-        )
+        Ok(Some(Self {
+            allow: rule.allow.as_deref().map(parse_ranges).transpose()?,
+            logins: rule.password.as_deref().map(parse_logins).transpose()?,
+            rate: rule.rate.as_deref().map(parse_rate).transpose()?,
+        }))
     }
 }
 
-fn limiter_of(rate: &str) -> Option<Limiter> {
-    let (count, unit) = rate.split_once('/')?;
-    let (_, seconds) = [("s", 1), ("m", 60), ("h", 3600)]
-        .into_iter()
-        .find(|(name, _)| *name == unit)?;
-    Some(Limiter::new(
-        count.parse().ok().filter(|count| *count > 0)?,
-        Duration::from_secs(seconds),
-    ))
+/// Parses the `allow` setting of a rule.
+fn parse_ranges(texts: &[String]) -> Result<Vec<AddressRange>, SiteError> {
+    if texts.is_empty() {
+        return Err(SiteError::new(
+            "allow",
+            "an empty list would let nobody in, and lifts no earlier list; name a range",
+        ));
+    }
+    texts
+        .iter()
+        .map(|text| {
+            text.parse::<AddressRange>()
+                .map_err(|why| SiteError::new("allow", why))
+        })
+        .collect()
+}
+
+/// Checks the `password` setting of a rule, and returns its logins.
+fn parse_logins(logins: &[String]) -> Result<Vec<String>, SiteError> {
+    let is_login = |login: &String| match login.split_once(':') {
+        Some((user, password)) => !user.is_empty() && !password.is_empty(),
+        None => false,
+    };
+    if logins.is_empty() || !logins.iter().all(is_login) {
+        return Err(SiteError::new(
+            "password",
+            r#"expected a list of logins, such as ["USER:PASSWORD"]"#,
+        ));
+    }
+    Ok(logins.to_vec())
+}
+
+/// Parses the `rate` setting of a rule, such as `10/s`.
+fn parse_rate(text: &str) -> Result<Limiter, SiteError> {
+    let invalid = || {
+        SiteError::new(
+            "rate",
+            "expected a number of requests in a second, minute or hour, such as 10/s or 600/m",
+        )
+    };
+    let (count, unit) = text.split_once('/').ok_or_else(invalid)?;
+    let period = match unit {
+        "s" => Duration::from_secs(1),
+        "m" => Duration::from_mins(1),
+        "h" => Duration::from_hours(1),
+        _ => return Err(invalid()),
+    };
+    match count.parse() {
+        Ok(0) | Err(_) => Err(invalid()),
+        Ok(count) => Ok(Limiter::new(count, period)),
+    }
 }
 
 impl<'a> Checks<'a> {
@@ -137,27 +134,23 @@ impl<'a> Checks<'a> {
             name,
             rules,
             passwords,
-            passed: Vec::new(),
+            checked_rules: Vec::new(),
             is_restricted: false,
             has_password: false,
         }
     }
 
-    /// Checks the site's guards of a path, and those of these passwords of releases that match it.
-    pub(crate) async fn pass(
+    /// Checks the request against the site's guards for `path`, and against those of
+    /// `release_passwords` that match `path`. Skips the guards that an earlier call has checked.
+    pub(crate) async fn check(
         &mut self,
         path: &Spellings,
-        of_releases: &[Password],
+        release_passwords: &[Password],
     ) -> Result<(), Refusal> {
-        let due = self
-            .rules
-            .guarding(self.name, path)
-            .filter(|(at, _)| !self.passed.contains(at));
-        let (positions, guards): (Vec<_>, Vec<_>) = due
-            .filter_map(|(at, rule)| Some((at, rule.guard.as_ref()?)))
-            .unzip();
-        self.passed.extend(positions);
-        // Nobody from a wrong address learns that there is a password, or can try one.
+        let guards = self.take_unchecked_guards(path);
+
+        // Addresses come first, so that a visitor from a forbidden address cannot try a password,
+        // or even learn that there is one.
         for ranges in guards.iter().filter_map(|guard| guard.allow.as_ref()) {
             self.is_restricted = true;
             if !ranges.iter().any(|range| range.contains(self.address())) {
@@ -167,25 +160,42 @@ impl<'a> Checks<'a> {
         for limiter in guards.iter().filter_map(|guard| guard.rate.as_ref()) {
             limiter.take(self.address()).map_err(Refusal::Rate)?;
         }
-        let matching = of_releases
-            .iter()
-            .filter(|password| Glob::new(&password.path).may_match(path));
-        for logins in guards
-            .iter()
-            .filter_map(|guard| guard.logins.as_ref())
-            .chain(matching.map(|password| &password.logins))
-        {
-            self.is_restricted = true;
-            self.has_password = true;
-            Box::pin(check_login(
-                self.passwords,
-                logins,
-                self.request.headers(),
-                self.address(),
-            ))
-            .await?;
+
+        for logins in guards.iter().filter_map(|guard| guard.logins.as_ref()) {
+            Box::pin(self.require_login(logins)).await?;
+        }
+        for password in release_passwords {
+            if Glob::new(&password.path).may_match(path) {
+                Box::pin(self.require_login(&password.logins)).await?;
+            }
         }
         Ok(())
+    }
+
+    /// Returns the guards for `path` that have not been checked yet, and marks them as checked.
+    fn take_unchecked_guards(&mut self, path: &Spellings) -> Vec<&'a Guard> {
+        let mut guards = Vec::new();
+        for (position, rule) in self.rules.guarding(self.name, path) {
+            if let Some(guard) = &rule.guard
+                && !self.checked_rules.contains(&position)
+            {
+                self.checked_rules.push(position);
+                guards.push(guard);
+            }
+        }
+        guards
+    }
+
+    /// Fails unless the request has the user name and the password of one of `logins`.
+    async fn require_login(&mut self, logins: &[String]) -> Result<(), Refusal> {
+        self.is_restricted = true;
+        self.has_password = true;
+        let headers = self.request.headers();
+        match has_valid_login(self.passwords, logins, headers, self.address()).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(Refusal::Password),
+            Err(wait) => Err(Refusal::Rate(wait)),
+        }
     }
 
     fn address(&self) -> IpAddr {

@@ -8,13 +8,15 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `visit` | that path |
-//! | `site`, `rules` | a checked site; which of its rules apply to a request, as a pure function |
-//! | `file` | a site as TOML, and errors with their lines |
-//! | `guards`, `passwords` | lists of addresses, passwords and rates |
-//! | `overrides` | the headers that name another path than the request |
-//! | `releases`, `keeper` | which release answers a request; keeping the live one whole on this node |
-//! | `responses`, `pacing` | the headers that rules set; the memory of a response over HTTP/2 |
+//! | `visit` | the path above |
+//! | `site`, `rules` | a validated site; which of its rules apply to a request |
+//! | `setting` | errors in single settings; durations |
+//! | `file` | a site as TOML, and errors with their line numbers |
+//! | `guards`, `passwords` | restrictions by address, password and rate |
+//! | `overrides` | headers that override the path of a request |
+//! | `releases` | which release answers a request |
+//! | `local_releases` | keeping a complete copy of the live release on this node |
+//! | `responses`, `pacing` | the headers that rules set; the memory of an HTTP/2 response |
 //! | [`admission`] | whether a node stores a site |
 //! | `rollout` | waiting until all nodes serve a change |
 //! | `explain` | what a request would get, and why |
@@ -23,7 +25,7 @@ pub mod admission;
 mod explain;
 mod file;
 mod guards;
-mod keeper;
+mod local_releases;
 mod overrides;
 mod pacing;
 mod passwords;
@@ -31,6 +33,7 @@ mod releases;
 mod responses;
 mod rollout;
 mod rules;
+mod setting;
 mod site;
 mod visit;
 
@@ -44,37 +47,44 @@ use gossip_cdn_service::sites::{SiteRecord, SiteRecords};
 use parking_lot::RwLock;
 
 pub use self::file::{from_toml, hash_passwords, to_toml};
-use self::keeper::Keeper;
+use self::local_releases::LocalReleases;
 pub use self::releases::with_asked;
 pub use self::responses::{apply_file_rules, redirect};
 pub use self::rollout::Rollout;
+pub use self::setting::SiteError;
 use self::site::Site;
-pub use self::site::{SiteError, check, needs_locked_node};
+pub use self::site::{check, needs_locked_node};
 pub use self::visit::{Files, ForOrigin, Visit};
 
-/// Tells whether the node is still waiting for the certificate of a host name.
+/// Returns whether the node is still waiting for the certificate of a host name.
 pub type LacksCertificate = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// The sites of a node, which all its workers share.
 pub struct Sites {
     records: Arc<SiteRecords>,
     cache: Arc<Cache>,
-    /// By the names of the sites. An entry is replaced when its record is found to have changed.
+    /// The validated sites by name. [`Self::site`] replaces an entry when its record has changed.
     checked: RwLock<BTreeMap<String, Checked>>,
     passwords: Passwords,
-    keeper: Keeper,
+    local_releases: LocalReleases,
     lacks_certificate: LacksCertificate,
 }
 
-/// A record, and what has become of it.
+/// A site's record, and the result of validating it.
 #[derive(Clone)]
 struct Checked {
     record: Arc<SiteRecord>,
     site: Result<Arc<Site>, SiteError>,
 }
 
+impl Checked {
+    fn is_for(&self, record: &Arc<SiteRecord>) -> bool {
+        Arc::ptr_eq(&self.record, record)
+    }
+}
+
 impl Sites {
-    /// The sites in those records, whose origins use that cache.
+    /// Creates the sites of `records`. Their origins use `cache`.
     pub fn new(
         records: Arc<SiteRecords>,
         cache: Arc<Cache>,
@@ -85,68 +95,62 @@ impl Sites {
             cache,
             checked: RwLock::default(),
             passwords: Passwords::default(),
-            keeper: Keeper::default(),
+            local_releases: LocalReleases::default(),
             lacks_certificate,
         }
     }
 
-    /// An origin, by the name of its site and its own.
+    /// Returns the origin `name` of the site `site`, or `None` if there is no such origin or the
+    /// site is invalid.
     pub fn origin(&self, site: &str, name: &str) -> Option<Arc<Origin>> {
-        self.site(&self.records.named(site)?)
-            .ok()?
-            .origins
-            .get(name)
-            .cloned()
+        let record = self.records.named(site)?;
+        self.site(&record).ok()?.origins.get(name).cloned()
     }
 
-    /// The size of the cache, and the state of all origins.
+    /// Returns the size of the cache, and the state of the origins of all valid sites.
     pub fn describe_cache(&self) -> CacheResponse {
-        let sites = self
-            .records
-            .all()
-            .into_iter()
-            .filter_map(|record| self.site(&record).ok());
-        self.cache.describe(&Vec::from_iter(
-            sites.flat_map(|site| Vec::from_iter(site.origins.values().cloned())),
-        ))
+        let mut origins = Vec::new();
+        for record in self.records.all() {
+            if let Ok(site) = self.site(&record) {
+                origins.extend(site.origins.values().cloned());
+            }
+        }
+        self.cache.describe(&origins)
     }
 
-    /// The URL under which a response is cached, for a path and a query that a visitor sends.
-    /// `None` if the host name has no origin.
+    /// Returns the path and query under which the response to a request for `path` at `host` is
+    /// cached. Returns `None` if `host` belongs to no site with an origin.
     pub fn cached_path(&self, host: &str, path: &str) -> Option<String> {
         let name = self.records.find(|| Some(host.to_owned()))?;
-        let site = self
-            .site(&name.record)
-            .ok()
-            .filter(|site| !site.origins.is_empty())?;
+        let site = self.site(&name.record).ok()?;
+        if site.origins.is_empty() {
+            return None;
+        }
         Some(site.without_ignored_parameters(&name, path))
     }
 
-    /// The site of a record. Those of its origins that have not changed keep their health and their
-    /// counters.
+    /// Returns the validated site for `record`. The result is remembered until the record changes.
+    /// Origins that a change does not affect keep their health and their counters.
     fn site(&self, record: &Arc<SiteRecord>) -> Result<Arc<Site>, SiteError> {
-        let current = |all: &BTreeMap<String, Checked>| {
-            all.get(&record.name)
-                .filter(|checked| Arc::ptr_eq(&checked.record, record))
-                .map(|checked| checked.site.clone())
-        };
-        if let Some(site) = current(&self.checked.read()) {
-            return site;
+        if let Some(checked) = self.checked.read().get(&record.name)
+            && checked.is_for(record)
+        {
+            return checked.site.clone();
         }
-        let mut all = self.checked.write();
-        current(&all).unwrap_or_else(|| {
-            let before = all
-                .get(&record.name)
-                .and_then(|checked| checked.site.as_deref().ok());
-            let site = Site::new(record, &self.cache, before).map(Arc::new);
-            all.insert(
-                record.name.clone(),
-                Checked {
-                    record: Arc::clone(record),
-                    site: site.clone(),
-                },
-            );
-            site
-        })
+
+        let mut checked_sites = self.checked.write();
+        let previous = match checked_sites.get(&record.name) {
+            // Another thread has validated the record while this one waited for the lock.
+            Some(checked) if checked.is_for(record) => return checked.site.clone(),
+            Some(outdated) => outdated.site.as_deref().ok(),
+            None => None,
+        };
+        let site = Site::new(record, &self.cache, previous).map(Arc::new);
+        let checked = Checked {
+            record: Arc::clone(record),
+            site: site.clone(),
+        };
+        checked_sites.insert(record.name.clone(), checked);
+        site
     }
 }

@@ -3,8 +3,8 @@
 //!
 //! 1. The guards of such a path apply in addition to those of the request's own path.
 //! 2. The origin gets the header only if the site would send a request for that path there too,
-//!    with the same headers. In any doubt it is removed, and so it is for a proxy rule, whose
-//!    allowed prefix it could leave.
+//!    with the same headers. If in doubt, the header is removed. It is always removed for a proxy
+//!    rule, because it could name a path outside the allowed prefix.
 
 use actix_web::HttpRequest;
 use gossip_cdn_schema::site::forwarding::Override;
@@ -14,54 +14,67 @@ use gossip_cdn_service::sites::SiteName;
 
 use crate::rules::{Decision, Rules};
 
-/// So many of these headers are read. The origin gets none of them if a request has several.
+/// The maximum number of these headers that are read. If a request has several, the origin gets
+/// none of them.
 const MAX_READ: usize = 3;
 
 /// The paths that the headers of a request name.
 pub(crate) struct PathOverrides {
-    /// Those that could be read.
+    /// The paths that could be parsed.
     pub(crate) paths: Vec<Spellings>,
     /// Whether there is exactly one header, which no server could take for a URL or a list.
     is_plain: bool,
 }
 
 impl PathOverrides {
+    /// Reads the paths in the headers of `request` that override its path.
     pub(crate) fn of(request: &HttpRequest) -> Self {
-        let lines = request
+        let values = request
             .headers()
             .iter()
-            .filter(|(name, _)| Override::of(name.as_str()) == Some(Override::Path));
-        let mut overrides = Self {
-            paths: Vec::new(),
-            is_plain: false,
-        };
-        for (index, (_, value)) in lines.take(MAX_READ).enumerate() {
-            let value = String::from_utf8_lossy(value.as_bytes());
-            let url = value.split('?').next().unwrap_or_default();
-            let is_plain_byte = |byte: u8| byte.is_ascii_graphic() && !b":,#\\".contains(&byte);
-            overrides.is_plain =
-                index == 0 && !url.contains("//") && url.bytes().all(is_plain_byte);
-            let path = split_url(url).map_or(url, |(_, path)| path);
-            overrides
-                .paths
-                .extend(Spellings::of_request(&format!("/{path}")));
+            .filter(|(name, _)| Override::of(name.as_str()) == Some(Override::Path))
+            .map(|(_, value)| String::from_utf8_lossy(value.as_bytes()));
+
+        let mut paths = Vec::new();
+        let mut is_plain = false;
+        for (index, value) in values.take(MAX_READ).enumerate() {
+            let without_query = value.split('?').next().unwrap_or_default();
+            // A second header resets this, because only a single header counts as plain.
+            is_plain = index == 0 && is_plain_path(without_query);
+            let path = match split_url(without_query) {
+                Some((_, path)) => path,
+                None => without_query,
+            };
+            if let Some(spellings) = Spellings::of_request(&format!("/{path}")) {
+                paths.push(spellings);
+            }
         }
-        overrides
+        Self { paths, is_plain }
     }
 
-    /// Whether the origin of a request with that decision may get the header.
+    /// Returns whether the overriding header may be forwarded to the origin. It may if the rules
+    /// would send a request for its path to the same origin, with the same headers, as `decision`.
     pub(crate) fn may_be_sent(
         &self,
         rules: &Rules,
         name: &SiteName,
         decision: &Decision<'_>,
     ) -> bool {
-        let Some(path) = self.paths.first().filter(|_| self.is_plain) else {
+        if !self.is_plain {
+            return false;
+        }
+        let Some(path) = self.paths.first() else {
             return false;
         };
-        let named = rules.decide(name, path, &Asked::default());
-        named.origin == decision.origin
-            && named.terms.headers == decision.terms.headers
+        let override_decision = rules.decide(name, path, &Asked::default());
+        override_decision.origin == decision.origin
+            && override_decision.terms.headers == decision.terms.headers
             && !rules.may_redirect(name, path)
     }
+}
+
+/// Returns whether `text` is a path that no server could take for a URL or a list.
+fn is_plain_path(text: &str) -> bool {
+    let is_plain_byte = |byte: u8| byte.is_ascii_graphic() && !b":,#\\".contains(&byte);
+    !text.contains("//") && text.bytes().all(is_plain_byte)
 }

@@ -1,48 +1,43 @@
 //! Checks the passwords of visitors, which come by HTTP Basic authentication (RFC 7617).
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use actix_web::http::header::{self, HeaderMap};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use gossip_cdn_server::passwords::Passwords;
 
-use crate::guards::Refusal;
-
-/// Fails unless a request has one of these logins, which are written `USER:HASH`.
-pub(crate) async fn check_login(
+/// Returns whether `headers` have the user name and the password of one of `logins`, which have
+/// the form `USER:HASH`. If `address` may not try a password now, the error is the time to wait.
+pub(crate) async fn has_valid_login(
     passwords: &Passwords,
     logins: &[String],
-    request: &HeaderMap,
+    headers: &HeaderMap,
     address: IpAddr,
-) -> Result<(), Refusal> {
-    let (user, password) = login_in(request).ok_or(Refusal::Password)?;
-    for (_, hash) in logins
-        .iter()
-        .filter_map(|login| login.split_once(':'))
-        .filter(|(name, _)| *name == user)
-    {
-        if passwords
-            .check(&password, hash, address)
-            .await
-            .map_err(Refusal::Rate)?
+) -> Result<bool, Duration> {
+    let Some((user, password)) = basic_credentials(headers) else {
+        return Ok(false);
+    };
+    for login in logins {
+        if let Some((login_user, hash)) = login.split_once(':')
+            && login_user == user
+            && passwords.check(&password, hash, address).await?
         {
-            return Ok(());
+            return Ok(true);
         }
     }
-    Err(Refusal::Password)
+    Ok(false)
 }
 
-/// The user and the password in a request.
-fn login_in(request: &HeaderMap) -> Option<(String, String)> {
-    let (scheme, encoded) = request
-        .get(header::AUTHORIZATION)?
-        .to_str()
-        .ok()?
-        .split_once(' ')?;
-    let text = String::from_utf8(BASE64.decode(encoded.trim()).ok()?)
-        .ok()
-        .filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
-    text.split_once(':')
-        .map(|(user, password)| (user.to_owned(), password.to_owned()))
+/// Returns the user name and the password in an `Authorization: Basic` header.
+fn basic_credentials(headers: &HeaderMap) -> Option<(String, String)> {
+    let authorization = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, encoded) = authorization.split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+    let decoded = BASE64.decode(encoded.trim()).ok()?;
+    let (user, password) = str::from_utf8(&decoded).ok()?.split_once(':')?;
+    Some((user.to_owned(), password.to_owned()))
 }

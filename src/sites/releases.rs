@@ -1,12 +1,11 @@
 //! Answers a request from the releases of a site.
 //!
-//! 1. A node shows the pages of the newest release that it has completely ([`crate::keeper`]). A
-//!    file that only a newer one has is served at once.
-//! 2. Before a path gets anything but its own file, the node passes a read barrier and looks again.
-//!    So a page that another node has just served finds its files here.
-//! 3. An earlier release or a preview also has the passwords of the releases that have come after
-//!    it.
-//! 4. A release that its head no longer names is not shown, even if the node has no other.
+//! 1. A node serves the pages of the newest release of which it has all files (see
+//!    [`crate::local_releases`]). A file that only a newer release has is served immediately.
+//! 2. Before a request gets a redirect, a rewrite or a 404, the node passes a read barrier and
+//!    routes it again. So a page that another node has just served finds its files here.
+//! 3. An earlier release or a preview is also protected by the passwords of all later releases.
+//! 4. A release that the head no longer lists is not served, even if the node has no other.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +13,7 @@ use std::time::Duration;
 use actix_web::http::header;
 use actix_web::web::Payload;
 use actix_web::{HttpMessage, HttpRequest, HttpResponse};
+use gossip_cdn_protocol::WallTime;
 use gossip_cdn_schema::site::paths::Spellings;
 use gossip_cdn_schema::site::redirects::{Proxy, Route};
 use gossip_cdn_schema::site::{Asked, Password, Series, SiteHead, is_page};
@@ -28,26 +28,28 @@ use tokio::time::timeout;
 
 use crate::Sites;
 use crate::guards::Checks;
-use crate::keeper::Held;
+use crate::local_releases::HeldRelease;
 use crate::overrides::PathOverrides;
 use crate::responses::{apply_file_rules, redirect};
 use crate::rules::Decision;
 use crate::site::Site;
 use crate::visit::{Files, ForOrigin, Visit, no_page, unclear_path};
 
-/// How long a node that has a release waits for the head or the index of a newer one.
-const WAIT: Duration = Duration::from_secs(1);
+/// How long a node that holds a release waits for the site's current head.
+const HEAD_WAIT: Duration = Duration::from_secs(1);
+/// How long a node that holds a release waits for the index of a newer one, if it waits at all.
+pub(crate) const INDEX_WAIT: Duration = Duration::from_secs(1);
 
 /// The releases from which a node may answer a request.
 pub(crate) struct Candidates {
-    /// The one whose pages it shows.
+    /// The release whose pages the node serves.
     current: Arc<LoadedRelease>,
-    /// A newer one, which it does not have completely.
+    /// A newer release, of which the node does not have all files yet.
     newer: Option<Arc<LoadedRelease>>,
     pub(crate) passwords: Vec<Password>,
 }
 
-/// What a request has led to in a release.
+/// A request that has been routed in a release.
 struct Routed<'a> {
     release: &'a LoadedRelease,
     route: Route,
@@ -56,134 +58,157 @@ struct Routed<'a> {
     passwords: &'a [Password],
 }
 
-/// Calls `look` with what the rules see of a request.
-pub fn with_asked<T>(request: &HttpRequest, host: &str, look: impl FnOnce(&Asked<'_>) -> T) -> T {
-    let encoded_path = request.path().strip_prefix('/').unwrap_or_default();
-    let values = |name| {
+/// Calls `action` with the properties of `request` that rules can match, and returns its result.
+pub fn with_asked<T>(request: &HttpRequest, host: &str, action: impl FnOnce(&Asked<'_>) -> T) -> T {
+    let header_values = |name| {
         request
             .headers()
             .get_all(name)
             .filter_map(|value| value.to_str().ok())
     };
     let mut cookies = String::new();
-    for line in values(header::COOKIE) {
-        cookies.extend([line, ";"]);
+    for value in header_values(header::COOKIE) {
+        cookies.push_str(value);
+        cookies.push(';');
     }
-    look(&Asked {
+
+    let encoded_path = request.path().strip_prefix('/').unwrap_or_default();
+    action(&Asked {
         host,
         is_https: is_https(request),
         path: &percent_decode_str(encoded_path).decode_utf8_lossy(),
         encoded_path,
         query: request.query_string(),
-        languages: values(header::ACCEPT_LANGUAGE).next().unwrap_or_default(),
+        languages: header_values(header::ACCEPT_LANGUAGE)
+            .next()
+            .unwrap_or_default(),
         cookies: &cookies,
     })
 }
 
 impl Sites {
-    /// The passwords of the live release. They also protect the paths that the site sends to an
-    /// origin, unless it sends all paths there. No setting of the bucket matters here: one that
-    /// hides the release must not lift its passwords.
+    /// Returns the passwords of the live release. They also protect the paths that the site sends
+    /// to an origin, unless it sends all paths there.
+    ///
+    /// This ignores the settings of the bucket, because a setting that hides the release must not
+    /// remove its passwords.
     pub(crate) async fn live_passwords(
         &self,
         service: &Service,
         name: &SiteName,
     ) -> Result<Vec<Password>, Error> {
-        let bucket = &name.record.name;
         if !name.record.settings.uses_releases() {
             return Ok(Vec::new());
         }
-        let head = live_head(service, bucket, self.keeper.held(bucket).as_deref()).await?;
-        Ok(head
-            .releases
-            .first()
-            .map(|release| release.passwords.clone())
-            .unwrap_or_default())
+        let bucket = &name.record.name;
+        let held = self.local_releases.held(bucket);
+        let head = live_head(service, bucket, held.as_deref()).await?;
+        match head.releases.first() {
+            Some(live) => Ok(live.passwords.clone()),
+            None => Ok(Vec::new()),
+        }
     }
 
-    /// `None` if the name shows no release. Only with `may_wait` does it fetch the index of a newer
-    /// release.
+    /// Returns the releases that may answer a request for the host name `name`, or `None` if there
+    /// are none. If the live release is newer than the one that this node holds, waits up to
+    /// `index_wait` for its index.
     pub(crate) async fn candidates(
         &self,
         service: &Service,
         name: &SiteName,
-        may_wait: bool,
+        index_wait: Duration,
     ) -> Result<Option<Candidates>, Error> {
         let bucket = &name.record.name;
         if !service.shows_releases(bucket)? {
             return Ok(None);
         }
-        let held = self.keeper.held(bucket);
+        let held = self.local_releases.held(bucket);
         let head = live_head(service, bucket, held.as_deref()).await?;
         if let Some(preview) = &name.preview {
-            let previews = service
-                .site_head(bucket, Series::Previews)
-                .await?
-                .unwrap_or_default();
-            let Some(release) = previews.shown(Some(preview), service.now()) else {
-                return Ok(None);
-            };
-            let passwords = [
-                head.passwords_since(|live| live.created >= release.created),
-                release.passwords.clone(),
-            ]
-            .concat();
-            let current = service.release(bucket, Series::Previews, release).await?;
-            return Ok(current.map(|current| Candidates {
-                current,
-                newer: None,
-                passwords,
-            }));
+            return preview_candidates(service, bucket, preview, &head).await;
         }
-        let Some(newest) = head.releases.first() else {
+
+        let Some(live) = head.releases.first() else {
             return Ok(None);
         };
-        let loading = service.release(bucket, Series::Releases, newest);
+        let load_live = service.release(bucket, Series::Releases, live);
         let Some(held) = held.filter(|held| head.releases.contains(&held.release)) else {
-            return Ok(loading.await?.map(|current| Candidates {
+            // The node holds no release that it may still serve, so it must use the live one.
+            return Ok(load_live.await?.map(|current| Candidates {
                 current,
                 newer: None,
-                passwords: newest.passwords.clone(),
+                passwords: live.passwords.clone(),
             }));
         };
+
         let mut newer = None;
-        if held.release != *newest {
-            newer = timeout(if may_wait { WAIT } else { Duration::ZERO }, loading)
-                .await
-                .ok()
-                .and_then(Result::ok)
-                .flatten();
+        if held.release != *live
+            && let Ok(Ok(loaded)) = timeout(index_wait, load_live).await
+        {
+            newer = loaded;
         }
-        let passwords = head.passwords_since(|release| release.number >= held.release.number);
         Ok(Some(Candidates {
             current: Arc::clone(&held.loaded),
             newer,
-            passwords,
+            passwords: head.passwords_since(|release| release.number >= held.release.number),
         }))
     }
 }
 
-/// A node that has heard of a head but cannot get it is as good as one that was cut off an instant
-/// earlier.
+/// Loads a preview as the only candidate, or returns `None` if it does not exist or has expired.
+/// Besides its own passwords, it gets those of the live release and of the releases since its
+/// publication, which are in `live_head`.
+async fn preview_candidates(
+    service: &Service,
+    bucket: &str,
+    preview: &str,
+    live_head: &SiteHead,
+) -> Result<Option<Candidates>, Error> {
+    let previews = service
+        .site_head(bucket, Series::Previews)
+        .await?
+        .unwrap_or_default();
+    let Some(release) = previews.shown(Some(preview), service.now()) else {
+        return Ok(None);
+    };
+    let mut passwords = live_head.passwords_since(|other| other.created >= release.created);
+    passwords.extend_from_slice(&release.passwords);
+
+    let loaded = service.release(bucket, Series::Previews, release).await?;
+    Ok(loaded.map(|current| Candidates {
+        current,
+        newer: None,
+        passwords,
+    }))
+}
+
+/// Reads the head of a site's releases.
+///
+/// If the node holds a release and cannot fetch the current head in time, this returns the head of
+/// that release. The node then behaves as if it had been cut off just before the head changed.
 async fn live_head(
     service: &Service,
     bucket: &str,
-    held: Option<&Held>,
+    held: Option<&HeldRelease>,
 ) -> Result<Arc<SiteHead>, Error> {
-    let reading = service.site_head(bucket, Series::Releases);
+    let read_head = service.site_head(bucket, Series::Releases);
     let Some(held) = held else {
-        return Ok(reading.await?.unwrap_or_default());
+        return Ok(read_head.await?.unwrap_or_default());
     };
-    match timeout(WAIT, reading).await {
+    match timeout(HEAD_WAIT, read_head).await {
+        Ok(Ok(head)) => Ok(head.unwrap_or_default()),
         Err(_) | Ok(Err(Error::NoHolder | Error::Lost | Error::Damaged)) => {
             Ok(Arc::clone(&held.head))
         }
-        Ok(head) => Ok(head?.unwrap_or_default()),
+        Ok(Err(error)) => Err(error),
     }
 }
 
 impl Candidates {
-    /// The release that answers a request, and what the request leads to there.
+    /// Chooses the release that answers a request, and returns it with the request's route in it.
+    ///
+    /// The newer release is chosen only for one of its files: if the current release has no file
+    /// for the request, or if the newer file is not a page and is already on this node.
     pub(crate) fn route(
         &self,
         asked: &Asked<'_>,
@@ -191,32 +216,44 @@ impl Candidates {
         bucket: &str,
     ) -> (&LoadedRelease, Route) {
         let now = service.now();
-        let route_in = |LoadedRelease { index, rules }: &LoadedRelease| {
-            rules.redirects.route(
-                asked,
-                |file| index.files.contains_key(file),
-                |file| index.carries(file, now),
-            )
-        };
-        let route = route_in(&self.current);
+        let current_route = route_in(&self.current, asked, now);
         if let Some(newer) = &self.newer
-            && let Route::File(file) = route_in(newer)
+            && let Route::File(path) = route_in(newer, asked, now)
         {
-            let is_here = || {
-                newer.index.find(&file).is_some_and(|found| {
-                    service.has_object_here(bucket, &found.key(Series::Releases, &file))
-                })
-            };
-            if !matches!(route, Route::File(_)) || !is_page(&file) && is_here() {
-                return (newer, Route::File(file));
+            let is_new_file = !matches!(current_route, Route::File(_));
+            if is_new_file || is_local_asset(service, bucket, newer, &path) {
+                return (newer, Route::File(path));
             }
         }
-        (&self.current, route)
+        (&self.current, current_route)
     }
 }
 
+/// Routes a request by the files and the `_redirects` of `release`.
+fn route_in(release: &LoadedRelease, asked: &Asked<'_>, now: WallTime) -> Route {
+    let has_file = |path: &str| release.index.files.contains_key(path);
+    let is_carried = |path: &str| release.index.carries(path, now);
+    release.rules.redirects.route(asked, has_file, is_carried)
+}
+
+/// Returns whether `path` is a file of `release` that is not a page, and is stored on this node.
+fn is_local_asset(service: &Service, bucket: &str, release: &LoadedRelease, path: &str) -> bool {
+    if is_page(path) {
+        return false;
+    }
+    let Some(file) = release.index.find(path) else {
+        return false;
+    };
+    service.has_object_here(bucket, &file.key(Series::Releases, path))
+}
+
 impl<F: Files> Visit<'_, F> {
-    pub(crate) async fn release(
+    /// Answers the request from a release or a preview.
+    ///
+    /// The first attempt answers only with the requested file or by a proxy rule. For anything
+    /// else, this node may have missed a new release, so it passes a read barrier and makes a last
+    /// attempt.
+    pub(crate) async fn serve_release(
         &self,
         site: &Site,
         decision: &Decision<'_>,
@@ -227,112 +264,112 @@ impl<F: Files> Visit<'_, F> {
         let Self {
             sites,
             service,
-            request,
             name,
             files,
             ..
         } = self;
         let problem = |error| files.problem(error);
-        let bucket = name.record.name.as_str();
         let series = Series::of(name.preview.as_deref());
         files.admit_for_release(series).map_err(problem)?;
-        let mut has_waited = false;
+
+        let mut is_last_attempt = false;
         loop {
+            let index_wait = if is_last_attempt {
+                INDEX_WAIT
+            } else {
+                Duration::ZERO
+            };
             let candidates = sites
-                .candidates(service, name, has_waited)
+                .candidates(service, name, index_wait)
                 .await
                 .map_err(problem)?;
             if let Some(candidates) = &candidates {
-                let (release, route) = with_asked(request, &name.host, |asked| {
-                    candidates.route(asked, service, bucket)
-                });
-                let routed = Routed {
-                    release,
-                    route,
-                    path,
-                    passwords: &candidates.passwords,
-                };
-                let answer = match &routed.route {
-                    Route::Proxy(proxy) => {
-                        return Ok(self.with_headers(
-                            self.proxy(site, decision, proxy, &routed, checks, body)
-                                .await?,
-                            &routed,
-                        ));
-                    }
-                    Route::Rewrite(..) | Route::Redirect(..) | Route::NotFound if !has_waited => {
-                        None
-                    }
-                    Route::File(_) | Route::Rewrite(..) | Route::Redirect(..) | Route::NotFound => {
-                        self.follow(&routed, checks).await?
-                    }
-                };
-                if let Some(answer) = answer
-                    .or_else(|| has_waited.then(|| HttpResponse::from_error(problem(no_page()))))
-                {
-                    return Ok(self.with_headers(answer, &routed));
+                let routed = self.route(candidates, path);
+                if let Route::Proxy(proxy) = &routed.route {
+                    let answer = self
+                        .serve_proxy(site, decision, proxy, &routed, checks, body)
+                        .await?;
+                    return Ok(self.with_release_headers(answer, &routed));
                 }
-            } else if has_waited {
+                let may_answer = is_last_attempt || matches!(routed.route, Route::File(_));
+                if may_answer && let Some(answer) = self.serve_route(&routed, checks).await? {
+                    return Ok(self.with_release_headers(answer, &routed));
+                }
+                if is_last_attempt {
+                    let not_found = HttpResponse::from_error(problem(no_page()));
+                    return Ok(self.with_release_headers(not_found, &routed));
+                }
+            } else if is_last_attempt {
                 return files
                     .without_file()
                     .unwrap_or_else(|| Err(problem(no_page())));
             }
-            has_waited = true;
+
+            is_last_attempt = true;
+            let bucket = Resource::Bucket(&name.record.name);
             service
                 .barriers
-                .after_miss(&Freshness::anonymous(), Resource::Bucket(bucket))
+                .after_miss(&Freshness::anonymous(), bucket)
                 .await
                 .map_err(problem)?;
         }
     }
 
-    /// `None` if there is no such file. A later release may have deleted it since its index was
-    /// read.
-    async fn follow(
+    /// Routes the request for `path` in one of the candidate releases.
+    fn route<'a>(&self, candidates: &'a Candidates, path: &'a Spellings) -> Routed<'a> {
+        let (release, route) = with_asked(self.request, &self.name.host, |asked| {
+            candidates.route(asked, self.service, &self.name.record.name)
+        });
+        Routed {
+            release,
+            route,
+            path,
+            passwords: &candidates.passwords,
+        }
+    }
+
+    /// Answers with the redirect or the file that the route names, or else with `404.html`.
+    ///
+    /// Returns `None` if there is no such file. That includes a file that a later release has
+    /// deleted since the index was read.
+    async fn serve_route(
         &self,
         routed: &Routed<'_>,
         checks: &mut Checks<'_>,
     ) -> Result<Option<HttpResponse>, Problem> {
-        let Routed {
-            release,
-            route,
-            path,
-            passwords,
-        } = routed;
         if let Some(answer) = self.files.without_file() {
             return answer.map(Some);
         }
-        checks.pass(path, passwords).await?;
-        let (file, status) = match route {
+        checks.check(routed.path, routed.passwords).await?;
+
+        let (file_path, status) = match &routed.route {
             Route::Redirect(location, status) => return Ok(Some(redirect(location, *status))),
-            Route::File(file) => (file.as_str(), 200),
-            Route::Rewrite(file, status) => (file.as_str(), *status),
+            Route::File(path) => (path.as_str(), 200),
+            Route::Rewrite(path, status) => (path.as_str(), *status),
             Route::NotFound | Route::Proxy(_) => ("404.html", 404),
         };
-        let Some(found) = release.index.find(file) else {
+        let Some(file) = routed.release.index.find(file_path) else {
             return Ok(None);
         };
-        for spellings in Spellings::of_file(file) {
-            checks.pass(&spellings, passwords).await?;
+        // The guards of every path that leads to the file apply, so that a rewrite cannot bypass
+        // them.
+        for spellings in Spellings::of_file(file_path) {
+            checks.check(&spellings, routed.passwords).await?;
         }
-        match self
-            .files
-            .object(
-                found.key(Series::of(self.name.preview.as_deref()), file),
-                status,
-            )
-            .await
-        {
+
+        let key = file.key(Series::of(self.name.preview.as_deref()), file_path);
+        match self.files.object(key, status).await {
+            Ok(answer) => Ok(Some(answer)),
             Err(Error::UnknownBlob | Error::Deleted(_)) => Ok(None),
-            answer => Ok(Some(answer.unwrap_or_else(|error| {
-                HttpResponse::from_error(self.files.problem(error))
-            }))),
+            Err(error) => Ok(Some(HttpResponse::from_error(self.files.problem(error)))),
         }
     }
 
-    /// Only a URL that an admin has allowed can be the target, so that a publisher's key cannot
-    /// make nodes call inward.
-    async fn proxy(
+    /// Forwards the request to the target of a proxy rule of the release.
+    ///
+    /// The target must be a URL that an admin has allowed. Otherwise a publisher's key could make
+    /// the nodes call servers in their private network.
+    async fn serve_proxy(
         &self,
         site: &Site,
         decision: &Decision<'_>,
@@ -342,33 +379,30 @@ impl<F: Files> Visit<'_, F> {
         body: Payload,
     ) -> Result<HttpResponse, Problem> {
         self.request.extensions_mut().insert(ForOrigin);
-        checks.pass(routed.path, routed.passwords).await?;
+
+        // The guards apply to the requested path, to the target, and to any overriding path.
+        checks.check(routed.path, routed.passwords).await?;
         let target = Spellings::of_request(proxy.bare_path()).ok_or_else(unclear_path)?;
-        for path in [&target]
-            .into_iter()
-            .chain(&PathOverrides::of(self.request).paths)
-        {
-            checks.pass(path, routed.passwords).await?;
+        checks.check(&target, routed.passwords).await?;
+        for path in &PathOverrides::of(self.request).paths {
+            checks.check(path, routed.passwords).await?;
         }
-        let site_name = &self.name.record.name;
-        let not_allowed = || {
-            Problem::internal(format_args!(
-                "{site_name} does not allow this path at {}; see `gossip-cdn site allow-proxy`",
-                proxy.server
-            ))
+
+        let Some(origin) = site.origin_for(proxy, self.name) else {
+            return Err(Problem::internal(format_args!(
+                "{} does not allow this path at {}; see `gossip-cdn site allow-proxy`",
+                self.name.record.name, proxy.server
+            )));
         };
-        let origin = site.origin_for(proxy, self.name).ok_or_else(not_allowed)?;
-        let terms = site
-            .rules
-            .terms_for(self.name, decision, proxy, &origin.config.name, &target);
-        self.ask(
-            self.destination(origin, terms, decision.sharing, checks),
-            body,
-        )
-        .await
+        let terms =
+            site.rules
+                .proxy_terms(self.name, decision, proxy, &origin.config.name, &target);
+        let destination = self.destination(origin, terms, decision.sharing, checks);
+        self.forward(destination, body).await
     }
 
-    fn with_headers(&self, mut answer: HttpResponse, routed: &Routed<'_>) -> HttpResponse {
+    /// Adds the headers that the release's `_headers` sets for this request.
+    fn with_release_headers(&self, mut answer: HttpResponse, routed: &Routed<'_>) -> HttpResponse {
         with_asked(self.request, &self.name.host, |asked| {
             apply_file_rules(&mut answer, &routed.release.rules, asked, &routed.route)
         });

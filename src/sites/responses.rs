@@ -8,8 +8,8 @@ use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use gossip_cdn_schema::site::redirects::Route;
 use gossip_cdn_schema::site::{Asked, Rules};
 
-/// The headers that belong to the bytes of a response, and not to its path.
-const OF_CONTENT: [&str; 5] = [
+/// The headers that describe the body of a response, rather than its path.
+const CONTENT_HEADERS: [&str; 5] = [
     "cache-control",
     "cdn-cache-control",
     "content-encoding",
@@ -17,7 +17,7 @@ const OF_CONTENT: [&str; 5] = [
     "expires",
 ];
 
-/// A redirect that browsers do not remember.
+/// Returns a redirect that browsers do not cache.
 pub fn redirect(location: &str, status: u16) -> HttpResponse {
     HttpResponse::build(StatusCode::from_u16(status).unwrap_or(StatusCode::FOUND))
         .insert_header((header::LOCATION, location))
@@ -25,9 +25,11 @@ pub fn redirect(location: &str, status: u16) -> HttpResponse {
         .finish()
 }
 
-/// Applies `_headers`. The rules for caching and for the type are those of the file that is sent,
-/// so that a fallback page is never kept for a year in place of a missing script. As at Netlify, a
-/// proxy rule's response gets none of them.
+/// Sets the headers that a release's `_headers` names for a request.
+///
+/// The headers for caching and for the content type are those of the file that is sent, so that a
+/// fallback page is never cached for a year in place of a missing script. As at Netlify, the
+/// response to a proxy rule gets no headers from `_headers`.
 pub fn apply_file_rules(
     answer: &mut HttpResponse,
     rules: &Rules,
@@ -39,29 +41,30 @@ pub fn apply_file_rules(
     } else {
         rules.headers.of(asked, asked.path)
     };
-    let has_file = answer.status().is_success() || answer.status() == StatusCode::NOT_MODIFIED;
-    if !(has_file && matches!(route, Route::File(_))) {
-        headers.retain(|name, _| !OF_CONTENT.contains(name));
+
+    let sends_file = answer.status().is_success() || answer.status() == StatusCode::NOT_MODIFIED;
+    let sends_requested_file = sends_file && matches!(route, Route::File(_));
+    if !sends_requested_file {
+        headers.retain(|name, _| !CONTENT_HEADERS.contains(name));
     }
-    if let (Route::File(file) | Route::Rewrite(file, _), true) = (route, has_file) {
-        // A rule for the path that was asked for is the more specific one.
-        for (name, values) in rules
-            .headers
-            .of(asked, file)
-            .into_iter()
-            .filter(|(name, _)| OF_CONTENT.contains(name))
-        {
-            headers.entry(name).or_insert(values);
+    if sends_file && let Route::File(file) | Route::Rewrite(file, _) = route {
+        for (name, values) in rules.headers.of(asked, file) {
+            if CONTENT_HEADERS.contains(&name) {
+                // A rule for the requested path is more specific, so it is not overridden.
+                headers.entry(name).or_insert(values);
+            }
         }
     }
-    if answer.status() == StatusCode::PARTIAL_CONTENT
-        && !answer.headers().contains_key(header::CONTENT_RANGE)
-    {
-        // The type of several ranges has their boundary.
+
+    let has_several_ranges = answer.status() == StatusCode::PARTIAL_CONTENT
+        && !answer.headers().contains_key(header::CONTENT_RANGE);
+    if has_several_ranges {
+        // The response must keep its multipart type, which names the boundary between the ranges.
         headers.remove("content-type");
     }
+
     for (name, values) in headers {
-        replace(
+        replace_header(
             answer.headers_mut(),
             name,
             values.iter().map(String::as_str),
@@ -75,61 +78,74 @@ pub fn apply_file_rules(
     }
 }
 
-/// Sets the headers of a site's rules. An empty value removes one. An error keeps what describes
-/// its own body.
+/// Sets the response headers of a site's rules. An empty value removes the header. An error
+/// response keeps the headers that describe its own body.
 pub(crate) fn apply_site_rules(answer: &mut HttpResponse, headers: &[(&str, &str)]) {
     let is_error = answer.status().as_u16() >= 400;
-    for (name, value) in headers {
-        if !(is_error
-            && OF_CONTENT
-                .iter()
-                .any(|known| known.eq_ignore_ascii_case(name)))
-        {
-            replace(
-                answer.headers_mut(),
-                name,
-                Some(*value).filter(|value| !value.is_empty()).into_iter(),
-            );
+    for &(name, value) in headers {
+        if is_error && is_content_header(name) {
+            continue;
+        }
+        if value.is_empty() {
+            replace_header(answer.headers_mut(), name, []);
+        } else {
+            replace_header(answer.headers_mut(), name, [value]);
         }
     }
 }
 
-/// Forbids shared caches to store a response, and keeps what it says to browsers.
+fn is_content_header(name: &str) -> bool {
+    CONTENT_HEADERS
+        .iter()
+        .any(|header| header.eq_ignore_ascii_case(name))
+}
+
+/// Forbids shared caches to store a response, but keeps its caching directives for browsers.
 pub(crate) fn make_private(headers: &mut HeaderMap) {
-    let is_for_shared_caches = |item: &str| {
-        ["public", "private", "s-maxage"]
-            .iter()
-            .any(|name| item.to_ascii_lowercase().starts_with(name))
-    };
-    let lines = headers
-        .get_all(header::CACHE_CONTROL)
-        .filter_map(|line| line.to_str().ok());
-    let kept = lines
-        .flat_map(|line| line.split(','))
-        .map(str::trim)
-        .filter(|item| !item.is_empty() && !is_for_shared_caches(item));
-    let line = Vec::from_iter(["private"].into_iter().chain(kept)).join(", ");
-    headers.insert(
-        header::CACHE_CONTROL,
-        HeaderValue::try_from(line).unwrap_or(HeaderValue::from_static("private")),
-    );
+    let mut directives = vec!["private"];
+    for value in headers.get_all(header::CACHE_CONTROL) {
+        let Ok(text) = value.to_str() else { continue };
+        for directive in text.split(',').map(str::trim) {
+            if !directive.is_empty() && !is_about_shared_caches(directive) {
+                directives.push(directive);
+            }
+        }
+    }
+    let cache_control =
+        HeaderValue::try_from(directives.join(", ")).unwrap_or(HeaderValue::from_static("private"));
+    headers.insert(header::CACHE_CONTROL, cache_control);
     headers.remove("cdn-cache-control");
     headers.remove("surrogate-control");
-    // Otherwise any page that somebody opens at an allowed address could read it.
-    if headers
-        .get(header::ACCESS_CONTROL_ALLOW_ORIGIN)
-        .is_some_and(|value| value == "*")
-    {
+
+    // With a wildcard, any web page that somebody opens at an allowed address could read the
+    // response.
+    let allowed_origin = headers.get(header::ACCESS_CONTROL_ALLOW_ORIGIN);
+    if allowed_origin.is_some_and(|value| value == "*") {
         headers.remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
     }
 }
 
-fn replace<'a>(headers: &mut HeaderMap, name: &str, values: impl Iterator<Item = &'a str>) {
+/// Returns whether a `Cache-Control` directive says if or how long shared caches store a response.
+fn is_about_shared_caches(directive: &str) -> bool {
+    let directive = directive.to_ascii_lowercase();
+    ["public", "private", "s-maxage"]
+        .iter()
+        .any(|name| directive.starts_with(name))
+}
+
+/// Replaces all values of the header `name` with `values`. An invalid name or value is ignored.
+fn replace_header<'a>(
+    headers: &mut HeaderMap,
+    name: &str,
+    values: impl IntoIterator<Item = &'a str>,
+) {
     let Ok(name) = HeaderName::try_from(name) else {
         return;
     };
     headers.remove(&name);
-    for value in values.filter_map(|value| HeaderValue::try_from(value).ok()) {
-        headers.append(name.clone(), value);
+    for value in values {
+        if let Ok(value) = HeaderValue::try_from(value) {
+            headers.append(name.clone(), value);
+        }
     }
 }

@@ -22,12 +22,12 @@ use crate::Sites;
 
 /// How long a node waits until it serves a change, before it answers that it does not.
 const WAIT: Duration = Duration::from_secs(3);
-/// How often it looks meanwhile.
-const LOOK: Duration = Duration::from_millis(10);
+/// How often a waiting node checks whether it serves the change.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a call may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// So many nodes are called at once.
-const AT_ONCE: usize = 64;
+/// The maximum number of nodes that are called at the same time.
+const CONCURRENT_CALLS: usize = 64;
 
 /// What the nodes are to serve, besides the latest record of a site.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -41,118 +41,142 @@ pub struct Rollout {
 }
 
 impl Sites {
-    /// Asks all nodes of the owner, for a few seconds at most.
+    /// Makes all live nodes of the owner catch up on a site, and reports which of them serve the
+    /// change. Takes a few seconds at most.
     pub async fn roll_out(&self, service: &Service, rollout: &Rollout) -> RolloutResponse {
-        let (live, absent): (Vec<_>, Vec<_>) = service
-            .own_members()
-            .await
-            .unwrap_or_default()
-            .into_iter()
-            .partition(|(_, state, _)| state.is_live());
+        let mut live = Vec::new();
+        let mut absent = Vec::new();
+        for (_, state, target) in service.own_members().await.unwrap_or_default() {
+            if state.is_live() {
+                live.push(target);
+            } else {
+                absent.push(target.address);
+            }
+        }
+
         let ask = async |target: Target| {
-            let request = service
-                .peers
-                .request(Method::POST, service.id(), &target, OwnerCall::Rollout)
-                .timeout(TIMEOUT);
-            (
-                request
-                    .send_json(rollout)
-                    .await
-                    .is_ok_and(|response| response.status() == StatusCode::NO_CONTENT),
-                target.address,
-            )
+            let is_served = ask_peer(service, &target, rollout).await;
+            (target.address, is_served)
         };
-        let others = stream::iter(live)
-            .map(|(.., target)| ask(target))
-            .buffer_unordered(AT_ONCE)
+        let ask_peers = stream::iter(live)
+            .map(&ask)
+            .buffer_unordered(CONCURRENT_CALLS)
             .collect::<Vec<_>>();
-        let (mut all, is_served) = tokio::join!(others, self.serves(service, rollout));
-        all.push((is_served, service.settings.address.clone()));
+        let (mut answers, is_served_here) =
+            tokio::join!(ask_peers, self.catch_up(service, rollout));
+        answers.push((service.settings.address.clone(), is_served_here));
+
+        let mut confirmed = 0;
+        let mut pending = Vec::new();
+        for (address, is_served) in answers {
+            if is_served {
+                confirmed += 1;
+            } else {
+                pending.push(address);
+            }
+        }
+        let hidden = self
+            .host_names_of(rollout)
+            .into_iter()
+            .filter(|name| !self.serves_root_from_files(name))
+            .map(|name| name.host)
+            .collect();
         RolloutResponse {
-            confirmed: all.iter().filter(|(is_served, _)| *is_served).count(),
-            pending: all
-                .into_iter()
-                .filter(|(is_served, _)| !is_served)
-                .map(|(_, address)| address)
-                .collect(),
-            absent: absent
-                .into_iter()
-                .map(|(.., target)| target.address)
-                .collect(),
-            hidden: self
-                .names_of(rollout)
-                .into_iter()
-                .filter(|name| !self.shows_files(name))
-                .map(|name| name.host)
-                .collect(),
+            confirmed,
+            pending,
+            absent,
+            hidden,
         }
     }
 
-    /// Answers an [`OwnerCall::Rollout`] of a node that has been admitted.
+    /// Answers an [`OwnerCall::Rollout`] from an authenticated peer: with 204 if this node serves
+    /// the change, and with 202 if it does not yet.
     pub async fn on_rollout(
         &self,
         service: &Service,
         body: Payload,
     ) -> Result<HttpResponse, Problem> {
         let rollout = read_question(body).await?;
-        Ok(if self.serves(service, &rollout).await {
-            HttpResponse::NoContent()
+        if self.catch_up(service, &rollout).await {
+            Ok(HttpResponse::NoContent().finish())
         } else {
-            HttpResponse::Accepted()
+            Ok(HttpResponse::Accepted().finish())
         }
-        .finish())
     }
 
-    async fn serves(&self, service: &Service, rollout: &Rollout) -> bool {
-        let is_served = || match rollout.preview {
-            Some(_) => !self
-                .names_of(rollout)
-                .iter()
-                .any(|name| (self.lacks_certificate)(&name.host)),
-            None => rollout.release.is_none_or(|number| {
-                self.keeper
-                    .held(&rollout.site)
-                    .is_some_and(|held| held.release.number >= number)
-            }),
-        };
-        let catching_up = async {
-            service.catch_up_on_sites().await.ok()?;
-            self.keeper.wake.notify_waiters();
-            while !is_served() {
-                sleep(LOOK).await;
+    /// Catches up on the sites, and waits up to [`WAIT`] until this node serves the change. Returns
+    /// whether it does.
+    async fn catch_up(&self, service: &Service, rollout: &Rollout) -> bool {
+        let wait_until_served = async {
+            if service.catch_up_on_sites().await.is_err() {
+                return false;
             }
-            Some(())
+            self.local_releases.wake.notify_waiters();
+            while !self.is_served(rollout) {
+                sleep(POLL_INTERVAL).await;
+            }
+            true
         };
-        timeout(WAIT, catching_up).await == Ok(Some(()))
+        timeout(WAIT, wait_until_served).await.unwrap_or(false)
     }
 
-    /// The host names that are meant to show a release or a preview.
-    fn names_of(&self, rollout: &Rollout) -> Vec<SiteName> {
-        let host = |domain: String| match (domain.strip_prefix('*'), &rollout.preview) {
-            (Some(parent), Some(preview)) => Some(format!("{preview}{parent}")),
-            (None, None) if rollout.release.is_some() => Some(domain),
-            _ => None,
+    /// Returns whether this node has the certificates for the preview that `rollout` names, or
+    /// holds the release that it names or a later one. Returns true if it names neither.
+    fn is_served(&self, rollout: &Rollout) -> bool {
+        if rollout.preview.is_some() {
+            let names = self.host_names_of(rollout);
+            return !names
+                .iter()
+                .any(|name| (self.lacks_certificate)(&name.host));
+        }
+        let Some(number) = rollout.release else {
+            return true;
         };
-        self.records
-            .domains_of(&rollout.site)
-            .into_iter()
-            .filter_map(|domain| self.records.find(|| host(domain)))
-            .collect()
+        let held = self.local_releases.held(&rollout.site);
+        held.is_some_and(|held| held.release.number >= number)
     }
 
-    fn shows_files(&self, name: &SiteName) -> bool {
-        let Some((site, first_page)) = self.site(&name.record).ok().zip(Spellings::of_request("/"))
-        else {
+    /// Returns the host names under which the release or the preview of `rollout` is to be served.
+    fn host_names_of(&self, rollout: &Rollout) -> Vec<SiteName> {
+        let mut names = Vec::new();
+        for domain in self.records.domains_of(&rollout.site) {
+            // Previews are served under the wildcard domains, and releases under the others.
+            let host = match (domain.strip_prefix('*'), &rollout.preview) {
+                (Some(suffix), Some(preview)) => format!("{preview}{suffix}"),
+                (None, None) if rollout.release.is_some() => domain,
+                _ => continue,
+            };
+            if let Some(name) = self.records.find(|| Some(host)) {
+                names.push(name);
+            }
+        }
+        names
+    }
+
+    /// Returns whether a request for `/` under `name` gets the site's files, rather than a redirect
+    /// or an origin.
+    fn serves_root_from_files(&self, name: &SiteName) -> bool {
+        let Ok(site) = self.site(&name.record) else {
             return false;
         };
-        let decision = site.rules.decide(
-            name,
-            &first_page,
-            &Asked {
-                host: &name.host,
-                ..Asked::default()
-            },
-        );
+        let Some(root) = Spellings::of_request("/") else {
+            return false;
+        };
+        let asked = Asked {
+            host: &name.host,
+            ..Asked::default()
+        };
+        let decision = site.rules.decide(name, &root, &asked);
         decision.origin.is_none() && decision.redirect.is_none()
     }
+}
+
+/// Sends `rollout` to another node. Returns whether the node answers that it serves the change.
+async fn ask_peer(service: &Service, target: &Target, rollout: &Rollout) -> bool {
+    let request = service
+        .peers
+        .request(Method::POST, service.id(), target, OwnerCall::Rollout)
+        .timeout(TIMEOUT);
+    let response = request.send_json(rollout).await;
+    response.is_ok_and(|response| response.status() == StatusCode::NO_CONTENT)
 }

@@ -4,8 +4,8 @@
 //! 2. Lists of addresses, passwords and rates add up instead, and match every spelling of a path
 //!    ([`crate::guards`]).
 //! 3. A request header may be a secret. So its value goes only to the origin to which these rules
-//!    send the path, and only if its own rule names no other one. A release cannot direct it to
-//!    another server or path.
+//!    send the path, and only if the header's own rule names no other origin. A release cannot
+//!    direct the header to another server or path.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use gossip_cdn_schema::site::redirects::{Proxy, Redirects, Route};
 use gossip_cdn_service::sites::SiteName;
 
 use crate::guards::Guard;
-use crate::site::{SiteError, duration};
+use crate::setting::{SiteError, parse_duration};
 
 /// The value of `origin` that stands for the site's own files.
 pub(crate) const FILES: &str = "files";
@@ -29,7 +29,7 @@ pub(crate) struct Rules(pub(crate) Vec<Rule>);
 
 /// A rule that has passed the checks.
 pub(crate) struct Rule {
-    /// How `explain` names it.
+    /// The name of the rule in an explanation, such as `rule 3`.
     pub(crate) label: String,
     pub(crate) settings: SiteRule,
     glob: Glob,
@@ -57,7 +57,7 @@ pub(crate) struct Decision<'a> {
 }
 
 impl Rules {
-    /// The rules whose settings apply to a request.
+    /// Returns the rules whose settings apply to a request for `path` under the host name `name`.
     pub(crate) fn matching<'a>(
         &'a self,
         name: &SiteName,
@@ -68,7 +68,8 @@ impl Rules {
             .filter(|rule| rule.is_for(name) && rule.glob.matches(path))
     }
 
-    /// The rules whose guards apply to a request, with their positions.
+    /// Returns the rules whose guards apply to a request for `path` under the host name `name`,
+    /// each with its position in the list. A guard applies if any spelling of the path matches.
     pub(crate) fn guarding<'a>(
         &'a self,
         name: &SiteName,
@@ -79,22 +80,30 @@ impl Rules {
         })
     }
 
-    /// Whether the rules that name an origin are all limited to other host names.
-    pub(crate) fn reserve_for_other_names(&self, origin: &str, name: &SiteName) -> bool {
-        let naming = || {
-            self.0
-                .iter()
-                .filter(|rule| rule.settings.origin.as_deref() == Some(origin))
-        };
-        naming().next().is_some() && !naming().any(|rule| rule.is_for(name))
+    /// Returns whether some rules name `origin`, and all of them are limited to host names other
+    /// than `name`.
+    pub(crate) fn is_only_for_other_names(&self, origin: &str, name: &SiteName) -> bool {
+        let mut is_named = false;
+        for rule in &self.0 {
+            if rule.settings.origin.as_deref() == Some(origin) {
+                if rule.is_for(name) {
+                    return false;
+                }
+                is_named = true;
+            }
+        }
+        is_named
     }
 
-    /// Whether a rule with a redirect matches a path, which may keep its requests from the origin.
+    /// Returns whether a rule with a redirect matches `path`, so that its requests may never reach
+    /// the origin.
     pub(crate) fn may_redirect(&self, name: &SiteName, path: &Spellings) -> bool {
         self.matching(name, path)
             .any(|rule| rule.redirect.is_some())
     }
 
+    /// Combines the settings of all rules that match a request. A later rule overrides the settings
+    /// that it has, and leaves the others.
     pub(crate) fn decide(
         &self,
         name: &SiteName,
@@ -102,55 +111,27 @@ impl Rules {
         asked: &Asked<'_>,
     ) -> Decision<'_> {
         let mut decision = Decision::default();
-        let mut with_headers = Vec::new();
+        let mut rules_with_request_headers = Vec::new();
         for rule in self.matching(name, path) {
-            let settings = &rule.settings;
-            if let Some(origin) = &settings.origin {
-                decision.origin = Some(origin.as_str()).filter(|origin| *origin != FILES);
-                decision.redirect = None;
+            decision.apply(rule, asked);
+            if !rule.settings.request_headers.is_empty() {
+                rules_with_request_headers.push(&rule.settings);
             }
-            if let Some(Route::Redirect(location, status)) = rule
-                .redirect
-                .as_ref()
-                .map(|rule| rule.route(asked, |_| false, |_| false))
-            {
-                decision.redirect = Some((location, status));
-            }
-            decision.terms.lifetime = rule.lifetime.or(decision.terms.lifetime);
-            decision.terms.stale = rule.stale.or(decision.terms.stale);
-            decision.terms.private_cookies =
-                rule.private_cookies.or(decision.terms.private_cookies);
-            let sharing = &mut decision.sharing;
-            sharing.bypass = settings.bypass.unwrap_or(sharing.bypass);
-            sharing.private_cookies = settings
-                .private_cookies
-                .as_deref()
-                .or(sharing.private_cookies);
-            sharing.ignore_query = settings
-                .ignore_query
-                .as_deref()
-                .unwrap_or(sharing.ignore_query);
-            if !settings.request_headers.is_empty() {
-                with_headers.push(settings);
-            }
-            decision.response_headers.extend(
-                settings
-                    .response_headers
-                    .iter()
-                    .map(|(name, value)| (name.as_str(), value.as_str())),
-            );
         }
-        decision.terms.headers.extend(request_headers(
+
+        // The request headers depend on the origin, which is known only after the last rule.
+        let headers = request_headers(
             &name.record.settings,
             decision.origin,
-            &with_headers,
-        ));
+            &rules_with_request_headers,
+        );
+        decision.terms.headers.extend(headers);
         decision
     }
 
-    /// The terms of a request that a proxy rule of a release passes on to the path `target` at
-    /// `origin`. `public` is the decision for the path that the visitor has asked for.
-    pub(crate) fn terms_for(
+    /// Returns the terms of a request that a proxy rule of a release forwards to the path `target`
+    /// at `origin`. `public` is the decision for the path that the visitor has requested.
+    pub(crate) fn proxy_terms(
         &self,
         name: &SiteName,
         public: &Decision<'_>,
@@ -158,61 +139,100 @@ impl Rules {
         origin: &str,
         target: &Spellings,
     ) -> Terms {
+        // What the rules would decide if the visitor had requested the target directly.
         let direct = self.decide(name, target, &Asked::default());
+
         // Neither the visitor nor the release may supply a header that the site sets for one of the
-        // two paths.
-        let reserved = public.terms.headers.iter().chain(&direct.terms.headers);
-        let mut headers =
-            BTreeMap::from_iter(reserved.map(|(header, _)| (header.clone(), String::new())));
+        // two paths. An empty value removes the header.
+        let mut headers = BTreeMap::new();
+        for (header, _) in public.terms.headers.iter().chain(&direct.terms.headers) {
+            headers.insert(header.clone(), String::new());
+        }
+
         if direct.origin == Some(origin) && !self.may_redirect(name, target) {
-            // A visitor who asks for the target itself causes the same headers.
+            // The origin would get these headers from a direct request too, so no secret leaks.
             headers.extend(direct.terms.headers);
         } else {
             headers.extend(request_headers(&name.record.settings, Some(origin), &[]));
         }
-        let is_free = |header: &str| {
+
+        let is_set_by_site = |header: &str| {
             headers
                 .keys()
-                .all(|set| as_gateways_read(set) != as_gateways_read(header))
+                .any(|other| as_gateways_read(other) == as_gateways_read(header))
         };
-        let of_release = Vec::from_iter(
-            proxy
-                .headers
-                .iter()
-                .filter(|(header, _)| is_free(header))
-                .cloned(),
-        );
-        headers.extend(of_release);
+        let mut release_headers = proxy.headers.clone();
+        release_headers.retain(|(header, _)| !is_set_by_site(header));
+        headers.extend(release_headers);
+
         Terms {
-            headers: Vec::from_iter(headers),
+            headers: headers.into_iter().collect(),
             target: Some(proxy.path.clone()),
             ..public.terms
         }
     }
 }
 
-/// The headers of an origin, overridden by those of the matching `rules`. A header that is meant
-/// for another origin is removed instead, so that a visitor cannot supply it.
+impl<'a> Decision<'a> {
+    /// Overrides this decision with the settings of a matching rule, except its request headers.
+    fn apply(&mut self, rule: &'a Rule, asked: &Asked<'_>) {
+        let settings = &rule.settings;
+        if let Some(origin) = settings.origin.as_deref() {
+            self.origin = if origin == FILES { None } else { Some(origin) };
+            self.redirect = None;
+        }
+        if let Some(redirect) = rule.redirect_for(asked) {
+            self.redirect = Some(redirect);
+        }
+
+        self.terms.lifetime = rule.lifetime.or(self.terms.lifetime);
+        self.terms.stale = rule.stale.or(self.terms.stale);
+        self.terms.private_cookies = rule.private_cookies.or(self.terms.private_cookies);
+
+        if let Some(bypass) = settings.bypass {
+            self.sharing.bypass = bypass;
+        }
+        if let Some(cookies) = settings.private_cookies.as_deref() {
+            self.sharing.private_cookies = Some(cookies);
+        }
+        if let Some(parameters) = settings.ignore_query.as_deref() {
+            self.sharing.ignore_query = parameters;
+        }
+
+        for (name, value) in &settings.response_headers {
+            self.response_headers.push((name, value));
+        }
+    }
+}
+
+/// Returns the headers to set in a request to `origin`: those of the origin's own settings,
+/// overridden by those of the matching `rules`. The names are in lowercase.
+///
+/// A header that is meant only for another origin gets an empty value. That removes it from the
+/// request, so that a visitor cannot supply it.
 fn request_headers(
     site: &SiteSettings,
     origin: Option<&str>,
     rules: &[&SiteRule],
 ) -> BTreeMap<String, String> {
-    let own = origin
-        .and_then(|origin| site.origins.get(origin))
-        .into_iter()
-        .flat_map(|origin| &origin.request_headers);
-    let mut headers =
-        BTreeMap::from_iter(own.map(|(name, value)| (name.to_ascii_lowercase(), value.clone())));
+    let mut headers = BTreeMap::new();
+    if let Some(settings) = origin.and_then(|origin| site.origins.get(origin)) {
+        for (name, value) in &settings.request_headers {
+            headers.insert(name.to_ascii_lowercase(), value.clone());
+        }
+    }
+
     for rule in rules {
-        let applies = rule
-            .origin
-            .as_deref()
-            .is_none_or(|named| named == FILES || Some(named) == origin);
+        let is_for_other_origin = match rule.origin.as_deref() {
+            None | Some(FILES) => false,
+            rule_origin => rule_origin != origin,
+        };
         for (name, value) in &rule.request_headers {
-            let set = headers.entry(name.to_ascii_lowercase()).or_default();
-            if applies {
-                set.clone_from(value);
+            let name = name.to_ascii_lowercase();
+            if is_for_other_origin {
+                headers.entry(name).or_default();
+            } else {
+                headers.insert(name, value.clone());
             }
         }
     }
@@ -220,6 +240,7 @@ fn request_headers(
 }
 
 impl Rule {
+    /// Validates and parses the settings of one rule of `site`.
     pub(crate) fn new(
         settings: &SiteRule,
         label: String,
@@ -231,113 +252,126 @@ impl Rule {
                 "a path starts with /, and has no query, such as /admin/*",
             ));
         }
-        if let Some(host) = settings
-            .host
-            .as_ref()
-            .filter(|host| !site.domains.contains(host))
+        if let Some(host) = &settings.host
+            && !site.domains.contains(host)
         {
             return Err(SiteError::new(
                 "host",
                 format!("{host} is not among the site's domains"),
             ));
         }
-        if let Some(origin) = settings
-            .origin
-            .as_ref()
-            .filter(|origin| *origin != FILES && !site.origins.contains_key(*origin))
+        if let Some(origin) = &settings.origin
+            && origin != FILES
+            && !site.origins.contains_key(origin)
         {
             return Err(SiteError::new(
                 "origin",
                 format!("the site has no origin {origin:?}; add [origins.{origin}] with its urls"),
             ));
         }
-        for (name, value) in &settings.request_headers {
-            check_request_header(name, value)
-                .map_err(|why| SiteError::new("request_headers", why))?;
-        }
-        let has_route = || {
-            site.rules
-                .iter()
-                .any(|rule| rule.origin.as_ref().is_some_and(|origin| origin != FILES))
-        };
-        if settings
-            .request_headers
-            .values()
-            .any(|value| !value.is_empty())
-            && !has_route()
-        {
-            let why = "no rule names an origin, so no server would get these; for a proxy rule, \
-                       put them into [origins.NAME]";
-            return Err(SiteError::new("request_headers", why));
-        }
-        for (name, value) in &settings.response_headers {
-            check_response_header(name, value)
-                .map_err(|why| SiteError::new("response_headers", why))?;
-        }
+        check_headers(settings, site)?;
+
+        let lifetime = parse_duration("lifetime", settings.lifetime.as_deref())?;
+        let stale = parse_duration("stale", settings.stale.as_deref())?;
         Ok(Self {
             label,
             glob: Glob::new(&settings.path),
-            lifetime: duration("lifetime", settings.lifetime.as_deref())?
-                .map(|duration| duration.as_secs()),
-            stale: duration("stale", settings.stale.as_deref())?.map(|duration| duration.as_secs()),
-            private_cookies: settings.private_cookies.as_deref().map(hash_of),
-            redirect: redirect_of(settings)?,
+            lifetime: lifetime.map(|duration| duration.as_secs()),
+            stale: stale.map(|duration| duration.as_secs()),
+            private_cookies: settings.private_cookies.as_deref().map(hash_cookie_names),
+            redirect: parse_redirect(settings)?,
             guard: Guard::of(settings)?,
             settings: settings.clone(),
         })
     }
 
+    /// Returns whether the rule applies under the host name `name`.
     fn is_for(&self, name: &SiteName) -> bool {
-        self.settings
-            .host
-            .as_ref()
-            .is_none_or(|host| *host == name.domain)
+        match &self.settings.host {
+            Some(host) => *host == name.domain,
+            None => true,
+        }
+    }
+
+    /// Returns the location and the status of the rule's redirect, if it has one for this request.
+    fn redirect_for(&self, asked: &Asked<'_>) -> Option<(String, u16)> {
+        // The redirect is forced, so it does not matter which files exist.
+        let no_file = |_: &str| false;
+        match self.redirect.as_ref()?.route(asked, no_file, no_file) {
+            Route::Redirect(location, status) => Some((location, status)),
+            Route::File(_) | Route::Rewrite(..) | Route::Proxy(_) | Route::NotFound => None,
+        }
     }
 }
 
-fn hash_of(names: &[String]) -> u64 {
-    let hash = blake3::hash(names.join(";").as_bytes());
-    hash.as_bytes()
-        .first_chunk()
-        .copied()
-        .map_or(0, u64::from_le_bytes)
+/// Checks the request headers and the response headers of one rule of `site`.
+fn check_headers(settings: &SiteRule, site: &SiteSettings) -> Result<(), SiteError> {
+    for (name, value) in &settings.request_headers {
+        check_request_header(name, value).map_err(|why| SiteError::new("request_headers", why))?;
+    }
+
+    let sets_request_header = settings
+        .request_headers
+        .values()
+        .any(|value| !value.is_empty());
+    if sets_request_header && !site.rules.iter().any(names_an_origin) {
+        let why = "no rule names an origin, so no server would get these; for a proxy rule, put \
+                   them into [origins.NAME]";
+        return Err(SiteError::new("request_headers", why));
+    }
+
+    for (name, value) in &settings.response_headers {
+        check_response_header(name, value)
+            .map_err(|why| SiteError::new("response_headers", why))?;
+    }
+    Ok(())
 }
 
-/// A redirect is a forced line of `_redirects`.
-fn redirect_of(settings: &SiteRule) -> Result<Option<Redirects>, SiteError> {
-    let status = settings.status.unwrap_or(301);
+fn names_an_origin(rule: &SiteRule) -> bool {
+    rule.origin.as_ref().is_some_and(|origin| origin != FILES)
+}
+
+/// Returns a 64-bit hash of a list of cookie names, for [`Terms::private_cookies`].
+fn hash_cookie_names(names: &[String]) -> u64 {
+    let hash = blake3::hash(names.join(";").as_bytes());
+    let first_bytes = hash.as_bytes().first_chunk().copied().unwrap_or_default();
+    u64::from_le_bytes(first_bytes)
+}
+
+/// Parses the redirect of a rule, if it has one, as a forced line of a `_redirects` file.
+fn parse_redirect(settings: &SiteRule) -> Result<Option<Redirects>, SiteError> {
     let Some(to) = &settings.redirect else {
-        return settings.status.map_or(Ok(None), |_| {
-            Err(SiteError::new(
+        if settings.status.is_some() {
+            return Err(SiteError::new(
                 "status",
                 "only a rule with a redirect has a status",
-            ))
-        });
+            ));
+        }
+        return Ok(None);
     };
+
+    let status = settings.status.unwrap_or(301);
     if !(300..400).contains(&status) {
         return Err(SiteError::new(
             "status",
             "a redirect has the status 301, 302, 303, 307 or 308",
         ));
     }
-    if settings.origin.is_some()
-        || to.is_empty()
-        || to.contains(char::is_whitespace)
-        || settings.path.contains(char::is_whitespace)
-    {
+    let from = &settings.path;
+    let has_whitespace = from.contains(char::is_whitespace) || to.contains(char::is_whitespace);
+    if settings.origin.is_some() || to.is_empty() || has_whitespace {
         return Err(SiteError::new(
             "redirect",
             "a redirect is one path or URL without spaces, in a rule without an origin",
         ));
     }
+
     let mut remarks = Vec::new();
-    let redirect = Redirects::parse(&format!("{} {to} {status}!", settings.path), &mut remarks);
-    remarks
-        .into_iter()
-        .find(|remark| remark.is_error)
-        .map_or(Ok(Some(redirect)), |remark| {
-            Err(SiteError::new("redirect", remark.why))
-        })
+    let redirect = Redirects::parse(&format!("{from} {to} {status}!"), &mut remarks);
+    match remarks.into_iter().find(|remark| remark.is_error) {
+        Some(error) => Err(SiteError::new("redirect", error.why)),
+        None => Ok(Some(redirect)),
+    }
 }
 
 #[cfg(test)]
@@ -375,12 +409,26 @@ mod tests {
         let rules = rules_in(
             r#"domains = ["a.test", "b.test"]
             origins.app.urls = ["http://10.0.0.5"]
-            rules = [
-                { path = "/*", origin = "app", lifetime = "10m", request_headers = { A = "1", B = "1" } },
-                { path = "/news/*", lifetime = "5s", request_headers = { a = "2" } },
-                { path = "/docs/*", origin = "files" },
-                { path = "/old/*", host = "b.test", redirect = "/news/:splat" },
-            ]"#,
+
+            [[rules]]
+            path = "/*"
+            origin = "app"
+            lifetime = "10m"
+            request_headers = { A = "1", B = "1" }
+
+            [[rules]]
+            path = "/news/*"
+            lifetime = "5s"
+            request_headers = { a = "2" }
+
+            [[rules]]
+            path = "/docs/*"
+            origin = "files"
+
+            [[rules]]
+            path = "/old/*"
+            host = "b.test"
+            redirect = "/news/:splat""#,
         );
         let news = decide(&rules, "a.test", "/news");
         assert_eq!((news.origin, news.terms.lifetime), (Some("app"), Some(5)));

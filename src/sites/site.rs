@@ -1,7 +1,6 @@
-//! Checks the record of a site, and gives it the form in which it serves.
+//! Validates the record of a site, and parses it into the rules and origins that serve requests.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,17 +18,15 @@ use gossip_cdn_schema::site::headers::check_request_header;
 use gossip_cdn_schema::site::paths::Spellings;
 use gossip_cdn_schema::site::redirects::{Proxy, is_within};
 use gossip_cdn_schema::site::{Asked, Series};
-use gossip_cdn_schema::time::Span;
 use gossip_cdn_service::sites::{SiteName, SiteRecord};
 
 use crate::rules::{FILES, Rule, Rules};
+use crate::setting::{SiteError, parse_duration};
 
-/// The most host names of one site.
+/// The maximum number of host names of one site.
 const MAX_NAMES: usize = 32;
 /// How long an origin may stay silent by default. nginx waits as long.
 const TIMEOUT: Duration = Duration::from_mins(1);
-/// The longest duration in a site.
-const MAX_DURATION: Duration = Duration::from_hours(24 * 3650);
 
 /// A site whose record has passed the checks.
 pub(crate) struct Site {
@@ -37,213 +34,208 @@ pub(crate) struct Site {
     pub(crate) origins: BTreeMap<String, Arc<Origin>>,
 }
 
-/// What is wrong with a site.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SiteError {
-    /// The keys and positions that lead to the setting, such as `rules`, `2` and `origin`.
-    pub(crate) place: Vec<String>,
-    pub(crate) why: String,
-}
-
-impl SiteError {
-    pub(crate) fn new(setting: &str, why: impl Into<String>) -> Self {
-        Self {
-            place: vec![setting.to_owned()],
-            why: why.into(),
-        }
-    }
-
-    pub(crate) fn within(self, section: &str, entry: impl ToString) -> Self {
-        Self {
-            place: [vec![section.to_owned(), entry.to_string()], self.place].concat(),
-            ..self
-        }
-    }
-}
-
-impl fmt::Display for SiteError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}: {}",
-            self.place.last().map_or("", String::as_str),
-            self.why
-        )
-    }
-}
-
-/// Checks a site. It cannot tell whether its names are free.
+/// Validates the settings of a site. This does not check whether its host names are free.
 pub fn check(settings: &SiteSettings) -> Result<(), SiteError> {
-    parts("", settings).map(drop)
+    parse_settings("", settings).map(drop)
 }
 
-/// Whether a site makes nodes call other servers, or restricts access. At an open node, anybody
-/// could change that.
+/// Returns whether a site makes nodes call other servers, or restricts access. At an open node,
+/// anybody could change these settings.
 pub fn needs_locked_node(settings: &SiteSettings) -> bool {
     !settings.origins.is_empty() || settings.rules.iter().any(restricts_access)
 }
 
-/// Whether a site could read what a cloud tells only the node's machine, such as its credentials.
-/// Some of these services rely on `X-Forwarded-For` to recognize a request that a proxy has passed
-/// on.
+/// Returns whether a site could reach a cloud's metadata service, which gives credentials to the
+/// node's machine.
+///
+/// That is so if an origin has the address of such a service, or if the site overrides
+/// `X-Forwarded-For`, by which some of these services recognize and refuse a proxied request.
 pub(crate) fn needs_admin_key(settings: &SiteSettings) -> bool {
-    let mut urls = settings.origins.values().flat_map(|origin| &origin.urls);
-    let of_origins = settings
-        .origins
+    let is_metadata_url = |url: &String| host_in(url).parse().is_ok_and(may_serve_metadata);
+    let origins = &settings.origins;
+    origins
         .values()
-        .flat_map(|origin| origin.request_headers.keys());
-    let mut headers = settings
-        .rules
-        .iter()
-        .flat_map(|rule| rule.request_headers.keys())
-        .chain(of_origins);
-    urls.any(|url| host_in(url).parse().is_ok_and(may_serve_metadata))
-        || headers.any(|name| as_gateways_read(&name.to_ascii_lowercase()) == "x-forwarded-for")
+        .any(|origin| origin.urls.iter().any(is_metadata_url))
+        || origins
+            .values()
+            .any(|origin| has_forwarded_for(&origin.request_headers))
+        || settings
+            .rules
+            .iter()
+            .any(|rule| has_forwarded_for(&rule.request_headers))
 }
 
-/// The host in a URL, without the brackets of an IPv6 address.
+/// Returns whether one of `headers` is `X-Forwarded-For`, in any spelling that a gateway accepts.
+fn has_forwarded_for(headers: &BTreeMap<String, String>) -> bool {
+    headers
+        .keys()
+        .any(|name| as_gateways_read(&name.to_ascii_lowercase()) == "x-forwarded-for")
+}
+
+/// Returns the host of `url` in lowercase, without the brackets of an IPv6 address. The result is
+/// empty if the URL is invalid.
 fn host_in(url: &str) -> String {
-    url.parse::<Uri>()
-        .unwrap_or_default()
-        .host()
-        .unwrap_or_default()
-        .trim_matches(['[', ']'])
-        .to_ascii_lowercase()
+    let url: Uri = url.parse().unwrap_or_default();
+    let host = url.host().unwrap_or_default();
+    host.trim_matches(['[', ']']).to_ascii_lowercase()
 }
 
-/// Whether a host is an address in a form that only some programs read, such as `0x7f.1`.
+/// Returns whether `host` is an IP address in a form that only some programs accept, such as
+/// `0x7f.1`.
 fn is_disguised_address(host: &str) -> bool {
     let is_number =
         |label: &str| label.starts_with("0x") || label.bytes().all(|byte| byte.is_ascii_digit());
     host.split('.').all(is_number) && host.parse::<IpAddr>().is_err()
 }
 
+/// Returns whether a rule requires an address or a password.
 fn restricts_access(rule: &SiteRule) -> bool {
     rule.allow.is_some() || rule.password.is_some()
 }
 
 impl Site {
-    /// It takes over the origins of `before` that have not changed.
+    /// Validates `record` and builds its site. An origin of the `previous` version of the site is
+    /// reused if its settings have not changed.
     pub(crate) fn new(
         record: &SiteRecord,
         cache: &Cache,
-        before: Option<&Self>,
+        previous: Option<&Self>,
     ) -> Result<Self, SiteError> {
-        let (rules, configs) = parts(&record.name, &record.settings)?;
+        let (rules, configs) = parse_settings(&record.name, &record.settings)?;
         let mut origins = BTreeMap::new();
         for config in configs {
-            let kept = before
-                .and_then(|site| site.origins.get(&config.name))
-                .filter(|origin| origin.config == config)
-                .cloned();
-            origins.insert(
-                config.name.clone(),
-                kept.unwrap_or_else(|| cache.origin(config)),
-            );
+            let name = config.name.clone();
+            let origin = match previous.and_then(|site| site.origins.get(&name)) {
+                Some(existing) if existing.config == config => Arc::clone(existing),
+                Some(_) | None => cache.origin(config),
+            };
+            origins.insert(name, origin);
         }
         Ok(Self { rules, origins })
     }
 
-    /// The origin that a proxy rule leads to, if an admin has allowed its target for the releases
-    /// or the previews that `name` shows. The caller refuses a target with a `..` segment.
+    /// Returns the origin that a proxy rule leads to, or `None` unless an admin has allowed the
+    /// rule's target for the releases or the previews that the host name `name` serves.
+    ///
+    /// The caller must refuse a target with a `..` segment.
     pub(crate) fn origin_for(&self, proxy: &Proxy, name: &SiteName) -> Option<&Arc<Origin>> {
-        let series = Series::of(name.preview.as_deref());
-        let allows_path = |given: &OriginSettings| {
-            series
-                .proxy_paths(given)
-                .iter()
-                .any(|prefix| is_within(proxy.bare_path(), prefix))
-        };
-        self.origins.values().find(|origin| {
-            let config = &origin.config;
-            // An origin that is meant for another name would lack that name's guards.
-            !self.rules.reserve_for_other_names(&config.name, name)
-                && config
-                    .urls
-                    .first()
-                    .is_some_and(|url| url.eq_ignore_ascii_case(&proxy.server))
-                && name
-                    .record
-                    .settings
-                    .origins
-                    .get(&config.name)
-                    .is_some_and(allows_path)
-        })
+        self.origins
+            .values()
+            .find(|origin| self.allows_proxy(&origin.config, proxy, name))
     }
 
-    /// A path with its query, as the cache stores it.
-    pub(crate) fn without_ignored_parameters(&self, name: &SiteName, path: &str) -> String {
-        let spellings = Spellings::of_request(path.split('?').next().unwrap_or_default());
-        let ignored = spellings.map(|spellings| {
-            self.rules
-                .decide(name, &spellings, &Asked::default())
-                .sharing
-                .ignore_query
-        });
-        without_parameters(path, ignored.unwrap_or_default()).unwrap_or_else(|| path.to_owned())
+    /// Returns whether a proxy rule may send requests for the host name `name` to `origin`.
+    fn allows_proxy(&self, origin: &OriginConfig, proxy: &Proxy, name: &SiteName) -> bool {
+        // The request would bypass the guards of the host name that the origin is meant for.
+        if self.rules.is_only_for_other_names(&origin.name, name) {
+            return false;
+        }
+        let is_same_server = origin
+            .urls
+            .first()
+            .is_some_and(|url| url.eq_ignore_ascii_case(&proxy.server));
+        if !is_same_server {
+            return false;
+        }
+
+        let Some(settings) = name.record.settings.origins.get(&origin.name) else {
+            return false;
+        };
+        let allowed_prefixes = Series::of(name.preview.as_deref()).proxy_paths(settings);
+        allowed_prefixes
+            .iter()
+            .any(|prefix| is_within(proxy.bare_path(), prefix))
+    }
+
+    /// Removes the query parameters that the rules ignore from `path_and_query`. The cache stores
+    /// the response under the result.
+    pub(crate) fn without_ignored_parameters(
+        &self,
+        name: &SiteName,
+        path_and_query: &str,
+    ) -> String {
+        let path = path_and_query.split('?').next().unwrap_or_default();
+        let ignored = match Spellings::of_request(path) {
+            Some(spellings) => {
+                let decision = self.rules.decide(name, &spellings, &Asked::default());
+                decision.sharing.ignore_query
+            }
+            None => &[],
+        };
+        without_parameters(path_and_query, ignored).unwrap_or_else(|| path_and_query.to_owned())
     }
 }
 
-fn parts(name: &str, settings: &SiteSettings) -> Result<(Rules, Vec<OriginConfig>), SiteError> {
+/// Validates the settings of the site `name`, and returns its rules and its origins.
+fn parse_settings(
+    name: &str,
+    settings: &SiteSettings,
+) -> Result<(Rules, Vec<OriginConfig>), SiteError> {
     check_names(settings)?;
-    if let Some(name) = settings
-        .anonymous_headers
-        .iter()
-        .find(|name| !may_be_anonymous(name))
-    {
-        return Err(SiteError::new(
-            "anonymous_headers",
-            format!("{name:?} is no name of a header, or always identifies a visitor"),
-        ));
+    for header in &settings.anonymous_headers {
+        if !may_be_anonymous(header) {
+            return Err(SiteError::new(
+                "anonymous_headers",
+                format!("{header:?} is no name of a header, or always identifies a visitor"),
+            ));
+        }
     }
+    let origins = parse_origins(name, settings)?;
+    let rules = parse_rules(settings)?;
+    Ok((rules, origins))
+}
+
+/// Validates the origins of the site `site_name`, and returns their configurations for the cache.
+fn parse_origins(site_name: &str, site: &SiteSettings) -> Result<Vec<OriginConfig>, SiteError> {
     let mut origins = Vec::new();
-    for (origin, given) in &settings.origins {
-        let config =
-            origin_config(given, settings).map_err(|error| error.within("origins", origin))?;
-        if origin == FILES || !is_label(origin) {
+    for (name, settings) in &site.origins {
+        let config = parse_origin(settings, site).map_err(|error| error.within("origins", name))?;
+        if name == FILES || !is_label(name) {
             let why =
                 "an origin needs a name of lowercase letters, digits and hyphens, other than files";
             return Err(SiteError {
-                place: vec!["origins".to_owned(), origin.clone()],
+                place: vec!["origins".to_owned(), name.clone()],
                 why: why.to_owned(),
             });
         }
         origins.push(OriginConfig {
-            site: name.to_owned(),
-            name: origin.clone(),
+            site: site_name.to_owned(),
+            name: name.clone(),
             ..config
         });
     }
-    let mut rules = Vec::new();
-    for (at, rule) in rules_of(settings.preset).iter().enumerate() {
-        rules.push(Rule::new(rule, format!("preset {}", at + 1), settings)?);
-    }
-    for (at, rule) in settings.rules.iter().enumerate() {
-        if settings.files == FileSource::Bucket && restricts_access(rule) {
-            let why = "a public bucket can also be read at the nodes' own addresses, so a rule \
-                       cannot protect it; publish releases instead";
-            return Err(SiteError::new(
-                if rule.allow.is_some() {
-                    "allow"
-                } else {
-                    "password"
-                },
-                why,
-            )
-            .within("rules", at));
-        }
-        rules.push(
-            Rule::new(rule, format!("rule {}", at + 1), settings)
-                .map_err(|error| error.within("rules", at))?,
-        );
-    }
-    Ok((Rules(rules), origins))
+    Ok(origins)
 }
 
-fn rules_of(preset: Option<Preset>) -> Vec<SiteRule> {
+/// Validates and returns the rules of a site: first those of its preset, then its own.
+fn parse_rules(site: &SiteSettings) -> Result<Rules, SiteError> {
+    let mut rules = Vec::new();
+    for (index, settings) in preset_rules(site.preset).iter().enumerate() {
+        rules.push(Rule::new(settings, format!("preset {}", index + 1), site)?);
+    }
+    for (index, settings) in site.rules.iter().enumerate() {
+        if site.files == FileSource::Bucket && restricts_access(settings) {
+            let setting = if settings.allow.is_some() {
+                "allow"
+            } else {
+                "password"
+            };
+            let why = "a public bucket can also be read at the nodes' own addresses, so a rule \
+                       cannot protect it; publish releases instead";
+            return Err(SiteError::new(setting, why).within("rules", index));
+        }
+        let rule = Rule::new(settings, format!("rule {}", index + 1), site)
+            .map_err(|error| error.within("rules", index))?;
+        rules.push(rule);
+    }
+    Ok(Rules(rules))
+}
+
+/// Returns the rules that a preset adds to a site.
+fn preset_rules(preset: Option<Preset>) -> Vec<SiteRule> {
     let text = match preset {
         Some(Preset::WordPress) => include_str!("presets/wordpress.toml"),
-        // It changes how the origins are treated, and needs no rule.
+        // The mirror preset changes how the origins are treated, and needs no rule.
         Some(Preset::Mirror) | None => return Vec::new(),
     };
     toml::from_str::<SiteSettings>(text)
@@ -251,21 +243,20 @@ fn rules_of(preset: Option<Preset>) -> Vec<SiteRule> {
         .rules
 }
 
+/// Validates the host names in the `domains` and `redirect_from` of a site.
 fn check_names(settings: &SiteSettings) -> Result<(), SiteError> {
-    let wrong = |name: &str| {
-        format!("{name:?} is no host name in lowercase with a dot, such as www.example.org")
-    };
-    let is_domain = |name: &str| name.contains('.') && is_host_name(name);
-    if let Some(name) = settings.domains.iter().find(|name| {
-        !is_domain(name.strip_prefix("*.").map_or(name, |parent| parent)) && *name != "*.localhost"
-    }) {
-        return Err(SiteError::new("domains", wrong(name)));
+    for name in &settings.domains {
+        let without_wildcard = name.strip_prefix("*.").unwrap_or(name);
+        if !is_domain(without_wildcard) && name != "*.localhost" {
+            return Err(invalid_domain("domains", name));
+        }
     }
-    if let Some(name) = settings.redirect_from.iter().find(|name| !is_domain(name)) {
-        return Err(SiteError::new("redirect_from", wrong(name)));
+
+    let redirected = &settings.redirect_from;
+    if let Some(name) = redirected.iter().find(|name| !is_domain(name)) {
+        return Err(invalid_domain("redirect_from", name));
     }
-    if let Some(name) = settings
-        .redirect_from
+    if let Some(name) = redirected
         .iter()
         .find(|name| settings.domains.contains(name))
     {
@@ -274,12 +265,13 @@ fn check_names(settings: &SiteSettings) -> Result<(), SiteError> {
             format!("{name} is in domains too; remove it from one of them"),
         ));
     }
-    if !settings.redirect_from.is_empty() && settings.main_domain().is_none() {
+    if !redirected.is_empty() && settings.main_domain().is_none() {
         return Err(SiteError::new(
             "redirect_from",
             "there is no domain to redirect to; add one to domains",
         ));
     }
+
     if settings.names().count() > MAX_NAMES {
         return Err(SiteError::new(
             "domains",
@@ -289,86 +281,34 @@ fn check_names(settings: &SiteSettings) -> Result<(), SiteError> {
     Ok(())
 }
 
-fn origin_config(given: &OriginSettings, site: &SiteSettings) -> Result<OriginConfig, SiteError> {
-    let urls = Vec::from_iter(
-        given
-            .urls
-            .iter()
-            .map(|url| url.trim_end_matches('/').to_owned()),
-    );
-    // The error does not repeat the URL, which may contain a password.
-    if urls.is_empty()
-        || !urls
-            .iter()
-            .all(|url| is_base_url(url) && has_valid_port(url))
-    {
-        return Err(SiteError::new(
-            "urls",
-            "give each a scheme, a host and perhaps a port, without a path, such as https://10.0.0.5:8443",
-        ));
-    }
-    if urls.iter().any(|url| is_disguised_address(&host_in(url))) {
-        return Err(SiteError::new(
-            "urls",
-            "write an IPv4 address as four decimal numbers, such as 10.0.0.5",
-        ));
-    }
-    if given
-        .host
-        .as_ref()
-        .is_some_and(|host| !is_base_url(&format!("http://{host}")))
-    {
-        return Err(SiteError::new(
-            "host",
-            "expected a host name, perhaps with a port",
-        ));
-    }
-    if given.sni.as_deref().is_some_and(|name| !is_host_name(name)) {
-        return Err(SiteError::new("sni", "expected a host name in lowercase"));
-    }
-    if given
-        .ca
-        .as_deref()
-        .is_some_and(|pem| authorities_in(pem).is_none() || pem.contains("PRIVATE KEY"))
-    {
-        return Err(SiteError::new(
-            "ca",
-            "expected the text of certificates in PEM, without a key, and not the name of a file",
-        ));
-    }
-    for (name, value) in &given.request_headers {
+fn invalid_domain(setting: &str, name: &str) -> SiteError {
+    let why = format!("{name:?} is no host name in lowercase with a dot, such as www.example.org");
+    SiteError::new(setting, why)
+}
+
+/// Validates one origin of `site`, and returns its configuration. The caller fills in the names of
+/// the site and of the origin.
+fn parse_origin(settings: &OriginSettings, site: &SiteSettings) -> Result<OriginConfig, SiteError> {
+    let urls = parse_urls(&settings.urls)?;
+    check_host_and_tls(settings)?;
+    for (name, value) in &settings.request_headers {
         check_request_header(name, value).map_err(|why| SiteError::new("request_headers", why))?;
     }
-    for (setting, paths) in [
-        ("proxy_paths", &given.proxy_paths),
-        ("preview_proxy_paths", &given.preview_proxy_paths),
-    ] {
-        if paths.iter().any(|path| {
-            path.contains(['?', '#', '*', ':']) || Spellings::of_request(path).is_none()
-        }) {
-            return Err(SiteError::new(
-                setting,
-                "expected the beginning of a path, such as /api/, without a *, a placeholder or a \
-                 query",
-            ));
-        }
-    }
-    let timeout = duration("timeout", given.timeout.as_deref())?.unwrap_or(TIMEOUT);
+    check_path_prefixes("proxy_paths", &settings.proxy_paths)?;
+    check_path_prefixes("preview_proxy_paths", &settings.preview_proxy_paths)?;
+    let timeout = parse_duration("timeout", settings.timeout.as_deref())?.unwrap_or(TIMEOUT);
     if timeout.is_zero() {
         return Err(SiteError::new("timeout", "it must be at least a second"));
     }
+
     Ok(OriginConfig {
-        domain: site
-            .main_domain()
-            .map(str::to_owned)
-            .or_else(|| Some(site.domains.first()?.replace('*', "www")))
-            .unwrap_or_default(),
+        domain: representative_domain(site),
         urls,
         timeout,
-        host: given.host.clone(),
-        sni: given.sni.clone(),
-        ca: given.ca.clone(),
-        shield: given.shield.clone(),
+        host: settings.host.clone(),
+        sni: settings.sni.clone(),
+        ca: settings.ca.clone(),
+        shield: settings.shield.clone(),
         is_mirror: site.preset == Some(Preset::Mirror),
         anonymous_headers: site
             .anonymous_headers
@@ -379,39 +319,111 @@ fn origin_config(given: &OriginSettings, site: &SiteSettings) -> Result<OriginCo
     })
 }
 
-/// The value of a setting that is a duration in whole seconds.
-pub(crate) fn duration(setting: &str, text: Option<&str>) -> Result<Option<Duration>, SiteError> {
-    let Some(text) = text else { return Ok(None) };
-    let Span(duration) = text
-        .parse()
-        .map_err(|why: String| SiteError::new(setting, why))?;
-    if duration > MAX_DURATION || duration.subsec_nanos() > 0 {
+/// Validates the `urls` of an origin, and returns them without trailing slashes.
+fn parse_urls(texts: &[String]) -> Result<Vec<String>, SiteError> {
+    let urls: Vec<String> = texts
+        .iter()
+        .map(|url| url.trim_end_matches('/').to_owned())
+        .collect();
+
+    // The errors do not repeat the URL, which may contain a password.
+    let are_valid = urls
+        .iter()
+        .all(|url| is_base_url(url) && has_valid_port(url));
+    if urls.is_empty() || !are_valid {
+        let why = "give each a scheme, a host and perhaps a port, without a path, such as \
+                   https://10.0.0.5:8443";
+        return Err(SiteError::new("urls", why));
+    }
+    if urls.iter().any(|url| is_disguised_address(&host_in(url))) {
         return Err(SiteError::new(
-            setting,
-            "use whole seconds, and at most ten years",
+            "urls",
+            "write an IPv4 address as four decimal numbers, such as 10.0.0.5",
         ));
     }
-    Ok(Some(duration))
+    Ok(urls)
 }
 
+/// Validates the `host`, `sni` and `ca` settings of an origin.
+fn check_host_and_tls(settings: &OriginSettings) -> Result<(), SiteError> {
+    if let Some(host) = &settings.host
+        && !is_base_url(&format!("http://{host}"))
+    {
+        return Err(SiteError::new(
+            "host",
+            "expected a host name, perhaps with a port",
+        ));
+    }
+    if let Some(name) = &settings.sni
+        && !is_host_name(name)
+    {
+        return Err(SiteError::new("sni", "expected a host name in lowercase"));
+    }
+    if let Some(pem) = &settings.ca
+        && (authorities_in(pem).is_none() || pem.contains("PRIVATE KEY"))
+    {
+        return Err(SiteError::new(
+            "ca",
+            "expected the text of certificates in PEM, without a key, and not the name of a file",
+        ));
+    }
+    Ok(())
+}
+
+/// Checks that each of `prefixes`, the values of `setting`, is the beginning of a plain path.
+fn check_path_prefixes(setting: &str, prefixes: &[String]) -> Result<(), SiteError> {
+    for prefix in prefixes {
+        if prefix.contains(['?', '#', '*', ':']) || Spellings::of_request(prefix).is_none() {
+            return Err(SiteError::new(
+                setting,
+                "expected the beginning of a path, such as /api/, without a *, a placeholder or a \
+                 query",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the main domain of a site. If the site has only wildcard domains, returns the first one
+/// with `www` in place of its star. If it has no domain, returns an empty string.
+fn representative_domain(site: &SiteSettings) -> String {
+    if let Some(domain) = site.main_domain() {
+        return domain.to_owned();
+    }
+    match site.domains.first() {
+        Some(wildcard) => wildcard.replace('*', "www"),
+        None => String::new(),
+    }
+}
+
+/// Returns whether `name` is a valid header name that does not always identify a visitor.
 fn may_be_anonymous(name: &str) -> bool {
     HeaderName::try_from(name)
         .is_ok_and(|name| !["authorization", "cookie"].contains(&name.as_str()))
 }
 
+/// Returns whether `url` has a valid port or none at all.
 fn has_valid_port(url: &str) -> bool {
-    url.parse::<Uri>().is_ok_and(|url| {
-        url.port().is_some()
-            || url
-                .authority()
-                .is_some_and(|authority| authority.as_str() == authority.host())
-    })
+    let Ok(url) = url.parse::<Uri>() else {
+        return false;
+    };
+    let Some(authority) = url.authority() else {
+        return false;
+    };
+    let has_only_host = authority.as_str() == authority.host();
+    has_only_host || authority.port().is_some()
+}
+
+fn is_domain(name: &str) -> bool {
+    name.contains('.') && is_host_name(name)
 }
 
 fn is_host_name(name: &str) -> bool {
     name.len() <= 253 && name.split('.').all(is_label)
 }
 
+/// Returns whether `label` consists of lowercase letters, digits and hyphens, like a label of a
+/// host name.
 fn is_label(label: &str) -> bool {
     !label.is_empty()
         && label
@@ -425,6 +437,8 @@ pub(crate) mod tests {
 
     /// The rules of a site file.
     pub(crate) fn rules_in(text: &str) -> Rules {
-        parts("site", &toml::from_str(text).unwrap()).unwrap().0
+        parse_settings("site", &toml::from_str(text).unwrap())
+            .unwrap()
+            .0
     }
 }

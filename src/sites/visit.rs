@@ -2,8 +2,8 @@
 //!
 //! 1. Pages under a site's name may run scripts, which can send any request to it. So no API
 //!    answers there.
-//! 2. A site whose record does not pass the checks is not served, because the setting may be meant
-//!    to protect it.
+//! 2. A site whose record is invalid is not served, because the invalid setting may be meant to
+//!    protect it.
 
 use std::sync::Arc;
 
@@ -29,35 +29,37 @@ use crate::guards::Checks;
 use crate::overrides::PathOverrides;
 use crate::releases::with_asked;
 use crate::responses::{apply_site_rules, make_private, redirect};
+use crate::rules::Decision;
 use crate::site::{Site, needs_locked_node};
 use crate::{Sites, pacing};
 
-/// What the HTTP API does for a visit: it knows keys, and how to send an object.
+/// What a visit needs from the HTTP API, which knows the access keys and can send a bucket's
+/// objects.
 pub trait Files {
-    /// The response for an error.
+    /// Converts an error to its response.
     fn problem(&self, error: Error) -> Problem;
 
-    /// Admits a request that goes to an origin. Unless `has_site_password`, it fails if that has a
-    /// key of the network.
+    /// Admits a request that goes to an origin. Fails if the request has an access key of this
+    /// network, which the origin must not see. That is not checked if `has_site_password` is true.
     fn admit_for_origin(&self, has_site_password: bool) -> Result<(), Error>;
 
     /// Admits a request for the files of a series, which everybody may read.
     fn admit_for_release(&self, series: Series) -> Result<(), Error>;
 
-    /// The answer to a request for the site's files that needs none of them: it is no read, or for
-    /// the style of an error page.
+    /// Answers a request that needs none of the site's files: one that is not a `GET` or `HEAD`, or
+    /// one for an asset of the node's error pages. Returns `None` for any other request.
     fn without_file(&self) -> Option<Result<HttpResponse, Problem>>;
 
-    /// Answers from the bucket as it is, as far as the client may read it.
+    /// Answers directly from the objects of the bucket, as far as the client may read them.
     fn plain(&self) -> impl Future<Output = HttpResponse>;
 
-    /// Answers with an object of a release.
+    /// Answers with the object `key` of a release, and with `status`.
     fn object(&self, key: String, status: u16)
     -> impl Future<Output = Result<HttpResponse, Error>>;
 }
 
-/// Marks a request whose path leads to an origin, in its extensions, even if a guard then refuses
-/// the request.
+/// A request extension that marks a request whose path leads to an origin. It is set even if a
+/// guard then refuses the request.
 pub struct ForOrigin;
 
 /// A request under the name of a site.
@@ -70,20 +72,21 @@ pub struct Visit<'a, F> {
     pub worker: &'a Data<Worker>,
     /// The request.
     pub request: &'a HttpRequest,
-    /// What its host name leads to.
+    /// The request's host name, with the record of its site.
     pub name: &'a SiteName,
     /// The site's bucket.
     pub files: F,
 }
 
 impl<F: Files> Visit<'_, F> {
-    /// Answers the request.
+    /// Answers the request, compresses the response, and counts it in the site's metrics.
     pub async fn serve(&self, body: Payload) -> HttpResponse {
         let request = self.request;
         let mut answer = self
             .answer(body)
             .await
             .unwrap_or_else(HttpResponse::from_error);
+
         if self.name.preview.is_some() {
             answer.headers_mut().insert(
                 HeaderName::from_static("x-robots-tag"),
@@ -94,6 +97,7 @@ impl<F: Files> Visit<'_, F> {
             // Over HTTP/2, an empty body would be announced with a length of 0.
             answer = answer.set_body(BoxBody::new(body::None::new()));
         }
+
         let answer = self.worker.compress(request, answer).await;
         metrics::count_for_site(request, &self.name.domain);
         if request.version() == Version::HTTP_2 {
@@ -103,57 +107,31 @@ impl<F: Files> Visit<'_, F> {
         }
     }
 
+    /// Applies the site's rules to the request, gets the response from the source that they choose,
+    /// and sets their response headers.
     async fn answer(&self, body: Payload) -> Result<HttpResponse, Problem> {
         let site = self.site()?;
-        let path = Spellings::of_request(self.request.path())
-            .filter(|_| self.request.method() != Method::CONNECT)
-            .ok_or_else(unclear_path)?;
+        if self.request.method() == Method::CONNECT {
+            return Err(unclear_path());
+        }
+        let path = Spellings::of_request(self.request.path()).ok_or_else(unclear_path)?;
         if let Some(answer) = self.redirect_to_main_domain() {
             return Ok(answer);
         }
+
         let decision = with_asked(self.request, &self.name.host, |asked| {
             site.rules.decide(self.name, &path, asked)
         });
         if decision.origin.is_some() {
             self.request.extensions_mut().insert(ForOrigin);
         }
+
+        // A refusal or another error gets the rules' headers too.
         let mut checks = Checks::new(self.request, self.name, &site.rules, &self.sites.passwords);
-        let answering = async {
-            checks.pass(&path, &[]).await?;
-            if let Some((location, status)) = &decision.redirect {
-                return Ok(redirect(location, *status));
-            }
-            match decision.origin.and_then(|name| site.origins.get(name)) {
-                Some(origin) => {
-                    let passwords = self
-                        .sites
-                        .live_passwords(self.service, self.name)
-                        .await
-                        .map_err(|error| self.files.problem(error))?;
-                    let overrides = PathOverrides::of(self.request);
-                    for path in [&path].into_iter().chain(&overrides.paths) {
-                        checks.pass(path, &passwords).await?;
-                    }
-                    let keeps_path_override =
-                        overrides.may_be_sent(&site.rules, self.name, &decision);
-                    let destination =
-                        self.destination(origin, decision.terms.clone(), decision.sharing, &checks);
-                    self.ask(
-                        Destination {
-                            keeps_path_override,
-                            ..destination
-                        },
-                        body,
-                    )
-                    .await
-                }
-                None if self.name.record.settings.files == FileSource::Releases => {
-                    Box::pin(self.release(&site, &decision, &path, &mut checks, body)).await
-                }
-                None => Box::pin(self.bucket()).await,
-            }
-        };
-        let mut answer = answering.await.unwrap_or_else(HttpResponse::from_error);
+        let mut answer = self
+            .serve_source(&site, &decision, &path, &mut checks, body)
+            .await
+            .unwrap_or_else(HttpResponse::from_error);
         apply_site_rules(&mut answer, &decision.response_headers);
         if checks.is_restricted {
             make_private(answer.headers_mut());
@@ -161,17 +139,62 @@ impl<F: Files> Visit<'_, F> {
         Ok(answer)
     }
 
+    /// Checks the guards of `path`, and then answers as `decision` says: with a redirect, from an
+    /// origin, or from the site's files.
+    async fn serve_source(
+        &self,
+        site: &Site,
+        decision: &Decision<'_>,
+        path: &Spellings,
+        checks: &mut Checks<'_>,
+        body: Payload,
+    ) -> Result<HttpResponse, Problem> {
+        checks.check(path, &[]).await?;
+        if let Some((location, status)) = &decision.redirect {
+            return Ok(redirect(location, *status));
+        }
+        let Some(origin) = decision.origin.and_then(|name| site.origins.get(name)) else {
+            return if self.name.record.settings.files == FileSource::Releases {
+                Box::pin(self.serve_release(site, decision, path, checks, body)).await
+            } else {
+                Box::pin(self.serve_bucket()).await
+            };
+        };
+
+        // The passwords of the live release protect the origin too, and a header that overrides the
+        // path must not bypass any guard.
+        let passwords = self
+            .sites
+            .live_passwords(self.service, self.name)
+            .await
+            .map_err(|error| self.files.problem(error))?;
+        let overrides = PathOverrides::of(self.request);
+        checks.check(path, &passwords).await?;
+        for other_path in &overrides.paths {
+            checks.check(other_path, &passwords).await?;
+        }
+
+        let destination = Destination {
+            keeps_path_override: overrides.may_be_sent(&site.rules, self.name, decision),
+            ..self.destination(origin, decision.terms.clone(), decision.sharing, checks)
+        };
+        self.forward(destination, body).await
+    }
+
+    /// Returns the request's site. Fails if this node's record of the site may be outdated, if the
+    /// site is unsafe on an open node, or if it is invalid.
     fn site(&self) -> Result<Arc<Site>, Problem> {
         let record = &self.name.record;
         let settings = &self.service.settings;
-        // The record may be one from a backup, without a password that was added later.
-        settings
-            .joining
-            .check(Duty::Clients)
-            .map_err(|error| self.files.problem(error))?;
+        let problem = |error| self.files.problem(error);
+
+        // Until the node has caught up, its record may lack a password that was added later, for
+        // example if it comes from a backup.
+        settings.joining.check(Duty::Clients).map_err(problem)?;
         self.service
             .require_current_access(Resource::Bucket(&record.name))
-            .map_err(|error| self.files.problem(error))?;
+            .map_err(problem)?;
+
         if settings.is_exposed && needs_locked_node(&record.settings) {
             return Err(Problem::internal(format_args!(
                 "the site {} has origins or restrictions, but this node is open",
@@ -186,34 +209,35 @@ impl<F: Files> Visit<'_, F> {
         })
     }
 
+    /// Returns a redirect to the site's main domain if the request's host name is in
+    /// `redirect_from`.
     fn redirect_to_main_domain(&self) -> Option<HttpResponse> {
         let settings = &self.name.record.settings;
-        let domain = settings
-            .main_domain()
-            .filter(|_| settings.redirect_from.contains(&self.name.host))?;
-        let scheme = if is_https(self.request) {
-            "https"
-        } else {
-            "http"
+        if !settings.redirect_from.contains(&self.name.host) {
+            return None;
+        }
+
+        let request = self.request;
+        let domain = settings.main_domain()?;
+        let scheme = if is_https(request) { "https" } else { "http" };
+        let port = match host_port(request.head()) {
+            Some(port) => format!(":{port}"),
+            None => String::new(),
         };
-        let port = host_port(self.request.head())
-            .map(|port| format!(":{port}"))
-            .unwrap_or_default();
-        let path = self
-            .request
+        let path = request
             .uri()
             .path_and_query()
             .map_or("/", |path| path.as_str());
+        // After a 301, a client may change the method to GET. After a 308 it must not.
+        let status = if request.method().is_safe() { 301 } else { 308 };
         Some(redirect(
             &format!("{scheme}://{domain}{port}{path}"),
-            if self.request.method().is_safe() {
-                301
-            } else {
-                308
-            },
+            status,
         ))
     }
 
+    /// Returns the destination of a request to `origin`. It removes any header that overrides the
+    /// path.
     pub(crate) fn destination<'a>(
         &'a self,
         origin: &'a Arc<Origin>,
@@ -231,7 +255,8 @@ impl<F: Files> Visit<'_, F> {
         }
     }
 
-    pub(crate) async fn ask(
+    /// Admits the request for an origin, and answers it through the cache.
+    pub(crate) async fn forward(
         &self,
         destination: Destination<'_>,
         body: Payload,
@@ -242,15 +267,20 @@ impl<F: Files> Visit<'_, F> {
         gossip_cdn_cache::serve(Data::clone(self.worker), destination, self.request, body).await
     }
 
-    async fn bucket(&self) -> Result<HttpResponse, Problem> {
-        match self.files.without_file() {
-            Some(answer) => answer,
-            None if self.name.preview.is_some() => Err(self.files.problem(no_page())),
-            None => Ok(self.files.plain().await),
+    /// Answers from the objects of the bucket, for a site without releases.
+    async fn serve_bucket(&self) -> Result<HttpResponse, Problem> {
+        if let Some(answer) = self.files.without_file() {
+            return answer;
         }
+        // Only a site with releases has previews.
+        if self.name.preview.is_some() {
+            return Err(self.files.problem(no_page()));
+        }
+        Ok(self.files.plain().await)
     }
 }
 
+/// Returns the response for a path that servers could interpret in different ways.
 pub(crate) fn unclear_path() -> Problem {
     Problem::new(
         StatusCode::BAD_REQUEST,
