@@ -1,17 +1,18 @@
-//! The file with the statistics of this node. It is apart from the store, so nothing in it is
-//! replicated, and its loss harms nothing else. All functions block.
+//! The file with the statistics of this node. It is separate from the store, so nothing in it is
+//! replicated, and losing it harms nothing else. All functions block.
 //!
 //! A row is JSON in a zstd frame with a checksum. A damaged file is replaced by an empty one.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
+use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 
 use gossip_cdn_schema::site::traffic::{Counts, Subject};
 use redb::{
     Database, Error, ReadTransaction, ReadableDatabase as _, ReadableTable as _, Table,
-    TableDefinition, TableError,
+    TableDefinition, TableError, WriteTransaction,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -19,14 +20,14 @@ use serde::{Deserialize, Serialize};
 use crate::periods::{self, Resolution, Window, start_of};
 use crate::summary::{Merge, Summary};
 
-/// The subject, the length of the period, and its beginning.
+/// The key of a row: the subject, the length of the period, and its start. Times are in seconds.
 type Key<'a> = (&'a str, u64, u64);
 type Definition = TableDefinition<'static, Key<'static>, &'static [u8]>;
 
 const SERIES: Definition = TableDefinition::new("series");
 const SUMMARIES: Definition = TableDefinition::new("summaries");
 /// The memory for the pages of the file, in bytes.
-const CACHE: usize = 1 << 20;
+const CACHE_BYTES: usize = 1 << 20;
 
 /// Summaries by the beginning of their minute, and by their subject.
 pub(crate) type Minutes = BTreeMap<u64, BTreeMap<Subject, Summary>>;
@@ -35,10 +36,11 @@ pub(crate) type Minutes = BTreeMap<u64, BTreeMap<Subject, Summary>>;
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Excerpt {
     pub(crate) summary: Summary,
-    /// By the beginning of each period that had requests.
+    /// The counts of each period that had requests, by the start of the period.
     pub(crate) series: BTreeMap<u64, Counts>,
 }
 
+/// The database file with this node's statistics.
 pub(crate) struct TrafficFile {
     path: PathBuf,
     /// `None` before its first use, and after an error.
@@ -53,78 +55,63 @@ impl TrafficFile {
         }
     }
 
-    /// Adds all of these to their periods durably, or none.
+    /// Adds the summaries of `minutes` to all periods that contain them, in one durable
+    /// transaction.
     pub(crate) fn add(&mut self, minutes: &Minutes) -> Result<(), Error> {
         self.with_database(|database| {
             let transaction = database.begin_write()?;
-            for (minute, subjects) in minutes {
+            for (&minute, subjects) in minutes {
                 let mut series = transaction.open_table(SERIES)?;
                 let mut summaries = transaction.open_table(SUMMARIES)?;
                 for (subject, summary) in subjects {
+                    let name = subject.to_string();
                     merge_into(
                         &mut series,
                         &periods::SERIES,
-                        &subject.to_string(),
-                        *minute,
+                        &name,
+                        minute,
                         &summary.counts,
                     )?;
-                    merge_into(
-                        &mut summaries,
-                        &periods::SUMMARIES,
-                        &subject.to_string(),
-                        *minute,
-                        summary,
-                    )?;
+                    merge_into(&mut summaries, &periods::SUMMARIES, &name, minute, summary)?;
                 }
             }
             Ok(transaction.commit()?)
         })
     }
 
+    /// Returns the saved traffic of `subject` in `window`.
     pub(crate) fn read(&mut self, subject: &Subject, window: Window) -> Result<Excerpt, Error> {
         let mut excerpt = Excerpt::default();
-        if self.path.exists() {
-            let name = subject.to_string();
-            let ends = |step| [window.from, window.last].map(|start| (name.as_str(), step, start));
-            self.with_database(|database| {
-                let transaction = database.begin_read()?;
-                visit(
-                    &transaction,
-                    SUMMARIES,
-                    ends(window.summary_step),
-                    |_, summary| excerpt.summary.merge(&summary),
-                )?;
-                visit(
-                    &transaction,
-                    SERIES,
-                    ends(window.series_step),
-                    |start, counts| _ = excerpt.series.insert(start, counts),
-                )
-            })?;
+        if !self.path.exists() {
+            return Ok(excerpt);
         }
+
+        let name = subject.to_string();
+        let keys_in_window =
+            |step| (name.as_str(), step, window.from)..=(name.as_str(), step, window.last);
+        self.with_database(|database| {
+            let transaction = database.begin_read()?;
+            let summary_keys = keys_in_window(window.summary_step);
+            visit_rows(&transaction, SUMMARIES, summary_keys, |_, summary| {
+                excerpt.summary.merge(&summary);
+            })?;
+            let series_keys = keys_in_window(window.series_step);
+            visit_rows(&transaction, SERIES, series_keys, |start, counts| {
+                excerpt.series.insert(start, counts);
+            })
+        })?;
         Ok(excerpt)
     }
 
-    /// Removes the periods that are no longer kept at that time.
+    /// Removes the periods that have expired at `now`, which is in seconds since 1970.
     pub(crate) fn expire(&mut self, now: u64) -> Result<(), Error> {
         if !self.path.exists() {
             return Ok(());
         }
         self.with_database(|database| {
             let transaction = database.begin_write()?;
-            for (table, resolutions) in [
-                (SERIES, &periods::SERIES[..]),
-                (SUMMARIES, &periods::SUMMARIES),
-            ] {
-                let is_kept = |step, age| {
-                    resolutions
-                        .iter()
-                        .any(|resolution| resolution.step == step && age < resolution.kept)
-                };
-                transaction
-                    .open_table(table)?
-                    .retain(|(_, step, start), _| is_kept(step, now.saturating_sub(start)))?;
-            }
+            remove_expired(&transaction, SERIES, &periods::SERIES, now)?;
+            remove_expired(&transaction, SUMMARIES, &periods::SUMMARIES, now)?;
             Ok(transaction.commit()?)
         })
     }
@@ -133,69 +120,116 @@ impl TrafficFile {
         self.database = None;
     }
 
+    /// Runs `work` on the database. If the file turns out to be damaged, this fails and deletes
+    /// the file, so that the next call starts with an empty one.
     fn with_database(
         &mut self,
         work: impl FnOnce(&Database) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let attempt = || {
-            let database = self.database.take().map_or_else(
-                || Database::builder().set_cache_size(CACHE).create(&self.path),
-                Ok,
-            )?;
-            work(&database).map(|()| self.database = Some(database))
+        // redb may panic at a damaged page.
+        let result = match catch_unwind(AssertUnwindSafe(|| self.open_and_run(work))) {
+            Ok(result) => result,
+            Err(_panic) => Err(Error::Corrupted("a page is not valid".to_owned())),
         };
-        // The library may panic at a damaged page.
-        let result = catch_unwind(AssertUnwindSafe(attempt))
-            .unwrap_or_else(|_| Err(Error::Corrupted("a page is not valid".to_owned())));
-        let is_of_system = |error: &Error| {
-            matches!(error, Error::PreviousIo)
-                || matches!(error, Error::Io(cause) if cause.raw_os_error().is_some())
-        };
-        if let Some(error) = result.as_ref().err().filter(|error| !is_of_system(error)) {
-            tracing::error!(file = %self.path.display(), "the statistics of this node are damaged, and begin again: {error}");
+        if let Err(error) = &result
+            && !is_os_error(error)
+        {
+            tracing::error!(
+                file = %self.path.display(),
+                "the statistics of this node are damaged, and begin again: {error}"
+            );
             std::fs::remove_file(&self.path)?;
         }
         result
     }
+
+    /// Opens the database if necessary, and runs `work` on it. It stays open only if `work`
+    /// succeeds.
+    fn open_and_run(
+        &mut self,
+        work: impl FnOnce(&Database) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let database = match self.database.take() {
+            Some(database) => database,
+            None => Database::builder()
+                .set_cache_size(CACHE_BYTES)
+                .create(&self.path)?,
+        };
+        work(&database)?;
+        self.database = Some(database);
+        Ok(())
+    }
 }
 
+/// Returns whether `error` comes from the operating system, such as a full disk, rather than from
+/// the content of the file.
+fn is_os_error(error: &Error) -> bool {
+    if let Error::Io(cause) = error {
+        return cause.raw_os_error().is_some();
+    }
+    matches!(error, Error::PreviousIo)
+}
+
+/// Adds `value` to the row of the period that contains `minute`, once for each resolution.
 fn merge_into<T: Merge + Serialize + DeserializeOwned>(
     table: &mut Table<'_, Key<'static>, &'static [u8]>,
     resolutions: &[Resolution],
     subject: &str,
     minute: u64,
-    more: &T,
+    value: &T,
 ) -> Result<(), Error> {
-    for Resolution { step, .. } in resolutions {
-        let key = (subject, *step, start_of(minute, *step));
-        let mut sum: T = table
-            .get(key)?
-            .map(|row| decode(row.value()))
-            .transpose()?
-            .unwrap_or_default();
-        sum.merge(more);
+    for resolution in resolutions {
+        let key = (subject, resolution.step, start_of(minute, resolution.step));
+        let mut sum = match table.get(key)? {
+            Some(row) => decode(row.value())?,
+            None => T::default(),
+        };
+        sum.merge(value);
         table.insert(key, encode(&sum)?.as_slice())?;
     }
     Ok(())
 }
 
-fn visit<T: DeserializeOwned>(
+/// Removes the rows of `table` that are older than their resolution keeps them.
+fn remove_expired(
+    transaction: &WriteTransaction,
+    table: Definition,
+    resolutions: &[Resolution],
+    now: u64,
+) -> Result<(), Error> {
+    transaction
+        .open_table(table)?
+        .retain(|(_, step, start), _| {
+            let age = now.saturating_sub(start);
+            resolutions
+                .iter()
+                .any(|resolution| resolution.step == step && age < resolution.retention)
+        })?;
+    Ok(())
+}
+
+/// Calls `on_row` with the start of the period and the decoded value of each row in `keys`. A table
+/// that does not exist has no rows.
+fn visit_rows<T: DeserializeOwned>(
     transaction: &ReadTransaction,
     table: Definition,
-    [first, last]: [Key<'_>; 2],
+    keys: RangeInclusive<Key<'_>>,
     mut on_row: impl FnMut(u64, T),
 ) -> Result<(), Error> {
     let table = match transaction.open_table(table) {
+        Ok(table) => table,
         Err(TableError::TableDoesNotExist(_)) => return Ok(()),
-        opened => opened?,
+        Err(error) => return Err(error.into()),
     };
-    for row in table.range(first..=last)? {
+    for row in table.range(keys)? {
         let (key, value) = row?;
-        on_row(key.value().2, decode(value.value())?);
+        let (_, _, start) = key.value();
+        on_row(start, decode(value.value())?);
     }
     Ok(())
 }
 
+/// Serializes `value` as JSON in a zstd frame with a checksum.
 pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
     let json = serde_json::to_vec(value)?;
     let mut encoder = zstd::Encoder::new(Vec::new(), 1)?;
@@ -205,6 +239,7 @@ pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
     encoder.finish()
 }
 
+/// Parses what [`encode`] has written. Fails if the checksum does not match.
 pub(crate) fn decode<T: DeserializeOwned>(row: &[u8]) -> io::Result<T> {
     Ok(serde_json::from_slice(&zstd::decode_all(row)?)?)
 }

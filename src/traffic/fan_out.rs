@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use actix_web::http::Method;
+use futures_util::FutureExt as _;
 use futures_util::future::{join, join_all};
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::calls::Target;
@@ -12,66 +13,76 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-/// How long a node may take.
+/// How long a node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest answer, in bytes: a full tail of the longest lines fits.
 const MAX_ANSWER: usize = 32 << 20;
 
-/// Each node of the owner is in exactly one of these lists.
+/// The answers of the owner's nodes. Each node is in exactly one of the two lists.
 pub(crate) struct Answers<T> {
     pub(crate) received: Vec<(NodeId, T)>,
-    /// Base URLs.
+    /// The base URLs of the nodes that have not answered.
     pub(crate) missing: Vec<String>,
 }
 
-/// `own` is this node's answer. Nodes that are known to be down are not waited for.
+impl<T> Answers<T> {
+    fn add(&mut self, node: NodeId, address: String, answer: Option<T>) {
+        match answer {
+            Some(answer) => self.received.push((node, answer)),
+            None => self.missing.push(address),
+        }
+    }
+}
+
+/// Sends `question` to all other nodes of the owner, and computes `local_answer` meanwhile. A node
+/// counts as missing if it fails or takes too long, and immediately if it is known to be down.
 pub(crate) async fn ask_all<T: DeserializeOwned>(
     service: &Service,
     call: OwnerCall,
     question: &impl Serialize,
-    own: impl Future<Output = Option<T>>,
+    local_answer: impl Future<Output = Option<T>>,
 ) -> Result<Answers<T>, Error> {
-    let ask = async |target: &Target| {
-        let response = service
-            .peers
-            .request(Method::POST, service.id(), target, call)
-            .timeout(TIMEOUT)
-            .send_json(question)
-            .await;
-        response
-            .ok()
-            .filter(|response| response.status().is_success())?
-            .json()
-            .limit(MAX_ANSWER)
-            .await
-            .ok()
-    };
-    let others = service
-        .own_members()
-        .await?
-        .into_iter()
-        .map(async |(id, state, target)| {
-            let answer = if state.is_live() {
-                timeout(TIMEOUT, ask(&target)).await.ok().flatten()
-            } else {
-                None
-            };
-            (id, target.address, answer)
-        });
-    let (own, others) = join(timeout(TIMEOUT, own), join_all(others)).await;
+    let peers = service.own_members().await?;
+    let ask_peers = peers.into_iter().map(async |(id, state, target)| {
+        let answer = if state.is_live() {
+            with_timeout(ask_peer(service, &target, call, question)).await
+        } else {
+            None
+        };
+        (id, target.address, answer)
+    });
+    let (local_answer, peer_answers) = join(with_timeout(local_answer), join_all(ask_peers)).await;
+
     let mut answers = Answers {
         received: Vec::new(),
         missing: Vec::new(),
     };
-    for (id, address, answer) in others.into_iter().chain([(
-        service.id(),
-        service.settings.address.clone(),
-        own.ok().flatten(),
-    )]) {
-        match answer {
-            Some(answer) => answers.received.push((id, answer)),
-            None => answers.missing.push(address),
-        }
+    for (id, address, answer) in peer_answers {
+        answers.add(id, address, answer);
     }
+    answers.add(service.id(), service.settings.address.clone(), local_answer);
     Ok(answers)
+}
+
+/// Sends `question` to one node. Returns `None` if the call fails in any way.
+async fn ask_peer<T: DeserializeOwned>(
+    service: &Service,
+    target: &Target,
+    call: OwnerCall,
+    question: &impl Serialize,
+) -> Option<T> {
+    let request = service
+        .peers
+        .request(Method::POST, service.id(), target, call)
+        .timeout(TIMEOUT);
+    let mut response = request.send_json(question).await.ok()?;
+    if !response.status().is_success() {
+        return None;
+    }
+    response.json().limit(MAX_ANSWER).await.ok()
+}
+
+/// Returns the result of `answer`, or `None` if it takes longer than [`TIMEOUT`].
+fn with_timeout<T>(answer: impl Future<Output = Option<T>>) -> impl Future<Output = Option<T>> {
+    timeout(TIMEOUT, answer).map(|result| result.ok().flatten())
 }

@@ -1,18 +1,20 @@
 //! The statistics and the access logs of sites and buckets (proposal 0069).
 //!
 //! ```text
-//! finished request --> its worker's summaries --> this node's database --> merged with those of the other nodes
+//! finished request --> its worker's summaries --> this node's database --> sum over all nodes
 //!                  +-> batches --> files in a bucket
 //!                  +-> the lines that a tail waits for
 //! ```
 //!
-//! A visitor never waits for any of this, and the memory of each part has a bound.
+//! A visitor never waits for any of this, and the memory of each stage is bounded.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `recorder`, `redaction`, `variants` | counting a request; what is kept of it; URLs that differ in one parameter |
+//! | `recorder`, `redaction` | counting a request; what is kept of it |
+//! | `variants` | URLs that differ in one parameter |
 //! | `summary`, `top` | counts that can be merged; the most frequent values |
-//! | `periods`, `statistics`, `database` | minutes, hours and days; what is not saved yet; the file |
+//! | `periods` | minutes, hours and days |
+//! | `statistics`, `database` | the summaries that are not saved yet; the file |
 //! | `report`, `tail`, `fan_out` | the answers for the whole network |
 //! | `logs` | the access logs |
 
@@ -48,7 +50,7 @@ use self::variants::Variants;
 
 /// The traffic of a node, which all its threads share.
 pub struct Traffic {
-    /// `None` if the operator has turned them off.
+    /// `None` if the operator has turned statistics off.
     statistics: Option<Statistics>,
     variants: Variants,
     tails: Tails,
@@ -57,7 +59,7 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// The traffic of the node with that data folder. Blocks.
+    /// Opens the statistics and the access logs of the node whose data folder is `folder`. Blocks.
     pub fn open(folder: &Path, has_statistics: bool) -> Arc<Self> {
         Arc::new(Self {
             statistics: has_statistics.then(|| Statistics::new(folder.join("traffic.redb"))),
@@ -68,7 +70,7 @@ impl Traffic {
         })
     }
 
-    /// Counts a response of a site's origin, whose headers took so long.
+    /// Counts a response of an origin of `site`, whose headers arrived after `latency`.
     pub fn count_origin(&self, site: &str, now: WallTime, latency: Duration) {
         if let Some(statistics) = &self.statistics {
             statistics.update(&Subject::Site(site.to_owned()), now, |summary| {
@@ -86,7 +88,7 @@ impl Traffic {
         );
     }
 
-    /// Saves the statistics at intervals. Never returns, unless they are off.
+    /// Saves the statistics at intervals. Never returns, unless statistics are turned off.
     pub async fn keep_statistics(&self, service: &Service) {
         if let Some(statistics) = &self.statistics {
             statistics.run(service).await;
@@ -103,6 +105,8 @@ impl Traffic {
         }
     }
 
+    /// Counts lines of the access log of `subject` that are lost, in the metrics and in the
+    /// statistics.
     fn count_dropped(&self, subject: &Subject, now: WallTime, lines: u64) {
         self.dropped_lines.inc_by(lines);
         if let Some(statistics) = &self.statistics {

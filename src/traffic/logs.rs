@@ -1,10 +1,11 @@
 //! Gathers the lines of access logs into batches, and stores each batch as a file.
 //!
-//! 1. A batch keeps its lines and its key once it has been tried, so a repeated attempt stores no
-//!    line twice.
-//! 2. If too much waits, new lines are dropped and counted. One log that fails leaves room for the
-//!    others.
-//! 3. What still waits when the node stops is saved, and stored after its next start.
+//! 1. After the first attempt to store a batch, its lines and its key never change, so a retry
+//!    stores no line twice.
+//! 2. If too many lines are waiting, new ones are dropped and counted. One log that fails leaves
+//!    room for the others.
+//! 3. Lines that are still waiting when the node stops are saved locally, and stored after its next
+//!    start.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -27,24 +28,25 @@ use tokio::time::{Instant, sleep};
 use crate::Traffic;
 use crate::database::{decode, encode};
 
-/// A batch is stored when it has about so many bytes,
+/// A batch is stored as soon as another line would make it larger than this.
 const BATCH_BYTES: usize = 4 << 20;
-/// or is so old.
+/// A batch that is not full is stored when it is this old.
 const BATCH_AGE: Duration = Duration::from_secs(30);
-/// Most batches of one subject that wait.
+/// The maximum number of waiting batches of one subject.
 const MAX_BATCHES: usize = 8;
-/// Most bytes of all batches.
+/// The maximum size of all waiting batches together.
 const MAX_BYTES: usize = 64 << 20;
-/// How often the settings are read, and the batches are looked at.
-const LOOK: Duration = Duration::from_millis(500);
+/// How often the settings are read, and the due batches are stored.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failure.
-const RETRY: Duration = Duration::from_secs(3);
-/// So many files are stored at once.
-const AT_ONCE: usize = 4;
+const RETRY_PAUSE: Duration = Duration::from_secs(3);
+/// The maximum number of files that are stored at the same time.
+const CONCURRENT_FILES: usize = 4;
 
+/// The access logs of a node: their settings, and the lines that are not stored yet.
 #[derive(Default)]
 pub(crate) struct Logs {
-    /// Has the batches between a stop and the next start.
+    /// The file that holds the waiting batches between a stop and the next start.
     file: PathBuf,
     settings: RwLock<BTreeMap<String, AccessLog>>,
     waiting: Mutex<Waiting>,
@@ -52,40 +54,52 @@ pub(crate) struct Logs {
     storing: tokio::sync::Mutex<()>,
 }
 
+/// The batches that are not stored yet.
 #[derive(Default)]
 struct Waiting {
-    /// No queue is empty.
+    /// The batches of each subject, oldest first. No queue is empty.
     queues: BTreeMap<Subject, VecDeque<Batch>>,
     bytes: usize,
 }
 
+/// Lines that are stored together as one file.
 #[derive(Clone, Serialize, Deserialize)]
 struct Batch {
     log: AccessLog,
     key: String,
     text: String,
     lines: u64,
+    /// The time of the next attempt to store the batch.
     #[serde(skip, default = "Instant::now")]
     due: Instant,
+    /// Whether an attempt to store the batch has started. After that, it gets no more lines.
     is_tried: bool,
     /// Why the last attempt has failed.
     error: Option<String>,
 }
 
+impl Batch {
+    /// Returns whether a line of `length` bytes for `log` can be appended.
+    fn accepts(&self, log: &AccessLog, length: usize) -> bool {
+        !self.is_tried && self.log == *log && self.text.len() + length <= BATCH_BYTES
+    }
+}
+
 impl Logs {
-    /// Takes over the batches that the last stop has saved in that folder. Blocks.
+    /// Creates the logs, with the batches that the node saved in `folder` when it last stopped.
+    /// Blocks.
     pub(crate) fn open(folder: &Path) -> Self {
         let file = folder.join("unstored-access-logs");
-        let saved = fs::read(&file)
-            .and_then(|bytes| fs::remove_file(&file).and_then(|()| decode::<Vec<_>>(&bytes)));
-        if let Some(error) = saved
-            .as_ref()
-            .err()
-            .filter(|error| error.kind() != io::ErrorKind::NotFound)
-        {
-            tracing::warn!("the last lines of the access logs before this start are lost: {error}");
-        }
-        let queues: BTreeMap<Subject, VecDeque<Batch>> = saved.into_iter().flatten().collect();
+        let queues = match take_saved_batches(&file) {
+            Ok(queues) => queues,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
+            Err(error) => {
+                tracing::warn!(
+                    "the last lines of the access logs before this start are lost: {error}"
+                );
+                BTreeMap::new()
+            }
+        };
         let bytes = queues
             .values()
             .flatten()
@@ -98,11 +112,13 @@ impl Logs {
         }
     }
 
+    /// Returns the settings of the access log of `subject`, or `None` if it has no log.
     pub(crate) fn settings_of(&self, subject: &Subject) -> Option<AccessLog> {
         self.settings.read().get(subject.name()?).cloned()
     }
 
-    /// Adds a line. Returns false if there is no room for it.
+    /// Adds a line to the newest batch of `subject`, or starts a new batch. Returns false if there
+    /// is no room for the line.
     pub(crate) fn push(
         &self,
         subject: &Subject,
@@ -110,207 +126,233 @@ impl Logs {
         line: &RequestLine,
         now: WallTime,
     ) -> bool {
-        let text = format(log.format, line, now);
-        let Waiting { queues, bytes } = &mut *self.waiting.lock();
+        let text = format_line(log.format, line, now);
+        let mut waiting = self.waiting.lock();
+        let Waiting { queues, bytes } = &mut *waiting;
         if *bytes + text.len() > MAX_BYTES {
             return false;
         }
+
         let queue = queues.entry(subject.clone()).or_default();
-        let has_room = queue.len() < MAX_BATCHES;
-        let length = text.len();
-        match queue.back_mut() {
-            Some(last)
-                if !last.is_tried
-                    && last.log == *log
-                    && last.text.len() + length <= BATCH_BYTES =>
-            {
-                last.text += &text;
-                last.lines += 1;
-            }
-            _ if !has_room => return false,
-            last => {
-                if let Some(full) = last.filter(|last| !last.is_tried) {
-                    full.due = Instant::now();
-                }
-                let key = key_of(subject, log.format, now);
-                queue.push_back(Batch {
-                    log: log.clone(),
-                    key,
-                    text,
-                    lines: 1,
-                    due: Instant::now() + BATCH_AGE,
-                    is_tried: false,
-                    error: None,
-                });
-            }
+        if let Some(newest) = queue.back_mut()
+            && newest.accepts(log, text.len())
+        {
+            newest.text += &text;
+            newest.lines += 1;
+            *bytes += text.len();
+            return true;
         }
-        *bytes += length;
+
+        if queue.len() >= MAX_BATCHES {
+            return false;
+        }
+        // The previous batch gets no more lines, so there is no reason to wait with it.
+        if let Some(previous) = queue.back_mut()
+            && !previous.is_tried
+        {
+            previous.due = Instant::now();
+        }
+        *bytes += text.len();
+        queue.push_back(Batch {
+            log: log.clone(),
+            key: new_file_key(subject, log.format, now),
+            text,
+            lines: 1,
+            due: Instant::now() + BATCH_AGE,
+            is_tried: false,
+            error: None,
+        });
         true
     }
 
-    /// Why the logs of some subjects cannot be stored, each as a sentence that lacks its node.
-    pub(crate) fn errors(&self, is_meant: impl Fn(&Subject) -> bool) -> Vec<String> {
+    /// Returns the current errors of the logs whose subjects `is_included` selects. Each text reads
+    /// as a sentence once the node's name is put before it.
+    pub(crate) fn errors(&self, is_included: impl Fn(&Subject) -> bool) -> Vec<String> {
         let waiting = self.waiting.lock();
         waiting
             .queues
             .iter()
-            .filter(|(subject, _)| is_meant(subject))
+            .filter(|(subject, _)| is_included(subject))
             .filter_map(|(_, queue)| queue.front()?.error.clone())
             .collect()
     }
 
-    fn with_first<T>(
-        &self,
-        subject: &Subject,
-        change: impl FnOnce(&mut Batch) -> Option<T>,
-    ) -> Option<T> {
-        change(self.waiting.lock().queues.get_mut(subject)?.front_mut()?)
+    /// If the oldest batch of `subject` is due by `due_by`, marks it as tried and returns a copy.
+    fn start_attempt(&self, subject: &Subject, due_by: Instant) -> Option<Batch> {
+        let mut waiting = self.waiting.lock();
+        let batch = waiting.queues.get_mut(subject)?.front_mut()?;
+        if batch.due > due_by {
+            return None;
+        }
+        batch.is_tried = true;
+        Some(batch.clone())
     }
 
+    /// Records why the oldest batch of `subject` could not be stored, and when to try again.
+    fn schedule_retry(&self, subject: &Subject, error: String) {
+        let mut waiting = self.waiting.lock();
+        if let Some(batch) = waiting
+            .queues
+            .get_mut(subject)
+            .and_then(VecDeque::front_mut)
+        {
+            batch.due = Instant::now() + RETRY_PAUSE;
+            batch.error = Some(error);
+        }
+    }
+
+    /// Removes the oldest batch of `subject`.
     fn remove_first(&self, subject: &Subject) {
-        let Waiting { queues, bytes } = &mut *self.waiting.lock();
-        *bytes -= queues
+        let mut waiting = self.waiting.lock();
+        if let Some(batch) = waiting
+            .queues
             .get_mut(subject)
             .and_then(VecDeque::pop_front)
-            .map_or(0, |batch| batch.text.len());
-        queues.retain(|_, queue| !queue.is_empty());
+        {
+            waiting.bytes -= batch.text.len();
+        }
+        waiting.queues.retain(|_, queue| !queue.is_empty());
     }
 }
 
+/// Reads and deletes the file that [`Traffic::save_logs`] has written.
+fn take_saved_batches(file: &Path) -> io::Result<BTreeMap<Subject, VecDeque<Batch>>> {
+    let bytes = fs::read(file)?;
+    fs::remove_file(file)?;
+    let queues: Vec<(Subject, VecDeque<Batch>)> = decode(&bytes)?;
+    Ok(queues.into_iter().collect())
+}
+
 impl Traffic {
-    /// Reads which logs are on. Call it before the first request.
+    /// Reads the settings of the access logs. Call it before the first request.
     pub fn refresh_logs(&self, service: &Service) {
         if let Ok(settings) = service.owner_settings() {
             *self.logs.settings.write() = settings.access_logs;
         }
     }
 
-    /// Follows the settings, and stores the batches that are due. Never returns.
+    /// Reads the settings and stores the due batches at intervals. Never returns.
     pub async fn keep_logs(&self, service: &Service) {
         loop {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             self.refresh_logs(service);
             self.store_batches(service, Instant::now()).await;
         }
     }
 
-    /// Tries once to store all lines that wait now.
+    /// Makes one attempt to store all waiting lines, even those that are not due yet.
     pub async fn flush_logs(&self, service: &Service) {
         self.store_batches(service, Instant::now() + BATCH_AGE)
             .await;
     }
 
+    /// Moves all waiting batches to a local file, from which the next start takes them.
     pub(crate) async fn save_logs(&self) -> io::Result<()> {
-        let queues = Vec::from_iter(std::mem::take(&mut *self.logs.waiting.lock()).queues);
-        let file = self.logs.file.clone();
-        if !queues.is_empty() {
-            spawn_blocking(move || replace(&file, &file.with_extension("new"), &encode(&queues)?))
-                .await??;
+        let waiting = std::mem::take(&mut *self.logs.waiting.lock());
+        if waiting.queues.is_empty() {
+            return Ok(());
         }
+        let queues: Vec<_> = waiting.queues.into_iter().collect();
+        let file = self.logs.file.clone();
+        spawn_blocking(move || replace(&file, &file.with_extension("new"), &encode(&queues)?))
+            .await??;
         Ok(())
     }
 
+    /// Stores the batches of all subjects that are due by `due_by`. Only one call runs at a time.
     async fn store_batches(&self, service: &Service, due_by: Instant) {
         let _storing = self.logs.storing.lock().await;
-        let subjects = Vec::from_iter(self.logs.waiting.lock().queues.keys().cloned());
+        let subjects: Vec<Subject> = self.logs.waiting.lock().queues.keys().cloned().collect();
         stream::iter(subjects)
-            .for_each_concurrent(AT_ONCE, async |subject| {
+            .for_each_concurrent(CONCURRENT_FILES, async |subject| {
                 Box::pin(self.store_queue(service, &subject, due_by)).await
             })
             .await;
     }
 
+    /// Stores the due batches of `subject`, oldest first.
+    ///
+    /// A batch that fails is retried later, and the others wait behind it. But it is dropped if the
+    /// log has been turned off, or now goes to another bucket.
     async fn store_queue(&self, service: &Service, subject: &Subject, due_by: Instant) {
-        let begin = |batch: &mut Batch| {
-            (batch.due <= due_by).then(|| {
-                batch.is_tried = true;
-                batch.clone()
-            })
-        };
-        while let Some(Batch {
-            log,
-            key,
-            text,
-            lines,
-            error: before,
-            ..
-        }) = self.logs.with_first(subject, begin)
-        {
-            if let Err(error) = service.store_log_file(&log.to, &key, text.into()).await {
-                let why = format!(
-                    "cannot store the access log of the {subject} in {}: {}",
-                    log.to,
-                    error.describe().2
-                );
-                if before.is_none() {
+        while let Some(batch) = self.logs.start_attempt(subject, due_by) {
+            let bucket = &batch.log.to;
+            if let Err(error) = service
+                .store_log_file(bucket, &batch.key, batch.text.into())
+                .await
+            {
+                let (_, _, reason) = error.describe();
+                let why =
+                    format!("cannot store the access log of the {subject} in {bucket}: {reason}");
+                let is_first_failure = batch.error.is_none();
+                if is_first_failure {
                     tracing::warn!("{why}");
                 }
-                if self
-                    .logs
-                    .settings_of(subject)
-                    .is_some_and(|present| present.to == log.to)
-                {
-                    self.logs.with_first(subject, |batch| {
-                        batch.due = Instant::now() + RETRY;
-                        batch.error.replace(why)
-                    });
+
+                let current_settings = self.logs.settings_of(subject);
+                if current_settings.is_some_and(|log| log.to == *bucket) {
+                    self.logs.schedule_retry(subject, why);
                     return;
                 }
-                self.count_dropped(subject, service.now(), lines);
+                self.count_dropped(subject, service.now(), batch.lines);
             }
             self.logs.remove_first(subject);
         }
     }
 }
 
-/// Such as `access-logs/www/site/2026-05-17/093000-5f0a9fa1c2d4e6b8.jsonl`.
-fn key_of(subject: &Subject, format: LineFormat, begun: WallTime) -> String {
-    let time = rfc3339(begun).replace('T', "/").replace(':', "");
-    let extension = if format == LineFormat::Json {
-        "jsonl"
-    } else {
-        "log"
-    };
+/// Returns a unique key for a log file whose first line is from `start`, such as
+/// `access-logs/www/site/2026-05-17/093000-5f0a9fa1c2d4e6b8.jsonl`.
+fn new_file_key(subject: &Subject, format: LineFormat, start: WallTime) -> String {
     let folder = AccessLog::folder(subject.name().unwrap_or_default());
-    format!(
-        "{folder}{}/{time:.17}-{:016x}.{extension}",
-        subject.kind(),
-        rand::random::<u64>()
-    )
+    let kind = subject.kind();
+    let mut time = rfc3339(start).replace('T', "/").replace(':', "");
+    time.truncate("YYYY-MM-DD/hhmmss".len());
+    let random: u64 = rand::random();
+    let extension = match format {
+        LineFormat::Json => "jsonl",
+        LineFormat::Combined => "log",
+    };
+    format!("{folder}{kind}/{time}-{random:016x}.{extension}")
 }
 
-fn format(format: LineFormat, line: &RequestLine, now: WallTime) -> String {
+/// Formats a request as a line of an access log, including the line break.
+fn format_line(format: LineFormat, line: &RequestLine, now: WallTime) -> String {
     match format {
         LineFormat::Json => serde_json::to_string(line).expect("a line is JSON") + "\n",
-        LineFormat::Combined => {
-            let RequestLine {
-                client,
-                method,
-                path,
-                protocol,
-                status,
-                bytes,
-                referrer,
-                user_agent,
-                ..
-            } = line;
-            let date = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(now.0));
-            let date = Vec::from_iter(date.split(' '));
-            let request = quoted(&format!("{method} {path} {protocol}"));
-            let referrer = referrer
-                .as_ref()
-                .map_or_else(|| "-".to_owned(), |host| format!("//{host}/"));
-            let agent = quoted(user_agent.as_deref().unwrap_or("-"));
-            format!(
-                "{client} - - [{}:{} +0000] {request} {status} {bytes} \"{referrer}\" {agent}\n",
-                date[1..4].join("/"),
-                date[4]
-            )
-        }
+        LineFormat::Combined => format_combined(line, now),
     }
 }
 
-/// Quotes a text as nginx does, so that it cannot end its field or its line.
+/// Formats a request in the Combined Log Format of Apache and nginx.
+fn format_combined(line: &RequestLine, now: WallTime) -> String {
+    let RequestLine {
+        client,
+        status,
+        bytes,
+        ..
+    } = line;
+    let time = format_combined_time(now);
+    let request = quoted(&format!("{} {} {}", line.method, line.path, line.protocol));
+    let referrer = match &line.referrer {
+        Some(host) => format!("//{host}/"),
+        None => "-".to_owned(),
+    };
+    let agent = quoted(line.user_agent.as_deref().unwrap_or("-"));
+    format!("{client} - - [{time}] {request} {status} {bytes} \"{referrer}\" {agent}\n")
+}
+
+/// Formats a time as in `02/Jan/1970:00:01:01 +0000`.
+fn format_combined_time(time: WallTime) -> String {
+    // An HTTP date has the form `Fri, 02 Jan 1970 00:01:01 GMT`.
+    let http_date = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(time.0));
+    let words: Vec<&str> = http_date.split(' ').collect();
+    let date = words[1..4].join("/");
+    let time_of_day = words[4];
+    format!("{date}:{time_of_day} +0000")
+}
+
+/// Quotes `text` as nginx does, so that it cannot end its field or its line.
 fn quoted(text: &str) -> String {
     let mut quoted = String::from('"');
     for byte in text.bytes() {
@@ -327,16 +369,22 @@ mod tests {
     use super::*;
 
     fn line(path: &str) -> RequestLine {
-        let json = serde_json::json!({ "time": "", "node": "", "client": "192.0.2.1", "method": "GET", "host": "", "path": path,
-            "protocol": "HTTP/1.1", "status": 200, "bytes": 5, "micros": 1, "referrer": "a.example", "user_agent": "a\" \tü" });
+        let json = serde_json::json!({
+            "time": "", "node": "", "client": "192.0.2.1", "method": "GET", "host": "",
+            "path": path, "protocol": "HTTP/1.1", "status": 200, "bytes": 5, "micros": 1,
+            "referrer": "a.example", "user_agent": "a\" \tü"
+        });
         serde_json::from_value(json).unwrap()
     }
 
     #[test]
     fn a_client_cannot_end_a_field_of_the_combined_format() {
         assert_eq!(
-            format(LineFormat::Combined, &line("/a?b"), WallTime(86_461_000)).trim_end(),
-            r#"192.0.2.1 - - [02/Jan/1970:00:01:01 +0000] "GET /a?b HTTP/1.1" 200 5 "//a.example/" "a\x22 \x09\xC3\xBC""#
+            format_line(LineFormat::Combined, &line("/a?b"), WallTime(86_461_000)).trim_end(),
+            concat!(
+                r#"192.0.2.1 - - [02/Jan/1970:00:01:01 +0000] "GET /a?b HTTP/1.1" 200 5 "#,
+                r#""//a.example/" "a\x22 \x09\xC3\xBC""#
+            )
         );
     }
 

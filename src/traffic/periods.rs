@@ -1,4 +1,4 @@
-//! The periods in which traffic is kept, and which of them answer a question. Times are in seconds
+//! The periods in which traffic is kept, and which of them a report uses. Times are in seconds
 //! since 1970.
 
 use std::time::Duration;
@@ -13,24 +13,26 @@ const DAY: u64 = 24 * HOUR;
 /// Periods of one length.
 #[derive(Clone, Copy)]
 pub(crate) struct Resolution {
+    /// The length of one period.
     pub(crate) step: u64,
-    /// The longest range that they answer.
-    longest: u64,
-    /// How long they are kept. This is longer, because the beginning of a range is rounded down.
-    pub(crate) kept: u64,
+    /// The longest window for which these periods are used.
+    max_window: u64,
+    /// How long a period is kept. This exceeds `max_window`, because the start of a window is
+    /// rounded down.
+    pub(crate) retention: u64,
 }
 
 /// The periods of the counts for graphs.
 pub(crate) const SERIES: [Resolution; 2] = [
     Resolution {
         step: MINUTE,
-        longest: DAY,
-        kept: DAY + 2 * HOUR,
+        max_window: DAY,
+        retention: DAY + 2 * HOUR,
     },
     Resolution {
         step: HOUR,
-        longest: 90 * DAY,
-        kept: 92 * DAY,
+        max_window: 90 * DAY,
+        retention: 92 * DAY,
     },
 ];
 
@@ -38,61 +40,68 @@ pub(crate) const SERIES: [Resolution; 2] = [
 pub(crate) const SUMMARIES: [Resolution; 3] = [
     Resolution {
         step: MINUTE,
-        longest: 2 * HOUR,
-        kept: 2 * HOUR + 10 * MINUTE,
+        max_window: 2 * HOUR,
+        retention: 2 * HOUR + 10 * MINUTE,
     },
     Resolution {
         step: HOUR,
-        longest: 2 * DAY,
-        kept: 2 * DAY + 2 * HOUR,
+        max_window: 2 * DAY,
+        retention: 2 * DAY + 2 * HOUR,
     },
     Resolution {
         step: DAY,
-        longest: 90 * DAY,
-        kept: 92 * DAY,
+        max_window: 90 * DAY,
+        retention: 92 * DAY,
     },
 ];
 
-/// The range of a question.
+/// The time range that a report covers, and the lengths of the periods from which it is made.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Window {
-    /// Its beginning, which is a multiple of both steps.
+    /// The start of the window, which is a multiple of both steps.
     pub(crate) from: u64,
-    /// The beginning of its last minute.
+    /// The start of the window's last minute.
     pub(crate) last: u64,
     pub(crate) series_step: u64,
     pub(crate) summary_step: u64,
 }
 
 impl Window {
-    /// A range that ends now, and is at least so long; `None` if nothing is kept for that long.
+    /// Returns a window that ends at `now` and covers at least `length`, or `None` if statistics
+    /// are not kept for that long.
     pub(crate) fn ending(now: WallTime, length: Duration) -> Option<Self> {
-        let step_among = |all: &[Resolution]| {
-            Some(
-                all.iter()
-                    .find(|resolution| length.as_secs() <= resolution.longest)?
-                    .step,
-            )
-        };
-        let summary_step = step_among(&SUMMARIES)?;
-        let from = start_of(
-            (now.0 / 1000).saturating_sub(length.as_secs()),
-            summary_step,
-        );
+        let seconds = length.as_secs();
+        let series_step = finest_step(&SERIES, seconds)?;
+        let summary_step = finest_step(&SUMMARIES, seconds)?;
+        let exact_start = seconds_of(now).saturating_sub(seconds);
         Some(Self {
-            from,
+            from: start_of(exact_start, summary_step),
             last: minute_of(now),
-            series_step: step_among(&SERIES)?,
+            series_step,
             summary_step,
         })
     }
 }
 
-/// The beginning of the period of that length around a time.
+/// Returns the shortest step among `resolutions` that can cover a window of `seconds`.
+fn finest_step(resolutions: &[Resolution], seconds: u64) -> Option<u64> {
+    let resolution = resolutions
+        .iter()
+        .find(|resolution| seconds <= resolution.max_window)?;
+    Some(resolution.step)
+}
+
+/// Rounds `time` down to the start of its period of length `step`.
 pub(crate) fn start_of(time: u64, step: u64) -> u64 {
     time - time % step.max(1)
 }
 
+/// Returns the start of the minute that contains `time`.
 pub(crate) fn minute_of(time: WallTime) -> u64 {
-    start_of(time.0 / 1000, MINUTE)
+    start_of(seconds_of(time), MINUTE)
+}
+
+/// Converts `time` to whole seconds since 1970.
+pub(crate) fn seconds_of(time: WallTime) -> u64 {
+    time.0 / 1000
 }

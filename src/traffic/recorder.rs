@@ -20,7 +20,8 @@ use crate::redaction::{self, MAX_VALUE, shortened};
 use crate::statistics::{Pending, Statistics};
 use crate::summary::{List, Summary};
 
-/// The name of a reason is this, followed by a parameter, if that has caused the miss.
+/// If a query parameter has caused a miss, the reason is this prefix followed by the name of the
+/// parameter.
 pub(crate) const QUERY_REASON: &str = "query:";
 
 struct Recorder {
@@ -31,7 +32,8 @@ struct Recorder {
 }
 
 impl Traffic {
-    /// The tap for the worker that has this service.
+    /// Returns the hook through which a worker reports its finished requests. `service` is the
+    /// service of that worker.
     pub fn tap(self: &Arc<Self>, service: Data<Service>) -> Tap {
         let recorder = Recorder {
             traffic: Arc::clone(self),
@@ -43,114 +45,122 @@ impl Traffic {
 }
 
 impl Recorder {
+    /// Counts a finished request, and passes its line to the tails and to the access log of its
+    /// subject.
     fn record(&self, finished: &Finished) {
         let Self {
-            traffic,
-            service,
-            pending,
+            traffic, service, ..
         } = self;
         let subject = &finished.subject;
         let now = service.now();
-        let reason = self.reason(finished);
-        if let Some(pending) = pending
-            .as_ref()
-            .filter(|pending| self.exists(subject, pending))
+        let miss_reason = self.miss_reason(finished);
+        let miss_reason = miss_reason.as_deref();
+
+        if let Some(pending) = &self.pending
+            && self.subject_exists(subject, pending)
         {
             let mut pending = pending.lock();
             let capacity = pending.capacity();
             pending.update(subject, minute_of(now), |summary| {
-                count(summary, finished, reason.as_deref(), capacity)
+                count(summary, finished, miss_reason);
+                add_to_lists(summary, finished, miss_reason, capacity);
             });
         }
-        let line = LazyCell::new(|| {
-            redaction::line(finished, reason.as_deref(), &service.settings.name, now)
-        });
+
+        // The line is built only if a tail or a log needs it.
+        let line =
+            LazyCell::new(|| redaction::line(finished, miss_reason, &service.settings.name, now));
         if traffic.tails.is_followed(subject) {
             traffic.tails.push(subject, &line);
         }
-        if let Some(log) = traffic.logs.settings_of(subject)
-            && !traffic.logs.push(subject, &log, &line, now)
-        {
-            traffic.count_dropped(subject, now, 1);
+        if let Some(log) = traffic.logs.settings_of(subject) {
+            let was_added = traffic.logs.push(subject, &log, &line, now);
+            if !was_added {
+                traffic.count_dropped(subject, now, 1);
+            }
         }
     }
 
-    /// A client must not be able to make up subjects.
-    fn exists(&self, subject: &Subject, pending: &Mutex<Pending>) -> bool {
+    /// Returns false if `subject` is a bucket that does not exist. Such requests are not counted,
+    /// so that a client cannot fill the statistics with invented names.
+    fn subject_exists(&self, subject: &Subject, pending: &Mutex<Pending>) -> bool {
         let Subject::Bucket(name) = subject else {
             return true;
         };
-        let is_known = pending.lock().has(subject);
-        is_known
-            || is_bucket_name(name)
-                && self
-                    .service
-                    .buckets
-                    .bucket(name)
-                    .is_ok_and(|bucket| bucket.is_some())
+        // A bucket that has been counted recently needs no lookup.
+        if pending.lock().has(subject) {
+            return true;
+        }
+        is_bucket_name(name) && matches!(self.service.buckets.bucket(name), Ok(Some(_)))
     }
 
-    fn reason(
-        &self,
-        Finished {
-            request,
-            subject,
-            status,
-            bytes,
-            cache,
-            ..
-        }: &Finished,
-    ) -> Option<Cow<'static, str>> {
-        let reason = cache.as_ref()?.reason?;
-        if reason == MissReason::Absent
-            && *status == 200
-            && let Some(parameter) = self.traffic.variants.blame(
-                subject.name()?,
-                request.path(),
-                request.query_string(),
-                *bytes,
-            )
-        {
-            return Some(format!("{QUERY_REASON}{parameter}").into());
+    /// Returns why a request has missed the cache, or `None` if it has not. If the URL was new to
+    /// the cache only because of one query parameter, the reason names that parameter.
+    fn miss_reason(&self, finished: &Finished) -> Option<Cow<'static, str>> {
+        let reason = finished.cache.as_ref()?.reason?;
+        if reason == MissReason::Absent && finished.status == 200 {
+            let site = finished.subject.name()?;
+            let path = finished.request.path();
+            let query = finished.request.query_string();
+            if let Some(parameter) = self
+                .traffic
+                .variants
+                .blame(site, path, query, finished.bytes)
+            {
+                return Some(format!("{QUERY_REASON}{parameter}").into());
+            }
         }
         Some(reason.name().into())
     }
 }
 
-fn count(summary: &mut Summary, finished: &Finished, reason: Option<&str>, capacity: usize) {
-    let Finished {
-        request,
-        subject,
-        client,
-        status,
-        bytes,
-        cache,
-        ..
-    } = finished;
+/// Adds a request to the exact counts of `summary`.
+fn count(summary: &mut Summary, finished: &Finished, miss_reason: Option<&str>) {
     let counts = &mut summary.counts;
     counts.requests += 1;
-    counts.bytes += bytes;
-    counts.hits += u64::from(cache.is_some() && reason.is_none());
-    counts.misses += u64::from(reason.is_some());
-    counts.errors += u64::from(*status >= 500);
-    *summary.statuses.entry(*status).or_default() += 1;
-
-    let mut add = |list, value: Option<&str>| {
-        if let Some(value) = value {
-            summary
-                .lists
-                .entry(list)
-                .or_default()
-                .add(shortened(value, MAX_VALUE), 1, capacity);
-        }
-    };
-    add(List::Results, cache.map(|cache| cache.name));
-    add(List::Reasons, reason);
-    if subject.name().is_some() {
-        let path = redaction::path(request.path(), request.query_string());
-        add(List::Paths, Some(&path));
-        add(List::MissedPaths, reason.and(Some(&path)));
-        add(List::Referrers, redaction::referrer(request));
-        add(List::Networks, Some(&network_of(*client).to_string()));
+    counts.bytes += finished.bytes;
+    if miss_reason.is_some() {
+        counts.misses += 1;
+    } else if finished.cache.is_some() {
+        counts.hits += 1;
     }
+    if finished.status >= 500 {
+        counts.errors += 1;
+    }
+    *summary.statuses.entry(finished.status).or_default() += 1;
+}
+
+/// Adds a request to the lists of the most frequent values in `summary`. `capacity` bounds the
+/// length of each list.
+fn add_to_lists(
+    summary: &mut Summary,
+    finished: &Finished,
+    miss_reason: Option<&str>,
+    capacity: usize,
+) {
+    let mut add = |list, value: &str| {
+        let top = summary.lists.entry(list).or_default();
+        top.add(shortened(value, MAX_VALUE), 1, capacity);
+    };
+    if let Some(cache) = &finished.cache {
+        add(List::Results, cache.name);
+    }
+    if let Some(reason) = miss_reason {
+        add(List::Reasons, reason);
+    }
+
+    // Only sites and buckets have the other lists.
+    if finished.subject.name().is_none() {
+        return;
+    }
+    let request = &finished.request;
+    let path = redaction::path(request.path(), request.query_string());
+    add(List::Paths, &path);
+    if miss_reason.is_some() {
+        add(List::MissedPaths, &path);
+    }
+    if let Some(host) = redaction::referrer(request) {
+        add(List::Referrers, host);
+    }
+    add(List::Networks, &network_of(finished.client).to_string());
 }

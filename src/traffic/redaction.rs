@@ -1,4 +1,5 @@
-//! What is kept of a request. Lists, tails and logs get a client's text only from here.
+//! Removes possible secrets from a request. Lists, tails and logs get a client's text only from
+//! here.
 
 use std::borrow::Cow;
 
@@ -10,47 +11,62 @@ use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::guard::host_name;
 use gossip_cdn_server::request::tap::Finished;
 
-/// The most bytes of a value in a list, and of a header in a line.
+/// The maximum length of a value in a list, and of a header in a line, in bytes.
 pub(crate) const MAX_VALUE: usize = 256;
-/// The most bytes of a path in a line.
+/// The maximum length of a path in a line, in bytes.
 const MAX_PATH: usize = 2048;
-/// The most bytes in the name of a parameter.
+/// The maximum length of the name of a parameter, in bytes.
 const MAX_NAME: usize = 32;
-/// The same for a parameter without a value, which may itself be a secret.
+/// The maximum length of a parameter without a value, which may itself be a secret.
 const MAX_FLAG: usize = 12;
+/// The texts at which parameters may begin inside a path. `%3f` is an escaped question mark, and
+/// `%253f` is one that was escaped twice.
+const QUERY_MARKS: [&str; 6] = [";", "&", "%3f", "%253f", "share=", "signature="];
 
-/// A path with the names of its parameters, but without their values.
+/// Returns `path` followed by the names of the parameters in `query`, without their values. A `*`
+/// replaces any text that may be a value.
 pub(crate) fn path<'a>(path: &'a str, query: &str) -> Cow<'a, str> {
-    let mut kept = match misplaced_query(path).and_then(|at| path.get(..at)) {
-        Some(before) => Cow::Owned(format!("{before}?*")),
-        None => Cow::Borrowed(path),
-    };
-    for (at, pair) in query.split('&').filter(|pair| !pair.is_empty()).enumerate() {
-        kept.to_mut().extend([
-            if at == 0 { "?" } else { "&" },
-            name_of(pair).unwrap_or("*"),
-        ]);
+    let mut redacted = Cow::Borrowed(path);
+    if let Some(start) = misplaced_query(path)
+        && let Some(before) = path.get(..start)
+    {
+        redacted = Cow::Owned(format!("{before}?*"));
     }
-    kept
+
+    let mut separator = '?';
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        let text = redacted.to_mut();
+        text.push(separator);
+        text.push_str(parameter_name(pair).unwrap_or("*"));
+        separator = '&';
+    }
+    redacted
 }
 
-/// Where a path has parameters, as when a program has escaped a whole link, or added the id of a
-/// session.
+/// Returns the offset at which parameters begin inside `path`, if it seems to contain some. That
+/// happens when a program escapes a whole link, or appends a session id to the path.
+///
+/// Parameters begin at one of [`QUERY_MARKS`], if an equals sign follows in the same segment.
 fn misplaced_query(path: &str) -> Option<usize> {
-    // The replacements keep all positions.
-    let plain = path
-        .contains(['%', '='])
-        .then(|| path.to_ascii_lowercase())?
+    if !path.contains(['%', '=']) {
+        return None;
+    }
+    // Escaped equals signs are replaced by text of the same length, so that offsets stay valid.
+    let normalized = path
+        .to_ascii_lowercase()
         .replace("%253d", "=====")
         .replace("%3d", "===");
-    let marks = [";", "&", "%3f", "%253f", "share=", "signature="];
+
     let mut offset = 0;
-    for segment in plain.split_inclusive('/') {
-        let start = marks
+    for segment in normalized.split_inclusive('/') {
+        let first_mark = QUERY_MARKS
             .into_iter()
             .filter_map(|mark| segment.find(mark))
             .min();
-        if let Some(start) = start.filter(|start| segment.rfind('=') > Some(*start)) {
+        if let Some(start) = first_mark
+            && let Some(last_equals_sign) = segment.rfind('=')
+            && last_equals_sign > start
+        {
             return Some(offset + start);
         }
         offset += segment.len();
@@ -58,85 +74,78 @@ fn misplaced_query(path: &str) -> Option<usize> {
     None
 }
 
-/// The name in `NAME=VALUE`, unless it looks like a value.
-pub(crate) fn name_of(pair: &str) -> Option<&str> {
-    // Base64 ends in equals signs.
+/// Returns the name of a query parameter `NAME=VALUE` or `NAME`, or `None` if the name is so long
+/// or unusual that it may be a secret.
+pub(crate) fn parameter_name(pair: &str) -> Option<&str> {
+    // Equals signs at the end may be the padding of a base64 secret, rather than a separator.
     let pair = pair.trim_end_matches('=');
-    let is_made_of = |name: &str, is_allowed: fn(&u8) -> bool| {
-        name.bytes()
-            .all(|byte| is_allowed(&byte) || b"-_.[]".contains(&byte))
-    };
+    let is_punctuation = |byte: u8| b"-_.[]".contains(&byte);
     match pair.split_once('=') {
         Some((name, _)) => {
-            (name.len() <= MAX_NAME && is_made_of(name, u8::is_ascii_alphanumeric)).then_some(name)
+            let is_plain = name
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || is_punctuation(byte));
+            (is_plain && name.len() <= MAX_NAME).then_some(name)
         }
         None => {
-            (pair.len() <= MAX_FLAG && is_made_of(pair, u8::is_ascii_lowercase)).then_some(pair)
+            let is_plain = pair
+                .bytes()
+                .all(|byte| byte.is_ascii_lowercase() || is_punctuation(byte));
+            (is_plain && pair.len() <= MAX_FLAG).then_some(pair)
         }
     }
 }
 
-/// The host name in `Referer`.
+/// Returns the host name in the `Referer` header of `request`.
 pub(crate) fn referrer(request: &HttpRequest) -> Option<&str> {
     host_in(request.headers().get(header::REFERER)?.to_str().ok()?)
 }
 
+/// Returns the host of an absolute URL, or `None` unless it is a plausible host name.
 fn host_in(url: &str) -> Option<&str> {
-    let authority = url
-        .split_once(':')?
-        .1
-        .strip_prefix("//")?
-        .split(['/', '?', '#'])
-        .next()?;
-    let host = authority.rsplit('@').next()?.split(':').next()?;
-    ((1..MAX_VALUE).contains(&host.len())
-        && host
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte)))
-    .then_some(host)
+    let (_scheme, rest) = url.split_once(':')?;
+    let authority = rest.strip_prefix("//")?.split(['/', '?', '#']).next()?;
+    let host_and_port = authority.rsplit('@').next()?;
+    let host = host_and_port.split(':').next()?;
+
+    let is_plain = host
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
+    (is_plain && !host.is_empty() && host.len() < MAX_VALUE).then_some(host)
 }
 
-/// The beginning of a text, with at most so many bytes.
-pub(crate) fn shortened(text: &str, most: usize) -> &str {
-    text.split_at(text.floor_char_boundary(most)).0
+/// Truncates `text` to at most `max_bytes`, at the boundary of a character.
+pub(crate) fn shortened(text: &str, max_bytes: usize) -> &str {
+    let (start, _) = text.split_at(text.floor_char_boundary(max_bytes));
+    start
 }
 
-/// The line of a request that has ended now at that node.
+/// Builds the redacted line for a request that has ended at `now` on the node named `node`.
 pub(crate) fn line(
     finished: &Finished,
-    reason: Option<&str>,
+    miss_reason: Option<&str>,
     node: &str,
     now: WallTime,
 ) -> RequestLine {
-    let Finished {
-        request,
-        client,
-        method,
-        status,
-        bytes,
-        micros,
-        cache,
-        ..
-    } = finished;
+    let request = &finished.request;
     let short = |text: &str| shortened(text, MAX_VALUE).to_owned();
+    let redacted_path = path(request.path(), request.query_string());
+    let user_agent = request.headers().get(header::USER_AGENT);
     RequestLine {
         time: rfc3339(now),
         node: node.to_owned(),
-        client: *client,
-        method: short(method.as_str()),
+        client: finished.client,
+        method: short(finished.method.as_str()),
         host: short(&host_name(request.head()).unwrap_or_default()),
-        path: shortened(&path(request.path(), request.query_string()), MAX_PATH).to_owned(),
+        path: shortened(&redacted_path, MAX_PATH).to_owned(),
         protocol: format!("{:?}", request.version()),
-        status: *status,
-        bytes: *bytes,
-        micros: *micros,
-        cache: cache.map(|cache| cache.name.to_owned()),
-        reason: reason.map(str::to_owned),
+        status: finished.status,
+        bytes: finished.bytes,
+        micros: finished.micros,
+        cache: finished.cache.map(|cache| cache.name.to_owned()),
+        reason: miss_reason.map(str::to_owned),
         referrer: referrer(request).map(str::to_owned),
-        user_agent: request
-            .headers()
-            .get(header::USER_AGENT)
-            .map(|agent| short(&String::from_utf8_lossy(agent.as_bytes()))),
+        user_agent: user_agent.map(|agent| short(&String::from_utf8_lossy(agent.as_bytes()))),
     }
 }
 

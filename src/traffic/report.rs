@@ -18,12 +18,12 @@ use crate::database::Excerpt;
 use crate::fan_out::{Answers, ask_all};
 use crate::periods::Window;
 use crate::recorder::QUERY_REASON;
-use crate::summary::{List, Merge};
+use crate::summary::{List, Merge, Summary};
 
-/// Most entries of a list in a response.
+/// The maximum number of entries of a list in a response.
 const MAX_ENTRIES: usize = 100;
-/// A reason gets advice if at least one in so many misses has it.
-const ADVISED: u64 = 10;
+/// A reason gets advice if it accounts for at least the number of misses divided by this.
+const ADVICE_DIVISOR: u64 = 10;
 
 /// The body of an [`OwnerCall::Traffic`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -32,9 +32,10 @@ pub struct ReportQuestion {
     window: Window,
 }
 
-/// The answer to it.
+/// One node's answer to a [`ReportQuestion`].
 #[derive(Debug, Serialize, Deserialize)]
 pub struct NodeReport {
+    /// The name of the node.
     name: String,
     excerpt: Excerpt,
     /// For each server of the subject's origins, whether it is down.
@@ -43,8 +44,8 @@ pub struct NodeReport {
 }
 
 impl Traffic {
-    /// The traffic of all nodes for a subject, from at least so long ago until now. `cache`
-    /// describes this node's.
+    /// Returns the traffic of `subject` on all nodes, for at least the last `length` of time.
+    /// `cache` describes the cache and the origins of this node.
     pub async fn report(
         &self,
         service: &Service,
@@ -52,150 +53,170 @@ impl Traffic {
         subject: Subject,
         length: Duration,
     ) -> Result<TrafficResponse, Error> {
-        let too_long = || {
-            Error::Invalid(
+        let Some(window) = Window::ending(service.now(), length) else {
+            return Err(Error::Invalid(
                 "bad-query",
                 "The nodes keep their statistics for 90 days. Choose a shorter time.".to_owned(),
-            )
+            ));
         };
-        let question = ReportQuestion {
-            subject,
-            window: Window::ending(service.now(), length).ok_or_else(too_long)?,
-        };
-        let own = async { self.own_report(service, cache, &question).await.ok() };
+        let question = ReportQuestion { subject, window };
+        let local_report = async { self.own_report(service, cache, &question).await.ok() };
         let Answers { received, missing } =
-            ask_all(service, OwnerCall::Traffic, &question, own).await?;
+            ask_all(service, OwnerCall::Traffic, &question, local_report).await?;
+
         let mut response = TrafficResponse {
             subject: question.subject.to_string(),
             missing,
             ..TrafficResponse::default()
         };
         let mut sum = Excerpt::default();
-        for (
-            _,
-            NodeReport {
-                name,
-                excerpt,
-                origins,
-                log_errors,
-            },
-        ) in received
-        {
-            sum.summary.merge(&excerpt.summary);
-            Merge::merge(&mut sum.series, &excerpt.series);
-            for (url, is_down) in origins {
-                response
-                    .origins
-                    .entry(url)
-                    .or_default()
-                    .extend(is_down.then(|| name.clone()));
-            }
-            response
-                .log_errors
-                .extend(log_errors.iter().map(|error| format!("{name} {error}")));
-            response.nodes.push(Ranked {
-                name,
-                requests: excerpt.summary.counts.requests,
-                uncertainty: 0,
-            });
+        for (_, report) in received {
+            sum.summary.merge(&report.excerpt.summary);
+            Merge::merge(&mut sum.series, &report.excerpt.series);
+            add_node(&mut response, report);
         }
         response.nodes.sort_by_key(|node| Reverse(node.requests));
-        describe(&mut response, sum, question.window);
+        set_series(&mut response, &sum, window);
+        set_summary(&mut response, sum.summary);
         Ok(response)
     }
 
-    /// The part of this node. Fails if it keeps no statistics, or cannot read them.
+    /// Returns this node's answer to `question`. Fails if the node keeps no statistics, or cannot
+    /// read them.
     pub async fn own_report(
         &self,
         service: &Service,
         cache: &CacheResponse,
         question: &ReportQuestion,
     ) -> Result<NodeReport, Error> {
-        let ReportQuestion { subject, window } = question;
         let statistics = self.statistics.as_ref().ok_or_else(|| {
             Error::NotFound("no-statistics", "This node keeps no statistics.".to_owned())
         })?;
-        let is_meant = |other: &Subject| [other, &Subject::All].contains(&subject);
-        let mut origins = BTreeMap::new();
-        for (name, origin) in &cache.origins {
-            if name
-                .split_once('/')
-                .is_some_and(|(site, _)| is_meant(&Subject::Site(site.to_owned())))
-            {
-                for url in &origin.urls {
-                    *origins.entry(url.clone()).or_default() |= origin.down.contains(url);
-                }
-            }
-        }
-        let excerpt = statistics.read(subject.clone(), *window).await?;
+        let origins = origin_health(cache, question);
+        let excerpt = statistics
+            .read(question.subject.clone(), question.window)
+            .await?;
         Ok(NodeReport {
             name: service.settings.name.clone(),
             excerpt,
             origins,
-            log_errors: self.logs.errors(is_meant),
+            log_errors: self.logs.errors(|subject| question.includes(subject)),
         })
     }
 }
 
-fn describe(response: &mut TrafficResponse, Excerpt { summary, series }: Excerpt, window: Window) {
-    let starts = (0..)
-        .map(|period| window.from + period * window.series_step)
-        .take_while(|start| *start <= window.last);
+impl ReportQuestion {
+    /// Returns whether the report covers `subject`.
+    fn includes(&self, subject: &Subject) -> bool {
+        self.subject == Subject::All || self.subject == *subject
+    }
+}
+
+/// Returns the URL of each origin server of the sites that `question` covers, and whether it is
+/// down.
+fn origin_health(cache: &CacheResponse, question: &ReportQuestion) -> BTreeMap<String, bool> {
+    let mut is_down = BTreeMap::new();
+    for (name, origin) in &cache.origins {
+        // The name has the form `SITE/ORIGIN`.
+        let Some((site, _)) = name.split_once('/') else {
+            continue;
+        };
+        if question.includes(&Subject::Site(site.to_owned())) {
+            for url in &origin.urls {
+                // Several origins may share a server. It counts as down if it is down for any of
+                // them.
+                *is_down.entry(url.clone()).or_default() |= origin.down.contains(url);
+            }
+        }
+    }
+    is_down
+}
+
+/// Adds what `response` lists for each node: the origin servers that it finds down, the errors of
+/// its logs, and its number of requests.
+fn add_node(response: &mut TrafficResponse, report: NodeReport) {
+    let name = report.name;
+    for (url, is_down) in report.origins {
+        let down_at_nodes = response.origins.entry(url).or_default();
+        if is_down {
+            down_at_nodes.push(name.clone());
+        }
+    }
+    for error in report.log_errors {
+        response.log_errors.push(format!("{name} {error}"));
+    }
+    response.nodes.push(Ranked {
+        name,
+        requests: report.excerpt.summary.counts.requests,
+        uncertainty: 0,
+    });
+}
+
+/// Fills in the counts of each period of `window`. A period without requests gets zeros.
+fn set_series(response: &mut TrafficResponse, excerpt: &Excerpt, window: Window) {
     response.from = rfc3339(WallTime(window.from * 1000));
     response.step_seconds = window.series_step;
-    response.series = starts
-        .map(|start| series.get(&start).copied().unwrap_or_default())
-        .collect();
-    response.origin_latency = summary
-        .latency(50)
-        .zip(summary.latency(95))
-        .map(|(median_ms, p95_ms)| Latency { median_ms, p95_ms });
+    let mut start = window.from;
+    while start <= window.last {
+        let counts = excerpt.series.get(&start).copied().unwrap_or_default();
+        response.series.push(counts);
+        start += window.series_step;
+    }
+}
+
+/// Fills in the totals of the whole window, and the lists of its most frequent values.
+fn set_summary(response: &mut TrafficResponse, summary: Summary) {
+    if let Some(median_ms) = summary.latency(50)
+        && let Some(p95_ms) = summary.latency(95)
+    {
+        response.origin_latency = Some(Latency { median_ms, p95_ms });
+    }
     response.totals = summary.counts;
     response.statuses = summary.statuses;
     response.dropped_log_lines = summary.dropped_log_lines;
+
     let mut lists = summary.lists;
-    let mut take = |list| {
-        lists
-            .remove(&list)
-            .unwrap_or_default()
-            .ranked()
-            .into_iter()
-            .take(MAX_ENTRIES)
+    let mut most_frequent = |list| {
+        let top = lists.remove(&list).unwrap_or_default();
+        top.ranked().into_iter().take(MAX_ENTRIES)
     };
-    response.results = take(List::Results)
+    response.results = most_frequent(List::Results)
         .map(|entry| (entry.name, entry.requests))
         .collect();
-    response.reasons = take(List::Reasons)
+    response.reasons = most_frequent(List::Reasons)
         .map(|entry| explain(entry, summary.counts.misses))
         .collect();
-    let names = [
+    for (name, list) in [
         ("paths", List::Paths),
         ("missed_paths", List::MissedPaths),
         ("referrers", List::Referrers),
         ("networks", List::Networks),
         ("subjects", List::Subjects),
-    ];
-    response.top = names
-        .map(|(name, list)| (name.to_owned(), take(list).collect()))
-        .into();
+    ] {
+        response
+            .top
+            .insert(name.to_owned(), most_frequent(list).collect());
+    }
 }
 
-fn explain(Ranked { name, requests, .. }: Ranked, misses: u64) -> ReasonResponse {
+/// Explains a reason for cache misses. Advice is added only if the reason accounts for a
+/// significant share of `total_misses`.
+fn explain(reason: Ranked, total_misses: u64) -> ReasonResponse {
+    let Ranked { name, requests, .. } = reason;
     let (meaning, advice) = if let Some(parameter) = name.strip_prefix(QUERY_REASON) {
+        let meaning = format!("The URL differs from others only in `{parameter}`.");
         let advice =
             format!("If `{parameter}` does not change your pages, add it to `ignore_query`.");
-        (
-            format!("The URL differs from others only in `{parameter}`."),
-            Some(advice),
-        )
+        (meaning, Some(advice))
     } else {
         let (meaning, advice) = MissReason::explain(&name).unwrap_or_default();
         (meaning.to_owned(), advice.map(str::to_owned))
     };
+    let is_significant = requests >= total_misses.div_ceil(ADVICE_DIVISOR);
     ReasonResponse {
         name,
         requests,
         meaning,
-        advice: advice.filter(|_| requests >= misses.div_ceil(ADVISED)),
+        advice: if is_significant { advice } else { None },
     }
 }

@@ -1,4 +1,4 @@
-//! Collects the summaries of the workers, and saves them.
+//! Gathers the summaries of the workers, and saves them.
 //!
 //! 1. A request is in exactly one place: with its worker, among the unsaved summaries, or in the
 //!    file. It moves only under the lock that a reader holds too.
@@ -16,23 +16,24 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::database::{Excerpt, Minutes, TrafficFile};
-use crate::periods::{HOUR, Window, minute_of, start_of};
+use crate::periods::{HOUR, Window, minute_of, seconds_of, start_of};
 use crate::summary::{CAPACITY, Merge as _, Summary};
 
 /// The time between two saves, and so about the most that a crash loses.
 const INTERVAL: Duration = Duration::from_secs(30);
+/// The maximum number of minutes whose summaries wait in memory.
 const MAX_MINUTES: usize = 10;
-/// With more values than this in a worker's lists, which is a few megabytes, they shrink to
+/// Once a worker's lists have this many values, which take a few megabytes, their capacity drops to
 /// [`SMALL_CAPACITY`].
 const MAX_VALUES: usize = 32_768;
 const SMALL_CAPACITY: usize = 16;
 
 pub(crate) struct Statistics {
-    /// One for each worker, and `shared`.
-    all: Mutex<Vec<Arc<Mutex<Pending>>>>,
-    /// For what is counted rarely.
+    /// The summaries of each worker, and `shared`.
+    sources: Mutex<Vec<Arc<Mutex<Pending>>>>,
+    /// The summaries that any thread may update, for events that are counted rarely.
     shared: Arc<Mutex<Pending>>,
-    collected: Arc<tokio::sync::Mutex<Collected>>,
+    gathered: Arc<tokio::sync::Mutex<Gathered>>,
 }
 
 /// Summaries that are not saved yet.
@@ -43,7 +44,8 @@ pub(crate) struct Pending {
     values: usize,
 }
 
-struct Collected {
+/// The summaries that have been taken from the workers, and the file in which they are saved.
+struct Gathered {
     unsaved: Pending,
     file: TrafficFile,
 }
@@ -55,7 +57,7 @@ impl Pending {
             .any(|subjects| subjects.contains_key(subject))
     }
 
-    /// The capacity that its lists can have now.
+    /// Returns the capacity of each list, which is smaller while the lists use much memory.
     pub(crate) fn capacity(&self) -> usize {
         if self.values < MAX_VALUES {
             CAPACITY
@@ -64,50 +66,54 @@ impl Pending {
         }
     }
 
+    /// Applies `change` to the summary of `subject` for `minute`. If that would start more than
+    /// [`MAX_MINUTES`] minutes, the oldest one is dropped first.
     pub(crate) fn update(
         &mut self,
         subject: &Subject,
         minute: u64,
         change: impl FnOnce(&mut Summary),
     ) {
-        if self.minutes.len() >= MAX_MINUTES
-            && !self.minutes.contains_key(&minute)
-            && let Some((_, lost)) = self.minutes.pop_first()
-        {
-            self.values -= lost.values().map(Summary::values).sum::<usize>();
+        let needs_room = self.minutes.len() >= MAX_MINUTES && !self.minutes.contains_key(&minute);
+        if needs_room && let Some((_, dropped)) = self.minutes.pop_first() {
+            self.values -= dropped.values().map(Summary::value_count).sum::<usize>();
         }
+
         let subjects = self.minutes.entry(minute).or_default();
+        // The lookup comes first, so that the subject is cloned only if it is new.
         let summary = match subjects.get_mut(subject) {
             Some(summary) => summary,
             None => subjects.entry(subject.clone()).or_default(),
         };
-        self.values -= summary.values();
+        self.values -= summary.value_count();
         change(summary);
-        self.values += summary.values();
+        self.values += summary.value_count();
     }
 }
 
 impl Statistics {
+    /// Creates empty statistics that are saved in `file`.
     pub(crate) fn new(file: PathBuf) -> Self {
         let shared = Arc::default();
-        let collected = Collected {
+        let gathered = Gathered {
             unsaved: Pending::default(),
             file: TrafficFile::new(file),
         };
         Self {
-            all: Mutex::new(vec![Arc::clone(&shared)]),
+            sources: Mutex::new(vec![Arc::clone(&shared)]),
             shared,
-            collected: Arc::new(collected.into()),
+            gathered: Arc::new(gathered.into()),
         }
     }
 
-    /// Where a new worker counts, without waiting for the others.
+    /// Registers a worker. Returns its own summaries, so that it never waits for another worker.
     pub(crate) fn add_worker(&self) -> Arc<Mutex<Pending>> {
         let pending = Arc::default();
-        self.all.lock().push(Arc::clone(&pending));
+        self.sources.lock().push(Arc::clone(&pending));
         pending
     }
 
+    /// Applies `change` to the summary of `subject` for the current minute.
     pub(crate) fn update(
         &self,
         subject: &Subject,
@@ -117,85 +123,107 @@ impl Statistics {
         self.shared.lock().update(subject, minute_of(now), change);
     }
 
-    /// All that this node has counted for a subject in a window.
+    /// Returns all that this node has counted for `subject` in `window`, whether saved or not.
     pub(crate) async fn read(&self, subject: Subject, window: Window) -> Result<Excerpt, Error> {
-        let read = move |Collected { unsaved, file }: &mut Collected| {
-            let mut excerpt = file.read(&subject, window)?;
-            for (minute, subjects) in unsaved
-                .minutes
-                .range(window.from..)
-                .take_while(|(minute, _)| **minute <= window.last)
-            {
-                if let Some(summary) = subjects.get(&subject) {
-                    excerpt.summary.merge(summary);
-                    excerpt
-                        .series
-                        .entry(start_of(*minute, window.series_step))
-                        .or_default()
-                        .merge(&summary.counts);
-                }
-            }
-            Ok(excerpt)
-        };
-        self.collect_and(read).await.map_err(Error::internal)
+        self.with_gathered(move |gathered| gathered.read(&subject, window))
+            .await
+            .map_err(Error::internal)
     }
 
+    /// Saves the summaries at intervals while the disk has room, and removes expired periods about
+    /// once an hour. Never returns.
     pub(crate) async fn run(&self, service: &Service) {
-        let mut expired_at = 0;
+        let mut last_expiry = 0;
         loop {
             sleep(INTERVAL).await;
-            let expiry = service
-                .reached_time()
-                .map(|now| now.0 / 1000)
-                .filter(|now| now.abs_diff(expired_at) >= HOUR);
-            if service.has_room() {
-                expired_at = expiry.unwrap_or(expired_at);
-                let save = move |collected: &mut Collected| {
-                    collected.save()?;
-                    expiry.map_or(Ok(()), |now| collected.file.expire(now))
-                };
-                warn(self.collect_and(save).await);
+            if !service.has_room() {
+                continue;
+            }
+
+            let mut expire_at = None;
+            if let Some(now) = service.reached_time().map(seconds_of)
+                && now.abs_diff(last_expiry) >= HOUR
+            {
+                expire_at = Some(now);
+                last_expiry = now;
+            }
+            let save = move |gathered: &mut Gathered| {
+                gathered.save()?;
+                if let Some(now) = expire_at {
+                    gathered.file.expire(now)?;
+                }
+                Ok(())
+            };
+            warn_if_failed(self.with_gathered(save).await);
+        }
+    }
+
+    /// Saves the summaries for the last time, and closes the file.
+    pub(crate) async fn close(&self) {
+        let save_and_close = |gathered: &mut Gathered| {
+            gathered.save()?;
+            gathered.file.close();
+            Ok(())
+        };
+        warn_if_failed(self.with_gathered(save_and_close).await);
+    }
+
+    /// Takes the summaries from all workers, and then runs `work` on a thread that may block.
+    async fn with_gathered<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Gathered) -> Result<T, redb::Error> + Send + 'static,
+    ) -> Result<T, redb::Error> {
+        // The lock comes first, so that no reader misses summaries that are being moved.
+        let mut gathered = Arc::clone(&self.gathered).lock_owned().await;
+        let mut taken = Vec::new();
+        for source in self.sources.lock().iter() {
+            taken.push(std::mem::take(&mut *source.lock()));
+        }
+
+        let task = spawn_blocking(move || {
+            for pending in taken {
+                gathered.add(pending);
+            }
+            work(&mut gathered)
+        });
+        task.await.map_err(std::io::Error::other)?
+    }
+}
+
+impl Gathered {
+    /// Adds each of a worker's summaries to its own subject, and to [`Subject::All`].
+    fn add(&mut self, pending: Pending) {
+        for (minute, subjects) in pending.minutes {
+            for (subject, summary) in subjects {
+                self.unsaved
+                    .update(&subject, minute, |sum| sum.merge(&summary));
+                let share = summary.share_of_all(&subject);
+                self.unsaved
+                    .update(&Subject::All, minute, |sum| sum.merge(&share));
             }
         }
     }
 
-    pub(crate) async fn close(&self) {
-        warn(
-            self.collect_and(|collected| collected.save().map(|()| collected.file.close()))
-                .await,
-        );
-    }
-
-    /// Takes what the workers have counted, and then does some work on a thread that may block.
-    async fn collect_and<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&mut Collected) -> Result<T, redb::Error> + Send + 'static,
-    ) -> Result<T, redb::Error> {
-        let mut collected = Arc::clone(&self.collected).lock_owned().await;
-        let taken = Vec::from_iter(
-            self.all
-                .lock()
-                .iter()
-                .map(|pending| std::mem::take(&mut *pending.lock())),
-        );
-        let working = spawn_blocking(move || {
-            for (minute, subjects) in taken.into_iter().flat_map(|pending| pending.minutes) {
-                for (subject, summary) in subjects {
-                    collected
-                        .unsaved
-                        .update(&subject, minute, |sum| sum.merge(&summary));
-                    collected.unsaved.update(&Subject::All, minute, |sum| {
-                        sum.merge(&summary.for_all(&subject))
-                    });
-                }
+    /// Returns the sum of the saved and the unsaved traffic of `subject` in `window`.
+    fn read(&mut self, subject: &Subject, window: Window) -> Result<Excerpt, redb::Error> {
+        let mut excerpt = self.file.read(subject, window)?;
+        for (&minute, subjects) in &self.unsaved.minutes {
+            if (window.from..=window.last).contains(&minute)
+                && let Some(summary) = subjects.get(subject)
+            {
+                excerpt.summary.merge(summary);
+                let period = start_of(minute, window.series_step);
+                excerpt
+                    .series
+                    .entry(period)
+                    .or_default()
+                    .merge(&summary.counts);
             }
-            work(&mut collected)
-        });
-        working.await.map_err(std::io::Error::other)?
+        }
+        Ok(excerpt)
     }
-}
 
-impl Collected {
+    /// Moves the unsaved summaries to the file. If that fails, they stay in memory.
     fn save(&mut self) -> Result<(), redb::Error> {
         if !self.unsaved.minutes.is_empty() {
             self.file.add(&self.unsaved.minutes)?;
@@ -205,7 +233,7 @@ impl Collected {
     }
 }
 
-fn warn(saved: Result<(), redb::Error>) {
+fn warn_if_failed(saved: Result<(), redb::Error>) {
     if let Err(error) = saved {
         tracing::warn!("cannot save the statistics of the traffic: {error}; check the disk");
     }

@@ -9,9 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::top::Top;
 
-/// How many values a list keeps. One with more than this part of the requests is always among them.
+/// How many values a list keeps. A value with more than `1 / CAPACITY` of the requests is always
+/// among them.
 pub(crate) const CAPACITY: usize = 512;
 
+/// The counts and the lists of the requests for one subject in one period.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Summary {
@@ -24,7 +26,7 @@ pub(crate) struct Summary {
     pub(crate) dropped_log_lines: u64,
 }
 
-/// What a list counts the requests by.
+/// The property of requests whose most frequent values a list keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum List {
@@ -38,51 +40,58 @@ pub(crate) enum List {
 }
 
 impl Summary {
+    /// Counts a response of an origin, whose headers arrived after `latency`.
     pub(crate) fn count_origin(&mut self, latency: Duration) {
         let micros = u64::try_from(latency.as_micros()).unwrap_or_default();
         self.counts.origin_responses += 1;
         self.counts.origin_micros += micros;
-        let millis = micros.div_ceil(1000).max(1);
-        *self
-            .latencies
-            .entry(millis.next_multiple_of(1 << millis.ilog2().saturating_sub(2)))
-            .or_default() += 1;
+        *self.latencies.entry(latency_class(micros)).or_default() += 1;
     }
 
-    /// The latency in milliseconds within which so many percent of the origins' responses came.
+    /// Returns the latency in milliseconds within which `percent` percent of the origins' responses
+    /// have arrived, or `None` if there was no response.
     pub(crate) fn latency(&self, percent: u64) -> Option<u64> {
-        let mut faster = 0;
-        self.latencies.iter().find_map(|(millis, responses)| {
-            faster += responses;
-            (faster * 100 >= self.counts.origin_responses * percent).then_some(*millis)
-        })
+        let mut responses_so_far = 0;
+        for (&millis, responses) in &self.latencies {
+            responses_so_far += responses;
+            if responses_so_far * 100 >= self.counts.origin_responses * percent {
+                return Some(millis);
+            }
+        }
+        None
     }
 
-    /// What this summary of a subject adds to [`Subject::All`].
-    pub(crate) fn for_all(&self, subject: &Subject) -> Self {
+    /// Returns what this summary of `subject` contributes to [`Subject::All`]: its counts, its
+    /// cache results and miss reasons, and an entry in the list of subjects.
+    pub(crate) fn share_of_all(&self, subject: &Subject) -> Self {
         let mut share = self.clone();
         share
             .lists
             .retain(|list, _| matches!(list, List::Results | List::Reasons));
         if self.counts.requests > 0 {
-            share.lists.entry(List::Subjects).or_default().add(
-                &subject.to_string(),
-                self.counts.requests,
-                CAPACITY,
-            );
+            let subjects = share.lists.entry(List::Subjects).or_default();
+            subjects.add(&subject.to_string(), self.counts.requests, CAPACITY);
         }
         share
     }
 
-    /// The number of values in its lists.
-    pub(crate) fn values(&self) -> usize {
+    /// Returns the number of values in all lists.
+    pub(crate) fn value_count(&self) -> usize {
         self.lists.values().map(Top::len).sum()
     }
 }
 
-/// Something that counts requests.
+/// Converts a latency to milliseconds, rounded up to three significant bits. That adds at most a
+/// quarter, and leaves four classes between two powers of two.
+fn latency_class(micros: u64) -> u64 {
+    let millis = micros.div_ceil(1000).max(1);
+    let insignificant_bits = millis.ilog2().saturating_sub(2);
+    millis.next_multiple_of(1 << insignificant_bits)
+}
+
+/// Counts of requests that can be added up.
 pub(crate) trait Merge: Default {
-    /// Adds other requests.
+    /// Adds the requests that `other` has counted.
     fn merge(&mut self, other: &Self);
 }
 
@@ -101,9 +110,8 @@ impl<K: Ord + Copy, V: Merge> Merge for BTreeMap<K, V> {
 }
 
 impl Merge for Counts {
-    fn merge(
-        &mut self,
-        Self {
+    fn merge(&mut self, other: &Self) {
+        let Self {
             requests,
             bytes,
             hits,
@@ -111,8 +119,7 @@ impl Merge for Counts {
             errors,
             origin_responses,
             origin_micros,
-        }: &Self,
-    ) {
+        } = other;
         self.requests.merge(requests);
         self.bytes.merge(bytes);
         self.hits.merge(hits);
@@ -124,16 +131,14 @@ impl Merge for Counts {
 }
 
 impl Merge for Summary {
-    fn merge(
-        &mut self,
-        Self {
+    fn merge(&mut self, other: &Self) {
+        let Self {
             counts,
             statuses,
             latencies,
             lists,
             dropped_log_lines,
-        }: &Self,
-    ) {
+        } = other;
         self.counts.merge(counts);
         Merge::merge(&mut self.statuses, statuses);
         Merge::merge(&mut self.latencies, latencies);

@@ -1,8 +1,8 @@
-//! Follows the requests of all nodes. A client asks again and again, with the position that it has
-//! reached at each.
+//! Follows the requests of all nodes. A client polls, and sends the position that it has reached at
+//! each node.
 //!
-//! 1. A node collects lines only for the filters that it was asked for within [`LEASE`].
-//! 2. While a client keeps asking, it gets each line once, or is told how many it has missed.
+//! 1. A node keeps lines only for the filters that a client has polled within [`LEASE`].
+//! 2. While a client keeps polling, it gets each line once, or learns how many it has missed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -22,11 +22,14 @@ use crate::Traffic;
 use crate::fan_out::{Answers, ask_all};
 use crate::recorder::QUERY_REASON;
 
+/// How long a tail keeps lines after it was last polled.
 const LEASE: Duration = Duration::from_secs(15);
-/// Most lines that wait for one filter.
+/// The maximum number of lines that one tail keeps.
 const MAX_LINES: usize = 2048;
-/// Most filters of a node. One subject can have a quarter of them.
+/// The maximum number of tails on a node.
 const MAX_TAILS: usize = 32;
+/// The maximum number of tails of one subject.
+const MAX_TAILS_PER_SUBJECT: usize = MAX_TAILS / 4;
 
 /// The body of an [`OwnerCall::Tail`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -37,11 +40,13 @@ pub struct TailQuestion {
     positions: BTreeMap<NodeId, u64>,
 }
 
-/// The answer to it.
+/// One node's answer to a [`TailQuestion`].
 #[derive(Debug, Serialize, Deserialize)]
 pub struct NodeTail {
     lines: Vec<RequestLine>,
+    /// How many lines were dropped before the client could read them.
     skipped: u64,
+    /// The position from which the client continues.
     next: u64,
 }
 
@@ -53,16 +58,17 @@ struct Tail {
     subject: Subject,
     filter: TailQuery,
     lines: VecDeque<RequestLine>,
-    /// The number of its very first line: the time of its start in microseconds, so that numbers
-    /// rise across restarts.
+    /// The number of the first line that the tail ever had. It is the time of the tail's start in
+    /// microseconds, so that numbers rise across restarts.
     first: u64,
+    /// The number that the next line will get.
     next: u64,
-    asked: Instant,
+    last_polled: Instant,
 }
 
 impl Traffic {
-    /// The requests for a subject at all nodes since the previous call, whose `next` is in the
-    /// query.
+    /// Returns the requests for `subject` that match `filter`, from all nodes, since the previous
+    /// call. `filter.after` must be the `next` of that call's response.
     pub async fn tail(
         &self,
         service: &Service,
@@ -70,89 +76,79 @@ impl Traffic {
         mut filter: TailQuery,
     ) -> Result<TailResponse, Error> {
         let invalid = |why: &str| Error::Invalid("bad-query", why.to_owned());
-        check(&filter).map_err(invalid)?;
-        let positions = filter
-            .after
-            .take()
-            .map(|text| serde_json::from_str(&text))
-            .transpose();
-        let positions = positions
-            .map_err(|_| invalid("`after` must be the `next` of the previous response."))?
-            .unwrap_or_default();
-        let mut question = TailQuestion {
+        check_filter(&filter).map_err(invalid)?;
+        // The position is taken out of the filter, so that the next call finds the same tail.
+        let positions = match filter.after.take() {
+            Some(text) => serde_json::from_str(&text)
+                .map_err(|_| invalid("`after` must be the `next` of the previous response."))?,
+            None => BTreeMap::new(),
+        };
+        let question = TailQuestion {
             subject,
             filter,
             positions,
         };
-        let own = self.own_tail(service, &question)?;
-        let Answers { received, missing } =
-            ask_all(service, OwnerCall::Tail, &question, async { Some(own) }).await?;
+
+        let local_tail = self.own_tail(service, &question)?;
+        let Answers { received, missing } = ask_all(service, OwnerCall::Tail, &question, async {
+            Some(local_tail)
+        })
+        .await?;
+
         let mut response = TailResponse {
             missing,
             ..TailResponse::default()
         };
-        for (
-            node,
-            NodeTail {
-                lines,
-                skipped,
-                next,
-            },
-        ) in received
-        {
-            response.requests.extend(lines);
-            response.skipped += skipped;
-            question.positions.insert(node, next);
+        let mut positions = question.positions;
+        for (node, tail) in received {
+            response.requests.extend(tail.lines);
+            response.skipped += tail.skipped;
+            positions.insert(node, tail.next);
         }
         response
             .requests
             .sort_by(|one, other| one.time.cmp(&other.time));
-        Ok(TailResponse {
-            next: serde_json::to_string(&question.positions).map_err(Error::internal)?,
-            ..response
-        })
+        response.next = serde_json::to_string(&positions).map_err(Error::internal)?;
+        Ok(response)
     }
 
-    /// The part of this node. Fails if it has too many other filters.
-    pub fn own_tail(
-        &self,
-        service: &Service,
-        TailQuestion {
+    /// Returns this node's answer to `question`. The first question with a new filter starts a tail
+    /// and gets no lines. Fails if too many other tails are running.
+    pub fn own_tail(&self, service: &Service, question: &TailQuestion) -> Result<NodeTail, Error> {
+        let TailQuestion {
             subject,
             filter,
             positions,
-        }: &TailQuestion,
-    ) -> Result<NodeTail, Error> {
+        } = question;
         let mut tails = self.tails.0.write();
-        tails.retain(Tail::is_wanted);
+        tails.retain(Tail::is_active);
         if let Some(tail) = tails
             .iter_mut()
             .find(|tail| tail.subject == *subject && tail.filter == *filter)
         {
             return Ok(tail.read(positions.get(&service.id()).copied()));
         }
-        if tails.len() >= MAX_TAILS
-            || tails.iter().filter(|tail| tail.subject == *subject).count() >= MAX_TAILS / 4
-        {
-            return Err(Error::Busy(
-                15,
-                "Too many tails with other filters are running. End one, and wait 15 seconds."
-                    .to_owned(),
-            ));
+
+        let tails_of_subject = tails.iter().filter(|tail| tail.subject == *subject).count();
+        if tails.len() >= MAX_TAILS || tails_of_subject >= MAX_TAILS_PER_SUBJECT {
+            let why =
+                "Too many tails with other filters are running. End one, and wait 15 seconds.";
+            return Err(Error::Busy(15, why.to_owned()));
         }
-        let first = service.now().0 * 1000;
+
+        let now_micros = service.now().0 * 1000;
         tails.push(Tail {
             subject: subject.clone(),
             filter: filter.clone(),
             lines: VecDeque::new(),
-            first,
-            next: first,
-            asked: Instant::now(),
+            first: now_micros,
+            next: now_micros,
+            last_polled: Instant::now(),
         });
         Ok(NodeTail {
             lines: Vec::new(),
             skipped: 0,
-            next: first,
+            next: now_micros,
         })
     }
 }
@@ -162,13 +158,15 @@ impl Tails {
         self.0.read().iter().any(|tail| tail.subject == *subject)
     }
 
+    /// Appends `line` to each tail of `subject` whose filter it matches. A full tail drops its
+    /// oldest line.
     pub(crate) fn push(&self, subject: &Subject, line: &RequestLine) {
         let mut tails = self.0.write();
-        tails.retain(Tail::is_wanted);
-        for tail in tails
-            .iter_mut()
-            .filter(|tail| tail.subject == *subject && matches(&tail.filter, line))
-        {
+        tails.retain(Tail::is_active);
+        for tail in tails.iter_mut() {
+            if tail.subject != *subject || !matches(&tail.filter, line) {
+                continue;
+            }
             if tail.lines.len() == MAX_LINES {
                 tail.lines.pop_front();
             }
@@ -179,91 +177,107 @@ impl Tails {
 }
 
 impl Tail {
-    fn is_wanted(&self) -> bool {
-        self.asked.elapsed() < LEASE
+    fn is_active(&self) -> bool {
+        self.last_polled.elapsed() < LEASE
     }
 
+    /// Returns the lines from number `position` on, and renews the lease. A client without a
+    /// position starts at the end.
     fn read(&mut self, position: Option<u64>) -> NodeTail {
-        self.asked = Instant::now();
-        let unread = position.map_or(0, |position| {
-            self.next - position.clamp(self.first, self.next)
-        });
-        let kept = usize::try_from(unread)
+        self.last_polled = Instant::now();
+        let position = position.unwrap_or(self.next).clamp(self.first, self.next);
+        let unread = self.next - position;
+
+        // The oldest unread lines may have been dropped already.
+        let available = usize::try_from(unread)
             .unwrap_or(usize::MAX)
             .min(self.lines.len());
+        let start = self.lines.len() - available;
         NodeTail {
-            lines: self
-                .lines
-                .range(self.lines.len() - kept..)
-                .cloned()
-                .collect(),
-            skipped: unread - kept as u64,
+            lines: self.lines.range(start..).cloned().collect(),
+            skipped: unread - available as u64,
             next: self.next,
         }
     }
 }
 
-/// Refuses a filter that nothing can match.
-fn check(
-    TailQuery {
-        status,
-        path,
-        cache,
-        client,
-        ..
-    }: &TailQuery,
-) -> Result<(), &'static str> {
-    let is_status =
-        |text: &String| text.len() == 3 && text.trim_end_matches('x').parse::<u16>().is_ok();
-    let is_result = |name: &String| {
-        ["hit", "stale", "revalidated", "miss", "bypass", "error"].contains(&name.as_str())
-            || MissReason::explain(name).is_some()
-            || name.starts_with(QUERY_REASON)
-    };
-    if !status.iter().all(is_status) {
-        Err("The status must be one such as 404, or a class such as 5xx.")
-    } else if !path.iter().all(|path| path.starts_with('/')) {
-        Err("The path must begin with a slash.")
-    } else if !cache.iter().all(is_result) {
-        Err(
+/// Refuses a filter that no request can match. The error is a sentence for the client.
+fn check_filter(filter: &TailQuery) -> Result<(), &'static str> {
+    if let Some(status) = &filter.status
+        && !is_status_pattern(status)
+    {
+        return Err("The status must be one such as 404, or a class such as 5xx.");
+    }
+    if let Some(path) = &filter.path
+        && !path.starts_with('/')
+    {
+        return Err("The path must begin with a slash.");
+    }
+    if let Some(name) = &filter.cache
+        && !is_cache_result_or_reason(name)
+    {
+        return Err(
             "The result of the cache must be hit, stale, revalidated, miss, bypass, error, or the \
              reason for a miss.",
-        )
-    } else if !client
-        .iter()
-        .all(|range| range.parse::<AddressRange>().is_ok())
+        );
+    }
+    if let Some(range) = &filter.client
+        && range.parse::<AddressRange>().is_err()
     {
-        Err("The client must be an IP address, or a range such as 10.1.0.0/16.")
-    } else {
-        Ok(())
+        return Err("The client must be an IP address, or a range such as 10.1.0.0/16.");
+    }
+    Ok(())
+}
+
+/// Returns whether `text` is a status such as `404`, or a class such as `5xx`.
+fn is_status_pattern(text: &str) -> bool {
+    text.len() == 3 && text.trim_end_matches('x').parse::<u16>().is_ok()
+}
+
+fn is_cache_result_or_reason(name: &str) -> bool {
+    ["hit", "stale", "revalidated", "miss", "bypass", "error"].contains(&name)
+        || MissReason::explain(name).is_some()
+        || name.starts_with(QUERY_REASON)
+}
+
+/// Returns whether `line` meets every condition that `filter` has.
+fn matches(filter: &TailQuery, line: &RequestLine) -> bool {
+    if let Some(pattern) = &filter.status {
+        let leading_digits = pattern.trim_end_matches('x');
+        if !line.status.to_string().starts_with(leading_digits) {
+            return false;
+        }
+    }
+    if let Some(method) = &filter.method
+        && !line.method.eq_ignore_ascii_case(method)
+    {
+        return false;
+    }
+    if let Some(prefix) = &filter.path
+        && !line.path.starts_with(prefix)
+    {
+        return false;
+    }
+    if let Some(name) = &filter.cache
+        && !has_cache_result_or_reason(line, name)
+    {
+        return false;
+    }
+    match &filter.client {
+        Some(range) => range
+            .parse::<AddressRange>()
+            .is_ok_and(|range| range.contains(line.client)),
+        None => true,
     }
 }
 
-fn matches(
-    TailQuery {
-        status,
-        method,
-        path,
-        cache,
-        client,
-        ..
-    }: &TailQuery,
-    line: &RequestLine,
-) -> bool {
-    status.iter().all(|status| {
-        line.status
-            .to_string()
-            .starts_with(status.trim_end_matches('x'))
-    }) && method
-        .iter()
-        .all(|method| line.method.eq_ignore_ascii_case(method))
-        && path.iter().all(|path| line.path.starts_with(path))
-        && cache.iter().all(|name| {
-            line.cache == *cache || line.reason == *cache || name == "miss" && line.reason.is_some()
-        })
-        && client.iter().all(|range| {
-            range
-                .parse()
-                .is_ok_and(|range: AddressRange| range.contains(line.client))
-        })
+/// Returns whether `name` is the cache result of `line`, or the reason for its miss. The name
+/// `miss` matches every reason.
+fn has_cache_result_or_reason(line: &RequestLine, name: &str) -> bool {
+    if line.cache.as_deref() == Some(name) {
+        return true;
+    }
+    line.reason
+        .as_ref()
+        .is_some_and(|reason| name == "miss" || reason == name)
 }

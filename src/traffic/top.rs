@@ -18,11 +18,13 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Top {
     /// The count and the uncertainty of each value.
     entries: HashMap<String, (u64, u64)>,
+    /// How often a value that is not in the list may have occurred at most.
     floor: u64,
 }
 
 impl Top {
-    /// Counts a value so many times. The list keeps up to twice `capacity` values.
+    /// Counts `value` the given number of `times`. The list keeps up to twice `capacity` values, so
+    /// that evictions are rare.
     pub(crate) fn add(&mut self, value: &str, times: u64, capacity: usize) {
         if let Some((count, _)) = self.entries.get_mut(value) {
             *count += times;
@@ -31,39 +33,41 @@ impl Top {
         if self.entries.len() >= 2 * capacity {
             self.trim(capacity);
         }
+        // The value may have been evicted before, with up to `floor` occurrences.
         self.entries.insert(value.to_owned(), (times, self.floor));
     }
 
     /// Adds the values of another stream, and keeps at most `capacity` values.
     pub(crate) fn merge(&mut self, other: &Self, capacity: usize) {
+        // A value that one list lacks may still have occurred up to `floor` times in its stream.
         for (value, (_, uncertainty)) in &mut self.entries {
             if !other.entries.contains_key(value) {
                 *uncertainty += other.floor;
             }
         }
-        for (value, theirs) in &other.entries {
+        for (value, (other_count, other_uncertainty)) in &other.entries {
             let (count, uncertainty) = self.entries.entry(value.clone()).or_insert((0, self.floor));
-            *count += theirs.0;
-            *uncertainty += theirs.1;
+            *count += other_count;
+            *uncertainty += other_uncertainty;
         }
+
         self.floor += other.floor;
         self.trim(capacity);
     }
 
-    /// All values, the most frequent first.
+    /// Returns all values, the most frequent first. Ties are sorted by name.
     pub(crate) fn ranked(self) -> Vec<Ranked> {
-        let mut ranked = Vec::from_iter(self.entries.into_iter().map(
-            |(name, (requests, uncertainty))| Ranked {
+        let mut ranked = Vec::with_capacity(self.entries.len());
+        for (name, (requests, uncertainty)) in self.entries {
+            ranked.push(Ranked {
                 name,
                 requests,
                 uncertainty,
-            },
-        ));
+            });
+        }
         ranked.sort_by(|one, other| {
-            other
-                .requests
-                .cmp(&one.requests)
-                .then_with(|| one.name.cmp(&other.name))
+            let most_frequent_first = other.requests.cmp(&one.requests);
+            most_frequent_first.then_with(|| one.name.cmp(&other.name))
         });
         ranked
     }
@@ -72,18 +76,21 @@ impl Top {
         self.entries.len()
     }
 
-    /// Evicts by the upper bound. By the count, a value that becomes popular late could never enter
-    /// the list.
+    /// Evicts all but the `capacity` values with the highest upper bounds, `count + uncertainty`.
+    /// If it went by the count alone, a value that becomes popular late could never stay in the
+    /// list.
     fn trim(&mut self, capacity: usize) {
         if self.entries.len() <= capacity {
             return;
         }
-        let mut entries = Vec::from_iter(self.entries.drain());
-        let (_, (_, (count, uncertainty)), _) = entries
-            .select_nth_unstable_by_key(capacity, |(_, (count, uncertainty))| {
-                Reverse((count + uncertainty, *count))
-            });
-        self.floor = self.floor.max(*count + *uncertainty);
+        let mut entries: Vec<_> = self.entries.drain().collect();
+        entries.select_nth_unstable_by_key(capacity, |&(_, (count, uncertainty))| {
+            Reverse((count + uncertainty, count))
+        });
+
+        // The first entry to be evicted has the highest upper bound of all evicted ones.
+        let (_, (count, uncertainty)) = entries[capacity];
+        self.floor = self.floor.max(count + uncertainty);
         self.entries = entries.into_iter().take(capacity).collect();
     }
 }

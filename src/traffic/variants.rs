@@ -1,8 +1,9 @@
 //! Finds the query parameter that has made a URL new to the cache, although it does not change the
 //! response.
 //!
-//! That is one that is known to track visitors. Or a recent miss at this node had the same URL but
-//! for that parameter, and a body of the same length. Only hashes of URLs are kept.
+//! A parameter is blamed if it is known to track visitors. It is also blamed if a recent miss at
+//! this node had a body of the same length, and a URL that differs only in that parameter. Only
+//! hashes of URLs are kept.
 
 use std::hash::{BuildHasher as _, RandomState};
 
@@ -10,7 +11,7 @@ use gossip_cdn_schema::site::paths::matches_wildcards;
 use parking_lot::Mutex;
 use quick_cache::unsync::Cache;
 
-use crate::redaction::name_of;
+use crate::redaction::parameter_name;
 
 /// The parameters that advertising and newsletters add to links.
 const TRACKERS: [&str; 9] = [
@@ -18,11 +19,12 @@ const TRACKERS: [&str; 9] = [
 ];
 /// How many hashes are kept.
 const REMEMBERED: usize = 8192;
-/// Only so many parameters of a URL are examined.
+/// The maximum number of parameters of a URL that are examined.
 const MAX_PARAMETERS: usize = 8;
 
 pub(crate) struct Variants {
-    /// For a URL with at most one parameter left out, the last whole URL that it came from.
+    /// Maps the hash of a URL with at most one parameter left out to the hash of the latest whole
+    /// URL that it came from.
     seen: Mutex<Cache<u64, u64>>,
     hasher: RandomState,
 }
@@ -37,8 +39,8 @@ impl Default for Variants {
 }
 
 impl Variants {
-    /// Notes a miss whose body had so many bytes. Returns the parameter to blame, as `ignore_query`
-    /// would name it.
+    /// Records a miss whose response had a body of `bytes`. Returns the query parameter that has
+    /// probably caused the miss without changing the response, as `ignore_query` would name it.
     pub(crate) fn blame<'a>(
         &self,
         site: &str,
@@ -46,40 +48,51 @@ impl Variants {
         query: &'a str,
         bytes: u64,
     ) -> Option<&'a str> {
-        let pairs = Vec::from_iter(
-            query
-                .splitn(MAX_PARAMETERS + 1, '&')
-                .filter(|pair| !pair.is_empty()),
-        );
-        let tracker = |pair: &&str| {
-            TRACKERS
-                .into_iter()
-                .find(|pattern| name_of(pair).is_some_and(|name| matches_wildcards(pattern, name)))
-        };
-        let mut blamed = pairs.iter().find_map(tracker);
-        if blamed.is_some() || bytes == 0 {
-            return blamed;
+        let pairs: Vec<&str> = query
+            .splitn(MAX_PARAMETERS + 1, '&')
+            .filter(|pair| !pair.is_empty())
+            .collect();
+        if let Some(tracker) = pairs.iter().find_map(|pair| tracker_pattern(pair)) {
+            return Some(tracker);
         }
+        // Two empty bodies do not show that two URLs have the same content.
+        if bytes == 0 {
+            return None;
+        }
+
+        // Leave out each parameter in turn. If another URL has led to the same remainder, and to a
+        // body of the same length, then the two URLs differ only in that parameter.
         let hash = |pairs: &[&str]| self.hasher.hash_one((site, path, bytes, pairs));
-        let whole = hash(&pairs);
-        for (at, pair) in pairs.iter().enumerate().take(MAX_PARAMETERS) {
-            if self
-                .replace(hash(&[&pairs[..at], &pairs[at + 1..]].concat()), whole)
-                .is_some_and(|other| other != whole)
-            {
-                blamed = blamed.or(name_of(pair));
+        let url = hash(&pairs);
+        let mut blamed = None;
+        for (index, pair) in pairs.iter().enumerate().take(MAX_PARAMETERS) {
+            let mut other_pairs = pairs.clone();
+            other_pairs.remove(index);
+            let earlier_url = self.remember(hash(&other_pairs), url);
+            if blamed.is_none() && earlier_url.is_some_and(|earlier_url| earlier_url != url) {
+                blamed = parameter_name(pair);
             }
         }
-        self.replace(whole, whole);
+        // A later URL may be this one with a further parameter.
+        self.remember(url, url);
         blamed
     }
 
-    fn replace(&self, part: u64, whole: u64) -> Option<u64> {
+    /// Records that `remainder` came from `url`, and returns the URL that it came from before.
+    fn remember(&self, remainder: u64, url: u64) -> Option<u64> {
         let mut seen = self.seen.lock();
-        let before = seen.get(&part).copied();
-        seen.insert(part, whole);
-        before
+        let earlier_url = seen.get(&remainder).copied();
+        seen.insert(remainder, url);
+        earlier_url
     }
+}
+
+/// Returns the pattern in [`TRACKERS`] that matches the name of the query parameter `pair`.
+fn tracker_pattern(pair: &str) -> Option<&'static str> {
+    let name = parameter_name(pair)?;
+    TRACKERS
+        .into_iter()
+        .find(|pattern| matches_wildcards(pattern, name))
 }
 
 #[cfg(test)]
