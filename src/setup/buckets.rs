@@ -17,15 +17,19 @@ use crate::invalid;
 /// The longest period of a lock, in days, as in S3.
 const MAX_DAYS: u64 = 36_500;
 
-/// The settings that differ from the defaults.
+/// Returns the entry of a setup for a bucket. It has only the settings that differ from the
+/// defaults.
 pub(crate) fn describe(config: &BucketConfig) -> BucketSetup {
-    let public = if config.has_public_prefix("") {
-        Public::Whole(true)
+    let public = if config.public.is_empty() {
+        None
+    } else if config.has_public_prefix("") {
+        Some(Public::Whole(true))
     } else {
-        Public::Prefixes(config.public.clone())
+        Some(Public::Prefixes(config.public.clone()))
     };
+    let Lifecycle(lifecycle_rules) = &config.lifecycle;
     BucketSetup {
-        public: (!config.public.is_empty()).then_some(public),
+        public,
         listable: config.is_listable.then_some(true),
         public_uploads: config.allows_public_uploads.then_some(true),
         ignore_acls: config.ignores_acls.then_some(true),
@@ -37,98 +41,123 @@ pub(crate) fn describe(config: &BucketConfig) -> BucketSetup {
         versioning: config.versioning,
         lock: config.lock,
         max_retention_days: config.max_retention_days,
-        tags: Some(config.tags.clone()).filter(|tags| !tags.0.is_empty()),
-        cors: config.cors.clone().map(|rules| rules.0),
-        lifecycle: Some(config.lifecycle.0.to_vec()).filter(|rules| !rules.is_empty()),
-        events: Some(config.events.clone()).filter(|rules| !rules.is_empty()),
+        tags: (!config.tags.0.is_empty()).then(|| config.tags.clone()),
+        cors: config.cors.clone().map(|CorsRules(rules)| rules),
+        lifecycle: (!lifecycle_rules.is_empty()).then(|| lifecycle_rules.to_vec()),
+        events: (!config.events.is_empty()).then(|| config.events.clone()),
     }
 }
 
-/// Gives the bucket `name` the wanted settings. With `prunes`, the others get their defaults.
+/// Applies the setup's `entry` for the bucket `name` to its `config`.
+///
+/// A setting that the entry leaves out keeps its value, or is reset to its default if `prunes` is
+/// true. Pruning never resets `ignore_acls`, the consistency, versioning or the object lock.
 pub(crate) fn configure(
     name: &str,
-    wanted: &BucketSetup,
+    entry: &BucketSetup,
     prunes: bool,
     config: &mut BucketConfig,
 ) -> Result<(), Error> {
-    let wanted = wanted.clone();
-    let kept = if prunes {
+    let entry = entry.clone();
+    let fallback = if prunes {
         BucketSetup::default()
     } else {
         describe(config)
     };
-    config.public = match wanted.public.or(kept.public) {
-        None | Some(Public::Whole(false)) => BTreeSet::new(),
-        Some(Public::Whole(true)) => BTreeSet::from([String::new()]),
-        Some(Public::Prefixes(prefixes)) if prefixes.iter().all(|prefix| prefix.ends_with('/')) => {
-            prefixes
-        }
-        Some(Public::Prefixes(_)) => return Err(invalid("A public prefix must end in a slash.")),
-    };
-    if wanted.listable == Some(true) && config.public.is_empty() {
+
+    // Access
+    config.public = public_prefixes(entry.public.or(fallback.public))?;
+    let has_public_objects = !config.public.is_empty();
+    if entry.listable == Some(true) && !has_public_objects {
         return Err(invalid("Only public objects can be listable."));
     }
     config.is_listable =
-        wanted.listable.or(kept.listable) == Some(true) && !config.public.is_empty();
-    config.allows_public_uploads = wanted.public_uploads.or(kept.public_uploads) == Some(true);
+        has_public_objects && entry.listable.or(fallback.listable).unwrap_or(false);
+    config.allows_public_uploads = entry
+        .public_uploads
+        .or(fallback.public_uploads)
+        .unwrap_or(false);
     // Pruning must not give effect to the public ACLs that an application has always sent.
-    config.ignores_acls = wanted.ignore_acls.unwrap_or(config.ignores_acls);
-    let policy = wanted
-        .policy
-        .or(kept.policy)
-        .filter(|text| !text.is_empty())
-        .map(|text| Policy::parse(name, &text));
-    config.policy = policy
-        .transpose()
-        .map_err(|why| invalid(format!("The policy cannot be used: {why}.")))?;
-    config.max_bytes = bytes_in(wanted.max_bytes.or(kept.max_bytes))?;
-    config.max_objects = wanted.max_objects.or(kept.max_objects);
-    config.is_uncompressed = wanted.compression.or(kept.compression) == Some(false);
-    config.is_eventual = wanted
-        .consistency
-        .map_or(config.is_eventual, |mode| mode == Consistency::Eventual);
-    config.versioning = wanted.versioning.or(config.versioning);
-    config.lock = wanted.lock.or(config.lock);
-    config.max_retention_days = wanted.max_retention_days.or(kept.max_retention_days);
-    config.tags = wanted.tags.or(kept.tags).unwrap_or_default();
-    config.cors = wanted
-        .cors
-        .or(kept.cors)
-        .filter(|rules| !rules.is_empty())
-        .map(CorsRules);
-    config.lifecycle = lifecycle(
-        wanted.lifecycle.or(kept.lifecycle).unwrap_or_default(),
-        &config.lifecycle,
-    )?;
-    config.events = wanted.events.or(kept.events).unwrap_or_default();
+    config.ignores_acls = entry.ignore_acls.unwrap_or(config.ignores_acls);
+    config.policy = parse_policy(name, &entry.policy.or(fallback.policy).unwrap_or_default())?;
 
-    let default_days = config
-        .lock
-        .and_then(|lock| lock.default_retention)
-        .map(|retention| retention.period.days());
-    if !default_days
-        .into_iter()
-        .chain(config.max_retention_days.map(u64::from))
-        .all(|days| (1..=MAX_DAYS).contains(&days))
-    {
-        return Err(invalid("A retention lasts from a day to 100 years."));
+    // Storage
+    config.max_bytes = parse_size(entry.max_bytes.or(fallback.max_bytes).as_deref())?;
+    config.max_objects = entry.max_objects.or(fallback.max_objects);
+    config.is_uncompressed = !entry.compression.or(fallback.compression).unwrap_or(true);
+    if let Some(consistency) = entry.consistency {
+        config.is_eventual = consistency == Consistency::Eventual;
     }
-    config
-        .cors
-        .iter()
-        .try_for_each(CorsRules::check)
-        .map_err(invalid)
+    config.versioning = entry.versioning.or(config.versioning);
+    config.lock = entry.lock.or(config.lock);
+    config.max_retention_days = entry.max_retention_days.or(fallback.max_retention_days);
+
+    // Tags and rules
+    config.tags = entry.tags.or(fallback.tags).unwrap_or_default();
+    let cors_rules = entry.cors.or(fallback.cors);
+    config.cors = cors_rules.filter(|rules| !rules.is_empty()).map(CorsRules);
+    let lifecycle_rules = entry.lifecycle.or(fallback.lifecycle).unwrap_or_default();
+    config.lifecycle = build_lifecycle(lifecycle_rules, &config.lifecycle)?;
+    config.events = entry.events.or(fallback.events).unwrap_or_default();
+
+    check_retention(config)?;
+    if let Some(cors) = &config.cors {
+        cors.check().map_err(invalid)?;
+    }
+    Ok(())
 }
 
-/// The rules of access logs stay, because their files would otherwise never expire.
-fn lifecycle(mut rules: Vec<Rule>, before: &Lifecycle) -> Result<Lifecycle, Error> {
-    for kept in before
-        .0
-        .iter()
-        .filter(|rule| rule.id.starts_with(RULE_PREFIX))
-    {
-        if rules.iter().all(|rule| rule.id != kept.id) {
-            rules.push(kept.clone());
+/// Converts the `public` setting to key prefixes. The empty prefix stands for the whole bucket.
+fn public_prefixes(public: Option<Public>) -> Result<BTreeSet<String>, Error> {
+    match public {
+        None | Some(Public::Whole(false)) => Ok(BTreeSet::new()),
+        Some(Public::Whole(true)) => Ok(BTreeSet::from([String::new()])),
+        Some(Public::Prefixes(prefixes)) if prefixes.iter().all(|prefix| prefix.ends_with('/')) => {
+            Ok(prefixes)
+        }
+        Some(Public::Prefixes(_)) => Err(invalid("A public prefix must end in a slash.")),
+    }
+}
+
+/// Parses the policy of `bucket`. An empty text means that the bucket has none.
+fn parse_policy(bucket: &str, text: &str) -> Result<Option<Policy>, Error> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    match Policy::parse(bucket, text) {
+        Ok(policy) => Ok(Some(policy)),
+        Err(why) => Err(invalid(format!("The policy cannot be used: {why}."))),
+    }
+}
+
+/// Checks that the default retention and the maximum retention of a bucket are in the valid range.
+fn check_retention(config: &BucketConfig) -> Result<(), Error> {
+    let check_days = |days: u64| {
+        if (1..=MAX_DAYS).contains(&days) {
+            Ok(())
+        } else {
+            Err(invalid("A retention lasts from a day to 100 years."))
+        }
+    };
+    if let Some(retention) = config.lock.and_then(|lock| lock.default_retention) {
+        check_days(retention.period.days())?;
+    }
+    if let Some(days) = config.max_retention_days {
+        check_days(days.into())?;
+    }
+    Ok(())
+}
+
+/// Validates the lifecycle `rules` of a setup, and gives an id to each rule that has none.
+///
+/// The rules for access logs are carried over from the `current` lifecycle, because the files of
+/// these logs would otherwise never expire.
+fn build_lifecycle(mut rules: Vec<Rule>, current: &Lifecycle) -> Result<Lifecycle, Error> {
+    let Lifecycle(current_rules) = current;
+    for current_rule in current_rules.iter() {
+        let is_for_access_log = current_rule.id.starts_with(RULE_PREFIX);
+        if is_for_access_log && !rules.iter().any(|rule| rule.id == current_rule.id) {
+            rules.push(current_rule.clone());
         }
     }
     for (number, rule) in (1..).zip(&mut rules) {
@@ -137,16 +166,17 @@ fn lifecycle(mut rules: Vec<Rule>, before: &Lifecycle) -> Result<Lifecycle, Erro
             rule.id = format!("rule-{number}");
         }
     }
-    let rules = Lifecycle(rules.into());
-    rules.check_limits().map(|()| rules).map_err(invalid)
+
+    let lifecycle = Lifecycle(rules.into());
+    lifecycle.check_limits().map_err(invalid)?;
+    Ok(lifecycle)
 }
 
-/// Parses a size such as `10GiB`.
-pub(crate) fn bytes_in(text: Option<String>) -> Result<Option<u64>, Error> {
-    text.map(|text| {
-        text.parse()
-            .map(|Size(bytes)| bytes)
-            .map_err(|why| invalid(format!("{why}.")))
-    })
-    .transpose()
+/// Parses an optional size such as `10GiB`, and returns it in bytes.
+pub(crate) fn parse_size(text: Option<&str>) -> Result<Option<u64>, Error> {
+    let Some(text) = text else { return Ok(None) };
+    match text.parse::<Size>() {
+        Ok(Size(bytes)) => Ok(Some(bytes)),
+        Err(why) => Err(invalid(format!("{why}."))),
+    }
 }

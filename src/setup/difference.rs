@@ -11,24 +11,28 @@ const PRINTED: &str = "bytes compression consistency days domains files format i
                        name name_servers networks preset public public_uploads redirect_from tags \
                        to until versioning";
 
-/// The lines so far.
+/// The lines that describe the changes of a plan, one for each changed entry.
 #[derive(Default)]
-pub(crate) struct Difference(pub(crate) Vec<String>);
+pub(crate) struct Difference {
+    pub(crate) lines: Vec<String>,
+}
 
 impl Difference {
-    /// Adds the lines about all entries of a kind.
+    /// Adds a line for each entry of a `kind`, such as `bucket`, that differs between the two maps.
     pub(crate) fn add_all<T: Serialize>(
         &mut self,
         kind: &str,
         before: &BTreeMap<String, T>,
         after: &BTreeMap<String, T>,
     ) {
-        for name in BTreeSet::from_iter(before.keys().chain(after.keys())) {
+        let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
+        for name in names {
             self.add(kind, name, before.get(name), after.get(name));
         }
     }
 
-    /// Adds the line about an entry, unless it stays as it is. `None` means that it does not exist.
+    /// Adds a line if the entry `name` is created (`+`), changed (`~`) or removed (`-`). `None`
+    /// means that the entry does not exist.
     pub(crate) fn add<T: Serialize>(
         &mut self,
         kind: &str,
@@ -36,39 +40,50 @@ impl Difference {
         before: Option<T>,
         after: Option<T>,
     ) {
-        let [before, after] = [json!(before), json!(after)];
+        let before = json!(before);
+        let after = json!(after);
         if before == after {
             return;
-        } else if after.is_null() {
-            return self.0.push(format!("- {kind} {name}"));
         }
-        let fields = BTreeSet::from_iter(
-            [&before, &after]
-                .into_iter()
-                .filter_map(Value::as_object)
-                .flat_map(|fields| fields.keys()),
-        );
-        let changes = Vec::from_iter(
-            fields
-                .into_iter()
-                .filter_map(|field| describe(field, &before[field], &after[field])),
-        );
+        if after.is_null() {
+            self.lines.push(format!("- {kind} {name}"));
+            return;
+        }
+
         let sign = if before.is_null() { '+' } else { '~' };
-        self.0.push(format!(
-            "{sign} {kind} {name}{}{}",
-            if changes.is_empty() { "" } else { ": " },
-            changes.join(", ")
-        ));
+        let mut line = format!("{sign} {kind} {name}");
+        let changes = describe_fields(&before, &after);
+        if !changes.is_empty() {
+            line.push_str(": ");
+            line.push_str(&changes.join(", "));
+        }
+        self.lines.push(line);
     }
 }
 
-fn describe(field: &str, before: &Value, after: &Value) -> Option<String> {
+/// Describes each field that differs between two JSON objects, in alphabetical order.
+fn describe_fields(before: &Value, after: &Value) -> Vec<String> {
+    let mut fields = BTreeSet::new();
+    for entry in [before, after] {
+        if let Some(object) = entry.as_object() {
+            fields.extend(object.keys());
+        }
+    }
+    fields
+        .into_iter()
+        .filter(|&field| before[field] != after[field])
+        .map(|field| describe_field(field, &before[field], &after[field]))
+        .collect()
+}
+
+/// Describes the change of one field. Its values appear only if the field is in [`PRINTED`].
+fn describe_field(field: &str, before: &Value, after: &Value) -> String {
     let is_printed = PRINTED.split(' ').any(|printed| printed == field);
-    (before != after).then(|| match (before, after) {
+    match (before, after) {
         (_, Value::Null) => format!("{field} removed"),
         (Value::Null, _) if is_printed => format!("{field} = {after}"),
-        _ if is_printed => format!("{field} = {after} (was {before})"),
         (Value::Null, _) => format!("{field} set"),
+        _ if is_printed => format!("{field} = {after} (was {before})"),
         _ => format!("{field} changed"),
-    })
+    }
 }

@@ -1,5 +1,5 @@
-//! Plans the access keys of a setup. No field of a key ever changes, so a different one replaces
-//! it.
+//! Plans the access keys of a setup. An issued key never changes, so a changed entry issues a new
+//! key that replaces the old one.
 
 use std::collections::BTreeMap;
 
@@ -9,29 +9,35 @@ use gossip_cdn_schema::time::{parse_rfc3339, rfc3339};
 use gossip_cdn_service::auth::{ChosenKey, KeyRequest};
 use gossip_cdn_service::{Error, Service};
 
-use crate::buckets::bytes_in;
+use crate::buckets::parse_size;
 use crate::{Plan, in_entry, invalid};
 
-/// A key, and whether it is valid now.
-type HeldKey = (IssuedKey, Result<(), Invalid>);
-
-/// The keys that are not revoked, by the ids that clients send.
-pub(crate) async fn issued(service: &Service) -> Result<BTreeMap<String, HeldKey>, Error> {
-    if !service.settings.is_locked {
-        return Ok(BTreeMap::new());
-    }
-    service.await_ledger().await?;
-    Ok(service
-        .issued_keys()?
-        .into_iter()
-        .map(|(entry, validity)| (entry.key.public_id(), (entry.key, validity)))
-        .collect())
+/// A key that the network has issued and not revoked.
+pub(crate) struct ExistingKey {
+    pub(crate) key: IssuedKey,
+    /// Whether an expelled node knows the secret.
+    pub(crate) is_exposed: bool,
 }
 
-/// The entry of a key, without its secret.
+/// Returns the keys that are not revoked, by the ids that clients send. An open node has none.
+pub(crate) async fn existing(service: &Service) -> Result<BTreeMap<String, ExistingKey>, Error> {
+    let mut keys = BTreeMap::new();
+    if !service.settings.is_locked {
+        return Ok(keys);
+    }
+    service.await_ledger().await?;
+    for (entry, validity) in service.issued_keys()? {
+        let key = entry.key;
+        let is_exposed = validity == Err(Invalid::Exposed);
+        keys.insert(key.public_id(), ExistingKey { key, is_exposed });
+    }
+    Ok(keys)
+}
+
+/// Returns the entry of a setup for `key`, without its secret.
 pub(crate) fn describe(key: &IssuedKey) -> KeySetup {
     KeySetup {
-        name: Some(key.name.clone()).filter(|name| !name.is_empty()),
+        name: (!key.name.is_empty()).then(|| key.name.clone()),
         secret: None,
         may: key.scope.clone(),
         until: (key.until != NEVER).then(|| rfc3339(key.until)),
@@ -40,18 +46,21 @@ pub(crate) fn describe(key: &IssuedKey) -> KeySetup {
 }
 
 impl Plan<'_> {
+    /// Plans which keys to issue and, when pruning, which to revoke.
     pub(crate) async fn plan_keys(&mut self) -> Result<(), Error> {
-        let mut held = issued(self.service).await?;
-        for (id, wanted) in &self.setup.keys {
-            self.check_secret(id, wanted, &held)
+        let mut existing_keys = existing(self.service).await?;
+        for (id, entry) in &self.setup.keys {
+            self.check_secret(id, entry, &existing_keys)
                 .map_err(|error| in_entry("key", id, error))?;
         }
-        for (id, wanted) in self.setup.keys.clone() {
-            self.plan_key(&id, wanted, held.remove(&id))
+        for (id, entry) in self.setup.keys.clone() {
+            self.plan_key(&id, entry, existing_keys.remove(&id))
                 .map_err(|error| in_entry("key", &id, error))?;
         }
+
+        // The keys that remain are not in the setup.
         if self.prunes {
-            for (id, (key, _)) in held {
+            for (id, ExistingKey { key, .. }) in existing_keys {
                 self.difference.add("key", &id, Some(describe(&key)), None);
                 self.revoked_keys.push(id);
             }
@@ -59,85 +68,106 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// A secret that was revoked or replaced may have leaked, so a file that still has it must not
-    /// bring it back.
+    /// Fails if `entry` would give the key `id` a secret that was revoked, replaced or exposed, or
+    /// that this setup replaces in another key. Such a secret may have leaked, so a file that still
+    /// has it must not bring it back.
     fn check_secret(
         &self,
         id: &str,
-        wanted: &KeySetup,
-        held: &BTreeMap<String, HeldKey>,
+        entry: &KeySetup,
+        existing_keys: &BTreeMap<String, ExistingKey>,
     ) -> Result<(), Error> {
-        let Some(secret) = &wanted.secret else {
+        let Some(secret) = &entry.secret else {
             return Ok(());
         };
-        if held.get(id).is_some_and(|(key, _)| key.secret == *secret) {
+        let is_unchanged = existing_keys
+            .get(id)
+            .is_some_and(|existing| existing.key.secret == *secret);
+        if is_unchanged {
             return Ok(());
         }
-        for (other, (_, validity)) in held.iter().filter(|(_, (key, _))| key.secret == *secret) {
-            let next_secret = self
-                .setup
-                .keys
-                .get(other)
-                .and_then(|key| key.secret.as_ref());
-            if *validity == Err(Invalid::Exposed) || next_secret.is_some_and(|next| next != secret)
-            {
+
+        for (other_id, other) in existing_keys {
+            if other.key.secret != *secret {
+                continue;
+            }
+            let other_entry = self.setup.keys.get(other_id);
+            let next_secret = other_entry.and_then(|entry| entry.secret.as_ref());
+            let is_being_replaced = next_secret.is_some_and(|next| next != secret);
+            if other.is_exposed || is_being_replaced {
                 return Err(invalid(format!(
-                    "This is the old secret of the key {other}. Choose a new one."
+                    "This is the old secret of the key {other_id}. Choose a new one."
                 )));
             }
         }
         self.service.check_chosen_secret(id, secret)
     }
 
+    /// Plans to issue the key `id`, unless the `existing` key with that id already matches `entry`.
     fn plan_key(
         &mut self,
         id: &str,
-        mut wanted: KeySetup,
-        held: Option<HeldKey>,
+        mut entry: KeySetup,
+        existing: Option<ExistingKey>,
     ) -> Result<(), Error> {
-        let before = held.as_ref().map(|(key, _)| KeySetup {
+        // An entry without a secret keeps the current one. Its other optional settings are kept
+        // only without pruning.
+        let before = existing.as_ref().map(|ExistingKey { key, .. }| KeySetup {
             secret: Some(key.secret.clone()),
             ..describe(key)
         });
-        wanted.secret = wanted.secret.or_else(|| before.as_ref()?.secret.clone());
-        if let Some(kept) = before.clone().filter(|_| !self.prunes) {
-            wanted = KeySetup {
-                name: wanted.name.or(kept.name),
-                until: wanted.until.or(kept.until),
-                bytes: wanted.bytes.or(kept.bytes),
-                ..wanted
-            };
-        }
-        let secret = wanted.secret.clone().ok_or_else(|| {
-            invalid(r#"A new key needs a secret, such as secret = { from_env = "NAME" }."#)
-        })?;
-        let until = wanted.until.as_deref().map_or(Some(NEVER), parse_rfc3339);
-        let request = KeyRequest {
-            name: wanted.name.clone().unwrap_or_default(),
-            scope: wanted.may.clone(),
-            until: until
-                .ok_or_else(|| invalid("until must be a time such as 2030-01-31T00:00:00Z."))?,
-            chosen: Some(ChosenKey {
-                id: id.to_owned(),
-                secret: secret.clone(),
-                may_replace: true,
-            }),
-            bytes: bytes_in(wanted.bytes.clone())?,
-        };
-        match held {
-            Some((key, Err(Invalid::Exposed))) if key.secret == secret => Err(invalid(
-                "An expelled node knows this secret. Choose a new one.",
-            )),
-            Some((key, _)) if request.is_met_by(&key) => Ok(()),
-            Some((key, _)) if key.chosen_id.is_none() => Err(invalid(
-                "A key with a generated id cannot change. Declare one with another id.",
-            )),
-            Some(_) | None => {
-                self.service.check_key_request(&request)?;
-                self.difference.add("key", id, before, Some(wanted));
-                self.new_keys.push(request);
-                Ok(())
+        if let Some(before) = before.clone() {
+            entry.secret = entry.secret.or(before.secret);
+            if !self.prunes {
+                entry.name = entry.name.or(before.name);
+                entry.until = entry.until.or(before.until);
+                entry.bytes = entry.bytes.or(before.bytes);
             }
         }
+        let request = key_request(id, &entry)?;
+
+        if let Some(ExistingKey { key, is_exposed }) = existing {
+            if is_exposed && entry.secret.as_ref() == Some(&key.secret) {
+                return Err(invalid(
+                    "An expelled node knows this secret. Choose a new one.",
+                ));
+            }
+            if request.is_met_by(&key) {
+                return Ok(());
+            }
+            if key.chosen_id.is_none() {
+                return Err(invalid(
+                    "A key with a generated id cannot change. Declare one with another id.",
+                ));
+            }
+        }
+
+        self.service.check_key_request(&request)?;
+        self.difference.add("key", id, before, Some(entry));
+        self.new_keys.push(request);
+        Ok(())
     }
+}
+
+/// Converts an entry of a setup to a request that issues the key `id`, or replaces it.
+fn key_request(id: &str, entry: &KeySetup) -> Result<KeyRequest, Error> {
+    let secret = entry.secret.clone().ok_or_else(|| {
+        invalid(r#"A new key needs a secret, such as secret = { from_env = "NAME" }."#)
+    })?;
+    let until = match &entry.until {
+        Some(text) => parse_rfc3339(text)
+            .ok_or_else(|| invalid("until must be a time such as 2030-01-31T00:00:00Z."))?,
+        None => NEVER,
+    };
+    Ok(KeyRequest {
+        name: entry.name.clone().unwrap_or_default(),
+        scope: entry.may.clone(),
+        until,
+        chosen: Some(ChosenKey {
+            id: id.to_owned(),
+            secret,
+            may_replace: true,
+        }),
+        bytes: parse_size(entry.bytes.as_deref())?,
+    })
 }

@@ -1,8 +1,8 @@
 //! Makes a network match a [`Setup`], and describes a network as one (proposal 0065).
 //!
 //! 1. The whole setup is checked before the first change.
-//! 2. Each change leads to a state and can be repeated. So several nodes may apply one setup at the
-//!    same time, and an attempt that was interrupted is finished by the next.
+//! 2. Each change is idempotent. So several nodes may apply one setup at the same time, and an
+//!    attempt that was interrupted is finished by the next.
 //! 3. No bucket is ever removed. Anything else that the setup leaves out is removed only by
 //!    pruning.
 //!
@@ -19,7 +19,6 @@ mod sites;
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_platform::password;
-use gossip_cdn_protocol::model::grant::Invalid;
 use gossip_cdn_protocol::model::object::check_place;
 use gossip_cdn_protocol::model::owner::hosts::ApiHosts;
 use gossip_cdn_protocol::model::owner::system::{OwnerSettings, Webhook};
@@ -35,19 +34,20 @@ use gossip_cdn_service::{Error, ErrorKind, Service};
 
 use self::difference::Difference;
 
-/// How many setups a network remembers.
+/// How many fingerprints of applied setups a network remembers.
 const MAX_APPLIED: usize = 4096;
-/// What an export has in the place of a text that may be secret. In a setup, it stands for the
-/// present text.
+/// The placeholder with which an export replaces a text that may be secret. In a setup that is
+/// applied, it stands for the current value.
 const HIDDEN: &str = "(hidden)";
 
 /// The checked changes that make a network match a setup.
 pub struct Plan<'a> {
     service: &'a Service,
-    /// With its passwords hashed, and its hidden texts filled in.
+    /// The setup, with its passwords hashed and its hidden texts filled in.
     setup: Setup,
     /// Identifies the setup with its secrets.
     fingerprint: u64,
+    /// Whether the plan removes what the setup leaves out.
     prunes: bool,
     difference: Difference,
     /// The buckets to create or to change.
@@ -57,121 +57,124 @@ pub struct Plan<'a> {
     removed_webhooks: Vec<String>,
 }
 
-/// The present state of the network, without secrets.
+/// Returns the current state of the network as a setup, without secrets.
 pub async fn export(service: &Service) -> Result<Setup, Error> {
     service.barriers.pass().await?;
     let mut setup = Setup::default();
     for bucket in service.buckets.list("", "", usize::MAX)? {
-        setup.sites.extend(
-            bucket
-                .config
-                .site
-                .as_ref()
-                .map(|site| (bucket.name.clone(), sites::without_secrets(site))),
-        );
+        if let Some(site) = &bucket.config.site {
+            setup
+                .sites
+                .insert(bucket.name.clone(), sites::without_secrets(site));
+        }
         setup
             .buckets
             .insert(bucket.name, buckets::describe(&bucket.config));
     }
-    let kept = keys::issued(service)
-        .await?
-        .into_iter()
-        .filter(|(_, (_, validity))| *validity != Err(Invalid::Exposed));
-    setup.keys = kept
-        .map(|(id, (key, _))| (id, keys::describe(&key)))
-        .collect();
+    for (id, existing) in keys::existing(service).await? {
+        if !existing.is_exposed {
+            setup.keys.insert(id, keys::describe(&existing.key));
+        }
+    }
+
     let settings = service.owner_settings()?;
-    setup.hosts =
-        Some(Vec::from_iter(settings.hosts.declared.into_keys())).filter(|names| !names.is_empty());
+    if !settings.hosts.declared.is_empty() {
+        setup.hosts = Some(settings.hosts.declared.into_keys().collect());
+    }
     setup.dns = settings.domains;
     setup.access_logs = settings.access_logs;
     for (name, webhook) in settings.webhooks {
-        let url = if is_plain(&webhook.url) {
-            &webhook.url
-        } else {
-            HIDDEN
+        let mut entry = describe_webhook(&webhook);
+        entry.token = None;
+        entry.secret = None;
+        if may_contain_token(&entry.url) {
+            entry.url = HIDDEN.to_owned();
         }
-        .to_owned();
-        setup.webhooks.insert(
-            name,
-            WebhookRequest {
-                url,
-                token: None,
-                secret: None,
-                ..describe_webhook(&webhook)
-            },
-        );
+        setup.webhooks.insert(name, entry);
     }
     Ok(setup)
 }
 
-/// Whether a URL has only a few words after its host. Anything else may be a token.
-fn is_plain(url: &str) -> bool {
+/// Returns whether a webhook's URL may contain a secret token. That is assumed unless the URL has
+/// only a few lowercase words after its host.
+fn may_contain_token(url: &str) -> bool {
+    const MAX_PLAIN_PATH: usize = 24;
+    // The path follows the third slash of `https://host/path`.
     let path = url.splitn(4, '/').nth(3).unwrap_or_default();
-    !url.contains('?')
-        && path.len() <= 24
-        && path
-            .bytes()
-            .all(|byte| byte.is_ascii_lowercase() || b"/-_".contains(&byte))
+    let has_only_words = path
+        .bytes()
+        .all(|byte| byte.is_ascii_lowercase() || b"/-_".contains(&byte));
+    url.contains('?') || path.len() > MAX_PLAIN_PATH || !has_only_words
 }
 
-/// Applies a setup, unless the network has done so before. Returns the changes. If this node knows
-/// that it was applied, it needs no other node. The setup comes from the node's configuration, so
-/// it has the rights of the admin key.
+/// Applies a setup without pruning, unless the network has applied it before. Returns the lines
+/// that describe the changes.
+///
+/// The setup comes from the node's configuration, so it has the rights of the admin key.
 pub async fn apply_once(service: &Service, setup: &Setup) -> Result<Vec<String>, Error> {
     let fingerprint = fingerprint_of(setup).await?;
-    let was_applied = || {
-        service
-            .owner_settings()
-            .map(|settings| settings.applied.contains(&fingerprint))
-    };
-    if !was_applied()? {
-        service.settings.joining.check(Duty::Clients)?;
-        service.barriers.pass().await?;
+    // If this node knows that the setup was applied, it needs no other node.
+    if was_applied(service, fingerprint)? {
+        return Ok(Vec::new());
     }
-    if was_applied()? {
-        Ok(Vec::new())
-    } else {
-        Plan::new(service, &Principal::Admin, setup.clone(), false)
-            .await?
-            .apply()
-            .await
+
+    // Another node may have applied the setup, so catch up and look again.
+    service.settings.joining.check(Duty::Clients)?;
+    service.barriers.pass().await?;
+    if was_applied(service, fingerprint)? {
+        return Ok(Vec::new());
     }
+
+    let prunes = false;
+    let plan = Plan::new(service, &Principal::Admin, setup.clone(), prunes).await?;
+    plan.apply().await
 }
 
-/// Whether an error means that the setup is wrong, so that trying again would not help.
+/// Returns whether this node knows that the setup with `fingerprint` was applied.
+fn was_applied(service: &Service, fingerprint: u64) -> Result<bool, Error> {
+    Ok(service.owner_settings()?.applied.contains(&fingerprint))
+}
+
+/// Records `fingerprint` as that of the latest applied setup, and forgets the oldest ones beyond
+/// [`MAX_APPLIED`].
+fn remember_applied(applied: &mut Vec<u64>, fingerprint: u64) {
+    applied.retain(|known| *known != fingerprint);
+    applied.push(fingerprint);
+    let excess = applied.len().saturating_sub(MAX_APPLIED);
+    applied.drain(..excess);
+}
+
+/// Returns whether `error` means that the setup is wrong, so that trying again would not help.
 pub fn is_refusal(error: &Error) -> bool {
-    use ErrorKind as K;
+    let (kind, ..) = error.describe();
     matches!(
-        error.describe().0,
-        K::Invalid | K::InvalidObject(_) | K::Conflict | K::BucketState | K::Forbidden
+        kind,
+        ErrorKind::Invalid
+            | ErrorKind::InvalidObject(_)
+            | ErrorKind::Conflict
+            | ErrorKind::BucketState
+            | ErrorKind::Forbidden
     )
 }
 
-/// Names the entry of the setup that an error is about.
+/// If `error` means that the setup is wrong, puts the kind and the name of the wrong entry before
+/// its text. Returns any other error unchanged.
 fn in_entry(kind: &str, name: &str, error: Error) -> Error {
-    if is_refusal(&error) {
-        invalid(format!("{kind} {name}: {}", error.describe().2))
-    } else {
-        error
+    if !is_refusal(&error) {
+        return error;
     }
+    let (.., text) = error.describe();
+    invalid(format!("{kind} {name}: {text}"))
 }
 
-fn describe_webhook(
-    Webhook {
-        url,
-        secret,
-        bearer,
-        max_waiting,
-        ..
-    }: &Webhook,
-) -> WebhookRequest {
-    let max_waiting = Some(*max_waiting).filter(|most| *most != MAX_WAITING);
+/// Returns the entry of a setup for `webhook`, including its secrets.
+fn describe_webhook(webhook: &Webhook) -> WebhookRequest {
+    let has_default_limit = webhook.max_waiting == MAX_WAITING;
     WebhookRequest {
-        url: url.clone(),
-        token: bearer.clone(),
-        secret: Some(secret.clone()),
-        max_waiting,
+        url: webhook.url.clone(),
+        token: webhook.bearer.clone(),
+        secret: Some(webhook.secret.clone()),
+        max_waiting: (!has_default_limit).then_some(webhook.max_waiting),
     }
 }
 
@@ -179,6 +182,8 @@ fn invalid(why: impl Into<String>) -> Error {
     Error::Invalid("bad-setup", why.into())
 }
 
+/// Returns a hash that identifies `setup`. A setup contains secrets, so this uses the slow hash for
+/// passwords, on a thread that may block.
 async fn fingerprint_of(setup: &Setup) -> Result<u64, Error> {
     let text = serde_json::to_string(setup).map_err(Error::internal)?;
     let fingerprint = tokio::task::spawn_blocking(move || password::fingerprint(&text))
@@ -188,8 +193,8 @@ async fn fingerprint_of(setup: &Setup) -> Result<u64, Error> {
 }
 
 impl<'a> Plan<'a> {
-    /// Compares the network with a setup, and changes nothing. With `prunes`, what the setup leaves
-    /// out is to be removed.
+    /// Validates `setup` and compares the network with it, without changing anything. If `prunes`
+    /// is true, the plan also removes what the setup leaves out.
     pub async fn new(
         service: &'a Service,
         author: &Principal,
@@ -209,6 +214,7 @@ impl<'a> Plan<'a> {
             revoked_keys: Vec::new(),
             removed_webhooks: Vec::new(),
         };
+
         let settings = plan.plan_settings()?;
         sites::prepare(service, author, &settings.hosts, &mut plan.setup.sites).await?;
         plan.plan_buckets(&settings).await?;
@@ -216,58 +222,63 @@ impl<'a> Plan<'a> {
         Ok(plan)
     }
 
-    /// One line for each change.
+    /// Returns one line for each change.
     pub fn changes(self) -> Vec<String> {
-        self.difference.0
+        self.difference.lines
     }
 
-    /// Makes the changes, and returns their lines.
+    /// Makes the changes, and returns the lines that describe them.
     pub async fn apply(mut self) -> Result<Vec<String>, Error> {
         let service = self.service;
         service
             .change_owner_settings(|settings| self.change_settings(settings))
             .await?;
         for name in &self.buckets {
-            if service.buckets.bucket(name)?.is_none() {
-                // No write must find the bucket without its versioning, its locks or its events.
-                let mut initial = BucketConfig::default();
-                self.configure(name, &mut initial)?;
-                if service
-                    .buckets
-                    .make(&Principal::Admin, name, |config| {
-                        config.clone_from(&initial)
-                    })
-                    .await?
-                {
-                    continue;
-                }
-            }
-            service
-                .buckets
-                .configure(name, |config| self.configure(name, config))
-                .await?;
+            self.apply_bucket(name).await?;
         }
         service.refresh_sites()?;
         for request in std::mem::take(&mut self.new_keys) {
             service.issue_key(request).await?;
         }
+
         for name in &self.removed_webhooks {
             service.remove_webhook(name).await?;
         }
         for id in &self.revoked_keys {
             service.revoke_key(id.clone()).await?;
         }
-        let remember = |OwnerSettings { applied, .. }: &mut OwnerSettings| {
-            applied.retain(|known| *known != self.fingerprint);
-            applied.push(self.fingerprint);
-            applied.drain(..applied.len().saturating_sub(MAX_APPLIED));
+
+        // The fingerprint comes last, so that an interrupted attempt does not count as applied.
+        let remember = |settings: &mut OwnerSettings| {
+            remember_applied(&mut settings.applied, self.fingerprint);
             Ok(())
         };
         service.change_owner_settings(remember).await?;
         Ok(self.changes())
     }
 
-    /// Returns the settings as they will be.
+    /// Creates the bucket `name` with its planned settings, or changes its settings if it exists.
+    async fn apply_bucket(&self, name: &str) -> Result<(), Error> {
+        let buckets = &self.service.buckets;
+        if buckets.bucket(name)?.is_none() {
+            // The bucket gets its settings as it is created, so that no write finds it without its
+            // versioning, its locks or its events.
+            let mut initial = BucketConfig::default();
+            self.configure(name, &mut initial)?;
+            let set_initial = |config: &mut BucketConfig| config.clone_from(&initial);
+            let is_new = buckets.make(&Principal::Admin, name, set_initial).await?;
+            if is_new {
+                return Ok(());
+            }
+        }
+        buckets
+            .configure(name, |config| self.configure(name, config))
+            .await?;
+        Ok(())
+    }
+
+    /// Plans the changes of the host names, domains, access logs and webhooks. Returns the owner's
+    /// settings as they will be afterwards.
     fn plan_settings(&mut self) -> Result<OwnerSettings, Error> {
         let before = OwnerSettings {
             hosts: self.service.api_hosts()?,
@@ -275,28 +286,32 @@ impl<'a> Plan<'a> {
         };
         let mut after = before.clone();
         self.change_settings(&mut after)?;
-        self.difference
-            .add_all("host", &before.hosts.declared, &after.hosts.declared);
-        self.difference
-            .add_all("domain", &before.domains, &after.domains);
-        self.difference
-            .add_all("access log", &before.access_logs, &after.access_logs);
+
+        let difference = &mut self.difference;
+        difference.add_all("host", &before.hosts.declared, &after.hosts.declared);
+        difference.add_all("domain", &before.domains, &after.domains);
+        difference.add_all("access log", &before.access_logs, &after.access_logs);
+
         for (name, webhook) in after.webhooks.clone() {
-            let is_removed = self.prunes && !self.setup.webhooks.contains_key(&name);
-            self.difference.add(
-                "webhook",
-                &name,
-                before.webhooks.get(&name).map(describe_webhook),
-                (!is_removed).then(|| describe_webhook(&webhook)),
-            );
-            if is_removed {
+            let old_entry = before.webhooks.get(&name).map(describe_webhook);
+            if self.prunes && !self.setup.webhooks.contains_key(&name) {
+                difference.add("webhook", &name, old_entry, None);
                 after.webhooks.remove(&name);
                 self.removed_webhooks.push(name);
+            } else {
+                difference.add(
+                    "webhook",
+                    &name,
+                    old_entry,
+                    Some(describe_webhook(&webhook)),
+                );
             }
         }
         Ok(after)
     }
 
+    /// Writes the setup's host names, domains, access logs and webhooks into `settings`. This does
+    /// not prune webhooks: [`Self::apply`] removes them after the buckets have stopped using them.
     fn change_settings(&self, settings: &mut OwnerSettings) -> Result<(), Error> {
         if self.prunes {
             settings.domains.clear();
@@ -305,6 +320,7 @@ impl<'a> Plan<'a> {
         self.set_hosts(&mut settings.hosts)?;
         settings.domains.extend(self.setup.dns.clone());
         gossip_cdn_dns::settings::check(self.service, settings)?;
+
         for (name, log) in &self.setup.access_logs {
             self.service
                 .add_access_log(settings, name, log)
@@ -313,84 +329,74 @@ impl<'a> Plan<'a> {
         self.set_webhooks(settings)
     }
 
+    /// Adds the setup's host names of the API to `hosts` and, when pruning, removes the others. A
+    /// setup without a list of host names changes nothing.
     fn set_hosts(&self, hosts: &mut ApiHosts) -> Result<(), Error> {
-        let Some(wanted) = &self.setup.hosts else {
+        let Some(listed_names) = &self.setup.hosts else {
             return Ok(());
         };
         let mut change = HostsChange {
-            add: wanted.clone(),
+            add: listed_names.clone(),
             remove: Vec::new(),
         };
         if self.prunes {
-            let is_wanted = |name: &str| {
-                wanted
+            for name in hosts.declared.keys() {
+                let is_listed = listed_names
                     .iter()
-                    .any(|wanted| wanted.trim_end_matches('.').eq_ignore_ascii_case(name))
-            };
-            change.remove.extend(
-                hosts
-                    .declared
-                    .keys()
-                    .filter(|name| !is_wanted(name))
-                    .cloned(),
-            );
+                    .any(|listed| listed.trim_end_matches('.').eq_ignore_ascii_case(name));
+                if !is_listed {
+                    change.remove.push(name.clone());
+                }
+            }
         }
         self.service.edit_api_hosts(hosts, &change)
     }
 
+    /// Writes the setup's webhooks into `settings`. A webhook whose URL is [`HIDDEN`] keeps its
+    /// current URL.
     fn set_webhooks(&self, settings: &mut OwnerSettings) -> Result<(), Error> {
-        for (name, request) in &self.setup.webhooks {
-            let url = settings
-                .webhooks
-                .get(name)
-                .filter(|_| request.url == HIDDEN)
-                .map_or(&request.url, |old| &old.url)
-                .clone();
+        for (name, entry) in &self.setup.webhooks {
+            let mut request = entry.clone();
+            if request.url == HIDDEN
+                && let Some(current) = settings.webhooks.get(name)
+            {
+                request.url.clone_from(&current.url);
+            }
             self.service
-                .set_webhook(
-                    settings,
-                    name,
-                    &WebhookRequest {
-                        url,
-                        ..request.clone()
-                    },
-                )
+                .set_webhook(settings, name, &request)
                 .map_err(|error| in_entry("webhook", name, error))?;
         }
         Ok(())
     }
 
+    /// Plans each bucket that the setup mentions anywhere and, when pruning, each existing bucket.
     async fn plan_buckets(&mut self, settings: &OwnerSettings) -> Result<(), Error> {
-        let present = BTreeMap::from_iter(
-            self.service
-                .buckets
-                .list("", "", usize::MAX)?
-                .into_iter()
-                .map(|bucket| (bucket.name, bucket.config)),
-        );
-        let logged = self
-            .setup
-            .access_logs
-            .iter()
-            .flat_map(|(name, log)| [name, &log.to]);
-        let declared = self
-            .setup
-            .buckets
-            .keys()
-            .chain(self.setup.sites.keys())
-            .chain(logged);
-        for name in BTreeSet::from_iter(
-            declared
-                .chain(present.keys().filter(|_| self.prunes))
-                .cloned(),
-        ) {
-            self.plan_bucket(&name, present.get(&name), settings)
+        let mut existing = BTreeMap::new();
+        for bucket in self.service.buckets.list("", "", usize::MAX)? {
+            existing.insert(bucket.name, bucket.config);
+        }
+
+        let mut names = BTreeSet::new();
+        names.extend(self.setup.buckets.keys().cloned());
+        names.extend(self.setup.sites.keys().cloned());
+        for (source, log) in &self.setup.access_logs {
+            names.insert(source.clone());
+            names.insert(log.to.clone());
+        }
+        if self.prunes {
+            names.extend(existing.keys().cloned());
+        }
+
+        for name in names {
+            self.plan_bucket(&name, existing.get(&name), settings)
                 .await
                 .map_err(|error| in_entry("bucket", &name, error))?;
         }
         Ok(())
     }
 
+    /// Validates the new settings of the bucket `name`, and plans a change if they differ from
+    /// `before`, which is `None` for a new bucket. `settings` are the owner's future settings.
     async fn plan_bucket(
         &mut self,
         name: &str,
@@ -400,56 +406,54 @@ impl<'a> Plan<'a> {
         check_place(name, "").map_err(Error::Object)?;
         let mut after = before.cloned().unwrap_or_default();
         self.configure(name, &mut after)?;
-        if let Some(used) = self
-            .removed_webhooks
-            .iter()
-            .find(|name| after.events.iter().any(|rule| rule.webhook_name() == *name))
-        {
-            return Err(invalid(format!(
-                "Pruning would remove the webhook {used}, to which it sends events. Add that to \
-                 the file."
-            )));
+        for webhook in &self.removed_webhooks {
+            if after
+                .events
+                .iter()
+                .any(|rule| rule.webhook_name() == webhook)
+            {
+                return Err(invalid(format!(
+                    "Pruning would remove the webhook {webhook}, to which it sends events. Add \
+                     that to the file."
+                )));
+            }
         }
         check_rules(settings, &after.events)?;
-        if before != Some(&after) {
-            self.service
-                .buckets
-                .check_configure_even_if_new(name, |config| self.configure(name, config))
-                .await?;
-            self.difference.add(
-                "bucket",
-                name,
-                before.map(buckets::describe),
-                Some(buckets::describe(&after)),
-            );
-            self.difference.add(
-                "site",
-                name,
-                before.and_then(|before| before.site.as_ref()),
-                after.site.as_ref(),
-            );
-            self.buckets.push(name.to_owned());
+        if before == Some(&after) {
+            return Ok(());
         }
+
+        self.service
+            .buckets
+            .check_configure_even_if_new(name, |config| self.configure(name, config))
+            .await?;
+
+        let old_entry = before.map(buckets::describe);
+        let new_entry = buckets::describe(&after);
+        self.difference
+            .add("bucket", name, old_entry, Some(new_entry));
+        let old_site = before.and_then(|before| before.site.as_ref());
+        self.difference
+            .add("site", name, old_site, after.site.as_ref());
+        self.buckets.push(name.to_owned());
         Ok(())
     }
 
+    /// Applies all that the setup says about the bucket `name` to its `config`: its own entry, its
+    /// site, and the access logs that are stored in it.
     fn configure(&self, name: &str, config: &mut BucketConfig) -> Result<(), Error> {
-        if let Some(wanted) = self.setup.buckets.get(name) {
-            buckets::configure(name, wanted, self.prunes, config)?;
+        if let Some(entry) = self.setup.buckets.get(name) {
+            buckets::configure(name, entry, self.prunes, config)?;
         }
-        config.site = self
-            .setup
-            .sites
-            .get(name)
-            .cloned()
-            .or(config.site.take().filter(|_| !self.prunes));
-        for (source, log) in self
-            .setup
-            .access_logs
-            .iter()
-            .filter(|(_, log)| log.to == name)
-        {
-            prepare_target(config, source, log)?;
+        if let Some(site) = self.setup.sites.get(name) {
+            config.site = Some(site.clone());
+        } else if self.prunes {
+            config.site = None;
+        }
+        for (source, log) in &self.setup.access_logs {
+            if log.to == name {
+                prepare_target(config, source, log)?;
+            }
         }
         Ok(())
     }

@@ -12,42 +12,47 @@ use gossip_cdn_sites::admission::{admit, check_keeps_passwords, check_logins, wr
 
 use crate::{HIDDEN, in_entry, invalid};
 
+/// Returns a copy of `site` in which [`HIDDEN`] replaces each password, and the value of each
+/// request header.
 pub(crate) fn without_secrets(site: &SiteSettings) -> SiteSettings {
     let mut site = site.clone();
     for rule in &mut site.rules {
-        for login in rule.password.iter_mut().flatten() {
-            *login = format!("{}:{HIDDEN}", login.split(':').next().unwrap_or_default());
+        for login in rule.password.as_deref_mut().unwrap_or_default() {
+            let user = login.split(':').next().unwrap_or_default();
+            *login = format!("{user}:{HIDDEN}");
         }
+        hide_values(&mut rule.request_headers);
     }
-    let of_rules = site
-        .rules
-        .iter_mut()
-        .flat_map(|rule| rule.request_headers.values_mut());
-    let of_origins = site
-        .origins
-        .values_mut()
-        .flat_map(|origin| origin.request_headers.values_mut());
-    for value in of_rules.chain(of_origins).filter(|value| !value.is_empty()) {
-        HIDDEN.clone_into(value);
+    for origin in site.origins.values_mut() {
+        hide_values(&mut origin.request_headers);
     }
     site
 }
 
-/// Checks the sites, and gives them the form in which they are stored.
+/// Replaces the values of `headers` with [`HIDDEN`]. An empty value stays, because it only removes
+/// a header.
+fn hide_values(headers: &mut BTreeMap<String, String>) {
+    for value in headers.values_mut() {
+        if !value.is_empty() {
+            HIDDEN.clone_into(value);
+        }
+    }
+}
+
+/// Validates `sites`, and converts each to the form in which it is stored.
 pub(crate) async fn prepare(
     service: &Service,
     author: &Principal,
     hosts: &ApiHosts,
     sites: &mut BTreeMap<String, SiteSettings>,
 ) -> Result<(), Error> {
-    let mut names = BTreeSet::new();
-    if let Some(name) = sites
-        .values()
-        .flat_map(SiteSettings::names)
-        .find(|name| !names.insert(*name))
-    {
-        return Err(invalid(format!("The host name {name} is used twice.")));
+    let mut host_names = BTreeSet::new();
+    for name in sites.values().flat_map(SiteSettings::names) {
+        if !host_names.insert(name) {
+            return Err(invalid(format!("The host name {name} is used twice.")));
+        }
     }
+
     for (name, site) in sites {
         *site = stored_form(service, author, hosts, name, site.clone())
             .await
@@ -56,6 +61,8 @@ pub(crate) async fn prepare(
     Ok(())
 }
 
+/// Validates the site `name`, and returns it with its hidden secrets filled in from the current
+/// site, and with its passwords hashed.
 async fn stored_form(
     service: &Service,
     author: &Principal,
@@ -65,81 +72,95 @@ async fn stored_form(
 ) -> Result<SiteSettings, Error> {
     check_logins(&site)?;
     service.check_no_upload_link(name).await?;
-    let old_site = service
-        .buckets
-        .bucket(name)?
+    let bucket = service.buckets.bucket(name)?;
+    let old_site = bucket
         .and_then(|bucket| bucket.config.site)
         .unwrap_or_default();
-    for (origin, settings) in &mut site.origins {
-        let unknown = || {
-            wrong_site(format_args!(
-                "the origin {origin} has no secret yet that {HIDDEN} could stand for"
-            ))
-        };
-        for (header, value) in settings
-            .request_headers
-            .iter_mut()
-            .filter(|(_, value)| *value == HIDDEN)
-        {
-            value.clone_from(
-                old_site
-                    .origins
-                    .get(origin)
-                    .and_then(|old| old.request_headers.get(header))
-                    .ok_or_else(unknown)?,
-            );
-        }
-    }
-    let mut old_rules = old_site.rules;
-    let hashing = tokio::task::spawn_blocking(move || {
-        for rule in &mut site.rules {
-            let same = old_rules
-                .iter()
-                .position(|old| old.path == rule.path && old.host == rule.host);
-            keep_secrets(
-                rule,
-                same.map(|index| old_rules.remove(index))
-                    .unwrap_or_default(),
-            )?;
-        }
-        gossip_cdn_sites::hash_passwords(&mut site)
-            .map(|()| site)
-            .map_err(wrong_site)
+
+    restore_origin_secrets(&mut site, &old_site)?;
+    // Verifying and hashing passwords is slow.
+    let hashing = tokio::task::spawn_blocking(move || -> Result<SiteSettings, Error> {
+        restore_rule_secrets(&mut site.rules, old_site.rules)?;
+        gossip_cdn_sites::hash_passwords(&mut site).map_err(wrong_site)?;
+        Ok(site)
     });
     let site = hashing.await.map_err(|_| Error::Stopped)??;
+
     check_keeps_passwords(service, name, &site).await?;
-    admit(service, author, hosts, name, &site).map(|()| site)
+    admit(service, author, hosts, name, &site)?;
+    Ok(site)
 }
 
-/// Takes the hidden secrets from the earlier form of a rule. A password that has not changed keeps
-/// its hash and salt.
-fn keep_secrets(rule: &mut SiteRule, old: SiteRule) -> Result<(), Error> {
-    let unknown = || {
-        wrong_site(format_args!(
-            "the rule for {} has no secret yet that {HIDDEN} could stand for",
-            rule.path
-        ))
-    };
-    for (name, value) in rule
-        .request_headers
-        .iter_mut()
-        .filter(|(_, value)| *value == HIDDEN)
-    {
-        value.clone_from(old.request_headers.get(name).ok_or_else(unknown)?);
+/// Replaces each [`HIDDEN`] request header of an origin with its value in `old_site`.
+fn restore_origin_secrets(site: &mut SiteSettings, old_site: &SiteSettings) -> Result<(), Error> {
+    for (name, origin) in &mut site.origins {
+        let old_origin = old_site.origins.get(name);
+        for (header, value) in &mut origin.request_headers {
+            if value != HIDDEN {
+                continue;
+            }
+            let Some(old_value) = old_origin.and_then(|old| old.request_headers.get(header)) else {
+                return Err(no_secret_yet(&format!("the origin {name}")));
+            };
+            value.clone_from(old_value);
+        }
     }
-    let mut old_logins = old.password.unwrap_or_default();
-    for login in rule.password.iter_mut().flatten() {
-        let (user, given) = login.split_once(':').unwrap_or_default();
-        let is_same =
-            |(name, hash)| name == user && (given == HIDDEN || password::verify(given, hash));
+    Ok(())
+}
+
+/// Fills in the hidden secrets of each rule from the old rule with the same path and host name. If
+/// there are several such rules, they are paired in their order. Blocks.
+fn restore_rule_secrets(rules: &mut [SiteRule], mut old_rules: Vec<SiteRule>) -> Result<(), Error> {
+    for rule in rules {
+        let position = old_rules
+            .iter()
+            .position(|old| old.path == rule.path && old.host == rule.host);
+        let old_rule = match position {
+            Some(index) => old_rules.remove(index),
+            None => SiteRule::default(),
+        };
+        restore_secrets(rule, old_rule)?;
+    }
+    Ok(())
+}
+
+/// Replaces the [`HIDDEN`] request headers and passwords of `rule` with those of `old_rule`. A
+/// password that is given but has not changed keeps its hash and salt, so that it is no change.
+fn restore_secrets(rule: &mut SiteRule, old_rule: SiteRule) -> Result<(), Error> {
+    let missing = || no_secret_yet(&format!("the rule for {}", rule.path));
+    for (header, value) in &mut rule.request_headers {
+        if value == HIDDEN {
+            value.clone_from(old_rule.request_headers.get(header).ok_or_else(missing)?);
+        }
+    }
+
+    let mut old_logins = old_rule.password.unwrap_or_default();
+    for login in rule.password.as_deref_mut().unwrap_or_default() {
+        let (user, password) = login.split_once(':').unwrap_or_default();
         match old_logins
             .iter()
-            .position(|old| old.split_once(':').is_some_and(is_same))
+            .position(|old| is_same_login(old, user, password))
         {
             Some(index) => *login = old_logins.remove(index),
-            None if given == HIDDEN => return Err(unknown()),
+            None if password == HIDDEN => return Err(missing()),
             None => {}
         }
     }
     Ok(())
+}
+
+/// Returns whether `stored`, which has the form `USER:HASH`, is the login of `user` with
+/// `password`. [`HIDDEN`] matches any password.
+fn is_same_login(stored: &str, user: &str, password: &str) -> bool {
+    let Some((stored_user, hash)) = stored.split_once(':') else {
+        return false;
+    };
+    stored_user == user && (password == HIDDEN || password::verify(password, hash))
+}
+
+/// Returns the error for a [`HIDDEN`] in `place` that has no current value to stand for.
+fn no_secret_yet(place: &str) -> Error {
+    wrong_site(format_args!(
+        "{place} has no secret yet that {HIDDEN} could stand for"
+    ))
 }
