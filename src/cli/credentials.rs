@@ -32,7 +32,7 @@ use self::environment::variable;
 use self::logins::Logins;
 use super::address::{BlobName, NodeUrl};
 use super::client::Client;
-use super::connector::Pin;
+use super::connector::ExpectedFingerprint;
 use super::error::CommandError;
 use super::screen::printable;
 
@@ -209,10 +209,10 @@ async fn with_key(
 /// used only if it belongs to the TLS key that the server has proved. The error explains why a file
 /// that was named is not used.
 async fn with_admin_key(client: &Client) -> Result<Client, Option<String>> {
-    let pin = Pin::default();
+    let pin = ExpectedFingerprint::default();
     let mut pinned = client
         .clone()
-        .pinned(Rc::clone(&pin))
+        .with_fingerprint(Rc::clone(&pin))
         .map_err(|error| error.to_string())?;
     pinned.time_limit = PROBE;
     let AdminKeyResponse { file } = pinned.json("/-/admin-key").await.or(Err(None))?;

@@ -201,7 +201,7 @@ async fn one(
         };
         match done {
             Ok(()) => return Ok(()),
-            Err(Break::Fault(error)) => return Err(error),
+            Err(Break::Failed(error)) => return Err(error),
             Err(Break::Changed) => screen.note(&format!(
                 "{} was replaced during the download; starting over",
                 blob.id

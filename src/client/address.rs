@@ -21,28 +21,30 @@ impl NodeUrl {
         self.0.starts_with("https://")
     }
 
-    /// The URL without its scheme.
+    /// Returns the URL without its scheme.
     pub fn authority(&self) -> &str {
         self.0.split_once("://").unwrap_or_default().1
     }
 
-    /// The authority, with the scheme's default port if it has none.
+    /// Returns the authority, with the scheme's default port if it has none.
     pub fn host_and_port(&self) -> String {
-        match self.authority() {
-            authority if authority.contains(':') && !authority.ends_with(']') => {
-                authority.to_owned()
-            }
-            host => format!("{host}:{}", if self.is_https() { 443 } else { 80 }),
+        let authority = self.authority();
+        // A bare IPv6 address such as `[::1]` has colons too.
+        let has_port = authority.contains(':') && !authority.ends_with(']');
+        if has_port {
+            return authority.to_owned();
         }
+        let default_port = if self.is_https() { 443 } else { 80 };
+        format!("{authority}:{default_port}")
     }
 
-    /// Whether the host resolves to an address of this machine. Only such an address can be bound.
+    /// Returns whether the host resolves to an address of this machine.
     pub fn is_on_this_machine(&self) -> bool {
-        self.host_and_port()
-            .to_socket_addrs()
-            .into_iter()
-            .flatten()
-            .any(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
+        let Ok(mut addresses) = self.host_and_port().to_socket_addrs() else {
+            return false;
+        };
+        // A socket can be bound only to an address of this machine.
+        addresses.any(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
     }
 }
 
@@ -57,20 +59,25 @@ impl FromStr for NodeUrl {
 
     fn from_str(text: &str) -> Result<Self, Error> {
         let base = text.trim_end_matches('/');
-        // A proxy with TLS may stand before the node.
-        let without_tls = base
-            .strip_prefix("https://")
-            .map(|rest| format!("http://{rest}"));
-        if is_base_url(without_tls.as_deref().unwrap_or(base)) {
+        // A proxy with TLS may stand before the node, so `https` is accepted wherever `http` is.
+        let is_valid = match base.strip_prefix("https://") {
+            Some(authority) => is_base_url(&format!("http://{authority}")),
+            None => is_base_url(base),
+        };
+        if is_valid {
             return Ok(Self(base.into()));
         }
-        let guess = format!("http://{base}");
-        let hint = if !base.contains("://") && is_base_url(&guess) {
-            guess
+
+        let with_scheme = format!("http://{base}");
+        let lacks_only_scheme = !base.contains("://") && is_base_url(&with_scheme);
+        let example = if lacks_only_scheme {
+            &with_scheme
         } else {
-            "http://127.0.0.1:7701".into()
+            "http://127.0.0.1:7701"
         };
-        Err(Error::Usage(format!("expected a node URL such as {hint}")))
+        Err(Error::Usage(format!(
+            "expected a node URL such as {example}"
+        )))
     }
 }
 
@@ -89,49 +96,47 @@ pub struct BlobRef {
 impl FromStr for BlobRef {
     type Err = String;
 
+    /// Parses a blob id, or a link such as `http://NODE/blobs/ID/NAME?version=VERSION`.
     fn from_str(text: &str) -> Result<Self, String> {
         if !text.contains("://") {
             return Ok(Self {
                 node: None,
-                id: parse_id(text)?,
+                id: parse_field(text)?,
                 version: None,
                 share: None,
             });
         }
-        let link = text.split('#').next().unwrap_or_default();
-        let (path, query) = link.split_once('?').unwrap_or((link, ""));
-        let (node, id) = path
+
+        let link = without_fragment(text);
+        let (url, query) = link.split_once('?').unwrap_or((link, ""));
+        let (node, id_and_name) = url
             .split_once("/blobs/")
             .ok_or("expected a blob link such as http://127.0.0.1:7701/blobs/ID")?;
         // A link may end in the file's name.
-        let (id, name) = id.split_once('/').unwrap_or((id, ""));
+        let (id, name) = id_and_name.split_once('/').unwrap_or((id_and_name, ""));
         if matches!(name, "holders" | "qr" | "versions") {
             return Err(format!(
                 "this link points to the blob's {name}, not to the blob; remove /{name}"
             ));
         }
-        let version = query
-            .split('&')
-            .find_map(|pair| pair.strip_prefix("version="));
+
         Ok(Self {
-            node: Some(parse_node(node)?),
-            id: parse_id(id)?,
+            node: Some(parse_field(node)?),
+            id: parse_field(id)?,
             share: share_token(link).map(|token| format!("{PARAMETER}={token}")),
-            version: version
-                .map(str::parse)
-                .transpose()
-                .map_err(|bad: gossip_cdn_model::ids::NameError| bad.to_string())?,
+            version: query_value(query, "version").map(parse_field).transpose()?,
         })
     }
 }
 
-/// What people write for a blob: a [`BlobRef`], or the link of a key, whose id only a node knows.
+/// A blob as a user names it: by a [`BlobRef`], or by the link of an object key, whose id only a
+/// node knows.
 #[derive(Debug, Clone)]
 pub enum BlobName {
     Id(BlobRef),
     Key {
         node: NodeUrl,
-        /// With its query.
+        /// The path of the link, with its query.
         path: String,
     },
 }
@@ -149,49 +154,57 @@ impl BlobName {
 impl FromStr for BlobName {
     type Err = String;
 
+    /// Parses the link of an object key, or else a [`BlobRef`]. Refuses the link of a folder.
     fn from_str(text: &str) -> Result<Self, String> {
-        let (node, path) = split_link(text);
-        match keys::split(path.split('?').next().unwrap_or_default()) {
-            Some((.., key)) if !keys::is_folder(key) => Ok(Self::Key {
-                node: parse_node(node)?,
-                path: path.to_owned(),
-            }),
-            Some(_) if path.ends_with('/') || path.contains("/?") => Err("this link points to a \
-                                                                          folder; add ?zip (or \
-                                                                          &zip after a query) to \
-                                                                          download all its files \
-                                                                          with curl or a browser"
-                .into()),
-            Some(_) | None => text.parse().map(Self::Id),
+        let (node, path_and_query) = split_link(text);
+        let path = path_and_query.split('?').next().unwrap_or_default();
+        if let Some((.., key)) = keys::split(path) {
+            if !keys::is_folder(key) {
+                return Ok(Self::Key {
+                    node: parse_field(node)?,
+                    path: path_and_query.to_owned(),
+                });
+            }
+            if path_and_query.ends_with('/') || path_and_query.contains("/?") {
+                let why = "this link points to a folder; add ?zip (or &zip after a query) to \
+                           download all its files with curl or a browser";
+                return Err(why.into());
+            }
         }
+        text.parse().map(Self::Id)
     }
 }
 
-/// Splits a link into its origin, and its path with the query.
+/// Splits a link into its origin, such as `http://host`, and its path with the query.
 pub fn split_link(text: &str) -> (&str, &str) {
-    let link = text.split('#').next().unwrap_or_default();
-    link.split_at(
-        link.match_indices('/')
-            .nth(2)
-            .map_or(link.len(), |(at, _)| at),
-    )
+    let link = without_fragment(text);
+    // The path begins at the third slash, after the two of the scheme.
+    match link.match_indices('/').nth(2) {
+        Some((path_start, _)) => link.split_at(path_start),
+        None => (link, ""),
+    }
 }
 
-/// The token in the query of a shared link.
+/// Returns the token in the query of a shared link, or `None` if the link has none.
 pub fn share_token(link: &str) -> Option<&str> {
-    link.split_once('?')?
-        .1
+    let (_, query) = link.split_once('?')?;
+    query_value(query, PARAMETER)
+}
+
+/// Returns the value of the first parameter `name` in `query`, without decoding it.
+fn query_value<'a>(query: &'a str, name: &str) -> Option<&'a str> {
+    query
         .split('&')
-        .find_map(|pair| pair.strip_prefix(PARAMETER)?.strip_prefix('='))
+        .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
-fn parse_node(text: &str) -> Result<NodeUrl, String> {
-    text.parse().map_err(|bad: Error| bad.to_string())
+fn without_fragment(link: &str) -> &str {
+    link.split('#').next().unwrap_or_default()
 }
 
-fn parse_id(text: &str) -> Result<BlobId, String> {
-    text.parse()
-        .map_err(|bad: gossip_cdn_model::ids::NameError| bad.to_string())
+/// Parses a field of a link, and converts an error to its text.
+fn parse_field<T: FromStr<Err: fmt::Display>>(text: &str) -> Result<T, String> {
+    text.parse().map_err(|error: T::Err| error.to_string())
 }
 
 #[cfg(test)]

@@ -9,9 +9,10 @@
 //! 4. The key is sent only to the command's own node, never to the host in a link. An admin key is
 //!    sent only after the node has proved its TLS key, and no key is sent over plain HTTP to a
 //!    public address: see [`connector`].
-//! 5. A change that is answered with 503 has changed nothing, so it is sent again. One whose
+//! 5. A change that is answered with 503 has changed nothing, so it is sent again. A change whose
 //!    outcome the node does not know (504) is never sent again, because it may still take effect.
 
+use std::cell::OnceCell;
 use std::fmt::Debug;
 use std::rc::Rc;
 use std::time::Duration;
@@ -33,25 +34,28 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::address::{BlobName, BlobRef, NodeUrl};
-use super::connector::{self, Pin};
+use super::connector::{self, ExpectedFingerprint};
 use super::error::Error;
 
 /// How long connecting may take.
-const CONNECT: Duration = Duration::from_secs(5);
-/// How long the head of an answer may take. A node may ask others first, or wait for a payload that
-/// is on its way.
-const HEAD: Duration = Duration::from_secs(60);
-/// How long a body may stand still: twice what a node allows itself.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the headers of a response may take. A node may ask other nodes first, or wait for a
+/// payload that is on its way.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a body may stall: twice as long as a node allows.
 pub const IDLE: Duration = Duration::from_secs(60);
-/// Longest JSON accepted from a node: ten thousand members or a thousand blobs fit many times.
+/// The longest JSON body that is accepted from a node. Ten thousand members or a thousand blobs fit
+/// many times.
 const JSON_MAX: usize = 64 << 20;
 /// How long an idle connection is kept: shorter than a server keeps it, so that no request meets a
 /// connection that is just being closed.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// Longest wait that a node may ask for with `Retry-After`.
+/// The shortest wait before a retry, even if `Retry-After` is 0.
+const PAUSE_MIN: Duration = Duration::from_millis(200);
+/// The longest wait that a node may ask for with `Retry-After`.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Most attempts at a change while the node is unavailable. They outlast the election of a new
-/// coordinator.
+/// The maximum number of attempts at a change while the node is unavailable. They outlast the
+/// election of a new coordinator.
 const CHANGE_ATTEMPTS: usize = 4;
 
 /// An access key of any kind.
@@ -64,11 +68,14 @@ pub struct Key {
 }
 
 impl Key {
-    /// Parses `ID:SECRET`.
+    /// Parses `ID:SECRET`. Returns `None` if either field is empty or has a control character.
     pub fn parse(text: &str, source: &str) -> Option<Self> {
         let (id, secret) = text.trim().split_once(':')?;
-        let is_valid = |part: &str| !part.is_empty() && !part.contains(char::is_control);
-        (is_valid(id) && is_valid(secret)).then(|| Self {
+        let is_valid = |field: &str| !field.is_empty() && !field.contains(char::is_control);
+        if !is_valid(id) || !is_valid(secret) {
+            return None;
+        }
+        Some(Self {
             id: id.to_owned(),
             secret: Secret::new(secret),
             source: source.to_owned(),
@@ -80,6 +87,7 @@ impl Key {
         format!("{}:{}", self.id, self.secret.reveal())
     }
 }
+
 /// A client of one node. Clones share their connections. It belongs to the thread of its actix
 /// system.
 #[derive(Clone)]
@@ -95,26 +103,27 @@ pub struct Client {
     pub admin_key_problem: Option<String>,
     /// The query of a shared link, which goes with every read.
     share: Option<String>,
+    /// Whether reads accept outdated answers.
     stale: bool,
-    /// How long the head of an answer may take.
+    /// How long the headers of a response may take.
     pub time_limit: Duration,
 }
 
 /// The connections that a client uses for its node.
 #[derive(Clone)]
 enum Channel {
-    /// Those that the node's URL asks for.
+    /// Plain HTTP or ordinary TLS, as the node's URL says.
     Any,
     /// See [`connector::private`].
     Private(awc::Client),
-    /// See [`connector::pinned`].
-    Pinned(awc::Client),
+    /// See [`connector::verified`].
+    Verified(awc::Client),
 }
 
 impl Client {
-    /// A client without a key.
+    /// Creates a client without a key.
     pub fn new(node: NodeUrl) -> Self {
-        let http = built(Connector::new().rustls_0_23(tls::trusted_here()));
+        let http = build_client(Connector::new().rustls_0_23(tls::trusted_here()));
         Self {
             http,
             node,
@@ -123,48 +132,51 @@ impl Client {
             admin_key_problem: None,
             share: None,
             stale: false,
-            time_limit: HEAD,
+            time_limit: RESPONSE_TIMEOUT,
         }
     }
 
     /// Sends an access key, given as `ID:SECRET`, with every request to this client's node.
     pub fn with_access_key(self, key: &str) -> Result<Self, Error> {
-        self.with_key(
-            Key::parse(key, "the program")
-                .ok_or_else(|| Error::Usage("an access key must have the form ID:SECRET".into()))?,
-        )
+        match Key::parse(key, "the program") {
+            Some(key) => self.with_key(key),
+            None => Err(Error::Usage(
+                "an access key must have the form ID:SECRET".into(),
+            )),
+        }
     }
 }
 
 #[doc(hidden)]
 impl Client {
-    /// Sends the key with every request, over connections that are safe for it.
-    pub fn with_key(self, key: Key) -> Result<Self, Error> {
-        let client = match AdminKey::node_of(&key.id) {
-            Some(node) => self.pinned(Rc::new(node.into()))?,
-            None if self.node.is_https() => self,
-            None => Self {
-                channel: Channel::Private(built(Connector::new().connector(connector::private()))),
-                ..self
-            },
-        };
-        Ok(client.sending(key))
+    /// Returns a client that sends `key` with every request, over connections that are safe for it.
+    ///
+    /// An admin key goes only to the node that wrote it. Any other key goes over HTTPS, or over
+    /// plain HTTP within a private network.
+    pub fn with_key(mut self, key: Key) -> Result<Self, Error> {
+        if let Some(node) = AdminKey::node_of(&key.id) {
+            self = self.with_fingerprint(Rc::new(OnceCell::from(node)))?;
+        } else if !self.node.is_https() {
+            let connector = Connector::new().connector(connector::private());
+            self.channel = Channel::Private(build_client(connector));
+        }
+        Ok(self.sending(key))
     }
 
-    /// Connects only to the node that proves the pinned TLS key.
-    pub fn pinned(self, pin: Pin) -> Result<Self, Error> {
+    /// Returns a client that connects only to the node whose TLS key has the `expected`
+    /// fingerprint.
+    pub fn with_fingerprint(self, expected: ExpectedFingerprint) -> Result<Self, Error> {
         let seed = clock::entropy()
             .map_err(|error| Error::Failed(format!("cannot generate a TLS key: {error}")))?;
+        let connector = Connector::new().connector(connector::verified(expected, seed));
         Ok(Self {
-            channel: Channel::Pinned(built(
-                Connector::new().connector(connector::pinned(pin, seed)),
-            )),
+            channel: Channel::Verified(build_client(connector)),
             ..self
         })
     }
 
-    /// Sends the key with every request. The caller has made sure that this client's connections
-    /// are safe for it.
+    /// Returns a client that sends `key` with every request. The caller must have made sure that
+    /// this client's connections are safe for the key.
     pub fn sending(self, key: Key) -> Self {
         Self {
             key: Some(key),
@@ -172,44 +184,50 @@ impl Client {
         }
     }
 
-    /// The key that it sends.
+    /// Returns the key that this client sends.
     pub fn key(&self) -> Option<&Key> {
         self.key.as_ref()
     }
 
-    /// The same client, whose reads accept outdated answers or not.
+    /// Returns a client whose reads accept outdated answers if `stale` is true.
     pub fn reading(self, stale: bool) -> Self {
         Self { stale, ..self }
     }
 
-    /// A client of that node. If it is another one, it gets no key.
+    /// Returns a client of `node`. It has this client's key only if `node` is this client's node.
     pub fn at(&self, node: &NodeUrl) -> Self {
-        match *node == self.node {
-            true => self.clone(),
-            false => Self {
-                node: node.clone(),
-                key: None,
-                channel: Channel::Any,
-                admin_key_problem: None,
-                ..self.clone()
-            },
+        if *node == self.node {
+            return self.clone();
+        }
+        Self {
+            node: node.clone(),
+            key: None,
+            channel: Channel::Any,
+            admin_key_problem: None,
+            ..self.clone()
         }
     }
 
-    /// Whether the node is locked. Call it after a request has succeeded for which a locked node
-    /// requires a key.
+    /// Returns whether the node is locked. Call it only after a request has succeeded for which a
+    /// locked node requires a key.
     pub async fn is_locked(&self) -> Result<bool, Error> {
-        Ok(self.key.is_some()
-            && self.json::<CallerResponse>("/-/whoami").await?.kind != CallerKind::Open)
+        // That request has succeeded without a key, so the node must be open.
+        if self.key.is_none() {
+            return Ok(false);
+        }
+        let caller: CallerResponse = self.json("/-/whoami").await?;
+        Ok(caller.kind != CallerKind::Open)
     }
 
-    /// A client that reads the blob: at the node in its link, or else at this client's.
+    /// Returns a client for reading `blob`: from the node in its link, or else from this client's
+    /// node.
     pub fn of(&self, blob: &BlobRef) -> Self {
         self.at(blob.node.as_ref().unwrap_or(&self.node))
             .sharing(blob)
     }
 
-    /// The same client with the query of the blob's link, if that is a shared one.
+    /// Returns a client that sends the token of the blob's link with every read, if that is a
+    /// shared link.
     pub fn sharing(self, blob: &BlobRef) -> Self {
         Self {
             share: blob.share.clone(),
@@ -217,72 +235,61 @@ impl Client {
         }
     }
 
-    /// Finds the blob of that name. For a key, asks the node in its link.
+    /// Returns the blob that `name` refers to. For an object key, this asks the node in its link.
     pub async fn resolve(&self, name: &BlobName) -> Result<BlobRef, Error> {
         let (node, path) = match name {
             BlobName::Id(blob) => return Ok(blob.clone()),
             BlobName::Key { node, path } => (node, path),
         };
         let client = self.at(node);
-        let answer = client
-            .answer(client.read(path).method(Method::HEAD).send())
-            .await?;
-        let Some(id) = answer.headers().get("blob").and_then(|id| id.to_str().ok()) else {
-            if matches!(
-                answer.status(),
-                StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::SERVICE_UNAVAILABLE
-            ) {
-                // Only the response to a GET says why.
-                client.success(client.read(path).send()).await?;
-            }
-            return Err(Error::of_status(
-                answer.status(),
-                format!("{node}{path} did not return a file: {}", answer.status()),
-            ));
-        };
-        format!(
-            "{node}/blobs/{id}?{}",
-            path.split_once('?').map_or("", |(_, query)| query)
-        )
-        .parse()
-        .map_err(Error::Failed)
+        let request = client.read(path).method(Method::HEAD);
+        let response = client.answer(request.send()).await?;
+
+        if let Some(id) = response
+            .headers()
+            .get("blob")
+            .and_then(|id| id.to_str().ok())
+        {
+            // The query may name a version, or have the token of a shared link.
+            let (_, query) = path.split_once('?').unwrap_or_default();
+            return format!("{node}/blobs/{id}?{query}")
+                .parse()
+                .map_err(Error::Failed);
+        }
+
+        let status = response.status();
+        if matches!(
+            status,
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::SERVICE_UNAVAILABLE
+        ) {
+            // A response to HEAD has no body, so repeat the request as a GET to learn the reason.
+            client.success(client.read(path).send()).await?;
+        }
+        Err(Error::of_status(
+            status,
+            format!("{node}{path} did not return a file: {status}"),
+        ))
     }
 
-    /// A request that reads, with the key and the token of a shared link.
+    /// Builds a `GET` request with the key. Adds the token of a shared link and the parameter
+    /// `stale` to the query, if this client uses them.
     pub fn read(&self, path: &str) -> ClientRequest {
-        let parameters = self
-            .share
-            .as_deref()
-            .into_iter()
-            .chain(self.stale.then_some("stale"));
-        let add = |path: String, parameter| {
-            format!(
-                "{path}{}{parameter}",
-                if path.contains('?') { '&' } else { '?' }
-            )
-        };
-        self.write(Method::GET, &parameters.fold(path.to_owned(), add))
+        let mut path = path.to_owned();
+        if let Some(share) = &self.share {
+            push_parameter(&mut path, share);
+        }
+        if self.stale {
+            push_parameter(&mut path, "stale");
+        }
+        self.write(Method::GET, &path)
     }
 
-    /// A request with the key.
+    /// Builds a request with any method, and with the key.
     pub fn write(&self, method: Method, path: &str) -> ClientRequest {
         let request = match &self.channel {
             Channel::Any => self.http.request(method, format!("{}{path}", self.node)),
             Channel::Private(http) => http.request(method, format!("{}{path}", self.node)),
-            // The connector adds its own TLS, so awc must not. The headers make the node build
-            // links with the user's URL.
-            Channel::Pinned(http) => {
-                let request = http.request(
-                    method,
-                    format!("http://{}{path}", self.node.host_and_port()),
-                );
-                let request = request.insert_header((header::HOST, self.node.authority()));
-                if self.node.is_https() {
-                    request.insert_header(("x-forwarded-proto", "https"))
-                } else {
-                    request
-                }
-            }
+            Channel::Verified(http) => self.verified_request(http, method, path),
         };
         match &self.key {
             Some(key) => request.no_decompress().bearer_auth(key.reveal()),
@@ -290,16 +297,31 @@ impl Client {
         }
     }
 
-    /// Waits for an answer of any status.
-    pub async fn answer(&self, sent: SendClientRequest) -> Result<ClientResponse, Error> {
-        // The request's own timeout would cut a body that takes longer.
-        let answer = tokio::time::timeout(self.time_limit, sent)
-            .await
-            .unwrap_or(Err(SendRequestError::Timeout));
-        answer.map_err(|error| Error::of_send(&self.node, &error))
+    /// Builds a request for [`Channel::Verified`].
+    fn verified_request(&self, http: &awc::Client, method: Method, path: &str) -> ClientRequest {
+        // The connector adds its own TLS, so the URL says `http` to keep awc from adding any.
+        let url = format!("http://{}{path}", self.node.host_and_port());
+        // The headers make the node build its links with the URL that the user has given.
+        let mut request = http
+            .request(method, url)
+            .insert_header((header::HOST, self.node.authority()));
+        if self.node.is_https() {
+            request = request.insert_header(("x-forwarded-proto", "https"));
+        }
+        request
     }
 
-    /// Waits for a successful answer. Any other becomes a fault with the node's text.
+    /// Waits for the headers of a response with any status.
+    pub async fn answer(&self, sent: SendClientRequest) -> Result<ClientResponse, Error> {
+        // awc's own timeout is not used, because it would also cut off a long body.
+        match tokio::time::timeout(self.time_limit, sent).await {
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(error)) => Err(Error::of_send(&self.node, &error)),
+            Err(_) => Err(Error::of_send(&self.node, &SendRequestError::Timeout)),
+        }
+    }
+
+    /// Waits for a successful response. Any other status becomes an error with the node's text.
     pub async fn success(&self, sent: SendClientRequest) -> Result<ClientResponse, Error> {
         let response = self.answer(sent).await?;
         if response.status().is_success() {
@@ -309,21 +331,21 @@ impl Client {
         }
     }
 
-    /// The fault that an unsuccessful answer means.
+    /// Converts an unsuccessful response to an error.
     pub async fn refusal(&self, response: ClientResponse) -> Error {
         let status = response.status();
-        if let Some(elsewhere) = response
-            .headers()
-            .get(header::LOCATION)
-            .filter(|_| status.is_redirection())
+        if status.is_redirection()
+            && let Some(location) = response.headers().get(header::LOCATION)
         {
-            let elsewhere = printable(&String::from_utf8_lossy(elsewhere.as_bytes()));
+            let location = printable(&String::from_utf8_lossy(location.as_bytes()));
             return Error::Failed(format!(
-                "the request was redirected to {elsewhere}; set --node to that server's base URL"
+                "the request was redirected to {location}; set --node to that server's base URL"
             ));
         }
+
         let body = collect(response).await.unwrap_or_default();
-        // A proxy also answers reads with 504, but not with a problem in JSON.
+        // Only the node's own 504 means that a change is undecided. A proxy's 504 has no JSON
+        // problem.
         if status == StatusCode::GATEWAY_TIMEOUT && Problem::of(&body).status == Some(504) {
             return Error::Undecided(format!(
                 "{} could not confirm the change in time, and it may still take effect; check the \
@@ -331,40 +353,38 @@ impl Client {
                 self.node
             ));
         }
-        self.error_of(status, explain(status, &body))
+        Error::of_status(status, self.with_key_hint(status, explain(status, &body)))
     }
 
-    /// If access was denied, adds which key was sent, or how to give one.
-    fn error_of(&self, status: StatusCode, text: String) -> Error {
-        let Self {
-            node,
-            key,
-            admin_key_problem,
-            ..
-        } = self;
-        let text = match (status, key) {
+    /// If access was denied, extends the error `text` to say which key was sent, or how to give
+    /// one.
+    fn with_key_hint(&self, status: StatusCode, text: String) -> String {
+        match (status, &self.key) {
             (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, Some(key)) => {
                 format!("{text} (the key came from {})", key.source)
             }
-            (StatusCode::UNAUTHORIZED, None) => format!(
-                "{node} is locked and needs an access key: run `gossip-cdn login {node}`, or set \
-                 GOSSIP_CDN_KEY=ID:SECRET and --node{}",
-                admin_key_problem
-                    .as_ref()
-                    .map(|problem| format!(" ({problem})"))
-                    .unwrap_or_default()
-            ),
+            (StatusCode::UNAUTHORIZED, None) => {
+                let node = &self.node;
+                let hint = format!(
+                    "{node} is locked and needs an access key: run `gossip-cdn login {node}`, or \
+                     set GOSSIP_CDN_KEY=ID:SECRET and --node"
+                );
+                match &self.admin_key_problem {
+                    Some(problem) => format!("{hint} ({problem})"),
+                    None => hint,
+                }
+            }
             _ => text,
-        };
-        Error::of_status(status, text)
+        }
     }
 
-    /// Gets a path as JSON.
+    /// Sends a `GET` request for `path`, and parses the response as JSON.
     pub async fn json<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         let request = self
             .read(path)
             .insert_header((header::ACCEPT, "application/json"));
-        self.parse(&collect(self.success(request.send()).await?).await?)
+        let response = self.success(request.send()).await?;
+        self.parse(&collect(response).await?)
     }
 
     /// Sends a request without a body that changes something, and waits for a successful answer.
@@ -374,25 +394,29 @@ impl Client {
             .await
     }
 
-    /// The same for any request, which `send` makes for each attempt.
+    /// Calls `send` to send a request, and waits for a successful response. While the node answers
+    /// 503 with a short `Retry-After`, waits and sends the request again, a few times at most.
     pub async fn persist(
         &self,
         send: impl Fn() -> SendClientRequest,
     ) -> Result<ClientResponse, Error> {
-        let mut attempts = 1..CHANGE_ATTEMPTS;
+        let mut attempt = 1;
         loop {
             let response = self.answer(send()).await?;
-            match busy(&response).filter(|_| {
-                response.status() == StatusCode::SERVICE_UNAVAILABLE && attempts.next().is_some()
-            }) {
-                Some(pause) => tokio::time::sleep(pause).await,
-                None if response.status().is_success() => return Ok(response),
-                None => return Err(self.refusal(response).await),
+            if response.status().is_success() {
+                return Ok(response);
             }
+            let may_retry =
+                response.status() == StatusCode::SERVICE_UNAVAILABLE && attempt < CHANGE_ATTEMPTS;
+            match retry_delay(&response) {
+                Some(delay) if may_retry => tokio::time::sleep(delay).await,
+                Some(_) | None => return Err(self.refusal(response).await),
+            }
+            attempt += 1;
         }
     }
 
-    /// Like [`Self::perform`], and returns the JSON of the response.
+    /// Sends a change as [`Self::perform`] does, and parses the JSON of the response.
     pub async fn change<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -401,7 +425,7 @@ impl Client {
         self.parse(&collect(self.perform(method, path).await?).await?)
     }
 
-    /// Reads the body of an answer as JSON.
+    /// Parses the body of a response as JSON.
     pub fn parse<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, Error> {
         serde_json::from_slice(body).map_err(|error| {
             let node = &self.node;
@@ -412,7 +436,8 @@ impl Client {
     }
 }
 
-fn built<S, T>(connector: Connector<S>) -> awc::Client
+/// Builds an HTTP client that uses `connector`, follows no redirects, and has no overall timeout.
+fn build_client<S, T>(connector: Connector<S>) -> awc::Client
 where
     S: Service<ConnectInfo<Uri>, Response = Connection<Uri, T>, Error = ConnectError>
         + Clone
@@ -420,7 +445,11 @@ where
     T: ActixStream + Debug + 'static,
 {
     awc::Client::builder()
-        .connector(connector.timeout(CONNECT).conn_keep_alive(KEEP_ALIVE))
+        .connector(
+            connector
+                .timeout(CONNECT_TIMEOUT)
+                .conn_keep_alive(KEEP_ALIVE),
+        )
         .disable_timeout()
         .disable_redirects()
         .add_default_header((
@@ -430,50 +459,53 @@ where
         .finish()
 }
 
-/// Replaces characters that could move a cursor, colour a terminal or change the direction of
-/// writing.
+/// Replaces the characters that could move a terminal's cursor, change its colours, or reverse the
+/// direction of writing.
 pub fn printable(text: &str) -> String {
-    let harmful = |c: char| {
-        c.is_control()
-            || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
-    text.chars()
-        .map(|c| {
-            if harmful(c) {
-                char::REPLACEMENT_CHARACTER
-            } else {
-                c
-            }
-        })
-        .collect()
+    text.replace(|c: char| c.is_control() || is_bidi_control(c), "\u{fffd}")
 }
 
-/// A path with a query of the values that are not `None`.
+/// Returns whether `c` is one of Unicode's marks, embeddings, overrides and isolates for
+/// bidirectional text.
+fn is_bidi_control(c: char) -> bool {
+    matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Returns `path` with a query of the given parameters. Those whose value is `None` are left out.
 pub fn with_query(path: &str, query: &[(&str, Option<String>)]) -> String {
-    let given = query
-        .iter()
-        .filter_map(|(name, value)| Some((name, value.as_ref()?)));
-    let pairs: Vec<String> = given
-        .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)))
-        .collect();
+    let mut pairs = Vec::new();
+    for (name, value) in query {
+        if let Some(value) = value {
+            pairs.push(format!(
+                "{name}={}",
+                utf8_percent_encode(value, NON_ALPHANUMERIC)
+            ));
+        }
+    }
     format!("{path}?{}", pairs.join("&"))
 }
 
-/// The next bytes of a body; `None` at its end, which may come too early.
-pub async fn chunk(response: &mut ClientResponse) -> Result<Option<Bytes>, Error> {
-    let interrupted = |why: String| Error::Failed(format!("the transfer was interrupted: {why}"));
-    match tokio::time::timeout(IDLE, response.next()).await {
-        Ok(bytes) => bytes
-            .transpose()
-            .map_err(|error| interrupted(error.to_string())),
-        Err(_) => Err(interrupted(format!(
-            "no data for {} seconds",
-            IDLE.as_secs()
-        ))),
-    }
+/// Appends an encoded `parameter` to the query of `path`, or starts a query with it.
+fn push_parameter(path: &mut String, parameter: &str) {
+    path.push(if path.contains('?') { '&' } else { '?' });
+    path.push_str(parameter);
 }
 
-/// A whole body, 64 MiB bytes at most.
+/// Returns the next bytes of a body, or `None` at its end. A truncated body may also end with
+/// `None`.
+pub async fn chunk(response: &mut ClientResponse) -> Result<Option<Bytes>, Error> {
+    let why = match tokio::time::timeout(IDLE, response.next()).await {
+        Ok(Some(Ok(bytes))) => return Ok(Some(bytes)),
+        Ok(None) => return Ok(None),
+        Ok(Some(Err(error))) => error.to_string(),
+        Err(_) => format!("no data for {} seconds", IDLE.as_secs()),
+    };
+    Err(Error::Failed(format!(
+        "the transfer was interrupted: {why}"
+    )))
+}
+
+/// Reads a whole body. Fails if it is longer than 64 MiB.
 pub async fn collect(mut response: ClientResponse) -> Result<Bytes, Error> {
     let mut body = BytesMut::new();
     while let Some(bytes) = chunk(&mut response).await? {
@@ -496,42 +528,35 @@ struct Problem {
 }
 
 impl Problem {
-    /// A proxy's error page, or any other body, has none of the fields.
+    /// Parses the body of an error. Any other body, such as a proxy's error page, gives empty
+    /// fields.
     fn of(body: &[u8]) -> Self {
         serde_json::from_slice(body).unwrap_or_default()
     }
 }
 
-/// The text of the problem in the body, or the bare status if there is none.
+/// Returns the text of the problem in an error's `body`, or the bare status if the body has none.
 pub fn explain(status: StatusCode, body: &[u8]) -> String {
-    let Problem { detail, title, .. } = Problem::of(body);
-    detail.or(title).map_or_else(
-        || format!("the node answered {status}"),
-        |text| printable(&text),
-    )
+    let problem = Problem::of(body);
+    match problem.detail.or(problem.title) {
+        Some(text) => printable(&text),
+        None => format!("the node answered {status}"),
+    }
 }
 
-/// How long a busy node asks us to wait, if this answer says so. An outage of more than 30 s is not
-/// worth the wait.
-pub fn busy(response: &ClientResponse) -> Option<Duration> {
-    if !matches!(
-        response.status(),
-        StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
-    ) {
+/// Returns how long to wait before a retry, if `response` is a 429 or a 503 with `Retry-After`.
+/// Returns `None` for an outage that is announced to last longer than [`PAUSE_MAX`].
+pub(crate) fn retry_delay(response: &ClientResponse) -> Option<Duration> {
+    let is_unavailable = response.status() == StatusCode::SERVICE_UNAVAILABLE;
+    if !is_unavailable && response.status() != StatusCode::TOO_MANY_REQUESTS {
         return None;
     }
-    let seconds: u64 = response
-        .headers()
-        .get(header::RETRY_AFTER)?
-        .to_str()
-        .ok()?
-        .trim()
-        .parse()
-        .ok()?;
-    if response.status() == StatusCode::SERVICE_UNAVAILABLE && seconds > PAUSE_MAX.as_secs() {
+    let retry_after = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?;
+    let delay = Duration::from_secs(retry_after.trim().parse().ok()?);
+    if is_unavailable && delay > PAUSE_MAX {
         return None;
     }
-    Some(Duration::from_secs(seconds).clamp(Duration::from_millis(200), PAUSE_MAX))
+    Some(delay.clamp(PAUSE_MIN, PAUSE_MAX))
 }
 
 #[cfg(test)]
@@ -560,13 +585,13 @@ mod tests {
     }
 
     #[actix_web::test]
-    async fn a_pinned_request_names_the_users_url_and_never_claims_to_be_unencrypted() {
+    async fn a_verified_request_names_the_users_url_and_never_claims_to_be_unencrypted() {
         for (node, target, scheme) in [
             ("http://a", "http://a:80/x", None),
             ("https://a", "http://a:443/x", Some("https")),
         ] {
             let request = Client::new(node.parse().unwrap())
-                .pinned(Pin::default())
+                .with_fingerprint(ExpectedFingerprint::default())
                 .unwrap()
                 .read("/x");
             let [host, claimed] = ["host", "x-forwarded-proto"].map(|name| {

@@ -21,9 +21,12 @@ use gossip_cdn_platform::tls::{self, OwnKey};
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
-/// The fingerprint of the TLS key that a node must prove. If it is empty, the first connection sets
-/// it.
-pub type Pin = Rc<OnceCell<NodeId>>;
+/// The fingerprint of the TLS key that a node must prove. If the cell is empty, the first
+/// connection sets it.
+pub type ExpectedFingerprint = Rc<OnceCell<NodeId>>;
+
+/// What the connectors return.
+type Connected = Connection<Uri, Stream>;
 
 /// Why a connection was closed before the key was sent.
 #[derive(Debug, thiserror::Error)]
@@ -52,10 +55,10 @@ impl From<Unsafe> for ConnectError {
     }
 }
 
-/// Connects without encryption, but only to this machine or to a private network.
+/// Returns a connector without encryption, which connects only to this machine or to a private
+/// network.
 pub fn private()
--> impl Service<ConnectInfo<Uri>, Response = Connection<Uri, Stream>, Error = ConnectError> + Clone
-{
+-> impl Service<ConnectInfo<Uri>, Response = Connected, Error = ConnectError> + Clone {
     let tcp = connect::Connector::default().service();
     fn_service(move |to: ConnectInfo<Uri>| {
         let connecting = tcp.call(to);
@@ -72,45 +75,47 @@ pub fn private()
     })
 }
 
-/// Whether a connection between these addresses stays on this machine or in a private network.
+/// Returns whether a connection between these addresses stays on this machine or in a private
+/// network.
 fn is_near(ours: IpAddr, theirs: IpAddr) -> bool {
     ours == theirs || theirs.to_canonical().is_loopback() || is_private(theirs)
 }
 
-/// Connects with the TLS that nodes use among themselves, and only to the pinned node. That TLS
-/// requires a key of the client too, so `seed` becomes one. It grants nothing.
-pub fn pinned(
-    pin: Pin,
+/// Returns a connector that uses the nodes' mutual TLS, and connects only to the node whose key has
+/// the `expected` fingerprint.
+///
+/// Mutual TLS requires a key of the client too, so one is derived from `seed`. It grants no rights.
+pub fn verified(
+    expected: ExpectedFingerprint,
     seed: [u8; 32],
-) -> impl Service<ConnectInfo<Uri>, Response = Connection<Uri, Stream>, Error = ConnectError> + Clone
-{
+) -> impl Service<ConnectInfo<Uri>, Response = Connected, Error = ConnectError> + Clone {
     let mut config = OwnKey::new(move || seed).client();
     config.alpn_protocols = vec![admin_key::PROTOCOL.to_vec()];
-    let tcp = connect::Connector::default().service();
-    let secure = TlsConnector::from(Arc::new(config));
+    let tcp_connector = connect::Connector::default().service();
+    let tls_connector = TlsConnector::from(Arc::new(config));
+
     fn_service(move |to: ConnectInfo<Uri>| {
-        let connecting = tcp.call(to);
-        let secure = secure.clone();
-        let pin = Rc::clone(&pin);
+        let connecting = tcp_connector.call(to);
+        let tls_connector = tls_connector.clone();
+        let expected = Rc::clone(&expected);
         async move {
             let (tcp, url) = connecting.await?.into_parts();
             // Otherwise the first request waits for the acknowledgement of the handshake's last
             // message.
             tcp.set_nodelay(true).map_err(ConnectError::Io)?;
-            let unchecked = ServerName::from(tcp.peer_addr().map_err(ConnectError::Io)?.ip());
-            let stream = Stream::Tls(Box::new(
-                secure
-                    .connect(unchecked, tcp)
-                    .await
-                    .map_err(Unsafe::Unproven)?
-                    .into(),
-            ));
-            let is_expected =
-                tls::peer(&stream).is_some_and(|found| *pin.get_or_init(|| found) == found);
-            if is_expected {
-                Ok(Connection::new(url, stream))
-            } else {
-                Err(ConnectError::from(Unsafe::AnotherNode))
+
+            // The handshake needs a server name, but only the fingerprint is checked.
+            let server_name = ServerName::from(tcp.peer_addr().map_err(ConnectError::Io)?.ip());
+            let secured = tls_connector
+                .connect(server_name, tcp)
+                .await
+                .map_err(Unsafe::Unproven)?;
+            let stream = Stream::Tls(Box::new(secured.into()));
+            match tls::peer(&stream) {
+                Some(actual) if *expected.get_or_init(|| actual) == actual => {
+                    Ok(Connection::new(url, stream))
+                }
+                Some(_) | None => Err(ConnectError::from(Unsafe::AnotherNode)),
             }
         }
     })

@@ -11,7 +11,7 @@ use super::connector::Unsafe;
 /// Why a call failed. The text is one or two sentences for a person; the variant is for programs.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// It was called wrongly.
+    /// An argument is invalid.
     #[error("{0}")]
     Usage(String),
     /// The blob is unknown or deleted.
@@ -39,7 +39,7 @@ pub enum Error {
 
 #[doc(hidden)]
 impl Error {
-    /// The fault that an HTTP status stands for; `text` is what the node said.
+    /// Returns the error that an HTTP status stands for. `text` is what the node said.
     pub fn of_status(status: StatusCode, text: String) -> Self {
         match status {
             StatusCode::NOT_FOUND | StatusCode::GONE => Self::NotFound(text),
@@ -49,7 +49,8 @@ impl Error {
         }
     }
 
-    /// The same error, with what it concerns before its text.
+    /// Puts `subject`, such as the name of a file, before the text of the error. An error that
+    /// concerns the connection or the output stays unchanged.
     #[must_use]
     pub fn about(mut self, subject: &str) -> Self {
         if let Self::Usage(text)
@@ -64,7 +65,8 @@ impl Error {
         self
     }
 
-    /// A request that got no answer.
+    /// Returns the error for a request to `node` that got no response, with advice on its probable
+    /// cause.
     pub fn of_send(node: &NodeUrl, error: &SendRequestError) -> Self {
         if let SendRequestError::Url(url) = error {
             return Self::Usage(format!("{node} is not a valid node URL: {url}"));
@@ -92,16 +94,17 @@ impl Error {
         ))
     }
 
-    /// A local file that could not be used.
-    pub fn of_file(doing: &str, path: &std::path::Path, error: &io::Error) -> Self {
-        Self::Failed(format!("cannot {doing} {}: {error}", path.display()))
+    /// Returns the error for a local file. `verb` says what has failed, such as `read`.
+    pub fn of_file(verb: &str, path: &std::path::Path, error: &io::Error) -> Self {
+        Self::Failed(format!("cannot {verb} {}: {error}", path.display()))
     }
 
-    /// Output that could not be written.
+    /// Returns the error for output that could not be written.
     pub fn of_output(error: &io::Error) -> Self {
-        match error.kind() == io::ErrorKind::BrokenPipe {
-            true => Self::ReaderGone,
-            false => Self::Failed(format!("cannot write the output: {error}")),
+        if error.kind() == io::ErrorKind::BrokenPipe {
+            Self::ReaderGone
+        } else {
+            Self::Failed(format!("cannot write the output: {error}"))
         }
     }
 }

@@ -23,9 +23,8 @@ impl Client {
     /// Follows the changes of blobs from now on. The stream ends if the node stops or the reader
     /// falls far behind.
     pub async fn events(&self) -> Result<impl Stream<Item = Result<Change, Error>> + Unpin, Error> {
-        Ok(EventReader::open(self, "/-/events", None)
-            .await?
-            .parsed(self, "record"))
+        let reader = EventReader::open(self, "/-/events", None).await?;
+        Ok(reader.into_stream(self, "record"))
     }
 }
 
@@ -41,40 +40,53 @@ pub struct RawEvent {
 pub struct EventReader {
     response: ClientResponse,
     /// The bytes after the last event that was returned.
-    text: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl EventReader {
-    /// Opens a stream, which continues after the event `last` if that is given.
-    pub async fn open(client: &Client, path: &str, last: Option<&str>) -> Result<Self, Error> {
-        let request = last.into_iter().fold(client.read(path), |request, last| {
-            request.insert_header(("last-event-id", last))
-        });
+    /// Opens the event stream at `path`. If `last_id` is given, the stream continues after that
+    /// event.
+    pub async fn open(client: &Client, path: &str, last_id: Option<&str>) -> Result<Self, Error> {
+        let mut request = client.read(path);
+        if let Some(id) = last_id {
+            request = request.insert_header(("last-event-id", id));
+        }
         Ok(Self {
             response: client.success(request.send()).await?,
-            text: Vec::new(),
+            buffer: Vec::new(),
         })
     }
 
-    /// The next event, or `None` at the end of the stream.
+    /// Returns the next event, or `None` at the end of the stream.
     pub async fn next(&mut self) -> Result<Option<RawEvent>, Error> {
         loop {
-            while let Some(end) = self.text.windows(2).position(|pair| pair == b"\n\n") {
-                if let Some(event) = event_of(&String::from_utf8_lossy(
-                    self.text.drain(..end + 2).as_slice(),
-                )) {
-                    return Ok(Some(event));
-                }
+            if let Some(event) = self.take_buffered_event() {
+                return Ok(Some(event));
             }
             let Some(bytes) = chunk(&mut self.response).await? else {
                 return Ok(None);
             };
-            self.text.extend_from_slice(&bytes);
+            self.buffer.extend_from_slice(&bytes);
         }
     }
 
-    /// The data of the events with this name.
-    pub(crate) fn parsed<T: DeserializeOwned>(
+    /// Removes and returns the first complete event in the buffer, and drops any comments before
+    /// it.
+    fn take_buffered_event(&mut self) -> Option<RawEvent> {
+        // An empty line ends each event or comment.
+        while let Some(end) = self.buffer.windows(2).position(|pair| pair == b"\n\n") {
+            let event = parse_event(&String::from_utf8_lossy(&self.buffer[..end + 2]));
+            self.buffer.drain(..end + 2);
+            if event.is_some() {
+                return event;
+            }
+        }
+        None
+    }
+
+    /// Returns a stream of the data of the events called `name`, parsed as JSON. Other events are
+    /// skipped.
+    pub(crate) fn into_stream<T: DeserializeOwned>(
         self,
         client: &Client,
         name: &'static str,
@@ -82,7 +94,8 @@ impl EventReader {
         Box::pin(stream::try_unfold(self, move |mut reader| async move {
             while let Some(event) = reader.next().await? {
                 if event.name == name {
-                    return Ok(Some((client.parse(event.data.as_bytes())?, reader)));
+                    let data = client.parse(event.data.as_bytes())?;
+                    return Ok(Some((data, reader)));
                 }
             }
             Ok(None)
@@ -90,7 +103,8 @@ impl EventReader {
     }
 }
 
-fn event_of(text: &str) -> Option<RawEvent> {
+/// Parses the lines of one event. Returns `None` if they lack a name or data, as a comment does.
+fn parse_event(text: &str) -> Option<RawEvent> {
     let field = |name: &str| {
         text.lines()
             .find_map(|line| line.strip_prefix(name))
@@ -115,9 +129,9 @@ mod tests {
             data: "{}".into(),
         };
         assert_eq!(
-            event_of("id: 7.n\nevent: message\ndata: {}\n\n"),
+            parse_event("id: 7.n\nevent: message\ndata: {}\n\n"),
             Some(event)
         );
-        assert_eq!(event_of(":\n\n"), None);
+        assert_eq!(parse_event(":\n\n"), None);
     }
 }

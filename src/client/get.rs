@@ -1,15 +1,15 @@
 //! Downloads blobs, verifies them, and resumes interrupted downloads.
 //!
-//! 1. A download is written to `NAME.part` (the part file). It is renamed to `NAME` only when its
-//!    content matches the hashes of the blocks in the node's list of versions.
-//! 2. A part file is always a prefix of the blob, even if several nodes send ranges in parallel, so
-//!    a download resumes at the end of the part file.
-//! 3. A failed download leaves the part file for the next attempt, and touches no other file. Only
-//!    bytes that are known to be wrong are removed.
+//! 1. A download is written to `NAME.part` (the partial file). It is renamed to `NAME` only when
+//!    its content matches the hashes of the blocks in the node's list of versions.
+//! 2. A partial file is always a prefix of the blob, even if several nodes send ranges in parallel,
+//!    so a download resumes at the end of the partial file.
+//! 3. A failed download leaves the partial file for the next attempt, and touches no other file.
+//!    Only bytes that are known to be wrong are removed.
 
 mod fetch;
 mod hasher;
-pub mod part;
+pub mod partial;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use serde::Deserialize;
 
 pub use self::fetch::Break;
 use self::hasher::BlockHasher;
-use self::part::{Part, Pipe};
+use self::partial::{HashingWriter, PartialFile};
 use crate::address::BlobRef;
 use crate::{Client, Error};
 
@@ -39,53 +39,49 @@ impl Client {
         target: impl AsRef<Path>,
         others: &[Self],
     ) -> Result<(), Error> {
-        self.download(id, others, async |nodes, wanted| {
-            into_file(nodes, wanted, target.as_ref(), &|_| {}).await
-        })
-        .await
+        let (nodes, wanted) = self.prepare_download(id, others).await?;
+        into_file(&nodes, &wanted, target.as_ref(), &|_| {})
+            .await
+            .map_err(|error| error.into_error(id))
     }
 
-    /// Like [`Self::get`], but returns the verified content, which must fit into memory.
+    /// Downloads a blob as [`Self::get`] does, but returns the verified content, which must fit
+    /// into memory.
     pub async fn get_bytes(&self, id: BlobId, others: &[Self]) -> Result<Vec<u8>, Error> {
+        let (nodes, wanted) = self.prepare_download(id, others).await?;
         let mut bytes = Vec::new();
-        self.download(id, others, async |nodes, wanted| {
-            through(nodes, wanted, Box::new(&mut bytes), &|_| {}).await
-        })
-        .await?;
+        through(&nodes, &wanted, Box::new(&mut bytes), &|_| {})
+            .await
+            .map_err(|error| error.into_error(id))?;
         Ok(bytes)
     }
 
-    async fn download(
+    /// Returns the clients of all nodes to download from, and the description of the blob `id`.
+    async fn prepare_download(
         &self,
         id: BlobId,
         others: &[Self],
-        receive: impl AsyncFnOnce(&[Self], &WantedBlob) -> Result<(), Break>,
-    ) -> Result<(), Error> {
-        let nodes = [std::slice::from_ref(self), others].concat();
-        let wanted = describe(
-            &nodes,
-            &BlobRef {
-                node: None,
-                id,
-                version: None,
-                share: None,
-            },
-        )
-        .await?;
-        receive(&nodes, &wanted).await.map_err(|why| match why {
-            Break::Changed => Error::Conflict(format!("{id} was replaced during the download")),
-            Break::Fault(error) => error,
-        })
+    ) -> Result<(Vec<Self>, WantedBlob), Error> {
+        let mut nodes = vec![self.clone()];
+        nodes.extend_from_slice(others);
+        let blob = BlobRef {
+            node: None,
+            id,
+            version: None,
+            share: None,
+        };
+        let wanted = describe(&nodes, &blob).await?;
+        Ok((nodes, wanted))
     }
 }
 
 /// What a download reports while it runs.
 pub enum Progress {
-    /// This many bytes are there.
+    /// This many bytes have been written, including those of an earlier attempt.
     At(u64),
     /// The target has the wanted bytes already.
     AlreadyComplete(PathBuf),
-    /// The part file of the target had other bytes, and was removed.
+    /// The partial file of the target had other bytes, and was removed.
     StartingOver(PathBuf),
 }
 
@@ -102,16 +98,16 @@ pub struct WantedBlob {
     pub file_name: Option<String>,
 }
 
-/// The part of `GET /blobs/{id}/versions` that is needed here.
+/// The fields of the response to `GET /blobs/{id}/versions` that a download needs.
 #[derive(Debug, Deserialize)]
 struct VersionList {
     winner: VersionId,
-    versions: Vec<Listed>,
+    versions: Vec<ListedVersion>,
 }
 
-/// A live version. A deleted one has only its name.
+/// A version in a [`VersionList`]. A deleted version has none of the optional fields.
 #[derive(Debug, Deserialize)]
-struct Listed {
+struct ListedVersion {
     version: VersionId,
     deleted: bool,
     size: Option<u64>,
@@ -130,72 +126,77 @@ struct ListedBlock {
     size: u64,
 }
 
-/// Asks the nodes in turn, and believes the first that knows the blob. (Bytes that do not match its
-/// description are refused.)
+/// Asks the nodes in turn for the size and the hashes of `blob`, and returns the first description.
+/// If all nodes fail, returns the first error.
 pub async fn describe(nodes: &[Client], blob: &BlobRef) -> Result<WantedBlob, Error> {
-    let mut first_fault = None;
+    let path = format!("/blobs/{}/versions", blob.id);
+    let mut first_error = None;
     for node in nodes {
-        let listing = node
-            .json::<VersionList>(&format!("/blobs/{}/versions", blob.id))
-            .await;
+        let listing = node.json::<VersionList>(&path).await;
         match listing.and_then(|listing| WantedBlob::from_listing(blob, listing)) {
             Ok(wanted) => return Ok(wanted),
-            Err(error) => first_fault.get_or_insert(error),
-        };
+            Err(error) => first_error = first_error.or(Some(error)),
+        }
     }
-    Err(first_fault.unwrap_or_else(|| Error::Usage("--from requires at least one node".into())))
+    Err(first_error.unwrap_or_else(|| Error::Usage("--from requires at least one node".into())))
+}
+
+impl ListedVersion {
+    /// Returns the size and the blocks of this version, or `None` if they are missing or invalid.
+    fn extent(&self) -> Option<Extent> {
+        // A version that lists no blocks consists of a single one.
+        if self.blocks.is_empty() {
+            let block = Block {
+                hash: self.blake3?,
+                size: self.size?,
+            };
+            return Some(block.into());
+        }
+        let blocks = self.blocks.iter().map(|block| Block {
+            hash: block.blake3,
+            size: block.size,
+        });
+        Extent::join(blocks).ok()
+    }
 }
 
 impl WantedBlob {
+    /// Describes the version that `blob` names, or else the winner of `listing`.
     fn from_listing(blob: &BlobRef, listing: VersionList) -> Result<Self, Error> {
+        let id = blob.id;
         let version = blob.version.unwrap_or(listing.winner);
-        let entry = listing
+        let Some(entry) = listing
             .versions
             .into_iter()
-            .find(|entry| entry.version == version);
-        let entry = entry.ok_or_else(|| {
-            Error::NotFound(format!(
-                "version {version} of blob {} was replaced or never existed",
-                blob.id
-            ))
-        })?;
+            .find(|entry| entry.version == version)
+        else {
+            return Err(Error::NotFound(format!(
+                "version {version} of blob {id} was replaced or never existed"
+            )));
+        };
         if entry.deleted {
             return Err(Error::NotFound(format!(
-                "{} is deleted; `gossip-cdn data versions {}` lists its versions",
-                blob.id, blob.id
+                "{id} is deleted; `gossip-cdn data versions {id}` lists its versions"
             )));
         }
-        let extent = if entry.blocks.is_empty() {
-            entry
-                .blake3
-                .zip(entry.size)
-                .map(|(hash, size)| Block { hash, size }.into())
-        } else {
-            Extent::join(entry.blocks.iter().map(|block| Block {
-                hash: block.blake3,
-                size: block.size,
-            }))
-            .ok()
-        };
-        let (Some(extent), Some(etag)) = (extent, entry.etag) else {
+        let (Some(extent), Some(etag)) = (entry.extent(), entry.etag) else {
             return Err(Error::Failed(format!(
-                "the node returned no metadata for {}",
-                blob.id
+                "the node returned no metadata for {id}"
             )));
         };
+
+        let name_from_key = entry.key.map(|key| base_name(&key).to_owned());
         Ok(Self {
-            id: blob.id,
+            id,
             version: blob.version,
             etag,
             extent,
             media_type: entry.media_type.unwrap_or_default(),
-            file_name: entry
-                .file_name
-                .or(entry.key.map(|key| base_name(&key).to_owned())),
+            file_name: entry.file_name.or(name_from_key),
         })
     }
 
-    /// Path and query of its bytes.
+    /// Returns the path and the query of the request for the blob's bytes.
     fn path(&self) -> String {
         match self.version {
             Some(version) => format!("/blobs/{}?version={version}", self.id),
@@ -204,34 +205,40 @@ impl WantedBlob {
     }
 }
 
-/// Writes the bytes as they come. Their hash can be checked only at the end.
+/// Downloads `wanted`, and writes its bytes to `output` as they arrive. The hash can be checked
+/// only at the end, so after an error the output may have wrong bytes.
 pub async fn through(
     nodes: &[Client],
     wanted: &WantedBlob,
     output: Box<dyn io::Write + '_>,
     progress: &dyn Fn(Progress),
 ) -> Result<(), Break> {
-    let mut pipe = Pipe::new(output, &wanted.extent);
-    let fetched = fetch::fetch(nodes, wanted, &mut pipe, progress).await;
-    let taken = pipe.taken;
-    let hash = pipe.finish().map_err(|error| Error::of_output(&error));
-    match fetched {
-        Err(Break::Changed) if taken > 0 => Err(Error::Conflict(format!(
-            "{} was replaced during the download: discard the output",
-            wanted.id
-        ))
-        .into()),
-        Err(error) => Err(error),
-        Ok(()) if wanted.extent.hash == hash? => Ok(()),
-        Ok(()) => Err(Error::Failed(format!(
-            "the data of {} does not match its hash: discard the output",
-            wanted.id
-        ))
-        .into()),
+    let id = wanted.id;
+    let mut writer = HashingWriter::new(output, &wanted.extent);
+    let fetched = fetch::fetch(nodes, wanted, &mut writer, progress).await;
+    let has_output = writer.position > 0;
+    // The output is flushed even if the download has failed.
+    let finished = writer.finish();
+
+    // The caller cannot start again with the new version once the output has bytes of the old one.
+    if has_output && matches!(fetched, Err(Break::Changed)) {
+        let why = format!("{id} was replaced during the download: discard the output");
+        return Err(Error::Conflict(why).into());
     }
+    fetched?;
+
+    let hash = finished.map_err(|error| Error::of_output(&error))?;
+    if hash != wanted.extent.hash {
+        let why = format!("the data of {id} does not match its hash: discard the output");
+        return Err(Error::Failed(why).into());
+    }
+    Ok(())
 }
 
-/// Downloads to `target` through its part file.
+/// Downloads `wanted` to the partial file of `target`, verifies it, and renames it to `target`.
+///
+/// The download resumes after the bytes that the partial file already has. If the hash then does
+/// not match, those bytes may be wrong, so the download starts again from the beginning.
 pub async fn into_file(
     nodes: &[Client],
     wanted: &WantedBlob,
@@ -243,45 +250,49 @@ pub async fn into_file(
         return Ok(());
     }
     loop {
-        let (part, mut pipe) = Part::open(target, &wanted.extent)?;
-        let resumed = pipe.taken;
-        progress(Progress::At(resumed));
-        let fetched = fetch::fetch(nodes, wanted, &mut pipe, progress).await;
-        match fetched {
-            Err(Break::Changed) => {
-                part.remove()?;
-                return Err(Break::Changed);
+        let (partial, mut writer) = PartialFile::open(target, &wanted.extent)?;
+        let is_resumed = writer.position > 0;
+        progress(Progress::At(writer.position));
+
+        let fetched = fetch::fetch(nodes, wanted, &mut writer, progress).await;
+        if let Err(error) = fetched {
+            match &error {
+                Break::Changed => partial.remove()?,
+                Break::Failed(_) => partial.keep_unless_empty()?,
             }
-            Err(error) => {
-                part.leave()?;
-                return Err(error);
-            }
-            Ok(()) => {}
+            return Err(error);
         }
-        let hash = pipe
+
+        let hash = writer
             .finish()
-            .map_err(|error| Error::of_file("write", &part.path, &error))?;
+            .map_err(|error| Error::of_file("write", &partial.path, &error))?;
         if hash == wanted.extent.hash {
-            return Ok(part.publish(target)?);
+            partial.rename_to(target)?;
+            return Ok(());
         }
-        part.remove()?;
-        if resumed == 0 {
-            return Err(Error::Failed(format!(
+
+        partial.remove()?;
+        if !is_resumed {
+            let why = format!(
                 "the data of {} does not match its hash and was discarded",
                 wanted.id
-            ))
-            .into());
+            );
+            return Err(Error::Failed(why).into());
         }
         progress(Progress::StartingOver(target.into()));
     }
 }
 
-/// Whether the file at `path` has the wanted bytes.
+/// Returns whether the file at `path` has exactly the bytes of `wanted`.
 pub fn holds(path: &Path, wanted: &WantedBlob) -> Result<bool, Error> {
-    let is_as_long = path
+    let has_same_size = path
         .metadata()
         .is_ok_and(|metadata| metadata.is_file() && metadata.len() == wanted.extent.size);
-    Ok(is_as_long && part::hash_by(path, BlockHasher::like(&wanted.extent))? == wanted.extent.hash)
+    if !has_same_size {
+        return Ok(false);
+    }
+    let hash = partial::hash_with(path, BlockHasher::for_extent(&wanted.extent))?;
+    Ok(hash == wanted.extent.hash)
 }
 
 #[cfg(test)]
@@ -292,9 +303,12 @@ mod tests {
 
     fn listing() -> VersionList {
         let json = format!(
-            r#"{{"id": "{ID}", "winner": "0000000000000002.{ID}", "reason": "only one", "versions": [
-                {{"version": "0000000000000002.{ID}", "deleted": false, "size": 3, "etag": "\"x\"", "blake3": "{}"}},
-                {{"version": "0000000000000001.{ID}", "deleted": true, "size": null, "etag": null}}]}}"#,
+            r#"{{"id": "{ID}", "winner": "0000000000000002.{ID}",
+                "reason": "only one", "versions": [
+                {{"version": "0000000000000002.{ID}", "deleted": false,
+                  "size": 3, "etag": "\"x\"", "blake3": "{}"}},
+                {{"version": "0000000000000001.{ID}", "deleted": true,
+                  "size": null, "etag": null}}]}}"#,
             ContentHash::of(b"abc")
         );
         serde_json::from_str(&json).unwrap()

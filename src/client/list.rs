@@ -10,6 +10,9 @@ use crate::address::BlobName;
 use crate::client::with_query;
 use crate::{Client, Error};
 
+/// The maximum number of objects that are deleted at the same time.
+const CONCURRENT_DELETES: usize = 16;
+
 /// The description of a blob.
 #[derive(Debug, Clone, Deserialize)]
 #[non_exhaustive]
@@ -51,20 +54,22 @@ pub struct Page<T> {
 }
 
 impl Client {
-    /// Deletes objects of a bucket, several at a time. One that is gone already is no error.
+    /// Deletes objects of a bucket, several at a time. An object that does not exist is no error.
     pub async fn delete_objects(
         &self,
         bucket: &str,
         keys: impl Iterator<Item = &String>,
     ) -> Result<(), Error> {
-        let delete =
-            async |key: &String| match self.perform(Method::DELETE, &path_of(bucket, key)).await {
-                Err(Error::NotFound(_)) => Ok(()),
-                deleted => deleted.map(drop),
-            };
+        let delete = async |key: &String| {
+            let path = path_of(bucket, key);
+            match self.perform(Method::DELETE, &path).await {
+                Ok(_) | Err(Error::NotFound(_)) => Ok(()),
+                Err(error) => Err(error),
+            }
+        };
         stream::iter(keys)
             .map(&delete)
-            .buffer_unordered(16)
+            .buffer_unordered(CONCURRENT_DELETES)
             .try_collect()
             .await
     }
@@ -82,25 +87,21 @@ impl Client {
         prefix: &str,
         after: Option<&str>,
     ) -> Result<Page<Object>, Error> {
-        self.json(&with_query(
-            &format!("/-/buckets/{bucket}"),
-            &[
-                ("prefix", Some(prefix.into())),
-                ("after", after.map(Into::into)),
-            ],
-        ))
-        .await
+        let path = format!("/-/buckets/{bucket}");
+        let query = [
+            ("prefix", Some(prefix.into())),
+            ("after", after.map(Into::into)),
+        ];
+        self.json(&with_query(&path, &query)).await
     }
 
-    /// The GUID of the object with that key, by which it is downloaded and deleted.
+    /// Returns the GUID of the object with `key`, by which it is downloaded and deleted.
     pub async fn find_object(&self, bucket: &str, key: &str) -> Result<BlobId, Error> {
-        Ok(self
-            .resolve(&BlobName::Key {
-                node: self.node.clone(),
-                path: path_of(bucket, key),
-            })
-            .await?
-            .id)
+        let name = BlobName::Key {
+            node: self.node.clone(),
+            path: path_of(bucket, key),
+        };
+        Ok(self.resolve(&name).await?.id)
     }
 
     /// Deletes a blob or an object on all nodes. After [`Error::Undecided`], the deletion may still

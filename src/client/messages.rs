@@ -41,16 +41,17 @@ impl Client {
         struct Accepted {
             id: String,
         }
-        let path = if order == Order::Total {
-            "/-/messages?channel=ordered"
-        } else {
-            "/-/messages?channel=causal"
+
+        let path = match order {
+            Order::Causal => "/-/messages?channel=causal",
+            Order::Total => "/-/messages?channel=ordered",
         };
         let request = self
             .write(Method::POST, path)
             .insert_header((header::CONTENT_TYPE, "text/plain; charset=utf-8"));
-        let body = collect(self.success(request.send_body(text.to_owned())).await?).await?;
-        self.parse(&body).map(|Accepted { id }| id)
+        let response = self.success(request.send_body(text.to_owned())).await?;
+        let accepted: Accepted = self.parse(&collect(response).await?)?;
+        Ok(accepted.id)
     }
 
     /// Lists the delivered messages, oldest first.
@@ -68,10 +69,8 @@ impl Client {
         &self,
         after: Option<&str>,
     ) -> Result<impl Stream<Item = Result<Message, Error>> + Unpin, Error> {
-        Ok(
-            EventReader::open(self, "/-/messages/stream", Some(after.unwrap_or("0")))
-                .await?
-                .parsed(self, "message"),
-        )
+        let cursor = after.unwrap_or("0");
+        let reader = EventReader::open(self, "/-/messages/stream", Some(cursor)).await?;
+        Ok(reader.into_stream(self, "message"))
     }
 }

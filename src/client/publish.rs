@@ -33,10 +33,11 @@ pub use self::build::{is_hidden, is_hidden_name};
 use crate::client::with_query;
 use crate::{Client, Error};
 
-/// How long a publisher waits for the nodes.
-const ROLLOUT: Duration = Duration::from_mins(1);
-/// The pause between two questions. A node takes a few seconds to answer that others are not ready.
-const PAUSE: Duration = Duration::from_millis(200);
+/// How long a publisher waits until all nodes serve a release.
+const ROLLOUT_TIMEOUT: Duration = Duration::from_mins(1);
+/// The pause between two polls of a rollout. A node itself waits a few seconds before it answers
+/// that others are not ready.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Where and how to make a release.
 pub struct Publication<'a> {
@@ -46,11 +47,11 @@ pub struct Publication<'a> {
     pub site: &'a str,
     /// The name of the preview to make, in place of the live release.
     pub preview: Option<&'a str>,
-    /// What the list of releases says about it.
+    /// A note about the release, which the list of releases shows.
     pub message: Option<&'a str>,
-    /// Whether it ends all earlier releases and all previews, and deletes their files.
+    /// Whether the release ends all earlier releases and all previews, and deletes their files.
     pub withdraws: bool,
-    /// Gets the size of each file that has been sent, in bytes.
+    /// Called with the size in bytes of each file that has been sent.
     pub on_sent: &'a dyn Fn(u64),
 }
 
@@ -61,12 +62,13 @@ pub struct Published {
     pub release: Release,
     /// How many files were sent for it.
     pub sent: usize,
-    /// Why some old files stay until the next release, if they do.
+    /// The error that has prevented the deletion of some old files. They stay until the next
+    /// release.
     pub cleanup_error: Option<Error>,
 }
 
 impl<'a> Publication<'a> {
-    /// A live release of that site, which keeps the earlier ones.
+    /// Creates a publication of a live release of `site`, which keeps the earlier releases.
     pub fn new(client: &'a Client, site: &'a str) -> Self {
         Self {
             client,
@@ -78,10 +80,10 @@ impl<'a> Publication<'a> {
         }
     }
 
-    /// Sends the files that the site lacks, and switches to them. If it fails or is interrupted,
-    /// the site stays as it was.
+    /// Uploads the files of `build` that the site lacks, and switches the site to the new release.
+    /// If this fails or is interrupted before the switch, the site stays as it was.
     pub async fn publish(&self, build: &Build) -> Result<Published, Error> {
-        let published = self.apply(build).await?;
+        let published = self.make_release(build).await?;
         if self.withdraws && self.preview.is_none() {
             self.withdraw_previews().await.map_err(|error| {
                 Error::Failed(format!("the release is live, but previews stay: {error}"))
@@ -92,61 +94,52 @@ impl<'a> Publication<'a> {
 }
 
 impl Client {
-    /// Makes a new release with the files of an earlier one: by default, the one before the live
-    /// one. It keeps the passwords of all releases since then.
+    /// Makes a new release with the files of the earlier release number `to`, or by default of the
+    /// release before the live one. The new release keeps the passwords of all releases since then.
     pub async fn roll_back(&self, site: &str, to: Option<u64>) -> Result<Release, Error> {
-        // The target is chosen once, so that two people who roll back at the same time do not go
-        // back twice.
+        // The client chooses the target, so that two people who roll back at the same time do not
+        // go back twice.
         let head = self
             .site_head(site, Series::Releases)
             .await?
             .unwrap_or_default();
-        let none = || {
-            Error::NotFound(format!(
+        let previous = head.previous().map(|release| release.number);
+        let Some(to) = to.or(previous) else {
+            return Err(Error::NotFound(format!(
                 "{site} has no earlier release; see `gossip-cdn site releases {site}`"
-            ))
+            )));
         };
-        let to = to
-            .or(head.previous().map(|release| release.number))
-            .ok_or_else(none)?;
         self.change(Method::POST, &format!("/-/sites/{site}/rollback?to={to}"))
             .await
     }
 
-    /// The releases or the previews of a site; `None` if it has never had any.
+    /// Returns the releases or the previews of a site, or `None` if it has never had any.
     pub async fn site_head(&self, site: &str, series: Series) -> Result<Option<SiteHead>, Error> {
-        Ok(release::read(self, site, &series.head())
-            .await?
-            .map(|(head, _)| head))
+        let object = release::read_json(self, site, &series.head()).await?;
+        Ok(object.map(|(head, _etag)| head))
     }
 
-    /// Waits until all live nodes serve a release or a preview, but for a minute at most. The
-    /// result names the others.
+    /// Waits until all live nodes serve `release`, or the `preview` with that name, but for a
+    /// minute at most. The result names the nodes that do not serve it yet.
     pub async fn await_rollout(
         &self,
         site: &str,
         release: &Release,
         preview: Option<&str>,
     ) -> Result<RolloutResponse, Error> {
-        let query = [
-            (
-                "release",
-                preview.is_none().then(|| release.number.to_string()),
-            ),
-            ("preview", preview.map(str::to_owned)),
-        ];
-        let deadline = Instant::now() + ROLLOUT;
+        let parameter = match preview {
+            Some(name) => ("preview", Some(name.to_owned())),
+            None => ("release", Some(release.number.to_string())),
+        };
+        let path = with_query(&format!("/-/sites/{site}/rollout"), &[parameter]);
+
+        let deadline = Instant::now() + ROLLOUT_TIMEOUT;
         loop {
-            let rollout: RolloutResponse = self
-                .change(
-                    Method::POST,
-                    &with_query(&format!("/-/sites/{site}/rollout"), &query),
-                )
-                .await?;
+            let rollout: RolloutResponse = self.change(Method::POST, &path).await?;
             if rollout.pending.is_empty() || Instant::now() > deadline {
                 return Ok(rollout);
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -15,91 +15,106 @@ const SECRETS: [(&str, &str); 3] = [
     ("webhooks", "token"),
 ];
 
-/// Reads the file, and the files that it names relative to its folder. `variable` looks into the
-/// environment. Blocks.
+/// Reads the setup in `file`, and resolves its references. Paths are relative to the folder of
+/// `file`, and `variable` looks up an environment variable. Blocks.
+///
+/// No error quotes a line of the file or a referenced text, because either may be a secret.
 pub fn read(file: &Path, variable: &dyn Fn(&str) -> Option<String>) -> Result<Setup, Error> {
-    let wrong = |why: String| Error::Usage(format!("{}: {why}", file.display()));
+    let invalid = |why: String| Error::Usage(format!("{}: {why}", file.display()));
     let text =
         std::fs::read_to_string(file).map_err(|error| Error::of_file("read", file, &error))?;
-    // The parser's own message would quote the line, which may have a password.
     let table: Table = text.parse().map_err(|error: toml::de::Error| {
-        let before = text.bytes().take(error.span().map_or(0, |span| span.start));
-        wrong(format!(
-            "line {}: {}",
-            1 + before.filter(|byte| *byte == b'\n').count(),
-            error.message()
-        ))
+        let line = line_number(&text, error.span().map_or(0, |span| span.start));
+        invalid(format!("line {line}: {}", error.message()))
     })?;
-    for (section, setting) in SECRETS {
-        let is_literal = |entry: &Value| {
-            entry
-                .get(setting)
-                .is_some_and(|value| !value.is_table() && value.as_str() != Some(""))
-        };
-        if let Some((name, _)) = table
-            .get(section)
-            .and_then(Value::as_table)
-            .into_iter()
-            .flatten()
-            .find(|(_, entry)| is_literal(entry))
-        {
-            let how = r#"write { from_env = "NAME" } or { from_file = "PATH" }"#;
-            return Err(wrong(format!(
-                "{section}.{name}.{setting} must not be in the file itself; {how}"
-            )));
-        }
-    }
+    check_no_literal_secrets(&table).map_err(invalid)?;
+
     let mut document = Value::Table(table);
+    let folder = file.parent().unwrap_or(Path::new(""));
     let mut inserted = Vec::new();
-    resolve(
-        &mut document,
-        file.parent().unwrap_or(Path::new("")),
-        variable,
-        &mut inserted,
-    )
-    .map_err(wrong)?;
+    resolve(&mut document, folder, variable, &mut inserted).map_err(invalid)?;
+
     document.try_into().map_err(|error: toml::de::Error| {
-        let why = inserted.iter().fold(error.to_string(), |why, text| {
-            why.replace(&format!("{text:?}"), "(hidden)")
-        });
-        wrong(why.trim().replace('\n', " "))
+        let mut why = error.to_string();
+        for secret in &inserted {
+            why = why.replace(&format!("{secret:?}"), "(hidden)");
+        }
+        invalid(why.trim().replace('\n', " "))
     })
 }
 
-/// Replaces all references in a value by their texts, and adds these to `inserted`.
+/// Returns the number, counted from 1, of the line that contains the byte at `offset`.
+pub(crate) fn line_number(text: &str, offset: usize) -> usize {
+    let before = text.bytes().take(offset);
+    1 + before.filter(|byte| *byte == b'\n').count()
+}
+
+/// Fails if one of the [`SECRETS`] is written in the file itself, rather than as a reference. An
+/// empty text is allowed.
+fn check_no_literal_secrets(document: &Table) -> Result<(), String> {
+    for (section, setting) in SECRETS {
+        let Some(entries) = document.get(section).and_then(Value::as_table) else {
+            continue;
+        };
+        for (name, entry) in entries {
+            let Some(value) = entry.get(setting) else {
+                continue;
+            };
+            let is_reference = value.is_table();
+            if !is_reference && value.as_str() != Some("") {
+                let remedy = r#"write { from_env = "NAME" } or { from_file = "PATH" }"#;
+                return Err(format!(
+                    "{section}.{name}.{setting} must not be in the file itself; {remedy}"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Replaces each reference at or below `value` with its text, and adds these texts to `inserted`.
 fn resolve(
     value: &mut Value,
     folder: &Path,
     variable: &dyn Fn(&str) -> Option<String>,
     inserted: &mut Vec<String>,
 ) -> Result<(), String> {
-    let reference = |kind| {
-        value
-            .as_table()
-            .filter(|table| table.len() == 1)?
-            .get(kind)?
-            .as_str()
+    if let Some(text) = referenced_text(value, folder, variable)? {
+        inserted.push(text.clone());
+        *value = Value::String(text);
+    } else if let Value::Table(table) = value {
+        for (_, child) in table.iter_mut() {
+            resolve(child, folder, variable, inserted)?;
+        }
+    } else if let Value::Array(items) = value {
+        for item in items {
+            resolve(item, folder, variable, inserted)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the text that `value` refers to if it is `{ from_env = "NAME" }` or
+/// `{ from_file = "PATH" }`, and `None` if it is anything else.
+fn referenced_text(
+    value: &Value,
+    folder: &Path,
+    variable: &dyn Fn(&str) -> Option<String>,
+) -> Result<Option<String>, String> {
+    let Some(table) = value.as_table().filter(|table| table.len() == 1) else {
+        return Ok(None);
     };
-    let text = if let Some(name) = reference("from_env") {
-        variable(name)
-            .filter(|text| !text.is_empty())
-            .ok_or_else(|| format!("the variable {name} is not set"))?
-    } else if let Some(path) = reference("from_file").map(|path| folder.join(path)) {
+    if let Some(Value::String(name)) = table.get("from_env") {
+        return match variable(name) {
+            Some(text) if !text.is_empty() => Ok(Some(text)),
+            Some(_) | None => Err(format!("the variable {name} is not set")),
+        };
+    }
+    if let Some(Value::String(relative_path)) = table.get("from_file") {
+        let path = folder.join(relative_path);
         let text = std::fs::read_to_string(&path)
             .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-        text.trim_end_matches(['\r', '\n']).to_owned()
-    } else if let Value::Table(table) = value {
-        return table
-            .iter_mut()
-            .try_for_each(|(_, value)| resolve(value, folder, variable, inserted));
-    } else {
-        return value
-            .as_array_mut()
-            .into_iter()
-            .flatten()
-            .try_for_each(|value| resolve(value, folder, variable, inserted));
-    };
-    inserted.push(text.clone());
-    *value = Value::String(text);
-    Ok(())
+        return Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned()));
+    }
+    Ok(None)
 }

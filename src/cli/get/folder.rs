@@ -109,7 +109,7 @@ async fn file(
             Break::Changed => CommandError::Conflict(
                 "it was replaced during the download; run the command again".into(),
             ),
-            Break::Fault(error) => error,
+            Break::Failed(error) => error,
         })?;
     let moved = fs::create_dir_all(path.parent().unwrap_or(output))
         .and_then(|()| fs::rename(&temporary, &path));

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use gossip_cdn_client::get::part::hash_of;
+use gossip_cdn_client::get::partial::hash_of;
 use gossip_cdn_client::get::{describe, holds};
 use gossip_cdn_client::publish::is_hidden_name;
 use gossip_cdn_schema::buckets::{BucketResponse, ObjectResponse};

@@ -16,256 +16,325 @@ use awc::ClientResponse;
 use awc::http::{StatusCode, header};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use gossip_cdn_model::BlobId;
 
-use super::part::Pipe;
+use super::partial::HashingWriter;
 use super::{Progress, WantedBlob};
 use crate::client::{self, Client};
 use crate::error::Error;
 
-/// Most attempts in a row that bring no byte.
+/// The maximum number of consecutive attempts at one node that yield no byte.
 const ATTEMPTS: u32 = 5;
-/// The pause before the second attempt; it doubles with each, unless the node says how long to
-/// wait.
-const PAUSE: Duration = Duration::from_millis(500);
-/// Ranges in progress per node.
-const PER_NODE: usize = 2;
-/// Longest range requested from one node at a time. At most twice as many of them as there are
-/// nodes wait in memory.
+/// The pause before the second attempt. It doubles with each further attempt, unless the node says
+/// how long to wait.
+const FIRST_PAUSE: Duration = Duration::from_millis(500);
+/// How many ranges are requested at the same time, per node.
+const RANGES_IN_PROGRESS_PER_NODE: usize = 2;
+/// The longest range that is requested at a time. At most two ranges per node wait in memory.
 const SEGMENT_MAX: u64 = 4 << 20;
-/// Shortest range: a smaller one is not worth a request.
+/// The shortest range. A smaller one is not worth a request.
 const SEGMENT_MIN: u64 = 256 << 10;
-/// Ranges per node into which a small blob is cut, so that a slow node does not hold everything up.
+/// Into how many ranges per node a small blob is cut, so that a slow node does not delay
+/// everything.
 const SEGMENTS_PER_NODE: u64 = 4;
 
 /// Why a download stopped.
 #[derive(Debug, Clone)]
 pub enum Break {
-    /// The node has other bytes under that name now.
+    /// The blob was replaced, so the nodes no longer serve the version that was being downloaded.
     Changed,
-    Fault(Error),
+    Failed(Error),
+}
+
+impl Break {
+    /// Converts this to the error of a failed download of the blob `id`.
+    pub(super) fn into_error(self, id: BlobId) -> Error {
+        match self {
+            Self::Changed => Error::Conflict(format!("{id} was replaced during the download")),
+            Self::Failed(error) => error,
+        }
+    }
 }
 
 impl From<Error> for Break {
     fn from(error: Error) -> Self {
-        Self::Fault(error)
+        Self::Failed(error)
     }
 }
 
 /// Why one attempt stopped.
 enum AttemptError {
     /// Another attempt may help.
-    Passing(Error),
+    Transient(Error),
     /// The node asks to come back after this time.
     Busy(Duration, Error),
+    /// The node cannot serve this download.
     Final(Break),
 }
 
-/// Fetches everything from the pipe's position to the end.
+/// Fetches the bytes of `wanted` from the writer's position to the end, and writes them in order.
 pub(super) async fn fetch(
     nodes: &[Client],
     wanted: &WantedBlob,
-    pipe: &mut Pipe<'_>,
+    writer: &mut HashingWriter<'_>,
     progress: &dyn Fn(Progress),
 ) -> Result<(), Break> {
-    let crew = Crew::new(nodes, wanted);
-    let mut pieces = match nodes {
-        [_] => crew.read(pipe.taken..wanted.extent.size).boxed_local(),
-        _ => stream::iter(plan(pipe.taken, wanted.extent.size, nodes.len()))
-            .map(|range| crew.read(range).try_collect::<Vec<Bytes>>())
-            .buffered(nodes.len() * PER_NODE)
-            .map_ok(|segment| stream::iter(segment.into_iter().map(Ok)))
-            .try_flatten()
-            .boxed_local(),
+    let sources = Sources::new(nodes, wanted);
+    let remaining = writer.position..wanted.extent.size;
+    let mut chunks = if nodes.len() == 1 {
+        sources.read(remaining).boxed_local()
+    } else {
+        sources.read_in_parallel(remaining).boxed_local()
     };
-    while let Some(piece) = pieces.next().await {
-        let piece = piece?;
-        pipe.push(&piece)
+
+    while let Some(chunk) = chunks.try_next().await? {
+        writer
+            .write(&chunk)
             .map_err(|error| Error::of_output(&error))?;
-        progress(Progress::At(pipe.taken));
+        progress(Progress::At(writer.position));
     }
     Ok(())
 }
 
-/// Cuts the bytes from `start` to `size` into ranges for `nodes` nodes, in order and without gaps.
-fn plan(start: u64, size: u64, nodes: usize) -> impl Iterator<Item = Range<u64>> {
-    let left = size.saturating_sub(start);
-    let length = left
+/// Cuts the bytes from `start` to `end` into consecutive ranges, to be shared among `nodes` nodes.
+fn plan(start: u64, end: u64, nodes: usize) -> impl Iterator<Item = Range<u64>> {
+    let total = end.saturating_sub(start);
+    let length = total
         .div_ceil(nodes as u64 * SEGMENTS_PER_NODE)
         .clamp(SEGMENT_MIN, SEGMENT_MAX);
-    (0..left.div_ceil(length)).map(move |n| start + n * length..size.min(start + (n + 1) * length))
+    let count = total.div_ceil(length);
+    (0..count).map(move |index| {
+        let range_start = start + index * length;
+        range_start..end.min(range_start + length)
+    })
 }
 
 /// The nodes that a download is shared among.
-struct Crew<'a> {
+struct Sources<'a> {
     wanted: &'a WantedBlob,
-    /// Each answer that is being read holds its node too, so the reference count says how busy a
+    /// Each request in progress holds a clone of its source, so the reference count says how busy a
     /// node is.
-    hands: Vec<Rc<Hand>>,
+    all: Vec<Rc<Source>>,
 }
 
-struct Hand {
+/// One node of a download, and how its recent attempts went.
+struct Source {
     node: Client,
-    /// Attempts in a row without a byte.
+    /// The number of consecutive attempts that have yielded no byte.
     failures: Cell<u32>,
     /// How long to wait before the next attempt.
     pause: Cell<Duration>,
-    /// Why it is left out.
-    out: RefCell<Option<Break>>,
+    /// Why the node is no longer used, if it has been given up.
+    final_error: RefCell<Option<Break>>,
 }
 
-impl Hand {
-    fn fail(&self, failed: AttemptError) {
-        let failures = self.failures.get();
-        self.failures.set(failures + 1);
-        let (pause, error) = match failed {
-            AttemptError::Passing(error) => (PAUSE * 2_u32.pow(failures.min(ATTEMPTS)), error),
-            AttemptError::Busy(pause, error) => (pause, error),
-            AttemptError::Final(why) => return *self.out.borrow_mut() = Some(why),
-        };
-        self.pause.set(pause);
-        if failures + 1 >= ATTEMPTS {
-            *self.out.borrow_mut() = Some(error.into());
-        }
-    }
-}
-
-impl<'a> Crew<'a> {
-    fn new(nodes: &[Client], wanted: &'a WantedBlob) -> Self {
-        let hand = |node: &Client| {
-            Rc::new(Hand {
-                node: node.clone(),
-                failures: Cell::new(0),
-                pause: Cell::new(Duration::ZERO),
-                out: RefCell::new(None),
-            })
-        };
+impl Source {
+    fn new(node: &Client) -> Self {
         Self {
-            wanted,
-            hands: nodes.iter().map(hand).collect(),
+            node: node.clone(),
+            failures: Cell::new(0),
+            pause: Cell::new(Duration::ZERO),
+            final_error: RefCell::new(None),
         }
     }
 
-    /// The bytes of a range, from as many nodes in turn as necessary.
+    fn on_progress(&self) {
+        self.failures.set(0);
+        self.pause.set(Duration::ZERO);
+    }
+
+    /// Records a failed attempt, and sets the pause before the next one. Gives the node up after a
+    /// final error, or after [`ATTEMPTS`] consecutive failures.
+    fn on_failure(&self, error: AttemptError) {
+        let earlier_failures = self.failures.get();
+        self.failures.set(earlier_failures + 1);
+        let (pause, error) = match error {
+            AttemptError::Transient(error) => {
+                let backoff = FIRST_PAUSE * 2_u32.pow(earlier_failures.min(ATTEMPTS));
+                (backoff, error)
+            }
+            AttemptError::Busy(pause, error) => (pause, error),
+            AttemptError::Final(error) => {
+                self.final_error.replace(Some(error));
+                return;
+            }
+        };
+
+        self.pause.set(pause);
+        if self.failures.get() >= ATTEMPTS {
+            self.final_error.replace(Some(error.into()));
+        }
+    }
+}
+
+impl<'a> Sources<'a> {
+    fn new(nodes: &[Client], wanted: &'a WantedBlob) -> Self {
+        let all = nodes
+            .iter()
+            .map(|node| Rc::new(Source::new(node)))
+            .collect();
+        Self { wanted, all }
+    }
+
+    /// Returns the bytes of `range` as a stream. They come from one node at a time.
     fn read(&self, range: Range<u64>) -> impl Stream<Item = Result<Bytes, Break>> {
-        stream::try_unfold((range, None), move |(mut range, mut reading)| async move {
-            while range.start < range.end {
-                let (hand, mut body) = match reading.take() {
-                    Some(reading) => reading,
-                    None => self.open(&range).await?,
-                };
-                match body.next().await {
-                    Ok(mut bytes) => {
-                        bytes.truncate(
-                            usize::try_from(range.end - range.start).unwrap_or(usize::MAX),
-                        );
-                        range.start += bytes.len() as u64;
-                        hand.failures.set(0);
-                        hand.pause.set(Duration::ZERO);
-                        return Ok(Some((bytes, (range, Some((hand, body))))));
-                    }
-                    Err(error) => hand.fail(AttemptError::Passing(error)),
-                }
-            }
-            if let Some((_, mut body)) = reading {
-                // A connection serves the next range only if its answer was read to its end.
-                drop(client::chunk(&mut body.response).await);
-            }
-            Ok(None)
+        let reader = RangeReader {
+            sources: self,
+            remaining: range,
+            current: None,
+        };
+        stream::try_unfold(reader, |mut reader| async move {
+            let chunk = reader.next_chunk().await?;
+            Ok(chunk.map(|chunk| (chunk, reader)))
         })
     }
 
-    /// Asks one node after the other for a range, until one answers with bytes or none is left.
-    async fn open(&self, range: &Range<u64>) -> Result<(Rc<Hand>, BytesAnswer), Break> {
+    /// Returns the bytes of `range` as a stream. The range is cut into segments, which all nodes
+    /// send in parallel. Each segment waits in memory until it is complete and next in order.
+    fn read_in_parallel(&self, range: Range<u64>) -> impl Stream<Item = Result<Bytes, Break>> {
+        let nodes = self.all.len();
+        stream::iter(plan(range.start, range.end, nodes))
+            .map(|segment| self.read(segment).try_collect::<Vec<Bytes>>())
+            .buffered(nodes * RANGES_IN_PROGRESS_PER_NODE)
+            .map_ok(|chunks| stream::iter(chunks.into_iter().map(Ok)))
+            .try_flatten()
+    }
+
+    /// Requests `range` from one node after another, until one answers with bytes or all have been
+    /// given up.
+    async fn open(&self, range: &Range<u64>) -> Result<(Rc<Source>, RangeBody), Break> {
         loop {
-            let hand = self.assign()?;
-            tokio::time::sleep(hand.pause.get()).await;
-            match open(&hand.node, self.wanted, range).await {
-                Ok(body) => return Ok((hand, body)),
-                Err(failed) => hand.fail(failed),
+            let source = self.choose().ok_or_else(|| self.final_error())?;
+            tokio::time::sleep(source.pause.get()).await;
+            match request_range(&source.node, self.wanted, range).await {
+                Ok(body) => return Ok((source, body)),
+                Err(error) => source.on_failure(error),
             }
         }
     }
 
-    /// The node that failed least; among those, the one with the shortest pause; and among those,
-    /// the least busy one. If none is left, the reason.
-    fn assign(&self) -> Result<Rc<Hand>, Break> {
-        let able = self.hands.iter().filter(|hand| hand.out.borrow().is_none());
-        if let Some(hand) = able.min_by_key(|hand| {
-            (
-                hand.failures.get(),
-                hand.pause.get(),
-                Rc::strong_count(hand),
-            )
-        }) {
-            return Ok(Rc::clone(hand));
-        }
-        // Prefer a fault, because it says more than a change. If all nodes answered, only changes
-        // remain.
-        let mut reasons = self
-            .hands
+    /// Returns the node with the fewest failures, then with the shortest pause, and then with the
+    /// fewest requests in progress. Returns `None` if all nodes have been given up.
+    fn choose(&self) -> Option<Rc<Source>> {
+        self.all
             .iter()
-            .filter_map(|hand| hand.out.borrow().clone());
-        Err(reasons
-            .find(|why| matches!(why, Break::Fault(_)))
-            .unwrap_or(Break::Changed))
+            .filter(|source| source.final_error.borrow().is_none())
+            .min_by_key(|source| {
+                (
+                    source.failures.get(),
+                    source.pause.get(),
+                    Rc::strong_count(source),
+                )
+            })
+            .cloned()
+    }
+
+    /// Returns why the download ends after all nodes have been given up. That is the first node's
+    /// failure, if any has failed. Otherwise all nodes agree that the blob was replaced.
+    fn final_error(&self) -> Break {
+        for source in &self.all {
+            if let Some(Break::Failed(error)) = &*source.final_error.borrow() {
+                return Break::Failed(error.clone());
+            }
+        }
+        Break::Changed
     }
 }
 
-/// Asks a node for a range of the wanted version. Only the status is checked here, because the hash
-/// at the end proves the bytes.
-async fn open(
+/// Reads one range, and resumes it with a new request after each interruption.
+struct RangeReader<'a> {
+    sources: &'a Sources<'a>,
+    remaining: Range<u64>,
+    /// The response that is being read, and the node that sends it.
+    current: Option<(Rc<Source>, RangeBody)>,
+}
+
+impl RangeReader<'_> {
+    /// Returns the next bytes of the range, or `None` at its end.
+    async fn next_chunk(&mut self) -> Result<Option<Bytes>, Break> {
+        while !self.remaining.is_empty() {
+            let (source, mut body) = match self.current.take() {
+                Some(current) => current,
+                None => self.sources.open(&self.remaining).await?,
+            };
+            match body.next().await {
+                Ok(mut chunk) => {
+                    // A response with the whole blob continues after the end of the range.
+                    let bytes_left = self.remaining.end - self.remaining.start;
+                    chunk.truncate(usize::try_from(bytes_left).unwrap_or(usize::MAX));
+                    self.remaining.start += chunk.len() as u64;
+                    source.on_progress();
+                    self.current = Some((source, body));
+                    return Ok(Some(chunk));
+                }
+                Err(error) => source.on_failure(AttemptError::Transient(error)),
+            }
+        }
+
+        // The connection can be reused for another range only if its response was read to the end.
+        if let Some((_, body)) = &mut self.current {
+            client::chunk(&mut body.response).await.ok();
+        }
+        Ok(None)
+    }
+}
+
+/// Asks `node` for a range of the wanted version. Only the status is checked here, because the hash
+/// at the end of the download verifies the bytes.
+async fn request_range(
     node: &Client,
     wanted: &WantedBlob,
     range: &Range<u64>,
-) -> Result<BytesAnswer, AttemptError> {
+) -> Result<RangeBody, AttemptError> {
     let mut request = node
         .read(&wanted.path())
         .insert_header((header::IF_MATCH, wanted.etag.as_str()));
-    if *range != (0..wanted.extent.size) {
-        request = request.insert_header((
-            header::RANGE,
-            format!("bytes={}-{}", range.start, range.end - 1),
-        ));
+    let is_whole_blob = *range == (0..wanted.extent.size);
+    if !is_whole_blob {
+        let value = format!("bytes={}-{}", range.start, range.end - 1);
+        request = request.insert_header((header::RANGE, value));
     }
+
     let response = node
         .answer(request.send())
         .await
-        .map_err(AttemptError::Passing)?;
+        .map_err(AttemptError::Transient)?;
     match response.status() {
-        StatusCode::PARTIAL_CONTENT => Ok(BytesAnswer { response, skip: 0 }),
-        // This is the whole payload: a proxy may ignore the range.
-        StatusCode::OK => Ok(BytesAnswer {
+        StatusCode::PARTIAL_CONTENT => Ok(RangeBody { response, skip: 0 }),
+        // The response has the whole blob, because a proxy may ignore the range.
+        StatusCode::OK => Ok(RangeBody {
             response,
             skip: range.start,
         }),
         StatusCode::PRECONDITION_FAILED | StatusCode::RANGE_NOT_SATISFIABLE => {
             Err(AttemptError::Final(Break::Changed))
         }
-        _ => match client::busy(&response) {
-            Some(pause) => Err(AttemptError::Busy(pause, node.refusal(response).await)),
+        _ => match client::retry_delay(&response) {
+            Some(delay) => Err(AttemptError::Busy(delay, node.refusal(response).await)),
             None => Err(AttemptError::Final(node.refusal(response).await.into())),
         },
     }
 }
 
-/// An answer with the wanted bytes.
-struct BytesAnswer {
+/// The body of a response that contains a requested range.
+struct RangeBody {
     response: ClientResponse,
-    /// Bytes before the first wanted one.
+    /// How many bytes of the body are still to be skipped before the range begins.
     skip: u64,
 }
 
-impl BytesAnswer {
-    /// The next wanted bytes, at least one. An error if the connection closed early.
+impl RangeBody {
+    /// Returns the next bytes after the skipped ones, at least one. Fails at the end of the body,
+    /// because the caller asks only while bytes are missing.
     async fn next(&mut self) -> Result<Bytes, Error> {
-        while let Some(mut bytes) = client::chunk(&mut self.response).await? {
+        while let Some(mut chunk) = client::chunk(&mut self.response).await? {
             let skipped = usize::try_from(self.skip)
                 .unwrap_or(usize::MAX)
-                .min(bytes.len());
+                .min(chunk.len());
             self.skip -= skipped as u64;
-            let wanted = bytes.split_off(skipped);
-            if !wanted.is_empty() {
-                return Ok(wanted);
+            let rest = chunk.split_off(skipped);
+            if !rest.is_empty() {
+                return Ok(rest);
             }
         }
         Err(Error::Failed(
@@ -282,7 +351,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ranges_cover_what_is_left_in_order(start in 0..1_u64 << 34, length in 0..1_u64 << 31, nodes in 1..20_usize) {
+        fn ranges_cover_what_is_left_in_order(
+            start in 0..1_u64 << 34,
+            length in 0..1_u64 << 31,
+            nodes in 1..20_usize,
+        ) {
             let mut next = start;
             for range in plan(start, start + length, nodes) {
                 prop_assert_eq!(range.start, next);

@@ -6,20 +6,22 @@ use std::io;
 use gossip_cdn_model::blocks::Extent;
 use gossip_cdn_model::{Block, ContentHash};
 
-/// Computes the hash that [`Extent::join`] gives a file. The default takes all bytes for one block.
+/// Computes the hash that [`Extent::join`] gives a file. The default hasher treats all bytes as one
+/// block.
 #[derive(Default)]
 pub(super) struct BlockHasher {
     /// The sizes of all blocks but the last.
     sizes: Vec<u64>,
     finished: Vec<Block>,
-    /// The hasher of the next block.
-    open: blake3::Hasher,
+    /// The hasher of the block that is being written.
+    current: blake3::Hasher,
 }
 
 impl BlockHasher {
-    /// A hasher that cuts its bytes where that file is cut.
-    pub(super) fn like(file: &Extent) -> Self {
-        let mut sizes = Vec::from_iter(file.blocks().map(|block| block.size));
+    /// Returns a hasher that cuts its input into blocks of the same sizes as those of `extent`.
+    pub(super) fn for_extent(extent: &Extent) -> Self {
+        let mut sizes: Vec<u64> = extent.blocks().map(|block| block.size).collect();
+        // The last block takes all remaining bytes, so that extra bytes change the hash.
         sizes.pop();
         Self {
             sizes,
@@ -27,28 +29,32 @@ impl BlockHasher {
         }
     }
 
+    /// Returns the hash of the whole file.
     pub(super) fn finish(mut self) -> io::Result<ContentHash> {
         self.end_block();
         Ok(Extent::join(self.finished).map_err(io::Error::other)?.hash)
     }
 
+    /// Records the hash and the size of the current block, and starts the next one.
     fn end_block(&mut self) {
         self.finished.push(Block {
-            hash: ContentHash(self.open.finalize().into()),
-            size: self.open.count(),
+            hash: ContentHash(self.current.finalize().into()),
+            size: self.current.count(),
         });
-        self.open.reset();
+        self.current.reset();
     }
 }
 
 impl io::Write for BlockHasher {
+    /// Hashes as many of `bytes` as fit into the current block.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = self
-            .sizes
-            .get(self.finished.len())
-            .map_or(u64::MAX, |size| size - self.open.count());
-        let length = usize::try_from(room).map_or(bytes.len(), |room| room.min(bytes.len()));
-        self.open.update(&bytes[..length]);
+        let room = match self.sizes.get(self.finished.len()) {
+            Some(block_size) => block_size - self.current.count(),
+            // The last block has no limit.
+            None => u64::MAX,
+        };
+        let length = usize::try_from(room).unwrap_or(usize::MAX).min(bytes.len());
+        self.current.update(&bytes[..length]);
         if length as u64 == room {
             self.end_block();
         }
@@ -73,11 +79,11 @@ mod tests {
             size: text.len() as u64,
         }))
         .unwrap();
-        let matches = |pieces: &[&str]| {
-            let mut hasher = BlockHasher::like(&file);
-            pieces
-                .iter()
-                .for_each(|piece| hasher.write_all(piece.as_bytes()).unwrap());
+        let matches = |chunks: &[&str]| {
+            let mut hasher = BlockHasher::for_extent(&file);
+            for chunk in chunks {
+                hasher.write_all(chunk.as_bytes()).unwrap();
+            }
             hasher.finish().unwrap() == file.hash
         };
         assert!(matches(&["abcdef"]) && matches(&["a", "bc", "def"]));

@@ -1,12 +1,12 @@
 //! Finds what another host would do for a site besides serving its files and applying its rule
 //! files.
 //!
-//! A node runs no code. Any function may be a login, and only running it would show that. So a
-//! project with a function, a form handler or an access rule of another server is refused,
+//! A node runs no code. Any function might restrict access, and only running it would show that. So
+//! a project with a function, a form handler or an access rule of another server is refused,
 //! whichever dialect its rule files have.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use gossip_cdn_schema::site::{Remark, is_page};
 use walkdir::WalkDir;
@@ -24,11 +24,18 @@ const NETLIFY_FUNCTIONS: [&str; 6] = [
     ".netlify/v1/functions",
 ];
 /// The extensions of a function's source or archive.
-const CODE: [&str; 11] = [
+const CODE_EXTENSIONS: [&str; 11] = [
     "cjs", "cts", "go", "js", "jsx", "mjs", "mts", "rs", "ts", "tsx", "zip",
 ];
 /// How a function of Cloudflare Pages declares its handler.
 const PAGES_HANDLERS: [&str; 3] = ["function onrequest", "const onrequest", "as onrequest"];
+/// Where Vercel and Next.js look for middleware.
+const MIDDLEWARE_FILES: [&str; 4] = [
+    "middleware.js",
+    "middleware.ts",
+    "src/middleware.js",
+    "src/middleware.ts",
+];
 /// The rule files that a node does not read, each with the words in lowercase by which it restricts
 /// access.
 const FOREIGN_RULES: [(&str, &[&str]); 5] = [
@@ -56,92 +63,99 @@ const FOREIGN_RULES: [(&str, &[&str]); 5] = [
     ("vercel.json", &["www-authenticate"]),
 ];
 
-const FUNCTION: &str = "this function would not run, so any page that it protects would be \
-                        public; replace it with Basic-Auth in _headers or with a server behind a \
-                        proxy rule, and remove it";
-const FORM: &str = "this form needs Netlify Forms, so what visitors submit would be lost; give it \
-                    the action of a server that accepts it, and remove its netlify attribute";
-const RESTRICTION: &str = "a node does not read this file, so what it protects would be public; \
-                           use Basic-Auth in _headers or a rule in the site file, and remove this \
-                           restriction";
-const UNREAD: &str =
+const FUNCTION_ERROR: &str = "this function would not run, so any page that it protects would be \
+                              public; replace it with Basic-Auth in _headers or with a server \
+                              behind a proxy rule, and remove it";
+const FORM_ERROR: &str = "this form needs Netlify Forms, so what visitors submit would be lost; \
+                          give it the action of a server that accepts it, and remove its netlify \
+                          attribute";
+const RESTRICTION_ERROR: &str = "a node does not read this file, so what it protects would be \
+                                 public; use Basic-Auth in _headers or a rule in the site file, \
+                                 and remove this restriction";
+const UNREAD_WARNING: &str =
     "a node does not read this file; put its redirects and headers into _redirects and _headers";
 
-/// Examines a folder that may be the root of the site's project.
+/// Reports the functions, middleware and foreign rule files in a folder that may be the root of the
+/// site's project.
 pub(super) fn check_project(build: &mut Build, project: &Path) -> Result<(), Error> {
     for folder in NETLIFY_FUNCTIONS {
         refuse_functions(build, &project.join(folder))?;
     }
-    // Any project may have a folder of this name, and so may the site itself.
+
+    // Any project may have a folder named `functions`, and so may the site itself. So all its code
+    // counts only in a project for Cloudflare Pages, outside the published folder.
     let is_pages_project = build.dialect == Dialect::CloudflarePages
         && build.root.canonicalize().is_ok_and(|root| root != project);
     refuse_code(build, &project.join("functions"), |file| {
-        let text = lowercase_text(file)?;
-        let is_middleware = file.file_stem().is_some_and(|name| name == "_middleware");
-        Ok(is_pages_project
-            || is_middleware
-            || PAGES_HANDLERS.iter().any(|handler| text.contains(handler)))
+        Ok(looks_like_pages_function(file)? || is_pages_project)
     })?;
-    for name in [
-        "middleware.js",
-        "middleware.ts",
-        "src/middleware.js",
-        "src/middleware.ts",
-    ] {
-        let is_for_vercel =
-            project.join("vercel.json").exists() || project.join(".vercel").exists();
+
+    let is_vercel_project =
+        project.join("vercel.json").exists() || project.join(".vercel").exists();
+    for name in MIDDLEWARE_FILES {
         refuse_code(build, &project.join(name), |file| {
             let text = lowercase_text(file)?;
-            Ok(is_for_vercel || text.contains("@vercel/") || text.contains("next/server"))
+            Ok(is_vercel_project || text.contains("@vercel/") || text.contains("next/server"))
         })?;
     }
+
     check_foreign_rules(build, project)
 }
 
-/// Examines the files that are about to be published.
+/// Returns whether a source file has the name or a handler of a Cloudflare Pages function.
+fn looks_like_pages_function(file: &Path) -> Result<bool, Error> {
+    let text = lowercase_text(file)?;
+    let is_middleware = file.file_stem().is_some_and(|name| name == "_middleware");
+    Ok(is_middleware || PAGES_HANDLERS.iter().any(|handler| text.contains(handler)))
+}
+
+/// Reports a Cloudflare worker and Netlify forms among the files that are about to be published.
 pub(super) fn check_files(build: &mut Build) -> Result<(), Error> {
     // Cloudflare Pages runs this file or folder for every request, and never serves its source.
     refuse_functions(build, &build.root.join("_worker.js"))?;
-    let pages = Vec::from_iter(
-        build
-            .files
-            .keys()
-            .filter(|path| is_page(path))
-            .map(|path| build.root.join(path)),
-    );
+
+    let pages: Vec<PathBuf> = build
+        .files
+        .keys()
+        .filter(|path| is_page(path))
+        .map(|path| build.root.join(path))
+        .collect();
     for page in pages {
         if let Some(line) = line_of_netlify_form(&lowercase_text(&page)?) {
-            build.report(vec![Remark::error(line, FORM.to_owned())], &page, None);
+            build.report_error(&page, line, FORM_ERROR);
         }
     }
     Ok(())
 }
 
-/// Reports the rule files of other servers in a folder.
+/// Reports each rule file of another server in `folder`: as an error if it restricts access, and
+/// otherwise as a warning.
 pub(super) fn check_foreign_rules(build: &mut Build, folder: &Path) -> Result<(), Error> {
     for (name, restrictions) in FOREIGN_RULES {
         let file = folder.join(name);
         if !file.is_file() {
             continue;
         }
-        let restricts = |line: &str| {
-            !line.trim_start().starts_with('#')
-                && restrictions.iter().any(|words| line.contains(words))
+        let restricts_access = |line: &str| {
+            let is_comment = line.trim_start().starts_with('#');
+            !is_comment && restrictions.iter().any(|words| line.contains(words))
         };
-        let remark = match lowercase_text(&file)?.lines().position(restricts) {
-            Some(index) => Remark::error(index + 1, RESTRICTION.to_owned()),
-            None => Remark::warning(1, UNREAD.to_owned()),
+        let remark = match lowercase_text(&file)?.lines().position(restricts_access) {
+            Some(index) => Remark::error(index + 1, RESTRICTION_ERROR.to_owned()),
+            None => Remark::warning(1, UNREAD_WARNING.to_owned()),
         };
         build.report(vec![remark], &file, None);
     }
     Ok(())
 }
 
-/// Reports all code at or below a path, which need not exist.
+/// Reports an error for every source file at or below `path`, which need not exist.
 pub(super) fn refuse_functions(build: &mut Build, path: &Path) -> Result<(), Error> {
     refuse_code(build, path, |_| Ok(true))
 }
 
+/// Reports an error for each source file at or below `path` for which `is_function` returns true.
+/// Skips `node_modules`.
 fn refuse_code(
     build: &mut Build,
     path: &Path,
@@ -156,19 +170,17 @@ fn refuse_code(
         .into_iter();
     for entry in entries.filter_entry(|entry| entry.file_name() != "node_modules") {
         let entry = entry.map_err(|error| Error::of_file("read", path, &io::Error::from(error)))?;
-        let is_code = entry
-            .path()
-            .extension()
-            .is_some_and(|extension| CODE.iter().any(|known| extension == *known));
-        if is_code && entry.file_type().is_file() && is_function(entry.path())? {
-            build.report(
-                vec![Remark::error(1, FUNCTION.to_owned())],
-                entry.path(),
-                None,
-            );
+        let file = entry.path();
+        if entry.file_type().is_file() && has_code_extension(file) && is_function(file)? {
+            build.report_error(file, 1, FUNCTION_ERROR);
         }
     }
     Ok(())
+}
+
+fn has_code_extension(file: &Path) -> bool {
+    let extension = file.extension().unwrap_or_default();
+    CODE_EXTENSIONS.iter().any(|known| extension == *known)
 }
 
 fn lowercase_text(file: &Path) -> Result<String, Error> {
@@ -176,41 +188,45 @@ fn lowercase_text(file: &Path) -> Result<String, Error> {
     Ok(String::from_utf8_lossy(&bytes).to_ascii_lowercase())
 }
 
-/// The line of the first form that has the attribute `netlify` or `data-netlify`, in a page in
-/// lowercase.
+/// Returns the line number of the first form that has the attribute `netlify` or `data-netlify`.
+/// `html` must be in lowercase.
 fn line_of_netlify_form(html: &str) -> Option<usize> {
-    let mut pieces = html.split("<form");
-    let mut line = 1 + pieces.next()?.matches('\n').count();
-    for piece in pieces {
-        let is_marker = |attribute: &str| {
-            matches!(
-                attribute.split('=').next(),
-                Some("netlify" | "data-netlify")
-            )
-        };
-        if piece.starts_with(char::is_whitespace)
-            && without_quoted_values(piece)
-                .split_whitespace()
-                .any(is_marker)
-        {
+    let mut sections = html.split("<form");
+    let before_first_form = sections.next()?;
+    let mut line = 1 + before_first_form.matches('\n').count();
+    // Each further section is the text from one `<form` to the next.
+    for section in sections {
+        let has_attributes = section.starts_with(char::is_whitespace);
+        if has_attributes && has_netlify_attribute(section) {
             return Some(line);
         }
-        line += piece.matches('\n').count();
+        line += section.matches('\n').count();
     }
     None
 }
 
-/// The attributes at the start of a text, up to the end of their tag, with a space for each value
-/// in quotation marks.
+/// Returns whether `text`, which follows the name of a tag, has the attribute `netlify` or
+/// `data-netlify` before that tag ends.
+fn has_netlify_attribute(text: &str) -> bool {
+    without_quoted_values(text)
+        .split_whitespace()
+        .any(|attribute| {
+            let name = attribute.split('=').next();
+            matches!(name, Some("netlify" | "data-netlify"))
+        })
+}
+
+/// Returns the attributes at the start of `text`, up to the `>` that ends their tag. Each value in
+/// quotation marks is replaced by a space.
 fn without_quoted_values(text: &str) -> String {
     let mut attributes = String::new();
     let mut open_quote = None;
-    for letter in text.chars() {
-        match (open_quote, letter) {
+    for character in text.chars() {
+        match (open_quote, character) {
             (None, '>') => break,
-            (None, '"' | '\'') => open_quote = Some(letter),
-            (None, _) => attributes.push(letter),
-            (Some(quote), _) if letter == quote => {
+            (None, '"' | '\'') => open_quote = Some(character),
+            (None, _) => attributes.push(character),
+            (Some(quote), _) if character == quote => {
                 open_quote = None;
                 attributes.push(' ');
             }

@@ -4,20 +4,20 @@
 //! An attempt has these steps. Until the fourth, visitors see nothing of it.
 //!
 //! 1. Read the head and its indexes.
-//! 2. Upload the files that none of these has, and the new index, under a new random name.
+//! 2. Upload the files that none of the indexes has, and the new index, under a new random name.
 //! 3. List all files.
 //! 4. Replace the head, if it is still the same. If it is not, begin again under another name.
 //! 5. Delete the listed files that the new head does not need.
 //!
-//! The last step may delete what another publisher is uploading. But that one has read its head
-//! before the list, so its own fourth step fails. No clock decides.
+//! The last step may delete what another publisher is uploading. But that publisher has read the
+//! head before step 3 of this attempt, so its own step 4 fails. None of this depends on a clock.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use awc::http::Method;
-use awc::http::header::{self, HeaderValue};
+use awc::http::header::{self, HeaderName, HeaderValue};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_model::ContentHash;
@@ -32,56 +32,57 @@ use super::{Build, Publication, Published};
 use crate::client::{collect, with_query};
 use crate::{Client, Content, Error};
 
-/// How often a publisher tries while others keep coming first.
+/// The maximum number of attempts while other publishers keep replacing the head first.
 const MAX_ATTEMPTS: u64 = 20;
 /// The number of concurrent requests.
-const AT_ONCE: usize = 16;
+const CONCURRENT_REQUESTS: usize = 16;
 
 /// A release whose files are in the bucket, and which no head names yet.
 struct Staged {
     release: Release,
-    /// The head that would make it live.
+    /// The head that would make the release live.
     head: SiteHead,
     /// How many files were sent.
     sent: usize,
-    /// The keys that are to be deleted after that.
+    /// The keys to delete once that head is in place.
     unneeded: BTreeSet<String>,
 }
 
-/// The indexes of a head, by the attempts that have sent them.
+/// The indexes of the releases in a head, by the id of the upload that has sent each.
 type Indexes = BTreeMap<Uuid, Index>;
 
-/// An object with its entity tag; `None` if there is none.
-pub(super) async fn read<T: DeserializeOwned>(
+/// Reads the object `key` of a site's bucket as JSON, and returns it with its entity tag. Returns
+/// `None` if the object does not exist.
+pub(super) async fn read_json<T: DeserializeOwned>(
     client: &Client,
     site: &str,
     key: &str,
 ) -> Result<Option<(T, Option<HeaderValue>)>, Error> {
-    match client
-        .persist(|| client.read(&path_of(site, key)).send())
-        .await
-    {
-        Err(Error::NotFound(_)) => Ok(None),
-        Err(error) => Err(error),
-        Ok(response) => {
-            let tag = response.headers().get(header::ETAG).cloned();
-            Ok(Some((client.parse(&collect(response).await?)?, tag)))
-        }
-    }
+    let path = path_of(site, key);
+    let response = match client.persist(|| client.read(&path).send()).await {
+        Ok(response) => response,
+        Err(Error::NotFound(_)) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    let etag = response.headers().get(header::ETAG).cloned();
+    let value = client.parse(&collect(response).await?)?;
+    Ok(Some((value, etag)))
 }
 
 impl Publication<'_> {
-    pub(super) async fn apply(&self, build: &Build) -> Result<Published, Error> {
+    /// Makes a release from `build`. Starts again whenever another publisher replaces the head
+    /// first.
+    pub(super) async fn make_release(&self, build: &Build) -> Result<Published, Error> {
         for attempt in 1..=MAX_ATTEMPTS {
             let random: [u8; 16] =
                 random_bytes().map_err(|error| Error::Failed(error.to_string()))?;
-            if let Some(published) = self
-                .attempt(build, uuid::Builder::from_random_bytes(random).into_uuid())
-                .await?
-            {
+            let upload = uuid::Builder::from_random_bytes(random).into_uuid();
+            if let Some(published) = self.attempt(build, upload).await? {
                 return Ok(published);
             }
-            tokio::time::sleep(Duration::from_millis(attempt * u64::from(random[0]))).await;
+            // Back off for a random time, so that competing publishers do not collide again.
+            let pause = Duration::from_millis(attempt * u64::from(random[0]));
+            tokio::time::sleep(pause).await;
         }
         Err(Error::Conflict(format!(
             "other publishers keep changing {}, so nothing was published; try again",
@@ -89,238 +90,257 @@ impl Publication<'_> {
         )))
     }
 
-    /// Ends all previews, by the same steps.
+    /// Ends all previews: replaces their head with an empty one, and then deletes their files.
     pub(super) async fn withdraw_previews(&self) -> Result<(), Error> {
+        // Any name selects the series of the previews.
         let previews = Publication {
             preview: Some(""),
             ..*self
         };
-        let (old, tag) = previews.read_head().await?;
-        let listed = previews.list().await?;
-        if let Some(tag) = tag {
-            let head = SiteHead {
-                serial: old.serial + 1,
-                ..SiteHead::default()
-            };
-            previews
-                .write(&Series::Previews.head(), &head, (header::IF_MATCH, tag))
-                .await?;
-            previews.delete(listed.iter()).await?;
+        let (old_head, etag) = previews.read_head().await?;
+        let stored_keys = previews.list_keys().await?;
+        if etag.is_none() {
+            // The site has never had a preview.
+            return Ok(());
         }
-        Ok(())
+
+        let empty_head = SiteHead {
+            serial: old_head.serial + 1,
+            ..SiteHead::default()
+        };
+        previews
+            .write_json(&Series::Previews.head(), &empty_head, etag)
+            .await?;
+        previews.delete(stored_keys.iter()).await
     }
 
     fn series(&self) -> Series {
         Series::of(self.preview)
     }
 
-    /// The head and its entity tag; an empty head without a tag if there is none.
+    /// Returns the head and its entity tag. If there is no head yet, returns an empty one without a
+    /// tag.
     async fn read_head(&self) -> Result<(SiteHead, Option<HeaderValue>), Error> {
-        Ok(read(self.client, self.site, &self.series().head())
-            .await?
-            .unwrap_or_default())
+        let head = read_json(self.client, self.site, &self.series().head()).await?;
+        Ok(head.unwrap_or_default())
     }
 
-    /// `None` if another publisher has changed the head meanwhile.
+    /// Makes one attempt at a release, whose new files are stored under the id `upload`. Returns
+    /// `None` if another publisher has replaced the head meanwhile.
     async fn attempt(&self, build: &Build, upload: Uuid) -> Result<Option<Published>, Error> {
-        let (old, tag) = self.read_head().await?;
-        let staged = self.stage(build, &old, upload).await;
-        if staged.is_err() {
-            // No head names these files, and they may fill the bucket's quota. The first error is
-            // the one to report.
-            let own =
-                |key: &&String| key.starts_with(&format!("{}{upload}", self.series().files()));
-            self.delete(self.list().await.unwrap_or_default().iter().filter(own))
-                .await
-                .ok();
-        }
-        let Some(Staged {
-            release,
-            head,
-            sent,
-            unneeded,
-        }) = staged?
-        else {
-            return Ok(None);
+        let (old_head, etag) = self.read_head().await?;
+        let staged = match self.stage(build, &old_head, upload).await {
+            Ok(Some(staged)) => staged,
+            Ok(None) => return Ok(None),
+            Err(error) => {
+                self.discard_upload(upload).await;
+                return Err(error);
+            }
         };
-        if !self.swap(&head, tag, upload).await? {
+        if !self.replace_head(&staged.head, etag, upload).await? {
             return Ok(None);
         }
-        match self.delete(unneeded.iter()).await.err() {
-            Some(error) if self.withdraws => Err(Error::Failed(format!(
+
+        // Old files that stay are an error only if the publisher has asked to withdraw them.
+        let cleanup_error = self.delete(staged.unneeded.iter()).await.err();
+        if self.withdraws
+            && let Some(error) = &cleanup_error
+        {
+            return Err(Error::Failed(format!(
                 "the release is live, but old files stay: {error}"
-            ))),
-            cleanup_error => Ok(Some(Published {
-                release,
-                sent,
-                cleanup_error,
-            })),
+            )));
         }
+        Ok(Some(Published {
+            release: staged.release,
+            sent: staged.sent,
+            cleanup_error,
+        }))
     }
 
-    /// The steps before the head is replaced. `None` if another publisher has changed it.
+    /// Deletes what a failed attempt has stored, because no head names it and it may fill the
+    /// bucket's quota. Errors are ignored, so that the attempt's own error is the one reported.
+    async fn discard_upload(&self, upload: Uuid) {
+        let prefix = format!("{}{upload}", self.series().files());
+        let mut keys = self.list_keys().await.unwrap_or_default();
+        keys.retain(|key| key.starts_with(&prefix));
+        self.delete(keys.iter()).await.ok();
+    }
+
+    /// Uploads the new files and the index of a release, and prepares the head that will follow
+    /// `old_head`. Returns `None` if it finds that another publisher has replaced the head.
     async fn stage(
         &self,
         build: &Build,
-        old: &SiteHead,
+        old_head: &SiteHead,
         upload: Uuid,
     ) -> Result<Option<Staged>, Error> {
-        let Some(mut indexes) = self.read_indexes(old).await? else {
-            return self.on_missing(old).await;
+        let Some(mut indexes) = self.read_indexes(old_head).await? else {
+            self.require_changed_head(old_head).await?;
+            return Ok(None);
         };
         let series = self.series();
         let created = Clock::new().now().wall;
-        let before = old.shown(self.preview, created);
-        let mut index = self.upload(build, &indexes, upload).await?;
-        let former = before
-            .and_then(|release| Some((indexes.get(&release.upload)?, &release.passwords[..])));
-        if let Some((former_index, former_passwords)) = former {
-            index.carry_from(former_index, former_passwords, created);
+        let mut index = self.upload_files(build, &indexes, upload).await?;
+        // Pages that are still open in browsers may ask for files of the previous release.
+        if let Some(previous) = old_head.shown(self.preview, created)
+            && let Some(previous_index) = indexes.get(&previous.upload)
+        {
+            index.carry_from(previous_index, &previous.passwords, created);
         }
-        let bytes = index.files.values().map(|file| file.size).sum();
+
         let release = Release {
-            number: old.serial + 1,
+            number: old_head.serial + 1,
             upload,
             created,
             files: index.files.len(),
-            bytes,
+            bytes: index.files.values().map(|file| file.size).sum(),
             rollback_of: None,
             passwords: build.passwords.clone(),
             message: self.message.map(str::to_owned),
         };
-        let head = self.next_head(old, &release)?;
-        self.write(
-            &release.index_key(series),
-            &index,
-            (header::IF_NONE_MATCH, HeaderValue::from_static("*")),
-        )
-        .await?;
-        let mut listed = self.list().await?;
-        if index
+        let head = self.next_head(old_head, &release)?;
+        self.write_json(&release.index_key(series), &index, None)
+            .await?;
+
+        // The keys are listed before the head is replaced, so that the list cannot contain the
+        // files of a publisher who starts from the new head.
+        let stored_keys = self.list_keys().await?;
+        let has_all_files = index
             .files
             .iter()
-            .any(|(path, file)| !listed.contains(&file.key(series, path)))
-        {
-            return self.on_missing(old).await;
+            .all(|(path, file)| stored_keys.contains(&file.key(series, path)));
+        if !has_all_files {
+            self.require_changed_head(old_head).await?;
+            return Ok(None);
         }
+
         let sent = index
             .files
             .values()
             .filter(|file| file.upload == upload)
             .count();
         indexes.insert(upload, index);
-        let files = head
-            .all()
-            .filter_map(|release| indexes.get(&release.upload))
-            .flat_map(|index| index.keys(series));
-        for key in files.chain(head.all().map(|release| release.index_key(series))) {
-            listed.remove(&key);
-        }
+        let unneeded = self.unneeded_keys(stored_keys, &head, &indexes);
         Ok(Some(Staged {
             release,
             head,
             sent,
-            unneeded: listed,
+            unneeded,
         }))
     }
 
-    /// The keys of all indexes and files of the series.
-    async fn list(&self) -> Result<BTreeSet<String>, Error> {
+    /// Returns those of `keys` that are neither an index nor a file of any release in `head`.
+    fn unneeded_keys(
+        &self,
+        mut keys: BTreeSet<String>,
+        head: &SiteHead,
+        indexes: &Indexes,
+    ) -> BTreeSet<String> {
+        let series = self.series();
+        for release in head.all() {
+            keys.remove(&release.index_key(series));
+            if let Some(index) = indexes.get(&release.upload) {
+                for key in index.keys(series) {
+                    keys.remove(&key);
+                }
+            }
+        }
+        keys
+    }
+
+    /// Returns the keys of all stored indexes and files of the series.
+    async fn list_keys(&self) -> Result<BTreeSet<String>, Error> {
+        let path = format!("/-/buckets/{}", self.site);
         let mut keys = BTreeSet::new();
-        let mut after = Some(String::new());
-        while after.is_some() {
+        let mut after = String::new();
+        loop {
             let query = [
                 ("prefix", Some(self.series().files())),
-                ("after", after),
+                ("after", Some(after)),
                 ("limit", Some("1000".to_owned())),
             ];
-            let page: KeysResponse = self
-                .client
-                .json(&with_query(&format!("/-/buckets/{}", self.site), &query))
-                .await?;
+            let page: KeysResponse = self.client.json(&with_query(&path, &query)).await?;
             keys.extend(page.objects.into_iter().map(|object| object.key));
-            after = page.next;
+            match page.next {
+                Some(next) => after = next,
+                None => return Ok(keys),
+            }
         }
-        Ok(keys)
     }
 
     async fn delete(&self, keys: impl Iterator<Item = &String>) -> Result<(), Error> {
         self.client.delete_objects(self.site, keys).await
     }
 
-    /// The indexes that the new head may refer to. `None` if one is missing.
+    /// Reads the indexes of all releases in `head`. Returns `None` if one of them is missing.
     async fn read_indexes(&self, head: &SiteHead) -> Result<Option<Indexes>, Error> {
-        let one = async |release: &Release| {
-            let found = read(self.client, self.site, &release.index_key(self.series())).await?;
-            Ok::<_, Error>(found.map(|(index, _)| (release.upload, index)))
+        // A release that withdraws the earlier ones reuses none of their files.
+        if self.withdraws {
+            return Ok(Some(Indexes::new()));
+        }
+        let read_index = async |release: &Release| {
+            let key = release.index_key(self.series());
+            let object = read_json(self.client, self.site, &key).await?;
+            Ok::<_, Error>(object.map(|(index, _etag)| (release.upload, index)))
         };
-        let all: Vec<_> = stream::iter(head.all().filter(|_| !self.withdraws))
-            .map(&one)
-            .buffer_unordered(AT_ONCE)
+        let indexes: Vec<Option<(Uuid, Index)>> = stream::iter(head.all())
+            .map(&read_index)
+            .buffer_unordered(CONCURRENT_REQUESTS)
             .try_collect()
             .await?;
-        Ok(all.into_iter().collect())
+        Ok(indexes.into_iter().collect())
     }
 
-    /// A file or an index is missing. That is an error, unless another publisher has changed the
-    /// head.
-    async fn on_missing(&self, old: &SiteHead) -> Result<Option<Staged>, Error> {
-        let why = format!(
-            "somebody has deleted files of {}; publish it with --withdraw to send all again",
-            self.site
-        );
-        if self.read_head().await?.0 == *old {
-            Err(Error::Failed(why))
-        } else {
-            Ok(None)
+    /// Fails unless another publisher has replaced `old_head`. Call this when a file or an index is
+    /// missing: only that publisher's cleanup can explain it.
+    async fn require_changed_head(&self, old_head: &SiteHead) -> Result<(), Error> {
+        let (current_head, _) = self.read_head().await?;
+        if current_head == *old_head {
+            return Err(Error::Failed(format!(
+                "somebody has deleted files of {}; publish it with --withdraw to send all again",
+                self.site
+            )));
         }
+        Ok(())
     }
 
-    /// Sends the files that no index has, and returns the index of the build.
-    async fn upload(&self, build: &Build, known: &Indexes, upload: Uuid) -> Result<Index, Error> {
-        let one = async |(path, hash): (&String, &ContentHash)| {
-            if let Some(file) = known
-                .values()
-                .filter_map(|index| index.find(path))
-                .find(|file| file.hash == *hash)
-            {
-                return Ok((path.clone(), *file));
-            }
-            let local = build.root.join(path);
-            let mut file = File {
-                upload,
-                hash: *hash,
-                size: 0,
-            };
-            let stored = self
-                .client
-                .put_object(
-                    self.site,
-                    &file.key(self.series(), path),
-                    Content::file(&local),
-                )
-                .await?;
-            if stored.blake3 != *hash {
-                return Err(Error::Failed(format!(
-                    "{} has changed, so nothing was published",
-                    local.display()
-                )));
-            }
-            file.size = stored.size;
-            (self.on_sent)(file.size);
-            Ok((path.clone(), file))
-        };
-        // After a failure, the uploads in progress still end, so that none arrives after its
-        // attempt was cleaned up.
+    /// Uploads the files of `build` that none of `indexes` has, and returns the index of the build.
+    async fn upload_files(
+        &self,
+        build: &Build,
+        indexes: &Indexes,
+        upload: Uuid,
+    ) -> Result<Index, Error> {
+        // After a failure no further upload starts. But those in progress are awaited, so that none
+        // arrives after the failed attempt has been cleaned up.
         let has_failed = Cell::new(false);
-        let uploads = stream::iter(build.files.iter().take_while(|_| !has_failed.get()))
-            .map(&one)
-            .buffer_unordered(AT_ONCE);
-        let results: Vec<_> = uploads
-            .inspect_err(|_| has_failed.set(true))
-            .collect()
-            .await;
-        let files = results.into_iter().collect::<Result<_, _>>()?;
+        let mut uploads = stream::iter(build.files.iter().take_while(|_| !has_failed.get()))
+            .map(|(path, &hash)| async move {
+                let file = match find_stored(indexes, path, hash) {
+                    Some(file) => Ok(file),
+                    None => self.upload_file(build, path, hash, upload).await,
+                };
+                (path, file)
+            })
+            .buffer_unordered(CONCURRENT_REQUESTS);
+
+        let mut files = BTreeMap::new();
+        let mut first_error = None;
+        while let Some((path, result)) = uploads.next().await {
+            match result {
+                Ok(file) => {
+                    files.insert(path.clone(), file);
+                }
+                Err(error) => {
+                    has_failed.set(true);
+                    first_error.get_or_insert(error);
+                }
+            }
+        }
+        if let Some(error) = first_error {
+            return Err(error);
+        }
+
         Ok(Index {
             files,
             carried: BTreeMap::new(),
@@ -328,13 +348,47 @@ impl Publication<'_> {
         })
     }
 
-    fn next_head(&self, old: &SiteHead, release: &Release) -> Result<SiteHead, Error> {
-        let head = if self.withdraws {
-            SiteHead::default()
-        } else {
-            old.clone()
+    /// Uploads the file `path` of `build`. Fails if its content no longer has `hash`.
+    async fn upload_file(
+        &self,
+        build: &Build,
+        path: &str,
+        hash: ContentHash,
+        upload: Uuid,
+    ) -> Result<File, Error> {
+        let local_path = build.root.join(path);
+        // The size is filled in after the upload. The key does not depend on it.
+        let mut file = File {
+            upload,
+            hash,
+            size: 0,
+        };
+        let key = file.key(self.series(), path);
+        let stored = self
+            .client
+            .put_object(self.site, &key, Content::file(&local_path))
+            .await?;
+        if stored.blake3 != hash {
+            return Err(Error::Failed(format!(
+                "{} has changed, so nothing was published",
+                local_path.display()
+            )));
         }
-        .with(release.clone(), self.preview);
+
+        file.size = stored.size;
+        (self.on_sent)(file.size);
+        Ok(file)
+    }
+
+    /// Returns the head that adds `release` to `old_head`, or that has only `release` if the
+    /// earlier ones are withdrawn. Fails if it would have too many previews.
+    fn next_head(&self, old_head: &SiteHead, release: &Release) -> Result<SiteHead, Error> {
+        let base = if self.withdraws {
+            &SiteHead::default()
+        } else {
+            old_head
+        };
+        let head = base.with(release.clone(), self.preview);
         if head.previews.len() > MAX_PREVIEWS {
             return Err(Error::Failed(format!(
                 "a site can have {MAX_PREVIEWS} previews; reuse a name, or publish with --withdraw"
@@ -343,60 +397,70 @@ impl Publication<'_> {
         Ok(head)
     }
 
-    /// Replaces the head with that tag. Returns false if it has another one.
-    async fn swap(
+    /// Replaces the stored head with `head` if the stored one still has `etag`. Returns false if
+    /// another publisher has replaced it first. `upload` identifies the release that `head` adds.
+    async fn replace_head(
         &self,
         head: &SiteHead,
-        tag: Option<HeaderValue>,
+        etag: Option<HeaderValue>,
         upload: Uuid,
     ) -> Result<bool, Error> {
-        let condition = tag.map_or(
-            (header::IF_NONE_MATCH, HeaderValue::from_static("*")),
-            |tag| (header::IF_MATCH, tag),
-        );
-        match self.write(&self.series().head(), head, condition).await {
-            Ok(()) => Ok(true),
-            // A repeated request fails its condition if the first one has succeeded.
-            Err(error @ (Error::Conflict(_) | Error::Undecided(_))) => {
-                let is_ours = self
-                    .read_head()
-                    .await?
-                    .0
-                    .all()
-                    .any(|release| release.upload == upload);
-                if is_ours || matches!(error, Error::Conflict(_)) {
-                    Ok(is_ours)
-                } else {
-                    Err(error)
-                }
-            }
-            Err(error) => Err(error),
+        let error = match self.write_json(&self.series().head(), head, etag).await {
+            Ok(()) => return Ok(true),
+            Err(error @ (Error::Conflict(_) | Error::Undecided(_))) => error,
+            Err(error) => return Err(error),
+        };
+
+        // The write may have succeeded nevertheless. Even a conflict does not rule that out,
+        // because a repeated request fails its condition if the first one has succeeded.
+        let (current_head, _) = self.read_head().await?;
+        if current_head.all().any(|release| release.upload == upload) {
+            Ok(true)
+        } else if matches!(error, Error::Conflict(_)) {
+            Ok(false)
+        } else {
+            Err(error)
         }
     }
 
-    async fn write(
+    /// Stores `value` as JSON under `key`, if the current object has `expected_etag`. With `None`,
+    /// the object must not exist yet. Otherwise the error is [`Error::Conflict`].
+    async fn write_json(
         &self,
         key: &str,
         value: &impl serde::Serialize,
-        condition: (header::HeaderName, HeaderValue),
+        expected_etag: Option<HeaderValue>,
     ) -> Result<(), Error> {
-        let json = serde_json::to_vec(value)
-            .ok()
-            .filter(|json| json.len() as u64 <= MAX_INDEX)
-            .map(Bytes::from);
-        let json = json.ok_or_else(|| {
-            Error::Failed("the site has too many files; about 100,000 fit".to_owned())
-        })?;
+        let json = match serde_json::to_vec(value) {
+            Ok(json) if json.len() as u64 <= MAX_INDEX => Bytes::from(json),
+            Ok(_) | Err(_) => {
+                let why = "the site has too many files; about 100,000 fit";
+                return Err(Error::Failed(why.to_owned()));
+            }
+        };
+        let condition: (HeaderName, HeaderValue) = match expected_etag {
+            Some(etag) => (header::IF_MATCH, etag),
+            None => (header::IF_NONE_MATCH, HeaderValue::from_static("*")),
+        };
+
         let path = path_of(self.site, key);
-        let request = || {
+        let send = || {
             self.client
                 .write(Method::PUT, &path)
                 .content_type("application/json")
                 .insert_header(condition.clone())
+                .send_body(json.clone())
         };
-        self.client
-            .persist(|| request().send_body(json.clone()))
-            .await
-            .map(drop)
+        self.client.persist(send).await?;
+        Ok(())
     }
+}
+
+/// Returns a stored file that one of `indexes` has at `path` with the content `hash`.
+fn find_stored(indexes: &Indexes, path: &str, hash: ContentHash) -> Option<File> {
+    indexes
+        .values()
+        .filter_map(|index| index.find(path))
+        .find(|file| file.hash == hash)
+        .copied()
 }

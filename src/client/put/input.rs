@@ -43,7 +43,7 @@ impl Content {
         Self::Bytes(bytes.into())
     }
 
-    /// Whether a second attempt would read the same bytes. A pipe can be read only once.
+    /// Returns whether a second attempt would read the same bytes. A pipe can be read only once.
     pub(super) fn is_repeatable(&self) -> bool {
         match self {
             Self::File(path) => path.is_file(),
@@ -60,7 +60,7 @@ pub(super) struct Input {
     pub(super) length: Option<u64>,
 }
 
-/// What was read of an input.
+/// The result of reading an [`Input`].
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Sent {
     pub(super) hash: ContentHash,
@@ -69,84 +69,95 @@ pub(super) struct Sent {
 }
 
 impl Input {
-    /// Opens the content. Blocks.
+    fn new(reader: impl Read + Send + 'static, length: Option<u64>) -> Self {
+        let reader = Box::new(reader);
+        Self { reader, length }
+    }
+
+    /// Opens `content`, and finds out its length if possible. Blocks.
     pub(super) fn open(content: Content) -> io::Result<Self> {
-        let file = match content {
-            Content::File(path) => File::open(path)?,
+        match content {
+            Content::File(path) => {
+                let file = File::open(path)?;
+                let metadata = file.metadata()?;
+                if metadata.is_file() {
+                    Self::measure(file, metadata.len())
+                } else {
+                    // A pipe or a device has no length.
+                    Ok(Self::new(file, None))
+                }
+            }
             Content::Bytes(bytes) => {
-                return Ok(Self {
-                    length: Some(bytes.len() as u64),
-                    reader: Box::new(Cursor::new(bytes)),
-                });
+                let length = bytes.len() as u64;
+                Ok(Self::new(Cursor::new(bytes), Some(length)))
             }
-            Content::StandardInput => {
-                return Ok(Self {
-                    reader: Box::new(io::stdin()),
-                    length: None,
-                });
-            }
-        };
-        let metadata = file.metadata()?;
-        if metadata.is_file() {
-            Self::measure(file, metadata.len())
-        } else {
-            Ok(Self {
-                reader: Box::new(file),
-                length: None,
-            })
+            Content::StandardInput => Ok(Self::new(io::stdin(), None)),
         }
     }
 
-    fn measure(mut file: impl Read + Send + 'static, stated: u64) -> io::Result<Self> {
-        let mut first = Vec::new();
-        let read = file.by_ref().take(CHUNK).read_to_end(&mut first)? as u64;
-        Ok(if read < CHUNK {
-            Self {
-                reader: Box::new(Cursor::new(first)),
-                length: Some(read),
-            }
-        } else {
-            Self {
-                reader: Box::new(Cursor::new(first).chain(file)),
-                length: (stated >= read).then_some(stated),
-            }
-        })
+    /// Reads the first chunk of a regular file to decide which length to announce, because the
+    /// `stated_size` of the file system can be wrong, as in `/proc`.
+    fn measure(mut file: impl Read + Send + 'static, stated_size: u64) -> io::Result<Self> {
+        let mut first_chunk = Vec::new();
+        let bytes_read = file.by_ref().take(CHUNK).read_to_end(&mut first_chunk)? as u64;
+        if bytes_read < CHUNK {
+            // This is the whole file, so its length is certain.
+            return Ok(Self::new(Cursor::new(first_chunk), Some(bytes_read)));
+        }
+        let is_plausible = stated_size >= bytes_read;
+        let length = is_plausible.then_some(stated_size);
+        Ok(Self::new(Cursor::new(first_chunk).chain(file), length))
     }
 
-    /// Reads and hashes the content, and passes it on. Blocks.
-    pub(super) fn read_through(mut self, chunks: &mpsc::Sender<io::Result<Bytes>>) -> Sent {
+    /// Reads the content up to its announced length, hashes it, and sends it to `chunks`. A read
+    /// error is sent as the last item. Blocks.
+    pub(super) fn send_to(mut self, chunks: &mpsc::Sender<io::Result<Bytes>>) -> Sent {
         let mut hasher = blake3::Hasher::new();
-        let mut left = self.length.unwrap_or(u64::MAX);
-        while left > 0 {
-            let mut chunk = Vec::new();
-            let read = match self
-                .reader
-                .by_ref()
-                .take(left.min(CHUNK))
-                .read_to_end(&mut chunk)
-            {
-                Ok(0) if self.length.is_none() => break,
-                Ok(0) => Err(io::Error::new(
-                    io::ErrorKind::UnexpectedEof,
-                    "the file became shorter while it was read, so nothing was stored; upload it \
-                     again when it no longer changes",
-                )),
-                read => read.map(|_| Bytes::from(chunk)),
+        let mut bytes_left = self.length.unwrap_or(u64::MAX);
+        while bytes_left > 0 {
+            let chunk = match self.read_chunk(bytes_left) {
+                Ok(Some(chunk)) => chunk,
+                Ok(None) => break,
+                Err(error) => {
+                    chunks.blocking_send(Err(error)).ok();
+                    break;
+                }
             };
-            if let Ok(chunk) = &read {
-                hasher.update(chunk);
-                left -= chunk.len() as u64;
-            }
-            let failed = read.is_err();
-            // The upload was broken off, so no more chunks are needed.
-            if chunks.blocking_send(read).is_err() || failed {
+            hasher.update(&chunk);
+            bytes_left -= chunk.len() as u64;
+            if chunks.blocking_send(Ok(chunk)).is_err() {
+                // The request has ended, so no more chunks are needed.
                 break;
             }
         }
+
+        // If one more byte follows the announced length, the file has grown.
+        let has_grown = bytes_left == 0 && self.reader.read_exact(&mut [0]).is_ok();
         Sent {
             hash: ContentHash(*hasher.finalize().as_bytes()),
-            has_grown: left == 0 && self.reader.read_exact(&mut [0]).is_ok(),
+            has_grown,
         }
+    }
+
+    /// Reads the next chunk, of at most `bytes_left` bytes. At the end of the input, returns `None`
+    /// if its length is unknown, and fails if more bytes were announced.
+    fn read_chunk(&mut self, bytes_left: u64) -> io::Result<Option<Bytes>> {
+        let mut chunk = Vec::new();
+        self.reader
+            .by_ref()
+            .take(bytes_left.min(CHUNK))
+            .read_to_end(&mut chunk)?;
+        if !chunk.is_empty() {
+            return Ok(Some(chunk.into()));
+        }
+        if self.length.is_some() {
+            return Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the file became shorter while it was read, so nothing was stored; upload it \
+                 again when it no longer changes",
+            ));
+        }
+        Ok(None)
     }
 }
 
@@ -159,7 +170,7 @@ mod tests {
         let input = Input::measure(io::repeat(b'x').take(actual), stated).unwrap();
         let length = input.length;
         let (chunks, mut read) = mpsc::channel(9);
-        let Sent { hash, has_grown } = input.read_through(&chunks);
+        let Sent { hash, has_grown } = input.send_to(&chunks);
         let bytes = std::iter::from_fn(|| read.try_recv().ok())
             .collect::<io::Result<Vec<_>>>()
             .map(|chunks| chunks.concat());
