@@ -14,24 +14,32 @@ use gossip_cdn_protocol::model::object::lock::LockSettings;
 use gossip_cdn_schema::buckets::import::SOURCE_HEADER;
 use gossip_cdn_schema::headers::IGNORES_ACLS;
 use gossip_cdn_server::request::{Action, note};
-use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::{Principal, Resource};
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
+use gossip_cdn_service::{Error, Service};
+use http1::HeaderMap;
 use s3s::{S3Response, dto};
 use serde::Serialize;
 
 use super::errors::{ApiError, api_error};
 use super::list::document;
-use super::{Answer, Call, REGION, tags, timestamp};
+use super::request::Call;
+use super::response::{OperationResult, empty, set_header};
+use super::{REGION, tags, timestamp};
 
 /// Most buckets of a page, as in S3.
 const MAX_BUCKETS: usize = 10_000;
+
+/// Returns the id of the owner of all buckets, in twelve digits like the id of an AWS account.
+pub(super) fn owner_id(service: &Service) -> String {
+    format!("{:012}", service.buckets.owner.0)
+}
 
 impl Call {
     /// The bucket of that name. If it is missing but the node's settings name it, it is created.
     pub(super) async fn bucket(&self, name: &str) -> Result<Bucket, ApiError> {
         let buckets = &self.service.buckets;
-        match buckets.find(self.freshness(), name).await {
+        match buckets.find(&self.freshness, name).await {
             Err(Error::UnknownBucket)
                 if self
                     .service
@@ -41,15 +49,30 @@ impl Call {
                     .any(|implicit| implicit == name) =>
             {
                 buckets.make_if_unknown(&Principal::Admin, name).await?;
-                Ok(buckets.find(self.freshness(), name).await?)
+                Ok(buckets.find(&self.freshness, name).await?)
             }
             found => Ok(found?),
         }
     }
 
-    /// The owner of all buckets here.
+    /// Returns the bucket of that name, with settings that are as fresh as the request needs.
+    pub(super) async fn fresh_bucket(&self, name: &str) -> Result<Bucket, ApiError> {
+        self.service
+            .barriers
+            .before_read(&self.freshness, Resource::Bucket(name))
+            .await?;
+        self.bucket(name).await
+    }
+
+    /// Returns the settings of a bucket as this node knows them, or the defaults if it knows none.
+    pub(super) fn local_config(&self, name: &str) -> Result<BucketConfig, ApiError> {
+        let bucket = self.service.buckets.bucket(name)?;
+        Ok(bucket.map(|bucket| bucket.config).unwrap_or_default())
+    }
+
+    /// Returns the owner of all buckets at this node.
     pub(super) fn owner(&self) -> dto::Owner {
-        let id = format!("{:012}", self.service.buckets.owner.0);
+        let id = owner_id(&self.service);
         dto::Owner {
             display_name: Some(id.clone()),
             id: Some(id),
@@ -58,7 +81,7 @@ impl Call {
 
     /// Records the request in the audit log, with the values that it asks for.
     pub(super) fn audit(&self, change: String) {
-        note(&self.request, |details| {
+        note(&self.request.http, |details| {
             details.action = Some(Action::Admin);
             details.change = Some(change);
         });
@@ -70,14 +93,14 @@ impl Call {
         bucket: &str,
         summary: String,
         change: impl Fn(&mut BucketConfig),
-    ) -> Answer<T> {
+    ) -> OperationResult<T> {
         self.audit(summary);
         let change = |config: &mut BucketConfig| {
             change(config);
             Ok(())
         };
         self.service.buckets.configure(bucket, change).await?;
-        Ok(S3Response::new(T::default()))
+        Ok(empty())
     }
 
     /// Replaces one setting of a bucket. `name` is its name in the audit log.
@@ -87,7 +110,7 @@ impl Call {
         name: &str,
         value: V,
         field: fn(&mut BucketConfig) -> &mut V,
-    ) -> Answer<T> {
+    ) -> OperationResult<T> {
         let summary = format!(
             "{name}={}",
             serde_json::to_string(&value).map_err(Error::internal)?
@@ -100,7 +123,7 @@ impl Call {
 pub(super) async fn list_buckets(
     call: &Call,
     input: dto::ListBucketsInput,
-) -> Answer<dto::ListBucketsOutput> {
+) -> OperationResult<dto::ListBucketsOutput> {
     let dto::ListBucketsInput {
         continuation_token,
         max_buckets,
@@ -115,11 +138,7 @@ pub(super) async fn list_buckets(
     let after = continuation_token.unwrap_or_default();
     let found = call
         .service
-        .buckets_of(
-            &call.principal(),
-            call.freshness(),
-            (start, &after, limit + 1),
-        )
+        .buckets_of(&call.principal, &call.freshness, (start, &after, limit + 1))
         .await?;
     let continuation_token = found.get(limit).map(|_| found[limit - 1].name.clone());
     let listed = |bucket: Bucket| dto::Bucket {
@@ -134,21 +153,21 @@ pub(super) async fn list_buckets(
         owner: Some(call.owner()),
         prefix,
     };
-    document::answer(call, "ListAllMyBucketsResult", &list)
+    document::response("ListAllMyBucketsResult", &list)
 }
 
 /// Succeeds also if the bucket is there, because rclone creates it before every upload.
 pub(super) async fn create_bucket(
     call: &Call,
     input: dto::CreateBucketInput,
-) -> Answer<dto::CreateBucketOutput> {
+) -> OperationResult<dto::CreateBucketOutput> {
     let name = &input.bucket;
     check_place(name, "").map_err(Error::Object)?;
     let is_public = call.wants_public(&BucketConfig::default())? == Some(true);
     let has_locks = input.object_lock_enabled_for_bucket == Some(true);
     let tags = tags::of_new_bucket(call)?;
     if is_public || has_locks || tags.is_some() {
-        call.may(Right::Admin, Resource::Bucket(name))?;
+        call.check_right(Right::Admin, Resource::Bucket(name))?;
         call.audit(format!("public={is_public} lock={has_locks}"));
     }
     let change = |config: &mut BucketConfig| {
@@ -160,7 +179,7 @@ pub(super) async fn create_bucket(
     if !call
         .service
         .buckets
-        .make(&call.principal(), name, change)
+        .make(&call.principal, name, change)
         .await?
     {
         let config = call.bucket(name).await?.config;
@@ -183,41 +202,42 @@ pub(super) async fn create_bucket(
 pub(super) async fn head_bucket(
     call: &Call,
     input: dto::HeadBucketInput,
-) -> Answer<dto::HeadBucketOutput> {
+) -> OperationResult<dto::HeadBucketOutput> {
     let config = call.bucket(&input.bucket).await?.config;
+    let mut headers = HeaderMap::new();
     if config.ignores_acls {
-        call.set_header(IGNORES_ACLS, true);
+        set_header(&mut headers, IGNORES_ACLS, "true");
     }
+    // Only an admin may learn from where the bucket is imported.
+    let resource = Resource::Bucket(&input.bucket);
     if let Some(import) = config.import
-        && call.service.allows(
-            &call.principal(),
-            Right::Admin,
-            Resource::Bucket(&input.bucket),
-        )
+        && call.service.allows(&call.principal, Right::Admin, resource)
     {
-        call.set_header(SOURCE_HEADER, import.source);
+        set_header(&mut headers, SOURCE_HEADER, &import.source);
     }
-    Ok(S3Response::new(dto::HeadBucketOutput {
+
+    let output = dto::HeadBucketOutput {
         bucket_region: Some(REGION.to_owned()),
         ..Default::default()
-    }))
+    };
+    Ok(S3Response::with_headers(output, headers))
 }
 
 pub(super) async fn delete_bucket(
     call: &Call,
     input: dto::DeleteBucketInput,
-) -> Answer<dto::DeleteBucketOutput> {
+) -> OperationResult<dto::DeleteBucketOutput> {
     call.service
         .buckets
-        .remove(&call.principal(), &input.bucket)
+        .remove(&call.principal, &input.bucket)
         .await?;
-    Ok(S3Response::new(Default::default()))
+    Ok(empty())
 }
 
 pub(super) async fn get_bucket_location(
     call: &Call,
     input: dto::GetBucketLocationInput,
-) -> Answer<dto::GetBucketLocationOutput> {
+) -> OperationResult<dto::GetBucketLocationOutput> {
     call.bucket(&input.bucket).await?;
     Ok(S3Response::new(dto::GetBucketLocationOutput {
         location_constraint: Some(dto::BucketLocationConstraint::from_static(REGION)),

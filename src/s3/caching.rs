@@ -14,30 +14,34 @@ use actix_web::http::Method;
 use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_schema::buckets::import::STORED_HEADERS;
-use gossip_cdn_service::auth::Exposure;
+use gossip_cdn_service::auth::{Exposure, is_public};
 use gossip_cdn_service::buckets::BucketConfig;
 
-use super::Call;
+use super::access::AccessCheck;
 use super::marks::bucket_in_host;
+use super::request::Request;
 
 /// The stored headers that control caching.
 pub(super) const CACHE_HEADERS: [&str; 2] = ["cache-control", "expires"];
 
-/// Lets a public object keep its caching headers, even if the client's key was enough to read it.
-pub(super) fn allow_if_public(call: &Call, config: &BucketConfig, object: &Object) {
-    let has_header = CACHE_HEADERS
+/// Returns whether a download keeps its caching headers because its object is public, even if the
+/// client's key was enough to read it. Returns false if the response has no such headers.
+pub(super) fn keeps_cache_headers(
+    request: &Request,
+    config: &BucketConfig,
+    object: &Object,
+) -> bool {
+    let has_stored_header = CACHE_HEADERS
         .iter()
         .any(|name| object.headers.contains_key(*name));
-    if (has_header || call.parameter("response-cache-control").is_some())
-        && gossip_cdn_service::auth::is_public(config, object)
-    {
-        call.exposure.set(Exposure::Public);
-    }
+    let has_requested_header = request.parameter("response-cache-control").is_some();
+    (has_stored_header || has_requested_header) && is_public(config, object)
 }
 
-/// Sets the caching headers of a finished response.
-pub(super) fn restrict(call: &Call, headers: &mut HeaderMap) {
-    if call.access_key.get().is_none() && bucket_in_host(&call.request).is_none() {
+/// Sets the caching headers of a finished response, by the rules of this module.
+pub(super) fn restrict(access: &AccessCheck, exposure: Exposure, headers: &mut HeaderMap) {
+    let request = &access.request;
+    if !access.has_named_key() && bucket_in_host(&request.http).is_none() {
         headers.insert(
             header::CACHE_CONTROL,
             const { HeaderValue::from_static("no-store") },
@@ -45,19 +49,22 @@ pub(super) fn restrict(call: &Call, headers: &mut HeaderMap) {
         headers.remove(header::EXPIRES);
         return;
     }
+
     headers.insert(
         header::VARY,
         const { HeaderValue::from_static("Authorization, Origin") },
     );
-    if call.request.method() == Method::HEAD && call.header("authorization").is_some() {
+    if request.http.method() == Method::HEAD && request.header("authorization").is_some() {
         return;
     }
-    for (name, copy) in STORED_HEADERS {
+
+    // The stored values may be replaced below, so an import reads them under other names.
+    for (name, other_name) in STORED_HEADERS {
         if let Some(value) = headers.get(name).cloned() {
-            headers.insert(HeaderName::from_static(copy), value);
+            headers.insert(HeaderName::from_static(other_name), value);
         }
     }
-    call.exposure.get().restrict_caching(headers);
+    exposure.restrict_caching(headers);
     if !headers.contains_key(header::CACHE_CONTROL) {
         // A public bucket may become private, so a cache must ask again.
         headers.insert(

@@ -14,59 +14,75 @@ use gossip_cdn_protocol::model::blocks::upload::Digests;
 use gossip_cdn_protocol::model::object::checksum::{Algorithm, Checksum, ChecksumType, Digest};
 use gossip_cdn_server::pool::Permit;
 use gossip_cdn_service::Error;
-use s3s::StdError;
 use s3s::crypto::{Checksum as _, Md5};
+use s3s::{StdError, TrailingHeaders};
 
 pub(crate) use self::hashers::Checksummer;
-use super::Call;
 use super::errors::{ApiError, api_error};
+use super::request::{Call, Request};
 
-/// The beginning of the headers with checksums.
-pub(super) const CHECKSUM: &str = "x-amz-checksum-";
+/// The prefix of the headers with checksums.
+pub(super) const CHECKSUM_PREFIX: &str = "x-amz-checksum-";
 /// The header that says whether a checksum is that of all bytes, or that of the checksums of the
 /// parts.
-pub(super) const KIND: &str = "x-amz-checksum-type";
+pub(super) const CHECKSUM_TYPE: &str = "x-amz-checksum-type";
 /// The header with which SDKs name the algorithm of the checksum that they have computed.
 const SDK_ALGORITHM: &str = "x-amz-sdk-checksum-algorithm";
+/// The CRC32 of no bytes, in base64.
+const CRC32_OF_EMPTY_BODY: &str = "AAAAAA==";
 
 /// Why a body with large signed chunks was not read.
 pub(super) const NO_MEMORY: &str =
     "this client has used up its share of the memory for large signed chunks";
 
-/// Makes a value of `s3s` with an `Option<&Checksum>`. Its types have a field for each algorithm.
+/// Builds a structure of `s3s` from an `Option<&Checksum>` and its other fields. Such structures
+/// have one checksum field for each algorithm.
 macro_rules! with_checksum {
     ($checksum:expr, $name:ident { $($fields:tt)* }) => {{
-        let [checksum_crc32, checksum_crc32c, checksum_crc64nvme, checksum_sha1, checksum_sha256] = $crate::checksums::fields::of($checksum);
-        s3s::dto::$name { checksum_crc32, checksum_crc32c, checksum_crc64nvme, checksum_sha1, checksum_sha256, $($fields)* }
+        let [crc32, crc32c, crc64nvme, sha1, sha256] = $crate::checksums::fields::of($checksum);
+        s3s::dto::$name {
+            checksum_crc32: crc32,
+            checksum_crc32c: crc32c,
+            checksum_crc64nvme: crc64nvme,
+            checksum_sha1: sha1,
+            checksum_sha256: sha256,
+            $($fields)*
+        }
     }};
 }
 pub(crate) use with_checksum;
 
-/// The type of a multipart upload's checksum: the requested one if S3 supports it, or else the
-/// default.
-pub(super) fn multipart_kind(
+/// Returns the type of a multipart upload's checksum: the requested one, or else the algorithm's
+/// default. Fails if S3 does not support the requested type with that algorithm.
+pub(super) fn multipart_checksum_type(
     algorithm: Algorithm,
     requested: Option<&str>,
 ) -> Result<ChecksumType, ApiError> {
+    // The first type is the default.
     let supported: &[ChecksumType] = match crc_of(algorithm) {
         Some(CrcAlgorithm::Crc64Nvme) => &[ChecksumType::FullObject],
         Some(_) => &[ChecksumType::Composite, ChecksumType::FullObject],
         None => &[ChecksumType::Composite],
     };
-    let kind = supported
+    let Some(requested) = requested else {
+        return Ok(supported[0]);
+    };
+    if let Some(kind) = supported
         .iter()
-        .copied()
-        .find(|kind| requested.is_none_or(|requested| requested.eq_ignore_ascii_case(kind.name())));
-    kind.ok_or_else(|| {
-        let names: Vec<_> = supported.iter().map(|kind| kind.name()).collect();
-        api_error!(
-            InvalidRequest,
-            "With this algorithm, the checksum type must be {}.",
-            names.join(" or ")
-        )
-    })
+        .find(|kind| requested.eq_ignore_ascii_case(kind.name()))
+    {
+        return Ok(*kind);
+    }
+
+    let names: Vec<_> = supported.iter().map(|kind| kind.name()).collect();
+    Err(api_error!(
+        InvalidRequest,
+        "With this algorithm, the checksum type must be {}.",
+        names.join(" or ")
+    ))
 }
 
+/// Returns the name of an algorithm in `crc_fast`, or `None` if it is not a CRC.
 fn crc_of(algorithm: Algorithm) -> Option<CrcAlgorithm> {
     match algorithm {
         Algorithm::Crc32 => Some(CrcAlgorithm::Crc32IsoHdlc),
@@ -77,257 +93,276 @@ fn crc_of(algorithm: Algorithm) -> Option<CrcAlgorithm> {
     }
 }
 
-/// The checksum of several parts together, from the digest and the length of each. `None` unless it
-/// is a CRC.
-pub(super) fn combine(algorithm: Algorithm, parts: &[(Digest, u64)]) -> Option<Checksum> {
+/// Computes the CRC of consecutive parts from the digest and the length of each. Returns `None` if
+/// the algorithm is not a CRC.
+pub(super) fn combine_crcs(algorithm: Algorithm, parts: &[(Digest, u64)]) -> Option<Checksum> {
     let crc = crc_of(algorithm)?;
-    let number = |digest: &Digest| {
-        digest
-            .0
-            .iter()
-            .fold(0, |number, byte| number << 8 | u64::from(*byte))
-    };
-    let sum = parts.iter().fold(0, |before, (digest, length)| {
-        crc_fast::checksum_combine(crc, before, number(digest), *length)
-    });
-    Some(Checksum::new(
-        algorithm,
-        Digest(sum.to_be_bytes()[8 - algorithm.digest_size()..].to_vec()),
-    ))
+    let mut combined = 0;
+    for (digest, length) in parts {
+        combined = crc_fast::checksum_combine(crc, combined, as_number(digest), *length);
+    }
+
+    // A CRC of 32 bits is in the last four of these eight bytes.
+    let bytes = combined.to_be_bytes();
+    let digest = bytes[bytes.len() - algorithm.digest_size()..].to_vec();
+    Some(Checksum::new(algorithm, Digest(digest)))
 }
 
-/// The algorithm of the checksum that a request has, announces or asks for. Fails if it has several
-/// checksums, because only one would be verified.
-pub(super) fn requested_algorithm(call: &Call) -> Result<Option<Algorithm>, ApiError> {
-    let named = |header| {
-        requested(call, header)
-            .filter(|name| !name.is_empty())
-            .map(algorithm_named)
-            .transpose()
-    };
-    let asked = named("x-amz-checksum-algorithm")?.or(named(SDK_ALGORITHM)?);
-    let announced = named("x-amz-trailer")?;
-    let is_sent = |algorithm: &Algorithm| {
-        announced == Some(*algorithm) || requested(call, algorithm.header()).is_some()
-    };
-    let mut sent = Algorithm::ALL.into_iter().filter(is_sent);
-    let first = sent.next();
+/// Reads the digest of a CRC as a big-endian number.
+fn as_number(Digest(bytes): &Digest) -> u64 {
+    let mut number = 0;
+    for byte in bytes {
+        number = (number << 8) | u64::from(*byte);
+    }
+    number
+}
+
+/// Returns the algorithm of the checksum that a request sends in a header or a trailer, or else the
+/// algorithm that it asks for. Fails if it sends several checksums, because only one would be
+/// verified.
+pub(super) fn requested_algorithm(request: &Request) -> Result<Option<Algorithm>, ApiError> {
+    let explicit = algorithm_in_header(request, "x-amz-checksum-algorithm")?;
+    let of_sdk = algorithm_in_header(request, SDK_ALGORITHM)?;
+    let of_trailer = algorithm_in_header(request, "x-amz-trailer")?;
+
+    let mut sent = Algorithm::ALL.into_iter().filter(|algorithm| {
+        of_trailer == Some(*algorithm) || checksum_header(request, algorithm.header()).is_some()
+    });
+    let first_sent = sent.next();
     if sent.next().is_some() {
         return Err(api_error!(
             InvalidRequest,
             "A request may have only one x-amz-checksum- header or trailer."
         ));
     }
-    Ok(first.or(asked))
+    Ok(first_sent.or(explicit).or(of_sdk))
 }
 
-/// The algorithm with that name, or with that header.
-fn algorithm_named(name: &str) -> Result<Algorithm, ApiError> {
-    let name = name.to_ascii_lowercase();
-    let known = Algorithm::ALL.into_iter().find(|known| {
-        known.header().trim_start_matches(CHECKSUM) == name.trim_start_matches(CHECKSUM)
-    });
-    known.ok_or_else(|| {
-        api_error!(
+/// Returns the algorithm that a header names, or `None` if the header is absent or empty. The value
+/// is either the algorithm's name, or the name of its checksum header.
+fn algorithm_in_header(request: &Request, header: &str) -> Result<Option<Algorithm>, ApiError> {
+    let value = match checksum_header(request, header) {
+        None | Some("") => return Ok(None),
+        Some(value) => value.to_ascii_lowercase(),
+    };
+    let name = value.trim_start_matches(CHECKSUM_PREFIX);
+
+    let algorithm = Algorithm::ALL
+        .into_iter()
+        .find(|algorithm| algorithm.header().trim_start_matches(CHECKSUM_PREFIX) == name);
+    if algorithm.is_none() {
+        return Err(api_error!(
             InvalidRequest,
             "Unsupported checksum algorithm. Use one of {}.",
             Algorithm::ALL.map(Algorithm::name).join(", ")
-        )
-    })
+        ));
+    }
+    Ok(algorithm)
 }
 
-/// A header about checksums, which may be in the query of a presigned URL.
+/// Returns a header about checksums, which may also be in the query of a presigned URL.
 ///
 /// By default, the AWS SDK for JavaScript puts the CRC32 of an empty body into every URL that it
-/// presigns for an upload. That says nothing about the body that will be sent, so it does not
-/// count.
-pub(super) fn requested<'a>(call: &'a Call, name: &str) -> Option<&'a str> {
-    let placeholder = [
-        (SDK_ALGORITHM, "CRC32"),
-        (Algorithm::Crc32.header(), "AAAAAA=="),
-    ];
-    let is_placeholder = placeholder.iter().any(|(parameter, _)| *parameter == name)
-        && placeholder
-            .iter()
-            .all(|(parameter, value)| call.parameter(parameter) == Some(value));
+/// presigns for an upload. That says nothing about the body that will be sent, so it is ignored.
+pub(super) fn checksum_header<'a>(request: &'a Request, name: &str) -> Option<&'a str> {
+    let crc32_header = Algorithm::Crc32.header();
+    let is_placeholder = (name == SDK_ALGORITHM || name == crc32_header)
+        && request.parameter(SDK_ALGORITHM) == Some("CRC32")
+        && request.parameter(crc32_header) == Some(CRC32_OF_EMPTY_BODY);
     if is_placeholder {
-        call.header(name)
+        request.header(name)
     } else {
-        call.header_or_query(name)
+        request.header_or_query(name)
     }
 }
 
-/// Compares the checksum of a body with those in the request and in its trailers.
-pub(super) fn check_checksum(call: &Call, checksum: Option<&Checksum>) -> Result<(), ApiError> {
-    let trailers = call
-        .trailers
-        .take()
-        .and_then(|trailers| trailers.take())
-        .unwrap_or_default();
-    if let Some(other) = trailers.keys().find(|trailer| {
-        checksum.is_none_or(|checksum| trailer.as_str() != checksum.algorithm.header())
-    }) {
+/// Compares the computed checksum of a body with the one in the request's headers or trailers.
+/// Fails also if an announced trailer is missing, or if there is any other trailer.
+pub(super) fn check_checksum(
+    request: &Request,
+    trailers: Option<&TrailingHeaders>,
+    computed: Option<&Checksum>,
+) -> Result<(), ApiError> {
+    let trailers = trailers.and_then(TrailingHeaders::take).unwrap_or_default();
+    let expected_name = computed.map(|checksum| checksum.algorithm.header());
+    if let Some(other) = trailers
+        .keys()
+        .find(|name| Some(name.as_str()) != expected_name)
+    {
         return Err(api_error!(
             InvalidRequest,
             "The trailer {other} is not the checksum that x-amz-trailer names; nothing was \
              written."
         ));
     }
-    let Some(checksum) = checksum else {
+    let Some(computed) = computed else {
         return Ok(());
     };
-    let name = checksum.algorithm.header();
-    let sum = &checksum.to_string();
-    let is_missing = trailers.is_empty() && call.header("x-amz-trailer").is_some();
-    if is_missing
-        || trailers.values().any(|sent| sent != sum)
-        || requested(call, name).is_some_and(|sent| sent != sum)
-    {
+
+    let name = computed.algorithm.header();
+    let value = &computed.to_string();
+    let is_trailer_missing = trailers.is_empty() && request.header("x-amz-trailer").is_some();
+    let is_trailer_wrong = trailers.values().any(|sent| sent != value);
+    let is_header_wrong = checksum_header(request, name).is_some_and(|sent| sent != value);
+    if is_trailer_missing || is_trailer_wrong || is_header_wrong {
         return Err(bad_digest(name));
     }
     Ok(())
 }
 
-/// An MD5 as entity tags have it.
-pub(super) fn hex(md5: [u8; 16]) -> String {
+/// Formats an MD5 in hexadecimal digits, as in an entity tag.
+pub(super) fn md5_hex(md5: [u8; 16]) -> String {
     format!("{:032x}", u128::from_be_bytes(md5))
 }
 
-pub(super) fn bad_digest(name: &str) -> ApiError {
-    Error::Digest(name.to_owned()).into()
+/// Returns the error for a body that does not match the digest in that header.
+pub(super) fn bad_digest(header: &str) -> ApiError {
+    Error::Digest(header.to_owned()).into()
 }
 
-/// Compares the `Content-MD5` header, if there is one, with the body's MD5 in hexadecimal digits.
-pub(super) fn check_content_md5(call: &Call, md5: &str) -> Result<(), ApiError> {
-    let Some(sent) = call.header_or_query("content-md5") else {
+/// Compares the `Content-MD5` header, if there is one, with the computed MD5 of the body.
+pub(super) fn check_content_md5(request: &Request, computed: [u8; 16]) -> Result<(), ApiError> {
+    let Some(header) = request.header_or_query("content-md5") else {
         return Ok(());
     };
-    let sent = STANDARD
-        .decode(sent)
-        .ok()
-        .and_then(|sent| sent.try_into().ok())
-        .map(u128::from_be_bytes);
-    let sent =
-        sent.ok_or_else(|| api_error!(InvalidDigest, "Content-MD5 must be 16 bytes in base64."))?;
-    if format!("{sent:032x}") == md5 {
-        Ok(())
-    } else {
-        Err(bad_digest("Content-MD5"))
+    match STANDARD.decode(header) {
+        Ok(sent) if sent == computed => Ok(()),
+        Ok(sent) if sent.len() == computed.len() => Err(bad_digest("Content-MD5")),
+        Ok(_) | Err(_) => Err(api_error!(
+            InvalidDigest,
+            "Content-MD5 must be 16 bytes in base64."
+        )),
     }
 }
 
-/// Watches the bytes of an object or a part on their way to the store.
-pub(super) struct Intake<'a> {
+/// Computes the length and the digests of an object or a part while its bytes are stored, and
+/// compares them with those that the client has declared.
+pub(super) struct BodyVerifier<'a> {
     call: &'a Call,
-    /// The length that the client declared.
-    pub(super) announced: Option<u64>,
-    size: u64,
+    pub(super) declared_length: Option<u64>,
+    /// How many bytes have passed so far.
+    length: u64,
     md5: Md5,
     checksummer: Checksummer,
+    /// Counts towards the limit on concurrent uploads.
     _permit: Permit,
 }
 
-impl<'a> Intake<'a> {
-    /// Admits the body of the request. It gets a checksum by `algorithm`, unless the request names
-    /// another.
-    pub(super) async fn of_body(
+impl<'a> BodyVerifier<'a> {
+    /// Admits an upload of the request's own body, whose length is in its headers. The body gets a
+    /// checksum by `default_algorithm`, unless the request names another.
+    pub(super) async fn for_request(
         call: &'a Call,
-        algorithm: Option<Algorithm>,
+        default_algorithm: Option<Algorithm>,
     ) -> Result<Self, ApiError> {
-        let length = call
+        // The `Content-Length` of an `aws-chunked` body includes its framing.
+        let declared_length = call
+            .request
             .header("x-amz-decoded-content-length")
-            .or_else(|| call.header("content-length"));
-        Self::new(
-            call,
-            length.and_then(|length| length.parse().ok()),
-            algorithm,
-        )
-        .await
+            .or_else(|| call.request.header("content-length"))
+            .and_then(|length| length.parse().ok());
+        Self::new(call, declared_length, default_algorithm).await
     }
 
-    /// Admits so many bytes.
+    /// Admits an upload of `declared_length` bytes, or of an unknown length. The bytes get a
+    /// checksum by `default_algorithm`, unless the request names another.
     pub(super) async fn new(
         call: &'a Call,
-        announced: Option<u64>,
-        algorithm: Option<Algorithm>,
+        declared_length: Option<u64>,
+        default_algorithm: Option<Algorithm>,
     ) -> Result<Self, ApiError> {
         let blobs = &call.service.blobs;
-        let least = announced.unwrap_or_default();
-        blobs.check_size(least)?;
-        let checksummer = Checksummer::new(requested_algorithm(call)?.or(algorithm));
+        let min_length = declared_length.unwrap_or(0);
+        blobs.check_size(min_length)?;
+        let algorithm = requested_algorithm(&call.request)?.or(default_algorithm);
+        let permit = blobs.admit(call.request.client(), min_length).await?;
+
         Ok(Self {
             call,
-            announced,
-            size: 0,
+            declared_length,
+            length: 0,
             md5: Md5::new(),
-            checksummer,
-            _permit: blobs.admit(call.client(), least).await?,
+            checksummer: Checksummer::new(algorithm),
+            _permit: permit,
         })
     }
 
-    /// Counts a chunk and passes it on.
-    pub(super) fn take(&mut self, chunk: Result<Bytes, ApiError>) -> Result<Bytes, ApiError> {
-        let chunk = chunk?;
-        self.call.buffered.set(0);
-        self.size += chunk.len() as u64;
-        self.call.service.blobs.check_size(self.size)?;
+    /// Adds a chunk to the length and the digests, and returns it. Fails if the body is now too
+    /// long.
+    pub(super) fn update(&mut self, chunk: Bytes) -> Result<Bytes, ApiError> {
+        // `s3s` has passed on the bytes that it held.
+        self.call.request.body_memory.buffered.set(0);
+
+        self.length += chunk.len() as u64;
+        self.call.service.blobs.check_size(self.length)?;
         // The quotas admitted the upload by its declared length.
-        if let Some(announced) = self.announced.filter(|announced| self.size > *announced) {
+        if let Some(declared) = self.declared_length
+            && self.length > declared
+        {
             return Err(api_error!(
                 IncompleteBody,
-                "The body has more than the declared {announced} bytes; nothing was written."
+                "The body has more than the declared {declared} bytes; nothing was written."
             ));
         }
+
         self.md5.update(&chunk);
         self.checksummer.update(&chunk);
         Ok(chunk)
     }
 
-    /// Checks length and checksums. Returns the MD5 and the checksum.
+    /// Checks the length and the digests of the complete body, and returns the digests.
     pub(super) fn finish(self) -> Result<Digests, ApiError> {
-        let Self { call, size, .. } = self;
-        if let Some(announced) = self.announced.filter(|announced| *announced != size) {
+        let length = self.length;
+        if let Some(declared) = self.declared_length
+            && length != declared
+        {
             return Err(api_error!(
                 IncompleteBody,
-                "The body has {size} bytes, not the declared {announced}; nothing was written."
+                "The body has {length} bytes, not the declared {declared}; nothing was written."
             ));
         }
-        let digests = Digests {
-            md5: self.md5.finalize(),
-            checksum: self.checksummer.finish(),
-        };
-        // The digests of a copy's request are those of its empty body.
-        if call.header("x-amz-copy-source").is_none_or(str::is_empty) {
-            check_content_md5(call, &hex(digests.md5))?;
+
+        let request = &self.call.request;
+        let md5 = self.md5.finalize();
+        let checksum = self.checksummer.finish();
+        // The `Content-MD5` of a copy's request is that of its empty body.
+        let is_copy = request
+            .header("x-amz-copy-source")
+            .is_some_and(|source| !source.is_empty());
+        if !is_copy {
+            check_content_md5(request, md5)?;
         }
-        check_checksum(call, digests.checksum.as_ref())?;
-        Ok(digests)
+        check_checksum(request, self.call.trailers.as_ref(), checksum.as_ref())?;
+        Ok(Digests { md5, checksum })
     }
 }
 
-/// Why a body ended early. `s3s` does not export the types of these errors, so their texts have to
-/// do.
-pub(super) fn cut(error: StdError) -> ApiError {
-    match error.to_string() {
-        why if why.contains("Sha256Mismatch") => bad_digest("x-amz-content-sha256"),
-        why if why.contains("SignatureMismatch") => {
-            api_error!(
-                SignatureDoesNotMatch,
-                "A chunk of the body has an invalid signature; nothing was written."
-            )
-        }
-        why if why.contains(NO_MEMORY) => api_error!(
+/// Converts an error that has ended a body early. `s3s` does not export the types of these errors,
+/// so they are recognised by their texts.
+pub(super) fn body_error(error: StdError) -> ApiError {
+    let text = error.to_string();
+    if text.contains("Sha256Mismatch") {
+        bad_digest("x-amz-content-sha256")
+    } else if text.contains("SignatureMismatch") {
+        api_error!(
+            SignatureDoesNotMatch,
+            "A chunk of the body has an invalid signature; nothing was written."
+        )
+    } else if text.contains(NO_MEMORY) {
+        api_error!(
             SlowDown,
             "The upload was aborted, because {NO_MEMORY}. Try again later."
-        ),
-        why if why.contains("timed out") => api_error!(
+        )
+    } else if text.contains("timed out") {
+        api_error!(
             RequestTimeout,
             "The body arrived too slowly; nothing was written."
-        ),
-        why => api_error!(
+        )
+    } else {
+        api_error!(
             IncompleteBody,
-            "The request body could not be read completely ({why}); nothing was written."
-        ),
+            "The request body could not be read completely ({text}); nothing was written."
+        )
     }
 }
 
@@ -346,7 +381,7 @@ mod tests {
             };
             let sums = parts.map(|part| (sum(part).digest, part.len() as u64));
             assert_eq!(
-                combine(algorithm, &sums),
+                combine_crcs(algorithm, &sums),
                 Some(sum(&parts.concat())),
                 "{algorithm:?}"
             );

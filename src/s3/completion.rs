@@ -6,33 +6,41 @@ use gossip_cdn_protocol::model::blocks::upload::Upload;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::checksum::{Algorithm, Checksum, ChecksumType, Digest};
 use gossip_cdn_protocol::model::object::parts::Parts;
-use gossip_cdn_service::multipart::{Completed, Completion, NamedUpload, Progress, StoredPart};
+use gossip_cdn_service::multipart::{Completed, Completion, Progress, StoredPart};
 use gossip_cdn_service::{Error, Service};
 use s3s::crypto::{Checksum as _, Md5};
-use s3s::xml::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+use s3s::xml::{Deserialize as _, Deserializer};
 use s3s::{S3Response, dto};
 use tokio::task::spawn_blocking;
 
 use super::checksums::{
-    Checksummer, KIND, combine, fields, hex, requested, requested_algorithm, with_checksum,
+    CHECKSUM_TYPE, Checksummer, checksum_header, combine_crcs, fields, md5_hex,
+    requested_algorithm, with_checksum,
 };
-use super::conditions::{condition, unwritten, write_options};
+use super::conditions::{conditional_write_options, write_error};
 use super::errors::{ApiError, api_error};
-use super::read::tag_of;
-use super::{Answer, Call};
+use super::forward;
+use super::multipart::algorithm_of;
+use super::read::{checksum_of, etag_of};
+use super::request::{Call, Request};
+use super::response::OperationResult;
 
 /// Fewest bytes of a part that is not the last, as in S3.
 const MIN_PART: u64 = 5 << 20;
 
+/// Completes an upload, or repeats the response if an earlier request has completed it.
 pub(super) async fn complete_multipart_upload(
     call: &Call,
     input: dto::CompleteMultipartUploadInput,
-) -> Answer<dto::CompleteMultipartUploadOutput> {
-    let named = NamedUpload {
-        author: &call.principal(),
-        id: &input.upload_id,
-        bucket: &input.bucket,
-        key: &input.key,
+) -> OperationResult<dto::CompleteMultipartUploadOutput> {
+    let named = call.named_upload(&input.bucket, &input.key, &input.upload_id);
+    if let Some(response) = forward::completion(call, named).await? {
+        return Ok(response.into_response());
+    }
+
+    // `input` has no parts, because `s3s` cannot parse all their checksums.
+    let Some(listed_parts) = call.xml.as_deref().and_then(parse_part_list) else {
+        return Err(api_error!(MalformedXML, "The list of parts is not valid."));
     };
     let Completed {
         payload,
@@ -40,287 +48,287 @@ pub(super) async fn complete_multipart_upload(
         written,
     } = match call.service.multipart.begin_completion(named).await? {
         Progress::Completed(completed) => completed,
-        Progress::Open(completion) => complete(call, &input, completion).await?,
+        Progress::Open(completion) => {
+            complete(call, completion, &listed_parts, input.mpu_object_size).await?
+        }
     };
-    call.copies.set(Some(copies));
-    if let Some(object) = payload.object() {
-        call.set_written_headers(object, payload.size, written)?;
-    }
-    let e_tag = Some(tag_of(&payload));
-    let checksum = payload.object().and_then(|object| object.checksum.as_ref());
+
+    let headers = call.written_headers(Some(&payload), written, copies)?;
+    let checksum = checksum_of(&payload);
     let checksum_type =
         checksum.map(|checksum| dto::ChecksumType::from_static(checksum.kind().name()));
-    let seen = call.request.connection_info();
-    let location = Some(format!(
-        "{}://{}{}",
-        seen.scheme(),
-        seen.host(),
-        call.request.uri().path()
-    ));
-    let bucket = Some(input.bucket);
-    let key = Some(input.key);
-    Ok(S3Response::new(with_checksum!(
+    let output = with_checksum!(
         checksum,
         CompleteMultipartUploadOutput {
-            bucket,
-            key,
-            location,
-            e_tag,
+            bucket: Some(input.bucket),
+            key: Some(input.key),
+            location: Some(call.request.url()),
+            e_tag: Some(etag_of(&payload)),
             checksum_type,
             ..Default::default()
         }
-    )))
+    );
+    Ok(S3Response::with_headers(output, headers))
 }
 
-/// The same for a request that `s3s` has authenticated, but cannot parse. `xml` is from
-/// [`fields::incoming_xml`].
-pub(super) async fn complete_from_xml(
-    call: &Call,
-    xml: &str,
-) -> Result<s3s::HttpResponse, ApiError> {
-    let parts = dto::CompletedMultipartUpload::deserialize(&mut Deserializer::new(xml.as_bytes()));
-    let size = call
-        .header("x-amz-mp-object-size")
-        .map(str::parse)
-        .transpose();
-    let input = dto::CompleteMultipartUploadInput {
-        bucket: call.bucket_name.get().cloned().unwrap_or_default(),
-        key: call.key.get().cloned().unwrap_or_default(),
-        upload_id: call.parameter("uploadId").unwrap_or_default().to_owned(),
-        multipart_upload: Some(
-            parts.map_err(|_| api_error!(MalformedXML, "The list of parts is not valid."))?,
-        ),
-        mpu_object_size: size
-            .map_err(|_| api_error!(InvalidArgument, "x-amz-mp-object-size must be a number."))?,
-        ..Default::default()
-    };
-    let mut body = Vec::new();
-    complete_multipart_upload(call, input)
-        .await?
-        .output
-        .serialize(&mut Serializer::new(&mut body))
-        .map_err(Error::internal)?;
-    call.set_header("content-type", "application/xml");
-    Ok(s3s::HttpResponse::new(body.into()))
+/// Parses the list of parts in the body of the request. Returns `None` if it is malformed.
+fn parse_part_list(xml: &[u8]) -> Option<Vec<dto::CompletedPart>> {
+    let xml = fields::incoming_xml(str::from_utf8(xml).ok()?);
+    let mut deserializer = Deserializer::new(xml.as_bytes());
+    let list = dto::CompletedMultipartUpload::deserialize(&mut deserializer).ok()?;
+    deserializer.expect_eof().ok()?;
+    Some(list.parts.unwrap_or_default())
 }
 
-/// Publishes the object.
+/// Checks the parts and the size that the client has declared, and writes the object that these
+/// parts make.
 async fn complete(
     call: &Call,
-    input: &dto::CompleteMultipartUploadInput,
     mut completion: Box<Completion>,
+    listed_parts: &[dto::CompletedPart],
+    declared_size: Option<i64>,
 ) -> Result<Completed, ApiError> {
-    let named = input
-        .multipart_upload
-        .as_ref()
-        .and_then(|upload| upload.parts.as_deref())
-        .unwrap_or_default();
-    completion.parts = choose(named, &completion.parts)?;
+    completion.parts = choose_parts(listed_parts, &completion.parts)?;
     let size: u64 = completion.parts.iter().map(|part| part.extent.size).sum();
-    if input
-        .mpu_object_size
-        .is_some_and(|announced| announced.try_into() != Ok(size))
+    if let Some(declared_size) = declared_size
+        && u64::try_from(declared_size) != Ok(size)
     {
         return Err(api_error!(
             InvalidRequest,
             "The parts total {size} bytes, which does not match x-amz-mp-object-size."
         ));
     }
-    let sent = expect_checksum(call, &mut completion.upload)?;
-    let options = write_options(call, condition(call)?);
-    let object = describe(&call.service, &completion, sent).await?;
+
+    let expected_checksum = agree_on_checksum(&call.request, &mut completion.upload)?;
+    let options = conditional_write_options(call)?;
+    let object = completed_object(&call.service, &completion, expected_checksum).await?;
     call.service
         .multipart
-        .complete(call.principal(), completion, object, options)
+        .complete(call.principal.clone(), completion, object, options)
         .await
-        .map_err(|error| unwritten(call, error))
+        .map_err(|error| write_error(&call.request, error))
 }
 
-/// Returns the checksum that the request expects, and notes its algorithm in the upload. Fails if
-/// the request names an algorithm or a type of checksum that the object will not have.
-fn expect_checksum(call: &Call, upload: &mut Upload) -> Result<Option<String>, ApiError> {
-    let algorithm = requested_algorithm(call)?;
-    let wanted_kind = call.header_or_query(KIND).filter(|kind| !kind.is_empty());
-    let sent = algorithm.and_then(|algorithm| requested(call, algorithm.header()));
-    if let Some((algorithm, sum)) = algorithm.zip(sent) {
-        let is_composite = sum.contains('-') || wanted_kind == Some(ChecksumType::Composite.name());
-        let implied = if is_composite {
-            ChecksumType::Composite
-        } else {
-            ChecksumType::FullObject
+/// Returns the checksum that the client expects the object to have, if it has sent one. The
+/// algorithm of that checksum replaces the one in `upload`. Fails if the request names an algorithm
+/// or a type of checksum that the object will not have.
+fn agree_on_checksum<'a>(
+    request: &'a Request,
+    upload: &mut Upload,
+) -> Result<Option<&'a str>, ApiError> {
+    let algorithm = requested_algorithm(request)?;
+    let requested_type = request
+        .header_or_query(CHECKSUM_TYPE)
+        .filter(|name| !name.is_empty());
+    let expected = algorithm.and_then(|algorithm| checksum_header(request, algorithm.header()));
+
+    if let Some(algorithm) = algorithm
+        && let Some(expected) = expected
+    {
+        // A composite checksum ends with a hyphen and the number of parts.
+        let is_composite =
+            expected.contains('-') || requested_type == Some(ChecksumType::Composite.name());
+        let checksum_type = match upload.checksum {
+            Some((_, planned_type)) => planned_type,
+            None if is_composite => ChecksumType::Composite,
+            None => ChecksumType::FullObject,
         };
-        upload.checksum = Some((algorithm, upload.checksum.map_or(implied, |(_, kind)| kind)));
+        upload.checksum = Some((algorithm, checksum_type));
     }
-    let (planned_algorithm, planned_kind) = upload.checksum.unzip();
-    let has_algorithm = algorithm.is_none() || algorithm == planned_algorithm;
-    let has_kind = wanted_kind.is_none_or(|wanted| {
-        planned_kind.is_some_and(|kind| kind.name().eq_ignore_ascii_case(wanted))
-    });
-    if has_algorithm && has_kind {
-        Ok(sent.map(str::to_owned))
-    } else {
-        Err(api_error!(
+
+    let agrees = match upload.checksum {
+        Some((planned_algorithm, planned_type)) => {
+            algorithm.is_none_or(|algorithm| algorithm == planned_algorithm)
+                && requested_type.is_none_or(|name| name.eq_ignore_ascii_case(planned_type.name()))
+        }
+        None => algorithm.is_none() && requested_type.is_none(),
+    };
+    if !agrees {
+        return Err(api_error!(
             InvalidRequest,
             "The upload was created with another algorithm or type of checksum."
-        ))
+        ));
     }
+    Ok(expected)
 }
 
-/// The parts that the client names, if they can make an object.
-fn choose(
-    named: &[dto::CompletedPart],
-    stored: &[StoredPart],
+/// Returns the stored parts that the client has listed. Fails if the list is empty or out of order,
+/// or if a part is missing, differs from its entry, or is too small.
+fn choose_parts(
+    listed_parts: &[dto::CompletedPart],
+    stored_parts: &[StoredPart],
 ) -> Result<Vec<StoredPart>, ApiError> {
-    if !named.is_sorted_by_key(|part| part.part_number) {
+    if !listed_parts.is_sorted_by_key(|part| part.part_number) {
         return Err(api_error!(
             InvalidPartOrder,
             "The parts must be listed in ascending order of part number."
         ));
     }
-    // A client that sent a part again may list it again. The last entry counts.
-    let named = named
-        .chunk_by(|one, other| one.part_number == other.part_number)
-        .filter_map(<[_]>::last);
-    let parts = named.map(|named| {
-        let number = named.part_number.unwrap_or_default();
-        let tag = named.e_tag.as_ref().map(dto::ETag::value);
-        let part = stored
-            .binary_search_by_key(&number, |part| part.number.into())
-            .ok()
-            .map(|at| stored[at].clone());
-        let part =
-            part.filter(|part| tag == Some(&hex(part.digests.md5)) && has_checksums(part, named));
-        part.ok_or_else(|| {
-            api_error!(
-                InvalidPart,
-                "Part {number} was not uploaded, or its ETag or checksum does not match."
-            )
-        })
-    });
-    let parts = parts.collect::<Result<Vec<_>, _>>()?;
-    let (_, others) = parts
-        .split_last()
-        .ok_or_else(|| api_error!(MalformedXML, "The request must list at least one part."))?;
-    match others.iter().find(|part| part.extent.size < MIN_PART) {
-        Some(part) => Err(api_error!(
+
+    let mut parts = Vec::new();
+    for entries in listed_parts.chunk_by(|first, second| first.part_number == second.part_number) {
+        // A client that sent a part again may list it again. The last entry counts.
+        if let Some(listed) = entries.last() {
+            parts.push(find_part(listed, stored_parts)?.clone());
+        }
+    }
+
+    let Some((_, all_but_last)) = parts.split_last() else {
+        return Err(api_error!(
+            MalformedXML,
+            "The request must list at least one part."
+        ));
+    };
+    if let Some(part) = all_but_last.iter().find(|part| part.extent.size < MIN_PART) {
+        return Err(api_error!(
             EntityTooSmall,
             "Part {} is smaller than 5 MiB. Only the last part may be smaller.",
             part.number
-        )),
-        None => Ok(parts),
+        ));
     }
+    Ok(parts)
 }
 
-/// Whether a part was uploaded with every checksum that the client lists for it.
-fn has_checksums(part: &StoredPart, named: &dto::CompletedPart) -> bool {
-    let listed = [
-        &named.checksum_crc32,
-        &named.checksum_crc32c,
-        &named.checksum_crc64nvme,
-        &named.checksum_sha1,
-        &named.checksum_sha256,
+/// Finds the stored part that has the number, the entity tag and the checksums of an entry in the
+/// client's list. `stored_parts` is sorted by number.
+fn find_part<'a>(
+    listed: &dto::CompletedPart,
+    stored_parts: &'a [StoredPart],
+) -> Result<&'a StoredPart, ApiError> {
+    let number = listed.part_number.unwrap_or_default();
+    if let Ok(index) = stored_parts.binary_search_by_key(&number, |part| part.number.into()) {
+        let part = &stored_parts[index];
+        let listed_etag = listed.e_tag.as_ref().map(dto::ETag::value);
+        if listed_etag == Some(&md5_hex(part.digests.md5)) && has_checksums(part, listed) {
+            return Ok(part);
+        }
+    }
+    Err(api_error!(
+        InvalidPart,
+        "Part {number} was not uploaded, or its ETag or checksum does not match."
+    ))
+}
+
+/// Returns whether a part was uploaded with every checksum that the client lists for it.
+fn has_checksums(part: &StoredPart, listed: &dto::CompletedPart) -> bool {
+    let listed_fields = [
+        &listed.checksum_crc32,
+        &listed.checksum_crc32c,
+        &listed.checksum_crc64nvme,
+        &listed.checksum_sha1,
+        &listed.checksum_sha256,
     ];
-    let mut pairs = listed
+    let stored_fields = fields::of(part.digests.checksum.as_ref());
+    listed_fields
         .into_iter()
-        .zip(fields::of(part.digests.checksum.as_ref()));
-    pairs.all(|(listed, stored)| listed.as_ref().is_none_or(String::is_empty) || *listed == stored)
+        .zip(stored_fields)
+        .all(|(listed, stored)| match listed.as_deref() {
+            None | Some("") => true,
+            Some(_) => *listed == stored,
+        })
 }
 
-/// The object that the parts make. `sent` is the checksum that the client expects.
-async fn describe(
+/// Returns the object that the parts make, with its checksum and its entity tag. Fails if the
+/// checksum differs from the one that the client expects.
+async fn completed_object(
     service: &Service,
     completion: &Completion,
-    sent: Option<String>,
+    expected_checksum: Option<&str>,
 ) -> Result<Object, Error> {
     let Completion { upload, parts, .. } = completion;
     let mut object = upload.object.clone();
-    if let Some((algorithm, kind)) = upload.checksum {
-        let sum = match kind {
-            ChecksumType::Composite => sum_of_sums(algorithm, parts)?,
-            ChecksumType::FullObject => sum_of_bytes(service, algorithm, completion).await?,
+    if let Some((algorithm, checksum_type)) = upload.checksum {
+        let checksum = match checksum_type {
+            ChecksumType::Composite => composite_checksum(algorithm, parts)?,
+            ChecksumType::FullObject => {
+                full_object_checksum(service, algorithm, completion).await?
+            }
         };
-        let sum = sum.ok_or_else(|| Error::internal("a checksum has no value"))?;
-        // Some clients leave out the number of parts.
-        if sent.is_some_and(|sent| {
-            !sent.is_empty() && sent.split('-').next() != Some(&sum.digest.to_string())
-        }) {
+        let checksum = checksum.ok_or_else(|| Error::internal("a checksum has no value"))?;
+        if let Some(expected) = expected_checksum
+            && !expected.is_empty()
+            && !has_digest(expected, &checksum.digest)
+        {
             return Err(Error::Digest(algorithm.header().to_owned()));
         }
-        object.checksum = Some(sum);
+        object.checksum = Some(checksum);
     }
+
+    // As in S3, the entity tag is the MD5 of the parts' MD5s, followed by the number of parts. An
+    // imported object has its tag already.
     object.part_md5s = Digest(parts.iter().flat_map(|part| part.digests.md5).collect());
-    object.etag.get_or_insert_with(|| {
-        format!(
-            "{}-{}",
-            hex(Md5::checksum(&object.part_md5s.0)),
-            parts.len()
-        )
-    });
-    let algorithm = upload.checksum.map(|(algorithm, _)| algorithm);
-    object.parts = Parts::new(
-        algorithm,
-        parts
-            .iter()
-            .map(|part| (part.extent.size, part.digests.checksum.as_ref())),
-    );
+    if object.etag.is_none() {
+        let md5 = md5_hex(Md5::checksum(&object.part_md5s.0));
+        object.etag = Some(format!("{md5}-{}", parts.len()));
+    }
+
+    let sizes_and_checksums = parts
+        .iter()
+        .map(|part| (part.extent.size, part.digests.checksum.as_ref()));
+    object.parts = Parts::new(algorithm_of(upload), sizes_and_checksums);
     object.validate().map_err(Error::Object)?;
     Ok(object)
 }
 
-/// The checksum of all bytes. It reads the parts only if theirs do not determine it.
-async fn sum_of_bytes(
+/// Returns whether the text of a checksum has that digest. The number of parts after its hyphen is
+/// ignored, because some clients leave it out.
+fn has_digest(text: &str, digest: &Digest) -> bool {
+    text.split('-').next() == Some(&digest.to_string())
+}
+
+/// Computes the checksum of all bytes of the object. Reads the parts only if it cannot combine
+/// their own checksums.
+async fn full_object_checksum(
     service: &Service,
     algorithm: Algorithm,
-    Completion { upload, parts, .. }: &Completion,
+    completion: &Completion,
 ) -> Result<Option<Checksum>, Error> {
-    let sums: Option<Vec<_>> = parts
+    let digests_and_sizes: Option<Vec<_>> = completion
+        .parts
         .iter()
         .map(|part| Some((digest_of(algorithm, part)?.clone(), part.extent.size)))
         .collect();
-    if let Some(sum) = spawn_blocking(move || combine(algorithm, &sums?))
+    let combined = spawn_blocking(move || combine_crcs(algorithm, &digests_and_sizes?))
         .await
-        .map_err(Error::internal)?
-    {
-        return Ok(Some(sum));
+        .map_err(Error::internal)?;
+    if combined.is_some() {
+        return Ok(combined);
     }
+
     let mut checksummer = Checksummer::new(Some(algorithm));
-    for part in parts {
-        let mut bytes = Box::pin(
-            service
-                .open_part(upload, part)
-                .await?
-                .stream(0..part.extent.size),
-        );
-        while let Some(chunk) = bytes.try_next().await.map_err(|_| Error::NoHolder)? {
+    for part in &completion.parts {
+        let opened = service.open_part(&completion.upload, part).await?;
+        let mut chunks = Box::pin(opened.stream(0..part.extent.size));
+        while let Some(chunk) = chunks.try_next().await.map_err(|_| Error::NoHolder)? {
             checksummer.update(&chunk);
         }
     }
     Ok(checksummer.finish())
 }
 
-/// The checksum of a part, if it was uploaded with that algorithm.
+/// Returns the digest of a part's checksum, if the part was uploaded with that algorithm.
 fn digest_of(algorithm: Algorithm, part: &StoredPart) -> Option<&Digest> {
-    part.digests
-        .checksum
-        .as_ref()
-        .filter(|checksum| checksum.algorithm == algorithm)
-        .map(|checksum| &checksum.digest)
+    let checksum = part.digests.checksum.as_ref()?;
+    (checksum.algorithm == algorithm).then_some(&checksum.digest)
 }
 
-/// The composite checksum.
-fn sum_of_sums(algorithm: Algorithm, parts: &[StoredPart]) -> Result<Option<Checksum>, Error> {
+/// Computes the checksum of the parts' checksums. Fails if a part has none of that algorithm.
+fn composite_checksum(
+    algorithm: Algorithm,
+    parts: &[StoredPart],
+) -> Result<Option<Checksum>, Error> {
     let mut checksummer = Checksummer::new(Some(algorithm));
     for part in parts {
-        let other = || {
-            Error::Part(format!(
+        let Some(Digest(bytes)) = digest_of(algorithm, part) else {
+            return Err(Error::Part(format!(
                 "Part {} uses a different checksum algorithm than the multipart upload.",
                 part.number
-            ))
+            )));
         };
-        checksummer.update(&digest_of(algorithm, part).ok_or_else(other)?.0);
+        checksummer.update(bytes);
     }
-    Ok(checksummer.finish().map(|sum| Checksum {
+    Ok(checksummer.finish().map(|checksum| Checksum {
         part_count: parts.len().try_into().ok(),
-        ..sum
+        ..checksum
     }))
 }

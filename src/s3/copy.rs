@@ -13,174 +13,264 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _};
+use futures_util::StreamExt as _;
+use futures_util::stream::LocalBoxStream;
 use gossip_cdn_protocol::Payload;
 use gossip_cdn_protocol::model::object::Object;
-use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::object::checksum::{Checksum, ChecksumType};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::read::Found;
+use http1::HeaderMap;
 use s3s::{S3Response, dto};
 
 use super::buckets::encryption;
-use super::checksums::{Intake, requested_algorithm, with_checksum};
-use super::conditions::{is_modified, source_preconditions};
+use super::checksums::{BodyVerifier, requested_algorithm, with_checksum};
+use super::conditions::{conditional_write_options, is_modified, source_preconditions};
+use super::errors::details::ErrorSubject;
 use super::errors::{ApiError, api_error};
-use super::read::{checksum_of, find, tag_of};
-use super::write::{acknowledge, described, md5_tag, put, target_of, write_version};
-use super::{Answer, Call, forward, timestamp};
+use super::read::{checksum_of, etag_of, find_readable, non_null_version_id};
+use super::request::{Call, Request};
+use super::response::{OperationResult, set_header, with_headers};
+use super::write::{
+    NewObject, acknowledge, md5_etag, new_object, store_object, write_target, write_version,
+};
+use super::{forward, timestamp};
 
 /// A copy of more bytes is made at a node that has them. A guess: fetching fewer takes no longer
 /// than finding that node.
-const FETCHED_MAX: u64 = 1 << 20;
+const MAX_FETCHED: u64 = 1 << 20;
+
+type CopyResponse = S3Response<dto::CopyObjectOutput>;
+
+/// The metadata that a CopyObject request asks for.
+struct CopyMetadata {
+    /// What the headers of the request describe.
+    requested: NewObject,
+    /// Whether the copy gets the stored headers and the media type of its source instead.
+    keeps_headers: bool,
+    /// Whether the copy gets the tags of its source instead.
+    keeps_tags: bool,
+}
+
+impl CopyMetadata {
+    /// Returns the metadata of a copy of `source`.
+    fn for_source(&self, source: &Payload) -> NewObject {
+        let mut new = self.requested.clone();
+        let original = source.object();
+        if self.keeps_headers
+            && let Some(original) = original
+        {
+            new.object.headers.clone_from(&original.headers);
+            new.media_type.clone_from(&source.media_type);
+        }
+        if self.keeps_tags {
+            new.object.tags = original
+                .map(|original| original.tags.clone())
+                .unwrap_or_default();
+        }
+        new
+    }
+}
 
 pub(super) async fn copy_object(
     call: &Call,
     input: dto::CopyObjectInput,
-) -> Answer<dto::CopyObjectOutput> {
-    let dto::CopyObjectInput {
-        bucket,
-        key,
-        copy_source,
-        metadata_directive,
-        ..
-    } = input;
-    let requested = described(call, &bucket, &key).await?;
-    let keeps_headers = metadata_directive
-        .is_none_or(|directive| directive.as_str() != dto::MetadataDirective::REPLACE);
-    let keeps_tags = call.header_or_query("x-amz-tagging-directive") != Some("REPLACE");
-    let describe = |source: &Payload| {
-        let (mut object, mut media_type) = requested.clone();
-        if let Some(original) = source.object().filter(|_| keeps_headers) {
-            (object.headers, media_type) = (original.headers.clone(), source.media_type.clone());
-        }
-        if keeps_tags {
-            object.tags = source
-                .object()
-                .map(|original| original.tags.clone())
-                .unwrap_or_default();
-        }
-        (object, media_type)
+) -> OperationResult<dto::CopyObjectOutput> {
+    let request = &call.request;
+    let replaces_headers = input
+        .metadata_directive
+        .is_some_and(|directive| directive.as_str() == dto::MetadataDirective::REPLACE);
+    let metadata = CopyMetadata {
+        requested: new_object(call, &input.bucket, &input.key).await?,
+        keeps_headers: !replaces_headers,
+        keeps_tags: request.header_or_query("x-amz-tagging-directive") != Some("REPLACE"),
     };
-    let found = find_source(call, &copy_source).await?;
-    let source_id = found
-        .payload
-        .object()
-        .map(|object| object.version_id())
-        .filter(|id| *id != ObjectVersionId::Null);
-    source_id.inspect(|id| call.set_header("x-amz-copy-source-version-id", id));
+    let source = find_source(call, &input.copy_source).await?;
+
+    let mut headers = HeaderMap::new();
+    if let Some(id) = non_null_version_id(&source.payload) {
+        set_header(
+            &mut headers,
+            "x-amz-copy-source-version-id",
+            &id.to_string(),
+        );
+    }
+
+    let is_onto_itself = source.blob == call.service.buckets.id(&input.bucket, &input.key);
+    if is_onto_itself && !replaces_headers && !asks_for_change(request, &input.copy_source) {
+        let error = api_error!(
+            InvalidRequest,
+            "Copying an object onto itself requires x-amz-metadata-directive: REPLACE."
+        );
+        return Err(error.with_headers(headers));
+    }
+    with_headers(copy(call, source, &metadata).await, headers)
+}
+
+/// Returns whether a copy names a version, a storage class or an encryption. An object may then be
+/// copied onto itself, even if it keeps its headers.
+fn asks_for_change(request: &Request, source: &dto::CopySource) -> bool {
     let names_version = matches!(
-        copy_source,
+        source,
         dto::CopySource::Bucket {
             version_id: Some(_),
             ..
         }
     );
-    let changes = !keeps_headers
-        || names_version
-        || ["x-amz-storage-class", encryption::HEADER]
-            .iter()
-            .any(|name| call.header_or_query(name).is_some());
-    if !changes && found.blob == call.service.buckets.id(&bucket, &key) {
-        return Err(api_error!(
-            InvalidRequest,
-            "Copying an object onto itself requires x-amz-metadata-directive: REPLACE."
-        ));
+    names_version
+        || request.header_or_query("x-amz-storage-class").is_some()
+        || request.header_or_query(encryption::HEADER).is_some()
+}
+
+/// Copies `source`. Reads its bytes only if the copy cannot share its blocks.
+async fn copy(
+    call: &Call,
+    source: Found,
+    metadata: &CopyMetadata,
+) -> Result<CopyResponse, ApiError> {
+    let new = metadata.for_source(&source.payload);
+    match Box::pin(copy_by_reference(call, &source, new)).await? {
+        Some(response) => Ok(response),
+        None => Box::pin(copy_by_reading(call, source, metadata)).await,
     }
-    let (e_tag, checksum) = if refer_to(call, &found, describe(&found.payload)).await? {
-        (
-            Some(tag_of(&found.payload)),
-            checksum_of(&found.payload).cloned(),
-        )
-    } else {
-        let (source, size, bytes) = open_source(call, found, |source| Ok(0..source.size)).await?;
-        let intake = Intake::new(
-            call,
-            Some(size),
-            checksum_of(&source).map(|checksum| checksum.algorithm),
-        )
+}
+
+/// Writes a copy that shares the blocks of `source`, or forwards the request to a node that has
+/// them. Returns `None` if the source must be read instead.
+async fn copy_by_reference(
+    call: &Call,
+    source: &Found,
+    mut new: NewObject,
+) -> Result<Option<CopyResponse>, ApiError> {
+    let blobs = &call.service.blobs;
+    let payload = &source.payload;
+    if let Some(original) = payload.object() {
+        copy_digests(original, &mut new.object);
+    }
+    source.release();
+
+    // A copy that will be refused must not make this node fetch its source.
+    blobs.check_size(payload.size)?;
+    let demand = || Some(blobs.quotas.demand_of(&new.object));
+    blobs
+        .quotas
+        .meter(&call.principal, Some(payload.size), demand)
         .await?;
-        let digests = put(call, describe(&source), intake, bytes).await?;
-        (md5_tag(&digests), digests.checksum)
+    if needs_new_checksum(&call.request, new.object.checksum.as_ref())? {
+        return Ok(None);
+    }
+
+    let _permit = blobs.admit(call.request.client(), 0).await?;
+    let target = write_target(call, &new.object)?;
+    let respond = |result| {
+        let headers = acknowledge(call, result)?;
+        Ok(Some(copy_response(
+            call,
+            etag_of(payload),
+            checksum_of(payload),
+            headers,
+        )))
     };
+
+    // Between strong buckets, the blocks can stay where they are.
+    if let Some(kept) = blobs.take_over(source, payload.extent(), target).await? {
+        let options = conditional_write_options(call)?;
+        let result = write_version(call, new.clone(), kept, options).await;
+        if !matches!(result, Err(Error::SourceGone)) {
+            return respond(result);
+        }
+    }
+
+    if is_better_forwarded(call, payload, &new.object.bucket)?
+        && let Some(response) = forward::copy(call, source.blob).await?
+    {
+        return Ok(Some(response.into_response()));
+    }
+    let kept = match blobs.keep(payload, target).await {
+        Ok(kept) => kept,
+        // The source may have been replaced, and a read then finds its new version.
+        Err(Error::NoHolder) => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    respond(write_version(call, new, kept, conditional_write_options(call)?).await)
+}
+
+/// Gives a copy the fields that describe the bytes of its original. The other fields belong to the
+/// original alone: its version, its locks, its ACL, and the upload that has made it.
+fn copy_digests(original: &Object, copy: &mut Object) {
+    copy.etag.clone_from(&original.etag);
+    copy.checksum.clone_from(&original.checksum);
+    copy.parts.clone_from(&original.parts);
+    copy.part_md5s.clone_from(&original.part_md5s);
+}
+
+/// Returns whether a copy asks for a checksum of all bytes that its source does not have.
+fn needs_new_checksum(request: &Request, existing: Option<&Checksum>) -> Result<bool, ApiError> {
+    let Some(algorithm) = requested_algorithm(request)? else {
+        return Ok(false);
+    };
+    let is_reusable = existing.is_some_and(|checksum| {
+        checksum.algorithm == algorithm && checksum.kind() == ChecksumType::FullObject
+    });
+    Ok(!is_reusable)
+}
+
+/// Returns whether a copy into `bucket` should run at another node: the bucket is eventual, and the
+/// source is large and not stored here.
+fn is_better_forwarded(call: &Call, source: &Payload, bucket: &str) -> Result<bool, Error> {
+    let service = &call.service;
+    if service.barriers.is_strong(Resource::Bucket(bucket))? || source.size <= MAX_FETCHED {
+        return Ok(false);
+    }
+    Ok(!service.blobs.is_stored_here(source)?)
+}
+
+/// Reads the bytes of `source`, and stores them like an upload.
+async fn copy_by_reading(
+    call: &Call,
+    source: Found,
+    metadata: &CopyMetadata,
+) -> Result<CopyResponse, ApiError> {
+    let source = open_source(call, source, |payload| Ok(0..payload.size)).await?;
+    let algorithm = checksum_of(&source.payload).map(|checksum| checksum.algorithm);
+    let verifier = BodyVerifier::new(call, Some(source.length), algorithm).await?;
+    let new = metadata.for_source(&source.payload);
+    let stored = store_object(call, new, verifier, source.chunks).await?;
+
+    let etag = md5_etag(&stored.digests);
+    Ok(copy_response(
+        call,
+        etag,
+        stored.digests.checksum.as_ref(),
+        stored.headers,
+    ))
+}
+
+/// Returns the response to a copy that has been written.
+fn copy_response(
+    call: &Call,
+    etag: dto::ETag,
+    checksum: Option<&Checksum>,
+    headers: HeaderMap,
+) -> CopyResponse {
     let result = with_checksum!(
-        checksum.as_ref(),
+        checksum,
         CopyObjectResult {
-            e_tag,
-            last_modified: timestamp(call.now()),
+            e_tag: Some(etag),
+            last_modified: timestamp(call.service.now()),
             checksum_type: None
         }
     );
-    Ok(S3Response::new(dto::CopyObjectOutput {
+    let output = dto::CopyObjectOutput {
         copy_object_result: Some(result),
         ..Default::default()
-    }))
+    };
+    S3Response::with_headers(output, headers)
 }
 
-/// Makes the copy without reading the source. Returns false if the source must be read.
-async fn refer_to(
-    call: &Call,
-    source: &Found,
-    (mut object, media_type): (Object, String),
-) -> Result<bool, ApiError> {
-    let blobs = &call.service.blobs;
-    // The other fields belong to the source: its version, its locks, its ACL, and the upload that
-    // has made it.
-    if let Some(original) = source.payload.object() {
-        object.etag.clone_from(&original.etag);
-        object.checksum.clone_from(&original.checksum);
-        object.parts.clone_from(&original.parts);
-        object.part_md5s.clone_from(&original.part_md5s);
-    }
-    source.release();
-    // A copy that will be refused must not make this node fetch its source.
-    blobs.check_size(source.payload.size)?;
-    blobs
-        .quotas
-        .meter(&call.principal(), Some(source.payload.size), || {
-            Some(blobs.quotas.demand_of(&object))
-        })
-        .await?;
-    let is_reusable = |checksum: &&Checksum| checksum.kind() == ChecksumType::FullObject;
-    let algorithm = object
-        .checksum
-        .as_ref()
-        .filter(is_reusable)
-        .map(|checksum| checksum.algorithm);
-    if requested_algorithm(call)?.is_some_and(|wanted| algorithm != Some(wanted)) {
-        return Ok(false);
-    }
-    let _permit = blobs.admit(call.client(), 0).await?;
-    let target = target_of(call, &object)?;
-    if let Some(kept) = blobs
-        .take_over(source, source.payload.extent(), target)
-        .await?
-    {
-        match write_version(call, (object.clone(), media_type.clone()), kept).await? {
-            Err(Error::SourceGone) => {}
-            written => return acknowledge(call, written).map(|()| true),
-        }
-    }
-    let is_strong = call
-        .service
-        .barriers
-        .is_strong(Resource::Bucket(&object.bucket))?;
-    if !is_strong && source.payload.size > FETCHED_MAX && !blobs.is_stored_here(&source.payload)? {
-        forward::to_holder(call, source.blob).await?;
-    }
-    match blobs.keep(&source.payload, target).await {
-        // The source may have been replaced, and a read then finds its new version.
-        Err(Error::NoHolder) => Ok(false),
-        kept => acknowledge(
-            call,
-            write_version(call, (object, media_type), kept?).await?,
-        )
-        .map(|()| true),
-    }
-}
-
-/// Finds the source of a copy, if it meets the conditions of the request.
+/// Finds the source of a copy. Fails unless the client may read it, and it meets the conditions of
+/// the request.
 pub(super) async fn find_source(call: &Call, source: &dto::CopySource) -> Result<Found, ApiError> {
     let dto::CopySource::Bucket {
         bucket,
@@ -193,53 +283,63 @@ pub(super) async fn find_source(call: &Call, source: &dto::CopySource) -> Result
             "The source of a copy must be a bucket and a key."
         ));
     };
-    call.may_read(Resource::Object(call.service.buckets.owner, bucket, key))
+    let version_id = version_id.as_deref();
+    call.check_read(Resource::Object(call.service.buckets.owner, bucket, key))
         .await?;
-    let found = find(call, bucket, key, version_id.as_deref()).await;
-    if found.is_err() {
-        call.missing_source.get_or_init(|| source.clone());
-    }
-    let found = found?;
-    check_conditions(call, &found).map(|()| found)
+
+    let subject = ErrorSubject {
+        bucket: Some(bucket),
+        key: Some(key),
+        version_id,
+    };
+    let found = find_readable(call, bucket, key, version_id)
+        .await
+        .map_err(|error| error.about(&call.request, subject))?;
+    check_source_conditions(&call.request, &found)?;
+    Ok(found)
 }
 
-fn check_conditions(call: &Call, source: &Found) -> Result<(), ApiError> {
-    if is_modified(call, &source_preconditions(call), source)? {
+/// Checks the `x-amz-copy-source-if-` headers. What would be a 304 for a download is a failure
+/// here.
+fn check_source_conditions(request: &Request, source: &Found) -> Result<(), ApiError> {
+    if is_modified(request, &source_preconditions(request), source)? {
         Ok(())
     } else {
         Err(ApiError::precondition())
     }
 }
 
-/// Opens the source of a copy, or a newer version that the client may read and that meets the
-/// conditions too. Returns its description, and the length and the bytes of the range that
-/// `range_of` chooses.
+/// A range of the source of a copy, ready to be read.
+pub(super) struct OpenSource {
+    /// The version that was opened.
+    pub(super) payload: Payload,
+    /// The length of the range.
+    pub(super) length: u64,
+    pub(super) chunks: LocalBoxStream<'static, Result<Bytes, ApiError>>,
+}
+
+/// Opens the range that `range_of` chooses in the source of a copy. If the source has been
+/// overwritten, opens its successor, provided that the client may read it and that it meets the
+/// conditions too.
 pub(super) async fn open_source(
     call: &Call,
     source: Found,
     range_of: impl Fn(&Payload) -> Result<Range<u64>, ApiError>,
-) -> Result<
-    (
-        Payload,
-        u64,
-        impl Stream<Item = Result<Bytes, ApiError>> + Unpin,
-    ),
-    ApiError,
-> {
+) -> Result<OpenSource, ApiError> {
     let select = |found: &Found| {
-        call.service.authorize_version(&call.principal(), found)?;
-        check_conditions(call, found)?;
+        call.service.authorize_version(&call.principal, found)?;
+        check_source_conditions(&call.request, found)?;
         range_of(&found.payload).map(|range| (range.clone(), range))
     };
     let (found, range, opened) = call.service.read(source, select).await?;
+
     let length = range.end - range.start;
-    Ok((
-        found.payload,
+    let chunks = opened
+        .stream(range)
+        .map(|chunk| chunk.map_err(|error| Error::Disk(error).into()));
+    Ok(OpenSource {
+        payload: found.payload,
         length,
-        Box::pin(
-            opened
-                .stream(range)
-                .map(|chunk| chunk.map_err(|error| Error::Disk(error).into())),
-        ),
-    ))
+        chunks: chunks.boxed_local(),
+    })
 }

@@ -1,52 +1,78 @@
 //! Maps service errors to S3 error codes and HTTP statuses.
 
+pub(crate) mod details;
+
 use actix_web::HttpResponse;
 use gossip_cdn_protocol::model::object::ObjectError;
-use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::page::Text;
-use gossip_cdn_server::request;
+use gossip_cdn_server::request::{id_of, log_cause};
 use gossip_cdn_service::auth::Denial;
 use gossip_cdn_service::{Error, ErrorKind};
-use http1::StatusCode;
-use s3s::dto::CopySource;
-use s3s::{S3Error, S3ErrorCode};
+use http1::{HeaderMap, StatusCode};
+use s3s::{S3Error, S3ErrorCode, S3Result};
 
-use super::Call;
-use super::marks::is_for_other_service;
+use self::details::{ErrorDetails, ErrorSubject};
+use super::request::Request;
 
 /// Why a request failed.
-#[derive(Debug)]
-pub(super) struct ApiError(pub(super) S3Error);
+#[derive(Debug, Clone)]
+pub(super) struct ApiError(Box<Inner>);
 
-/// An error with S3's code and a sentence.
+#[derive(Debug, Clone)]
+struct Inner {
+    code: S3ErrorCode,
+    status: StatusCode,
+    message: String,
+    /// Further headers of the response.
+    headers: HeaderMap,
+    /// Replaces the details that the bridge would take from the request.
+    details: Option<ErrorDetails>,
+}
+
+/// Makes an [`ApiError`] from one of S3's error codes and a formatted message.
 macro_rules! api_error {
-    ($code:ident, $($sentence:tt)+) => {
-        $crate::errors::ApiError(s3s::S3Error::with_message(s3s::S3ErrorCode::$code, format!($($sentence)+)))
+    ($code:ident, $($message:tt)+) => {
+        $crate::errors::ApiError::new(s3s::S3ErrorCode::$code, format!($($message)+))
     };
 }
 pub(crate) use api_error;
 
-/// The message of an error that `s3s` raises without one.
+/// The message for `SignatureDoesNotMatch`, which `s3s` raises without one.
 const WRONG_SIGNATURE: &str =
     "The signature does not match. Check the secret key, and that no proxy changes the request.";
 
-/// An error with a code that `s3s` may not know.
-pub(super) fn custom(code: &'static str, status: StatusCode, sentence: String) -> ApiError {
-    let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), sentence);
-    error.set_status_code(status);
-    ApiError(error)
-}
-
-/// The error for a setting that a bucket does not have.
-pub(super) fn missing(code: &'static str, setting: &str) -> ApiError {
-    custom(
-        code,
-        StatusCode::NOT_FOUND,
-        format!("This bucket has no {setting}."),
-    )
-}
-
 impl ApiError {
+    /// Returns an error with the status that S3 uses for its code.
+    pub(super) fn new(code: S3ErrorCode, message: String) -> Self {
+        let status = code.status_code();
+        Self::with_status(
+            code,
+            status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
+            message,
+        )
+    }
+
+    fn with_status(code: S3ErrorCode, status: StatusCode, message: String) -> Self {
+        Self(Box::new(Inner {
+            code,
+            status,
+            message,
+            headers: HeaderMap::new(),
+            details: None,
+        }))
+    }
+
+    /// Returns an error with a code that `s3s` may not know.
+    pub(super) fn custom(code: &'static str, status: StatusCode, message: String) -> Self {
+        Self::with_status(S3ErrorCode::Custom(code.into()), status, message)
+    }
+
+    /// Returns the error for a setting that a bucket does not have.
+    pub(super) fn no_setting(code: &'static str, setting: &str) -> Self {
+        let message = format!("This bucket has no {setting}.");
+        Self::custom(code, StatusCode::NOT_FOUND, message)
+    }
+
     pub(super) fn no_bucket() -> Self {
         api_error!(
             NoSuchBucket,
@@ -69,6 +95,54 @@ impl ApiError {
     pub(super) fn precondition() -> Self {
         api_error!(PreconditionFailed, "A precondition of the request failed.")
     }
+
+    pub(super) fn code(&self) -> &str {
+        self.0.code.as_str()
+    }
+
+    pub(super) fn status(&self) -> StatusCode {
+        self.0.status
+    }
+
+    pub(super) fn message(&self) -> &str {
+        &self.0.message
+    }
+
+    /// Adds headers to the error's response.
+    pub(super) fn with_headers(mut self, headers: HeaderMap) -> Self {
+        self.0.headers.extend(headers);
+        self
+    }
+
+    /// Makes the error's details describe `subject` and `request`, instead of the URL and the
+    /// headers that the client has sent.
+    pub(super) fn about(mut self, request: &Request, subject: ErrorSubject<'_>) -> Self {
+        let details = ErrorDetails::new(request, subject, self.code(), &self.0.headers);
+        self.0.details = Some(details);
+        self
+    }
+
+    /// Converts the code, the status and the message for `s3s`, and adds the id under which the log
+    /// has the request.
+    pub(super) fn to_s3_error(&self, request: &Request) -> S3Error {
+        let mut error = S3Error::with_message(self.0.code.clone(), self.0.message.clone());
+        error.set_status_code(self.0.status);
+        error.set_request_id(id_of(&request.http));
+        error
+    }
+
+    /// Returns the error's response. If the error has its own details, they are in the extensions.
+    pub(super) fn into_response(self, request: &Request) -> S3Result<s3s::HttpResponse> {
+        let mut response = self.to_s3_error(request).to_http_response()?;
+        let Inner {
+            headers, details, ..
+        } = *self.0;
+        response.headers_mut().extend(headers);
+        if let Some(details) = details {
+            response.extensions_mut().insert(details);
+        }
+        Ok(response)
+    }
 }
 
 impl<E: Into<Error>> From<E> for ApiError {
@@ -79,10 +153,11 @@ impl<E: Into<Error>> From<E> for ApiError {
         if matches!(error, Error::UnknownVersion) {
             return Self::no_version();
         }
-        let (kind, name, sentence) = error.describe();
-        error
-            .cause()
-            .inspect(|cause| request::log_cause(name, cause, kind == K::Internal));
+        let (kind, name, message) = error.describe();
+        if let Some(cause) = error.cause() {
+            log_cause(name, &cause, kind == K::Internal);
+        }
+
         let (code, status) = match kind {
             K::NotFound | K::Deleted(_) => return Self::no_key(),
             K::UnknownBucket => return Self::no_bucket(),
@@ -114,8 +189,8 @@ impl<E: Into<Error>> From<E> for ApiError {
             K::Busy(_) => (Code::SlowDown, StatusCode::SERVICE_UNAVAILABLE),
             K::Throttled(_) => (Code::SlowDown, StatusCode::TOO_MANY_REQUESTS),
             K::Unavailable(_) => (Code::ServiceUnavailable, StatusCode::SERVICE_UNAVAILABLE),
-            // SDKs retry by the status, so this code serves for a write that may still take effect,
-            // too.
+            // The write may still take effect. SDKs decide by the status whether to retry, so the
+            // code need not say so.
             K::Undecided => (Code::ServiceUnavailable, StatusCode::GATEWAY_TIMEOUT),
             K::Full => (
                 Code::Custom("InsufficientStorage".into()),
@@ -123,17 +198,16 @@ impl<E: Into<Error>> From<E> for ApiError {
             ),
             K::Internal => (Code::InternalError, StatusCode::INTERNAL_SERVER_ERROR),
         };
-        let mut error = S3Error::with_message(code, sentence);
-        error.set_status_code(status);
-        Self(error)
+        Self::with_status(code, status, message)
     }
 }
 
-/// The refusal of a request because of its host name, in the form whose message S3 clients show.
-pub fn misdirected(sentence: &str) -> HttpResponse {
+/// Returns the response that refuses a request because of its host name. It is an S3 error
+/// document, so that S3 clients show the message.
+pub fn misdirected(message: &str) -> HttpResponse {
     let xml = format!(
         "<Error><Code>MisdirectedRequest</Code><Message>{}</Message></Error>",
-        Text(sentence)
+        Text(message)
     );
     HttpResponse::MisdirectedRequest()
         .content_type("application/xml")
@@ -141,99 +215,20 @@ pub fn misdirected(sentence: &str) -> HttpResponse {
         .body(xml)
 }
 
-/// The error code in a response.
-pub(super) fn code_in(answer: &s3s::HttpResponse) -> Option<String> {
-    let xml = (answer.status().as_u16() >= 400).then(|| answer.body().bytes())??;
-    Some(
-        str::from_utf8(&xml)
-            .ok()?
-            .split_once("<Code>")?
-            .1
-            .split_once('<')?
-            .0
-            .to_owned(),
-    )
-}
-
-impl Call {
-    /// Adds to an error document the elements that S3 sends with its code. Some clients depend on
-    /// them. The clients of STS and IAM need another root element instead.
-    pub(super) fn detailed(&self, code: &str, xml: &str) -> String {
-        if is_for_other_service(&self.request) {
-            return xml.replacen("<Error>", "<ErrorResponse><Error>", 1) + "</ErrorResponse>";
-        }
-        let (bucket, key, version) = match self.missing_source.get() {
-            Some(CopySource::Bucket {
-                bucket,
-                key,
-                version_id,
-            }) => (Some(&**bucket), Some(&**key), version_id.as_deref()),
-            _ => (
-                self.bucket_name.get().map(String::as_str),
-                self.key.get().map(String::as_str),
-                self.parameter("versionId"),
-            ),
-        };
-        let answer_headers = self.answer_headers.borrow();
-        let size = answer_headers.iter().find_map(|(name, range)| {
-            range
-                .strip_prefix("bytes */")
-                .filter(|_| *name == "content-range")
-        });
-        let time = rfc3339(self.now());
-        let condition = ["If-Match", "If-None-Match", "If-Unmodified-Since"]
-            .into_iter()
-            .find(|name| self.header(name).is_some());
-        let elements: &[(&str, Option<&str>)] = match code {
-            "NoSuchBucket" | "BucketNotEmpty" | "BucketAlreadyOwnedByYou" | "InvalidBucketName" => {
-                &[("BucketName", bucket)]
-            }
-            "NoSuchBucketPolicy"
-            | "NoSuchCORSConfiguration"
-            | "NoSuchLifecycleConfiguration"
-            | "NoSuchTagSet" => &[("BucketName", bucket)],
-            "NoSuchKey" => &[("Key", key)],
-            "NoSuchVersion" => &[("Key", key), ("VersionId", version)],
-            "NoSuchUpload" | "InvalidPart" | "InvalidPartOrder" => {
-                &[("UploadId", self.parameter("uploadId"))]
-            }
-            "InvalidRange" => &[
-                ("RangeRequested", self.header("range")),
-                ("ActualObjectSize", size),
-            ],
-            "PreconditionFailed" => &[("Condition", condition)],
-            "MethodNotAllowed" => &[("Method", Some(self.request.method().as_str()))],
-            "RequestTimeTooSkewed" => &[
-                (
-                    "RequestTime",
-                    self.header("x-amz-date").or(self.header("date")),
-                ),
-                ("ServerTime", Some(&time)),
-            ],
-            "SignatureDoesNotMatch" if !xml.contains("<Message>") => {
-                &[("Message", Some(WRONG_SIGNATURE))]
-            }
-            _ => &[],
-        };
-        let printable = elements.iter().filter_map(|(name, text)| {
-            Some((name, text.filter(|text| !text.contains(char::is_control))?))
-        });
-        let elements: String = printable
-            .map(|(name, text)| format!("<{name}>{}</{name}>", Text(text)))
-            .collect();
-        xml.replacen("</Error>", &(elements + "</Error>"), 1)
+/// Returns the code in the error document of a response, or `None` if the response is no error.
+pub(super) fn code_in(response: &s3s::HttpResponse) -> Option<String> {
+    if response.status().as_u16() < 400 {
+        return None;
     }
-
-    /// The error with the id under which the log has the request.
-    pub(super) fn with_request_id(&self, ApiError(mut error): ApiError) -> S3Error {
-        error.set_request_id(request::id_of(&self.request));
-        error
-    }
+    let xml = response.body().bytes()?;
+    let (_, after_tag) = str::from_utf8(&xml).ok()?.split_once("<Code>")?;
+    let (code, _) = after_tag.split_once('<')?;
+    Some(code.to_owned())
 }
 
 /// Converts an error of the access check. The usual advice to send a key with curl is of no use to
 /// an S3 client.
-pub(super) fn refusal(error: Error) -> ApiError {
+pub(super) fn access_error(error: Error) -> ApiError {
     if matches!(error, Error::Denied(Denial::NoKey)) {
         return api_error!(
             AccessDenied,

@@ -10,160 +10,199 @@
 //! survives a restart. Its body stays unread meanwhile, because it can be sent only once. If the
 //! node is forgotten, so is the upload.
 //!
-//! If that node does not answer a completion, this node looks whether the object is there. So a
+//! If that node does not answer a completion, this node checks whether the object exists. So a
 //! client can repeat a completion at any node, even if the first one has died after it succeeded.
 
 use std::time::Duration;
 
-use actix_web::HttpResponse;
 use actix_web::body::{BodyStream, BoxBody, SizedStream};
 use actix_web::http::{StatusCode, header};
-use actix_web::web::Bytes;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::{BlobId, NodeId};
-use gossip_cdn_runtime::gossip;
+use gossip_cdn_runtime::gossip::caller_of;
 use gossip_cdn_service::Error;
-use gossip_cdn_service::multipart::parse_id;
+use gossip_cdn_service::multipart::{NamedUpload, parse_id};
 use gossip_cdn_service::network::Home;
 use tokio::time::Instant;
 
-use super::Call;
 use super::errors::{ApiError, api_error};
+use super::request::Call;
+use super::response::Forwarded;
 
 /// How long the other node may take for a request. It may have to copy many gigabytes.
 const TIMEOUT: Duration = Duration::from_hours(1);
-/// How long a request waits for it to return. SDKs wait a minute for a response.
+/// How long a request waits for the node of its upload to return. SDKs wait a minute for a
+/// response.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often to check meanwhile whether it has returned.
+/// How often to check meanwhile whether that node has returned.
 const RETURN_POLL: Duration = Duration::from_millis(250);
-/// How often to check that it is alive, while it has a request.
-const LOOK: Duration = Duration::from_secs(1);
-/// Largest answer, in bytes: a page of parts fits.
-const MAX_ANSWER: usize = 1 << 20;
+/// How often to check that the other node is alive, while it handles a request.
+const LIVENESS_POLL: Duration = Duration::from_secs(1);
+/// Largest body of a response, in bytes: a page of parts fits.
+const MAX_RESPONSE: usize = 1 << 20;
 
-/// Passes the request on if only another node may take it. The call then has its answer, and the
-/// failure stops `s3s`. `completes` has the bucket and the key, if the request is a completion.
-pub(super) async fn pass_on(
+/// Whether a request completes its multipart upload.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum UploadRequest {
+    Completion,
+    Other,
+}
+
+/// Forwards a request about a multipart upload to the node where the upload began, and returns the
+/// response. Returns `None` if this node has to handle the request itself.
+pub(super) async fn upload_request(
     call: &Call,
-    id: &str,
-    completes: Option<(&str, &str)>,
-) -> Result<(), ApiError> {
-    let upload = parse_id(id)?;
-    let node = upload.node;
-    if upload.is_ordered()
-        || node == call.service.id()
-        || gossip::caller_of(&call.request).is_some()
-    {
-        return Ok(());
+    upload: NamedUpload<'_>,
+) -> Result<Option<Forwarded>, ApiError> {
+    Box::pin(to_home(call, upload, UploadRequest::Other)).await
+}
+
+/// Forwards a CompleteMultipartUpload to the node where the upload began, and returns the response.
+/// Returns `None` if this node has to handle the request itself. That includes the case that the
+/// other node does not respond, but has already completed the upload.
+pub(super) async fn completion(
+    call: &Call,
+    upload: NamedUpload<'_>,
+) -> Result<Option<Forwarded>, ApiError> {
+    Box::pin(to_home(call, upload, UploadRequest::Completion)).await
+}
+
+/// Forwards a request to the home of its upload, which is the node where the upload began. Waits
+/// for that node if it is away. Returns `None` if this node has to handle the request itself.
+async fn to_home(
+    call: &Call,
+    upload: NamedUpload<'_>,
+    kind: UploadRequest,
+) -> Result<Option<Forwarded>, ApiError> {
+    let service = &call.service;
+    let id = parse_id(upload.id)?;
+    let home = id.node;
+    if id.is_ordered() || home == service.id() || is_from_node(call) {
+        return Ok(None);
     }
-    let _permit = call.service.blobs.admit(call.client(), 0).await?;
+
+    let _permit = service.blobs.admit(call.request.client(), 0).await?;
+    let is_completion = kind == UploadRequest::Completion;
     let is_completed = || {
-        completes.map_or(Ok(false), |(bucket, key)| {
-            call.service.multipart.is_completed(upload, bucket, key)
-        })
+        service
+            .multipart
+            .is_completed(id, upload.bucket, upload.key)
     };
-    let until = Instant::now() + RETURN_TIMEOUT;
-    let answer = loop {
-        let may_wait = Instant::now() < until;
-        match call.service.home_of(node, may_wait).await? {
-            Home::Running(target) => match forward(call, node, target).await {
-                None if matches!(is_completed(), Ok(true)) => return Ok(()),
-                None if completes.is_some() => return Err(Error::Undecided.into()),
-                answer => break answer,
-            },
-            _ if is_completed()? => return Ok(()),
+    let deadline = Instant::now() + RETURN_TIMEOUT;
+    loop {
+        let may_wait = Instant::now() < deadline;
+        match service.home_of(home, may_wait).await? {
+            Home::Running(target) => {
+                return match send_while_alive(call, home, target).await {
+                    Some(response) => Ok(Some(response)),
+                    None if !is_completion => Err(not_responding(home)),
+                    None if matches!(is_completed(), Ok(true)) => Ok(None),
+                    // The completion may still take effect.
+                    None => Err(Error::Undecided.into()),
+                };
+            }
+            _ if is_completion && is_completed()? => return Ok(None),
             Home::Forgotten => return Err(Error::UnknownUpload.into()),
             Home::Away if may_wait => tokio::time::sleep(RETURN_POLL).await,
-            Home::Away | Home::Unknown => break None,
+            Home::Away | Home::Unknown => return Err(not_responding(home)),
         }
-    };
-    call.answer
-        .set(answer.map(HttpResponse::map_into_boxed_body));
-    Err(api_error!(
+    }
+}
+
+fn not_responding(node: NodeId) -> ApiError {
+    api_error!(
         ServiceUnavailable,
         "The node {node}, which holds this multipart upload, is not responding. Try again, or \
-        start a new upload."
-    ))
+         start a new upload."
+    )
 }
 
-/// Passes a copy on to a node that has the payload of `source`, like [`pass_on`]. Succeeds if this
-/// node has to make the copy itself: no such node runs, or it has refused without an effect, for
-/// example because it does not know the key.
-pub(super) async fn to_holder(call: &Call, source: BlobId) -> Result<(), ApiError> {
-    if gossip::caller_of(&call.request).is_some() {
-        return Ok(());
+/// Forwards a copy to a node that has the bytes of `source`, and returns the response. Returns
+/// `None` if this node has to make the copy itself: no such node runs, or it has refused without an
+/// effect, for example because it does not know the access key.
+pub(super) async fn copy(call: &Call, source: BlobId) -> Result<Option<Forwarded>, ApiError> {
+    if is_from_node(call) {
+        return Ok(None);
     }
     let Some((node, target)) = call.service.own_holder(source).await? else {
-        return Ok(());
+        return Ok(None);
     };
-    let answer = forward(call, node, target).await.ok_or(Error::Undecided)?;
-    if [
-        StatusCode::FORBIDDEN,
-        StatusCode::SERVICE_UNAVAILABLE,
-        StatusCode::INSUFFICIENT_STORAGE,
-    ]
-    .contains(&answer.status())
-    {
-        return Ok(());
+
+    let response = send_while_alive(call, node, target)
+        .await
+        .ok_or(Error::Undecided)?;
+    let is_refused = matches!(
+        response.status,
+        StatusCode::FORBIDDEN | StatusCode::SERVICE_UNAVAILABLE | StatusCode::INSUFFICIENT_STORAGE
+    );
+    if is_refused {
+        return Ok(None);
     }
-    call.answer.set(Some(answer.map_into_boxed_body()));
-    Err(api_error!(
-        ServiceUnavailable,
-        "The node {node} has answered this request."
-    ))
+    Ok(Some(response))
 }
 
-/// The answer of that node; `None` if it gives none, or dies meanwhile.
-async fn forward(call: &Call, node: NodeId, target: Target) -> Option<HttpResponse<Bytes>> {
+/// Returns whether another node has sent the request. Such a request is not forwarded again.
+fn is_from_node(call: &Call) -> bool {
+    caller_of(&call.request.http).is_some()
+}
+
+/// Sends the request to `node`, and returns its response. Returns `None` if the node gives no
+/// response, or dies meanwhile.
+async fn send_while_alive(call: &Call, node: NodeId, target: Target) -> Option<Forwarded> {
     let death = async {
-        while call
-            .service
-            .own_nodes(Some(node))
-            .await
-            .is_ok_and(|live| !live.is_empty())
+        while let Ok(live) = call.service.own_nodes(Some(node)).await
+            && !live.is_empty()
         {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(LIVENESS_POLL).await;
         }
     };
     tokio::select! {
-        answer = ask(call, target) => answer,
+        response = tokio::time::timeout(TIMEOUT, send(call, target)) => response.ok()?,
         () = death => None,
     }
 }
 
-/// The body of the request, for the other node.
-fn body_of(call: &Call) -> BoxBody {
-    match (
-        call.xml.get().cloned(),
-        call.header("content-length")
-            .and_then(|length| length.parse().ok()),
-    ) {
-        (Some(xml), _) => BoxBody::new(xml),
-        (None, Some(length)) => BoxBody::new(SizedStream::new(length, call.body.clone())),
-        (None, None) if call.header("transfer-encoding").is_some() => {
-            BoxBody::new(BodyStream::new(call.body.clone()))
+/// Sends the unchanged request to `target`, and reads the whole response. Returns `None` if either
+/// fails.
+async fn send(call: &Call, target: Target) -> Option<Forwarded> {
+    let service = &call.service;
+    let request = service
+        .peers
+        .passed_on(service.id(), &target, call.request.http.head());
+    let mut response = match request.timeout(TIMEOUT).send_body(body_of(call)).await {
+        Ok(response) => response,
+        Err(error) => {
+            tracing::debug!("cannot forward an S3 request: {error}");
+            return None;
         }
-        (None, None) => BoxBody::new(()),
-    }
+    };
+
+    let body = response.body().limit(MAX_RESPONSE).await.ok()?;
+    let mut headers = response.headers().clone();
+    headers.remove(header::CONNECTION);
+    Some(Forwarded {
+        status: response.status(),
+        headers,
+        body,
+    })
 }
 
-async fn ask(call: &Call, target: Target) -> Option<HttpResponse<Bytes>> {
-    let request = call
-        .service
-        .peers
-        .passed_on(call.service.id(), &target, call.request.head());
-    let asking = async {
-        let mut theirs = request
-            .timeout(TIMEOUT)
-            .send_body(body_of(call))
-            .await
-            .inspect_err(|error| tracing::debug!("cannot forward an S3 request: {error}"))
-            .ok()?;
-        let mut answer =
-            HttpResponse::with_body(theirs.status(), theirs.body().limit(MAX_ANSWER).await.ok()?);
-        *answer.headers_mut() = theirs.headers().clone();
-        answer.headers_mut().remove(header::CONNECTION);
-        Some(answer)
-    };
-    tokio::time::timeout(TIMEOUT, asking).await.ok()?
+/// Returns the body to send to the other node: the XML that has been received, or else the unread
+/// stream.
+fn body_of(call: &Call) -> BoxBody {
+    if let Some(xml) = &call.xml {
+        return BoxBody::new(xml.clone());
+    }
+
+    let request = &call.request;
+    let content_length = request
+        .header("content-length")
+        .and_then(|length| length.parse().ok());
+    if let Some(length) = content_length {
+        BoxBody::new(SizedStream::new(length, request.body.clone()))
+    } else if request.header("transfer-encoding").is_some() {
+        BoxBody::new(BodyStream::new(request.body.clone()))
+    } else {
+        BoxBody::new(())
+    }
 }

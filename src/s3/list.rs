@@ -15,7 +15,9 @@ use s3s::dto;
 
 use self::document::{VersionEntry, VersionList};
 use super::errors::{ApiError, api_error};
-use super::{Answer, Call, exact_timestamp, timestamp};
+use super::request::Call;
+use super::response::OperationResult;
+use super::{exact_timestamp, timestamp};
 
 /// Most entries of a page, as in S3.
 const MAX_PAGE: usize = 1000;
@@ -43,22 +45,29 @@ struct AnswerPage {
     next: Option<String>,
 }
 
-/// The length of a page, if the client asks for at most so many entries.
-pub(super) fn limit(most: Option<i32>) -> Result<usize, ApiError> {
-    let most = most.map_or(Ok(MAX_PAGE), usize::try_from);
-    most.map(|most| most.min(MAX_PAGE))
-        .map_err(|_| api_error!(InvalidArgument, "The page size cannot be negative."))
+/// Returns how many entries a page has, if the client asks for at most `requested`.
+pub(super) fn page_size(requested: Option<i32>) -> Result<usize, ApiError> {
+    let Some(requested) = requested else {
+        return Ok(MAX_PAGE);
+    };
+    match usize::try_from(requested) {
+        Ok(size) => Ok(size.min(MAX_PAGE)),
+        Err(_) => Err(api_error!(
+            InvalidArgument,
+            "The page size cannot be negative."
+        )),
+    }
 }
 
 impl Listing {
     async fn of(call: &Call, bucket: &str, most: Option<i32>) -> Result<Self, ApiError> {
         call.bucket(bucket).await?;
         let [prefix, delimiter, encoding] = ["prefix", "delimiter", "encoding-type"]
-            .map(|name| call.parameter(name).unwrap_or_default().to_owned());
+            .map(|name| call.request.parameter(name).unwrap_or_default().to_owned());
         Ok(Self {
             prefix,
             delimiter,
-            limit: limit(most)?,
+            limit: page_size(most)?,
             is_encoded: encoding == "url",
         })
     }
@@ -143,7 +152,7 @@ impl Listing {
         let page = call
             .service
             .buckets
-            .keys(call.freshness(), bucket, self.query(after))
+            .keys(&call.freshness, bucket, self.query(after))
             .await?;
         let owner = has_owners.then(|| call.owner());
         let folders = self.folders(&page.folders);
@@ -159,7 +168,7 @@ impl Listing {
 pub(super) async fn list_objects(
     call: &Call,
     input: dto::ListObjectsInput,
-) -> Answer<dto::ListObjectsOutput> {
+) -> OperationResult<dto::ListObjectsOutput> {
     let dto::ListObjectsInput {
         bucket,
         encoding_type,
@@ -184,13 +193,13 @@ pub(super) async fn list_objects(
         prefix: Some(listing.prefix),
         request_charged: None,
     };
-    document::answer(call, "ListBucketResult", &list)
+    document::response("ListBucketResult", &list)
 }
 
 pub(super) async fn list_objects_v2(
     call: &Call,
     input: dto::ListObjectsV2Input,
-) -> Answer<dto::ListObjectsV2Output> {
+) -> OperationResult<dto::ListObjectsV2Output> {
     let dto::ListObjectsV2Input {
         bucket,
         continuation_token,
@@ -230,13 +239,13 @@ pub(super) async fn list_objects_v2(
         start_after: start_after.and_then(|key| listing.text(&key)),
         request_charged: None,
     };
-    document::answer(call, "ListBucketResult", &list)
+    document::response("ListBucketResult", &list)
 }
 
 pub(super) async fn list_object_versions(
     call: &Call,
     input: dto::ListObjectVersionsInput,
-) -> Answer<dto::ListObjectVersionsOutput> {
+) -> OperationResult<dto::ListObjectVersionsOutput> {
     let dto::ListObjectVersionsInput {
         bucket,
         encoding_type,
@@ -249,7 +258,7 @@ pub(super) async fn list_object_versions(
     let after = key_marker.unwrap_or_default();
     let service = &call.service;
     service.authorize_private(
-        &call.principal(),
+        &call.principal,
         Right::List,
         Resource::Listing(service.buckets.owner, &bucket, &listing.prefix),
     )?;
@@ -268,7 +277,7 @@ pub(super) async fn list_object_versions(
     let page = service
         .buckets
         .versions(
-            call.freshness(),
+            &call.freshness,
             &bucket,
             listing.query(&after),
             after_id.transpose()?,
@@ -296,13 +305,13 @@ pub(super) async fn list_object_versions(
         encoding_type,
         ..Default::default()
     };
-    document::answer(call, "ListVersionsResult", &VersionList { page, entries })
+    document::response("ListVersionsResult", &VersionList { page, entries })
 }
 
 pub(super) async fn list_multipart_uploads(
     call: &Call,
     input: dto::ListMultipartUploadsInput,
-) -> Answer<dto::ListMultipartUploadsOutput> {
+) -> OperationResult<dto::ListMultipartUploadsOutput> {
     let dto::ListMultipartUploadsInput {
         bucket,
         encoding_type,
@@ -315,12 +324,12 @@ pub(super) async fn list_multipart_uploads(
     let after = key_marker.unwrap_or_default();
     // Rights on objects alone, as MinIO's `writeonly` has, must not show what others upload.
     if call
-        .principal()
+        .principal
         .issued_key()
         .is_some_and(|key| !key.scope.allows_making(&bucket))
     {
         call.service.authorize_private(
-            &call.principal(),
+            &call.principal,
             Right::List,
             Resource::Listing(call.service.buckets.owner, &bucket, &listing.prefix),
         )?;
@@ -328,18 +337,13 @@ pub(super) async fn list_multipart_uploads(
     let uploads = call
         .service
         .multipart
-        .list(
-            &call.principal(),
-            call.freshness(),
-            &bucket,
-            &listing.prefix,
-        )
+        .list(&call.principal, &call.freshness, &bucket, &listing.prefix)
         .await?;
     let uploads = Vec::from_iter(uploads.into_iter().map(|(upload, begun)| {
         (
             upload.object.key,
             upload.id.to_string(),
-            begun.min(call.now()),
+            begun.min(call.service.now()),
         )
     }));
     // A folder is an entry without an id.
@@ -389,7 +393,7 @@ pub(super) async fn list_multipart_uploads(
                 .push(dto::CommonPrefix { prefix: key });
         }
     }
-    document::answer(call, "ListMultipartUploadsResult", &output)
+    document::response("ListMultipartUploadsResult", &output)
 }
 
 /// The entity tag of an object. One that no S3 client wrote has the tag of the plain API, whose

@@ -8,6 +8,7 @@ use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_protocol::Payload;
 use gossip_cdn_protocol::model::blocks::Extent;
 use gossip_cdn_protocol::model::blocks::upload::{Digests, Upload};
+use gossip_cdn_protocol::model::object::checksum::{Algorithm, ChecksumType};
 use gossip_cdn_protocol::model::object::parts::MAX_PARTS;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::blobs::Shape;
@@ -15,96 +16,121 @@ use gossip_cdn_service::multipart::{NamedUpload, StoredPart};
 use gossip_cdn_service::read::Found;
 use s3s::{S3Response, dto};
 
-use super::checksums::{Intake, KIND, multipart_kind, requested_algorithm, with_checksum};
+use super::checksums::{
+    BodyVerifier, CHECKSUM_TYPE, multipart_checksum_type, requested_algorithm, with_checksum,
+};
 use super::errors::{ApiError, api_error};
-use super::write::{chunks, described, md5_tag};
-use super::{Answer, Call, copy, list, timestamp};
+use super::request::{Call, Request};
+use super::response::{OperationResult, empty};
+use super::write::{NewObject, body_chunks, md5_etag, new_object};
+use super::{copy, forward, list, timestamp};
+
+impl Call {
+    /// Returns the multipart upload that the client names with this bucket, key and id.
+    pub(super) fn named_upload<'a>(
+        &'a self,
+        bucket: &'a str,
+        key: &'a str,
+        id: &'a str,
+    ) -> NamedUpload<'a> {
+        NamedUpload {
+            author: &self.principal,
+            id,
+            bucket,
+            key,
+        }
+    }
+}
 
 pub(super) async fn create_multipart_upload(
     call: &Call,
     input: dto::CreateMultipartUploadInput,
-) -> Answer<dto::CreateMultipartUploadOutput> {
-    let dto::CreateMultipartUploadInput {
-        bucket,
-        key,
-        checksum_algorithm,
-        checksum_type,
-        ..
-    } = input;
-    let described = described(call, &bucket, &key).await?;
-    let checksum = match requested_algorithm(call)? {
-        Some(algorithm) => Some((
-            algorithm,
-            multipart_kind(algorithm, call.header_or_query(KIND))?,
-        )),
-        None if call
-            .header_or_query(KIND)
-            .is_some_and(|kind| !kind.is_empty()) =>
-        {
-            return Err(api_error!(
-                InvalidRequest,
-                "The header {KIND} needs x-amz-checksum-algorithm."
-            ));
-        }
-        None => None,
-    };
+) -> OperationResult<dto::CreateMultipartUploadOutput> {
+    let NewObject { object, media_type } = new_object(call, &input.bucket, &input.key).await?;
+    let checksum = checksum_of_new_upload(&call.request)?;
+    let client = call.request.client();
     let id = call
         .service
         .multipart
-        .begin(&call.principal(), call.client(), described, checksum)
+        .begin(&call.principal, client, (object, media_type), checksum)
         .await?;
-    let bucket = Some(bucket);
-    let key = Some(key);
-    let upload_id = Some(id.to_string());
+
     Ok(S3Response::new(dto::CreateMultipartUploadOutput {
-        bucket,
-        key,
-        upload_id,
-        checksum_algorithm,
-        checksum_type,
+        bucket: Some(input.bucket),
+        key: Some(input.key),
+        upload_id: Some(id.to_string()),
+        checksum_algorithm: input.checksum_algorithm,
+        checksum_type: input.checksum_type,
         ..Default::default()
     }))
 }
 
-/// Checks the number of a part.
-fn part_number_of(number: i32) -> Result<u16, ApiError> {
-    let number = number
-        .try_into()
-        .ok()
-        .filter(|number| (1..=MAX_PARTS).contains(number));
-    number.ok_or_else(|| {
-        api_error!(
-            InvalidArgument,
-            "Part numbers must be between 1 and {MAX_PARTS}."
-        )
-    })
+/// Returns the algorithm and the type of the checksum that a CreateMultipartUpload asks for, if
+/// any.
+fn checksum_of_new_upload(
+    request: &Request,
+) -> Result<Option<(Algorithm, ChecksumType)>, ApiError> {
+    let requested_type = request.header_or_query(CHECKSUM_TYPE);
+    if let Some(algorithm) = requested_algorithm(request)? {
+        let checksum_type = multipart_checksum_type(algorithm, requested_type)?;
+        return Ok(Some((algorithm, checksum_type)));
+    }
+    match requested_type {
+        None | Some("") => Ok(None),
+        Some(_) => Err(api_error!(
+            InvalidRequest,
+            "The header {CHECKSUM_TYPE} needs x-amz-checksum-algorithm."
+        )),
+    }
 }
 
-/// Receives a part and makes it durable. Returns its digests.
-async fn put_part(
+/// Returns the checksum algorithm with which an upload was created, if any.
+pub(super) fn algorithm_of(upload: &Upload) -> Option<Algorithm> {
+    upload.checksum.map(|(algorithm, _)| algorithm)
+}
+
+/// Checks that a part number is in the range that S3 allows.
+fn check_part_number(number: i32) -> Result<u16, ApiError> {
+    match u16::try_from(number) {
+        Ok(number @ 1..=MAX_PARTS) => Ok(number),
+        Ok(_) | Err(_) => Err(api_error!(
+            InvalidArgument,
+            "Part numbers must be between 1 and {MAX_PARTS}."
+        )),
+    }
+}
+
+/// Receives the bytes of a part, verifies them, and adds the part to its upload. Returns its
+/// digests.
+async fn store_part(
     call: &Call,
-    (upload, number): (&Upload, u16),
-    mut intake: Intake<'_>,
+    upload: &Upload,
+    number: u16,
+    mut verifier: BodyVerifier<'_>,
     chunks: impl Stream<Item = Result<Bytes, ApiError>> + Unpin,
 ) -> Result<Digests, ApiError> {
     let service = &call.service;
-    let author = call.principal();
-    let announced = intake.announced;
+    let length = verifier.declared_length;
     let (target, demand) = service.multipart.target_of(upload, number);
     let mut meter = service
         .blobs
         .quotas
-        .meter(&author, announced, || Some(demand))
+        .meter(&call.principal, length, || Some(demand))
         .await?;
-    let chunks = chunks.map(|chunk| Ok::<_, ApiError>(meter.take(intake.take(chunk)?)?));
+
+    let chunks = chunks.map(|chunk| {
+        let chunk = verifier.update(chunk?)?;
+        meter.take(chunk).map_err(ApiError::from)
+    });
     let kept = service
         .blobs
-        .receive(target, Some(&upload.object), Shape::Part(announced), chunks)
+        .receive(target, Some(&upload.object), Shape::Part(length), chunks)
         .await?;
-    let digests = intake.finish()?;
+    let digests = verifier.finish()?;
+
     service
         .multipart
-        .add_part(&author, (upload, number), kept, digests.clone())
+        .add_part(&call.principal, (upload, number), kept, digests.clone())
         .await?;
     Ok(digests)
 }
@@ -112,37 +138,21 @@ async fn put_part(
 pub(super) async fn upload_part(
     call: &Call,
     input: dto::UploadPartInput,
-) -> Answer<dto::UploadPartOutput> {
-    let dto::UploadPartInput {
-        bucket,
-        key,
-        upload_id,
-        part_number,
-        body,
-        ..
-    } = input;
-    let upload = call
-        .service
-        .multipart
-        .find(NamedUpload {
-            author: &call.principal(),
-            id: &upload_id,
-            bucket: &bucket,
-            key: &key,
-        })
-        .await?;
-    let intake = Intake::of_body(call, upload.checksum.map(|(algorithm, _)| algorithm)).await?;
-    let digests = put_part(
-        call,
-        (&upload, part_number_of(part_number)?),
-        intake,
-        chunks(body),
-    )
-    .await?;
+) -> OperationResult<dto::UploadPartOutput> {
+    let named = call.named_upload(&input.bucket, &input.key, &input.upload_id);
+    if let Some(response) = forward::upload_request(call, named).await? {
+        return Ok(response.into_response());
+    }
+
+    let upload = call.service.multipart.find(named).await?;
+    let verifier = BodyVerifier::for_request(call, algorithm_of(&upload)).await?;
+    let number = check_part_number(input.part_number)?;
+    let digests = store_part(call, &upload, number, verifier, body_chunks(input.body)).await?;
+
     Ok(S3Response::new(with_checksum!(
         digests.checksum.as_ref(),
         UploadPartOutput {
-            e_tag: md5_tag(&digests),
+            e_tag: Some(md5_etag(&digests)),
             ..Default::default()
         }
     )))
@@ -151,70 +161,34 @@ pub(super) async fn upload_part(
 pub(super) async fn upload_part_copy(
     call: &Call,
     input: dto::UploadPartCopyInput,
-) -> Answer<dto::UploadPartCopyOutput> {
-    let dto::UploadPartCopyInput {
-        bucket,
-        key,
-        upload_id,
-        part_number,
-        copy_source,
-        copy_source_range,
-        ..
-    } = input;
-    let upload = call
-        .service
-        .multipart
-        .find(NamedUpload {
-            author: &call.principal(),
-            id: &upload_id,
-            bucket: &bucket,
-            key: &key,
-        })
-        .await?;
+) -> OperationResult<dto::UploadPartCopyOutput> {
+    let named = call.named_upload(&input.bucket, &input.key, &input.upload_id);
+    if let Some(response) = forward::upload_request(call, named).await? {
+        return Ok(response.into_response());
+    }
+
+    let upload = call.service.multipart.find(named).await?;
+    let number = check_part_number(input.part_number)?;
+    let source = copy::find_source(call, &input.copy_source).await?;
     let range_of =
-        |&Payload { size, .. }: &Payload| match copy_source_range.as_deref().map(dto::Range::parse)
-        {
-            None => Ok(0..size),
-            Some(Ok(dto::Range::Int {
-                last: Some(last), ..
-            })) if last >= size => Err(api_error!(
-                InvalidRange,
-                "The copy range is outside the source object, which has {size} bytes."
-            )),
-            Some(Ok(dto::Range::Int {
-                first,
-                last: Some(last),
-            })) if first <= last => Ok(first..last + 1),
-            Some(_) => Err(api_error!(
-                InvalidArgument,
-                "The copy source range must have the form bytes=first-last."
-            )),
-        };
-    let part = (&upload, part_number_of(part_number)?);
-    let source = copy::find_source(call, &copy_source).await?;
-    let digests =
-        if let Some(digests) = take_over(call, part, &source, range_of(&source.payload)?).await? {
-            digests
-        } else {
-            let (_, length, bytes) = copy::open_source(call, source, range_of).await?;
-            put_part(
-                call,
-                part,
-                Intake::new(
-                    call,
-                    Some(length),
-                    upload.checksum.map(|(algorithm, _)| algorithm),
-                )
-                .await?,
-                bytes,
-            )
-            .await?
-        };
+        |payload: &Payload| source_range(input.copy_source_range.as_deref(), payload.size);
+
+    let range = range_of(&source.payload)?;
+    let digests = match copy_part_by_reference(call, &upload, number, &source, range).await? {
+        Some(digests) => digests,
+        None => {
+            let source = copy::open_source(call, source, range_of).await?;
+            let verifier =
+                BodyVerifier::new(call, Some(source.length), algorithm_of(&upload)).await?;
+            store_part(call, &upload, number, verifier, source.chunks).await?
+        }
+    };
+
     let result = with_checksum!(
         digests.checksum.as_ref(),
         CopyPartResult {
-            e_tag: md5_tag(&digests),
-            last_modified: timestamp(call.now())
+            e_tag: Some(md5_etag(&digests)),
+            last_modified: timestamp(call.service.now())
         }
     );
     Ok(S3Response::new(dto::UploadPartCopyOutput {
@@ -223,127 +197,132 @@ pub(super) async fn upload_part_copy(
     }))
 }
 
-/// Makes a part from the blocks of `source` where they are, and returns its digests. `None` if they
-/// must be read.
-async fn take_over(
-    call: &Call,
-    (upload, number): (&Upload, u16),
-    source: &Found,
-    range: Range<u64>,
-) -> Result<Option<Digests>, ApiError> {
-    let algorithm = requested_algorithm(call)?.or(upload.checksum.map(|(algorithm, _)| algorithm));
-    let Some((extent, mut digests)) = uploaded_range(&source.payload, range) else {
-        return Ok(None);
+/// Returns the bytes that an `x-amz-copy-source-range` header selects in a source of that size.
+/// Without the header, these are all bytes.
+fn source_range(header: Option<&str>, size: u64) -> Result<Range<u64>, ApiError> {
+    let Some(header) = header else {
+        return Ok(0..size);
     };
-    digests
-        .checksum
-        .take_if(|checksum| Some(checksum.algorithm) != algorithm);
-    if algorithm.is_some() && digests.checksum.is_none() {
-        return Ok(None);
-    }
-    source.release();
-    let service = &call.service;
-    let (target, _) = call.service.multipart.target_of(upload, number);
-    let _permit = service.blobs.admit(call.client(), 0).await?;
-    let Some(kept) = service.blobs.take_over(source, extent, target).await? else {
-        return Ok(None);
-    };
-    match service
-        .multipart
-        .add_part(&call.principal(), (upload, number), kept, digests.clone())
-        .await
-    {
-        Err(Error::SourceGone) => Ok(None),
-        added => Ok(added.map(|()| Some(digests))?),
+    match dto::Range::parse(header) {
+        Ok(dto::Range::Int {
+            last: Some(last), ..
+        }) if last >= size => Err(api_error!(
+            InvalidRange,
+            "The copy range is outside the source object, which has {size} bytes."
+        )),
+        Ok(dto::Range::Int {
+            first,
+            last: Some(last),
+        }) if first <= last => Ok(first..last + 1),
+        Ok(_) | Err(_) => Err(api_error!(
+            InvalidArgument,
+            "The copy source range must have the form bytes=first-last."
+        )),
     }
 }
 
-/// The blocks and the digests of a range that its client has uploaded in one request: one part, or
-/// the whole object.
-fn uploaded_range(payload: &Payload, range: Range<u64>) -> Option<(Extent, Digests)> {
+/// Adds a part that shares the blocks of a range of `source`, and returns its digests. Returns
+/// `None` if the range must be read instead, for example because its digests are not known.
+async fn copy_part_by_reference(
+    call: &Call,
+    upload: &Upload,
+    number: u16,
+    source: &Found,
+    range: Range<u64>,
+) -> Result<Option<Digests>, ApiError> {
+    let algorithm = requested_algorithm(&call.request)?.or(algorithm_of(upload));
+    let Some(mut digests) = known_digests(&source.payload, &range) else {
+        return Ok(None);
+    };
+    let Some(extent) = whole_blocks(&source.payload, range) else {
+        return Ok(None);
+    };
+    // The part must have a checksum of the requested algorithm, and no other.
+    let known_algorithm = digests.checksum.as_ref().map(|checksum| checksum.algorithm);
+    if algorithm.is_none() {
+        digests.checksum = None;
+    } else if known_algorithm != algorithm {
+        return Ok(None);
+    }
+
+    source.release();
+    let service = &call.service;
+    let (target, _) = service.multipart.target_of(upload, number);
+    let _permit = service.blobs.admit(call.request.client(), 0).await?;
+    let Some(kept) = service.blobs.take_over(source, extent, target).await? else {
+        return Ok(None);
+    };
+
+    let added = service
+        .multipart
+        .add_part(&call.principal, (upload, number), kept, digests.clone())
+        .await;
+    match added {
+        Ok(()) => Ok(Some(digests)),
+        Err(Error::SourceGone) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns the digests of a range of an object. They are known only if the range was uploaded in
+/// one request: as one part, or as the whole object.
+fn known_digests(payload: &Payload, range: &Range<u64>) -> Option<Digests> {
     let object = payload.object()?;
-    let digests = if object.parts.count() == 0 {
-        let md5 = u128::from_str_radix(
-            object
-                .etag
-                .as_ref()
-                .filter(|_| range == (0..payload.size))?,
-            16,
-        )
-        .ok()?;
-        Digests {
+    if object.parts.count() == 0 {
+        if *range != (0..payload.size) {
+            return None;
+        }
+        // The entity tag of an object without parts is its MD5.
+        let md5 = u128::from_str_radix(object.etag.as_ref()?, 16).ok()?;
+        return Some(Digests {
             md5: md5.to_be_bytes(),
             checksum: object.checksum.clone(),
-        }
-    } else {
-        let (md5s, _) = object.part_md5s.0.as_chunks();
-        let (part, md5) = object
-            .part_list()
-            .into_iter()
-            .zip(md5s)
-            .find(|(part, _)| part.range == range)?;
-        Digests {
-            md5: *md5,
-            checksum: part.checksum,
-        }
-    };
-    let extent = Extent::join(
-        payload
-            .extent()
-            .segments_in(range.clone())
-            .map(|(segment, _)| segment),
-    )
-    .ok()?;
-    (extent.size == range.end - range.start).then_some((extent, digests))
+        });
+    }
+
+    let (md5s, _) = object.part_md5s.0.as_chunks();
+    let mut parts = object.part_list().into_iter().zip(md5s);
+    let (part, md5) = parts.find(|(part, _)| part.range == *range)?;
+    Some(Digests {
+        md5: *md5,
+        checksum: part.checksum,
+    })
+}
+
+/// Returns the blocks that hold a range of an object. Returns `None` if they hold other bytes too.
+fn whole_blocks(payload: &Payload, range: Range<u64>) -> Option<Extent> {
+    let length = range.end - range.start;
+    let whole_object = payload.extent();
+    let segments = whole_object.segments_in(range).map(|(segment, _)| segment);
+    let extent = Extent::join(segments).ok()?;
+    (extent.size == length).then_some(extent)
 }
 
 pub(super) async fn list_parts(
     call: &Call,
     input: dto::ListPartsInput,
-) -> Answer<dto::ListPartsOutput> {
-    let dto::ListPartsInput {
-        bucket,
-        key,
-        upload_id,
-        max_parts,
-        part_number_marker,
-        ..
-    } = input;
-    let after = part_number_marker
-        .unwrap_or_default()
-        .try_into()
-        .unwrap_or(MAX_PARTS);
-    let limit = list::limit(max_parts)?;
-    let named = NamedUpload {
-        author: &call.principal(),
-        id: &upload_id,
-        bucket: &bucket,
-        key: &key,
-    };
-    let found = call
+) -> OperationResult<dto::ListPartsOutput> {
+    let named = call.named_upload(&input.bucket, &input.key, &input.upload_id);
+    if let Some(response) = forward::upload_request(call, named).await? {
+        return Ok(response.into_response());
+    }
+
+    // A marker that is out of range gives an empty page.
+    let after = u16::try_from(input.part_number_marker.unwrap_or(0)).unwrap_or(MAX_PARTS);
+    let limit = list::page_size(input.max_parts)?;
+    // One more part than the page holds shows whether the list goes on.
+    let stored_parts = call
         .service
         .multipart
         .parts(named, after, limit + 1)
         .await?;
-    let listed = |part: &StoredPart| {
-        let part_number = Some(part.number.into());
-        let size = part.extent.size.try_into().ok();
-        with_checksum!(
-            part.digests.checksum.as_ref(),
-            Part {
-                e_tag: md5_tag(&part.digests),
-                last_modified: timestamp(part.written),
-                part_number,
-                size
-            }
-        )
-    };
-    let parts: Vec<_> = found.iter().take(limit).map(listed).collect();
+    let parts: Vec<_> = stored_parts.iter().take(limit).map(part_to_s3).collect();
+
     let page = dto::ListPartsOutput {
-        bucket: Some(bucket),
-        key: Some(key),
-        upload_id: Some(upload_id),
-        is_truncated: Some(limit > 0 && found.len() > limit),
+        bucket: Some(input.bucket),
+        key: Some(input.key),
+        upload_id: Some(input.upload_id),
+        is_truncated: Some(limit > 0 && stored_parts.len() > limit),
         max_parts: limit.try_into().ok(),
         part_number_marker: Some(after.into()),
         next_part_number_marker: parts.last().and_then(|part| part.part_number),
@@ -352,27 +331,31 @@ pub(super) async fn list_parts(
         storage_class: Some(dto::StorageClass::from_static("STANDARD")),
         ..Default::default()
     };
-    list::document::answer(call, "ListPartsResult", &page)
+    list::document::response("ListPartsResult", &page)
+}
+
+/// Converts a stored part into an entry of ListParts.
+fn part_to_s3(part: &StoredPart) -> dto::Part {
+    with_checksum!(
+        part.digests.checksum.as_ref(),
+        Part {
+            e_tag: Some(md5_etag(&part.digests)),
+            last_modified: timestamp(part.written),
+            part_number: Some(part.number.into()),
+            size: part.extent.size.try_into().ok()
+        }
+    )
 }
 
 pub(super) async fn abort_multipart_upload(
     call: &Call,
     input: dto::AbortMultipartUploadInput,
-) -> Answer<dto::AbortMultipartUploadOutput> {
-    let dto::AbortMultipartUploadInput {
-        bucket,
-        key,
-        upload_id,
-        ..
-    } = input;
-    call.service
-        .multipart
-        .abort(NamedUpload {
-            author: &call.principal(),
-            id: &upload_id,
-            bucket: &bucket,
-            key: &key,
-        })
-        .await?;
-    Ok(S3Response::new(Default::default()))
+) -> OperationResult<dto::AbortMultipartUploadOutput> {
+    let named = call.named_upload(&input.bucket, &input.key, &input.upload_id);
+    if let Some(response) = forward::upload_request(call, named).await? {
+        return Ok(response.into_response());
+    }
+
+    call.service.multipart.abort(named).await?;
+    Ok(empty())
 }

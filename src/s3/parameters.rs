@@ -14,9 +14,10 @@ pub(crate) mod table;
 
 use actix_web::http::Method;
 
-use super::buckets::encryption;
+use super::buckets::{encryption, owner_id};
 use super::errors::{ApiError, api_error};
-use super::{Call, marks};
+use super::marks;
+use super::request::Request;
 
 /// The beginning of the names of S3's headers.
 const AMZ: &str = "x-amz-";
@@ -30,7 +31,7 @@ enum Place {
     /// Only in a header, because `s3s` reads it there.
     Header,
     /// In a header, or in the query of a URL that is presigned with SigV4. The node reads it with
-    /// [`Call::header_or_query`].
+    /// [`Request::header_or_query`].
     HeaderOrQuery,
     /// In a header or in any query. Nothing reads it, because it asks for nothing or for what the
     /// node does anyway.
@@ -85,13 +86,13 @@ fn all(parameters: Parameters) -> impl Iterator<Item = &'static Parameter> {
 }
 
 /// Checks the headers and the query of a request against the parameters of its operation.
-pub(super) fn check(call: &Call, parameters: Parameters) -> Result<(), ApiError> {
+pub(super) fn check(request: &Request, parameters: Parameters) -> Result<(), ApiError> {
     // This reads the whole request, so it must not be repeated for each parameter.
-    let has_s3_marks = marks::has_s3_marks(&call.request);
-    for (name, value) in &call.parameters {
-        check_query(call, parameters, name, value, has_s3_marks)?;
+    let has_s3_marks = marks::has_s3_marks(&request.http);
+    for (name, value) in &request.parameters {
+        check_query(request, parameters, name, value, has_s3_marks)?;
     }
-    for (name, value) in call
+    for (name, value) in request
         .headers()
         .iter()
         .filter(|(name, value)| name.as_str().starts_with(AMZ) && !value.is_empty())
@@ -101,11 +102,11 @@ pub(super) fn check(call: &Call, parameters: Parameters) -> Result<(), ApiError>
             declared.ok_or_else(|| unsupported("header or form field", name.as_str()))?;
         declared.check_value(&String::from_utf8_lossy(value.as_bytes()))?;
     }
-    check_common(call)
+    check_common(request)
 }
 
 fn check_query(
-    call: &Call,
+    request: &Request,
     parameters: Parameters,
     name: &str,
     value: &str,
@@ -119,14 +120,14 @@ fn check_query(
     let lowercase = name.to_ascii_lowercase();
     let Some(declared) = all(parameters).find(|parameter| parameter.is_header_named(&lowercase))
     else {
-        return if is_s3_word(call, &lowercase, value, has_s3_marks) {
+        return if is_s3_word(request, &lowercase, value, has_s3_marks) {
             Err(unsupported("query parameter", name))
         } else {
             Ok(())
         };
     };
     // SDKs move or copy headers into the query of a presigned URL.
-    let header = call.header(&lowercase);
+    let header = request.header(&lowercase);
     if lowercase.starts_with(AMZ) && header.is_some_and(|header| header != value) {
         return Err(api_error!(
             InvalidArgument,
@@ -134,8 +135,8 @@ fn check_query(
             quoted(name)
         ));
     }
-    let is_read =
-        declared.place == Place::HeaderOrQuery && call.header_or_query(&lowercase) == Some(value);
+    let is_read = declared.place == Place::HeaderOrQuery
+        && request.header_or_query(&lowercase) == Some(value);
     if is_read || header == Some(value) || declared.place == Place::Anywhere {
         declared.check_value(value)
     } else if declared.place == Place::HeaderOrQuery {
@@ -159,7 +160,7 @@ fn check_query(
 /// hyphens. A word without a value selects an operation, like `?annotation`. A word with a value
 /// may also be a cache buster, so it counts only in a write, where ignoring it could do harm. A
 /// plain link to a public object may have any query that S3 has not taken.
-fn is_s3_word(call: &Call, name: &str, value: &str, has_s3_marks: bool) -> bool {
+fn is_s3_word(request: &Request, name: &str, value: &str, has_s3_marks: bool) -> bool {
     // S3 leaves the other names that start with `x-` to its users.
     if name.starts_with("x-") {
         return name.starts_with(AMZ);
@@ -174,7 +175,7 @@ fn is_s3_word(call: &Call, name: &str, value: &str, has_s3_marks: bool) -> bool 
     let is_selector = value.is_empty()
         && name.len() > 2
         && name.starts_with(|letter: char| letter.is_ascii_lowercase());
-    if call.request.method().is_safe() {
+    if request.http.method().is_safe() {
         is_selector && has_s3_marks
     } else {
         is_word || is_selector
@@ -182,12 +183,12 @@ fn is_s3_word(call: &Call, name: &str, value: &str, has_s3_marks: bool) -> bool 
 }
 
 /// Checks the parameters that any operation may have.
-fn check_common(call: &Call) -> Result<(), ApiError> {
+fn check_common(request: &Request) -> Result<(), ApiError> {
     // A server that ignores this header takes a part of an object for the whole (RFC 9110 section
     // 14.5).
-    if call.request.method() == Method::PUT
-        && call.parameter("uploadId").is_none()
-        && call.header("content-range").is_some()
+    if request.http.method() == Method::PUT
+        && request.parameter("uploadId").is_none()
+        && request.header("content-range").is_some()
     {
         return Err(unsupported("header", "Content-Range"));
     }
@@ -195,9 +196,9 @@ fn check_common(call: &Call) -> Result<(), ApiError> {
         "x-amz-expected-bucket-owner",
         "x-amz-source-expected-bucket-owner",
     ] {
-        if call
+        if request
             .header_or_query(name)
-            .is_some_and(|owner| Some(owner) != call.owner().id.as_deref())
+            .is_some_and(|owner| owner != owner_id(&request.service))
         {
             return Err(api_error!(
                 AccessDenied,
@@ -206,7 +207,7 @@ fn check_common(call: &Call) -> Result<(), ApiError> {
         }
     }
     // The one class that there is keeps at least as many copies as reduced redundancy promises.
-    if call
+    if request
         .header_or_query("x-amz-storage-class")
         .is_some_and(|class| !["", "STANDARD", "REDUCED_REDUNDANCY"].contains(&class))
     {
@@ -215,8 +216,9 @@ fn check_common(call: &Call) -> Result<(), ApiError> {
             "The only storage class is STANDARD; nothing was changed."
         ));
     }
-    call.header_or_query(encryption::HEADER)
-        .map_or(Ok(()), |algorithm| encryption::check(call, algorithm))
+    request
+        .header_or_query(encryption::HEADER)
+        .map_or(Ok(()), |algorithm| encryption::check(request, algorithm))
 }
 
 fn unsupported(kind: &str, name: &str) -> ApiError {

@@ -1,5 +1,6 @@
 //! Implements the S3 read operations: GetObject, HeadObject and GetObjectAttributes.
 
+use std::cell::RefCell;
 use std::ops::Range;
 
 use gossip_cdn_protocol::Payload;
@@ -10,110 +11,132 @@ use gossip_cdn_protocol::model::object::parts::Part;
 use gossip_cdn_protocol::model::object::{HEADERS, Object};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;
+use gossip_cdn_service::blobs::Opened;
 use gossip_cdn_service::objects::served_headers;
 use gossip_cdn_service::read::Found;
-use http1::{HeaderMap, HeaderName, HeaderValue};
-use s3s::{S3Error, S3ErrorCode, S3Response, dto};
+use http1::HeaderMap;
+use s3s::{S3Response, dto};
 use send_wrapper::SendWrapper;
 
 use super::caching::{self, CACHE_HEADERS};
-use super::checksums::{KIND, with_checksum};
+use super::checksums::{CHECKSUM_TYPE, with_checksum};
 use super::conditions::{is_modified, preconditions};
-use super::errors::{ApiError, api_error, refusal};
-use super::{Answer, Call, list, seconds, timestamp};
+use super::errors::{ApiError, access_error, api_error};
+use super::request::{Call, Request};
+use super::response::{OperationResult, PublicObject, Substitute, set_header, with_headers};
+use super::{list, timestamp, whole_seconds};
 
-pub(super) fn tag_of(payload: &Payload) -> dto::ETag {
+/// Returns the entity tag of a version.
+pub(super) fn etag_of(payload: &Payload) -> dto::ETag {
     dto::ETag::Strong(payload.entity_tag())
 }
 
+/// Returns the checksum that is stored with an object, if it has one.
 pub(super) fn checksum_of(payload: &Payload) -> Option<&Checksum> {
     payload.object()?.checksum.as_ref()
 }
 
-/// The version of a key with that id, or else the current one, if the client may read it.
-pub(super) async fn find(
-    call: &Call,
-    bucket: &str,
-    key: &str,
-    version: Option<&str>,
-) -> Result<Found, ApiError> {
-    let found = look_up(call, bucket, key, version).await?;
-    call.service
-        .authorize_version(&call.principal(), &found)
-        .map(|()| found)
-        .map_err(refusal)
+/// Returns the version id of an object, or `None` if that is `null`.
+pub(super) fn non_null_version_id(payload: &Payload) -> Option<ObjectVersionId> {
+    let id = payload.object()?.version_id();
+    (id != ObjectVersionId::Null).then_some(id)
 }
 
-/// The same for a request that reads only the fields of the object.
-pub(super) async fn find_object(
-    call: &Call,
-    bucket: &str,
-    key: &str,
-    version: Option<&str>,
-) -> Result<Object, ApiError> {
-    find(call, bucket, key, version)
-        .await?
-        .payload
-        .object()
-        .cloned()
-        .ok_or_else(ApiError::no_key)
-}
-
-/// Parses the version id of a request, and checks that its key can name an object. The empty key
-/// holds the settings, and a key with a zero byte could name an archived version.
-pub(super) fn version_id(
-    key: &str,
-    version: Option<&str>,
-) -> Result<Option<ObjectVersionId>, ApiError> {
+/// Checks that a key can name an object. The empty key holds the bucket's settings, and a key with
+/// a zero byte could name an archived version.
+pub(super) fn check_key(key: &str) -> Result<(), ApiError> {
     if key.is_empty() || key.contains('\0') {
         return Err(api_error!(
             InvalidArgument,
             "The object key cannot be empty, or contain a zero byte."
         ));
     }
-    version
-        .filter(|id| !id.is_empty())
-        .map(|id| id.parse().map_err(|_| ApiError::no_version()))
-        .transpose()
+    Ok(())
 }
 
-/// Like [`find`] without the check, for [`select`], which makes it.
-async fn look_up(
+/// Checks the key of a request, and parses its version id. Returns `None` if the id is absent or
+/// empty.
+pub(super) fn parse_version_id(
+    key: &str,
+    version_id: Option<&str>,
+) -> Result<Option<ObjectVersionId>, ApiError> {
+    check_key(key)?;
+    match version_id {
+        None | Some("") => Ok(None),
+        Some(id) => id.parse().map(Some).map_err(|_| ApiError::no_version()),
+    }
+}
+
+/// Finds the version of a key with that id, or the current version if there is no id. Fails unless
+/// the client may read it.
+pub(super) async fn find_readable(
     call: &Call,
     bucket: &str,
     key: &str,
-    version: Option<&str>,
+    version_id: Option<&str>,
 ) -> Result<Found, ApiError> {
-    match version_id(key, version)? {
+    let found = find(call, bucket, key, version_id).await?;
+    call.service
+        .authorize_version(&call.principal, &found)
+        .map_err(access_error)?;
+    Ok(found)
+}
+
+/// Returns the metadata of the version of a key with that id, or of the current version if there is
+/// no id. Fails unless the client may read it.
+pub(super) async fn find_object(
+    call: &Call,
+    bucket: &str,
+    key: &str,
+    version_id: Option<&str>,
+) -> Result<Object, ApiError> {
+    let found = find_readable(call, bucket, key, version_id).await?;
+    found.payload.object().cloned().ok_or_else(ApiError::no_key)
+}
+
+/// Finds the version of a key with that id, or the current version if there is no id. The caller
+/// must check that the client may read it.
+async fn find(
+    call: &Call,
+    bucket: &str,
+    key: &str,
+    version_id: Option<&str>,
+) -> Result<Found, ApiError> {
+    match parse_version_id(key, version_id)? {
         Some(id) => find_version(call, bucket, key, id).await,
         None => find_current(call, bucket, key).await,
     }
 }
 
+/// Finds the current version of a key. If there is none, the error says whether a delete marker
+/// hides earlier versions.
 async fn find_current(call: &Call, bucket: &str, key: &str) -> Result<Found, ApiError> {
     let service = &call.service;
-    let blob = call.service.buckets.id(bucket, key);
+    let blob = service.buckets.id(bucket, key);
     if let Some(found) = service.find_live(blob)? {
         return Ok(found);
     }
-    if service
+
+    // This node may be behind, so look again if it has now passed a read barrier.
+    let has_caught_up = service
         .barriers
-        .after_miss(call.freshness(), Resource::Bucket(bucket))
-        .await?
-        && let Some(found) = service.find_live(blob)?
-    {
+        .after_miss(&call.freshness, Resource::Bucket(bucket))
+        .await?;
+    if has_caught_up && let Some(found) = service.find_live(blob)? {
         return Ok(found);
     }
-    let marker = if call.bucket(bucket).await?.config.versioning.is_some() {
+
+    let has_versioning = call.bucket(bucket).await?.config.versioning.is_some();
+    let marker = if has_versioning {
         service.buckets.latest_marker(bucket, key)?
     } else {
         None
     };
-    call.set_header("x-amz-delete-marker", marker.is_some());
-    marker.inspect(|id| call.set_header("x-amz-version-id", id));
-    Err(ApiError::no_key())
+    Err(ApiError::no_key().with_headers(delete_marker_headers(marker)))
 }
 
+/// Finds the version of a key with that id. Fails if it is a delete marker. The client needs the
+/// read right, unless the bucket's policy makes the key's versions public.
 async fn find_version(
     call: &Call,
     bucket: &str,
@@ -122,99 +145,129 @@ async fn find_version(
 ) -> Result<Found, ApiError> {
     let service = &call.service;
     let config = call.bucket(bucket).await?.config;
+    // Without versioning, the only version of a key has the id `null`.
     if config.versioning.is_none() && id == ObjectVersionId::Null {
         return find_current(call, bucket, key).await;
     }
+
     if !config.has_public_versions(key) {
+        let resource = Resource::Object(service.buckets.owner, bucket, key);
         service
-            .authorize_private(
-                &call.principal(),
-                Right::Read,
-                Resource::Object(service.buckets.owner, bucket, key),
-            )
-            .map_err(refusal)?;
+            .authorize_private(&call.principal, Right::Read, resource)
+            .map_err(access_error)?;
     }
     service
         .find_version(bucket, key, id)?
-        .ok_or_else(|| refuse_marker(call, id))
+        .ok_or_else(|| delete_marker_error(id))
 }
 
-/// The error for a request that names a delete marker, and does not delete it.
-pub(super) fn refuse_marker(call: &Call, id: ObjectVersionId) -> ApiError {
-    call.set_header("x-amz-delete-marker", true);
-    call.set_header("x-amz-version-id", id);
-    api_error!(
+/// Returns the error for a request that names a delete marker, and does not delete it.
+pub(super) fn delete_marker_error(id: ObjectVersionId) -> ApiError {
+    let error = api_error!(
         MethodNotAllowed,
         "This version is a delete marker, which can only be deleted."
-    )
+    );
+    error.with_headers(delete_marker_headers(Some(id)))
 }
 
-/// Checks the access and the conditions of a `GET` or `HEAD`, and returns the headers and the range
-/// of its answer.
+/// Returns the headers that say whether a request has met a delete marker, and which.
+fn delete_marker_headers(marker: Option<ObjectVersionId>) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    match marker {
+        Some(id) => {
+            set_header(&mut headers, "x-amz-delete-marker", "true");
+            set_header(&mut headers, "x-amz-version-id", &id.to_string());
+        }
+        None => set_header(&mut headers, "x-amz-delete-marker", "false"),
+    }
+    headers
+}
+
+/// What every response to a `GET` or `HEAD` says about its version, even if it is an error.
+#[derive(Default)]
+struct VersionInfo {
+    /// The headers with the version's id, expiry, locks and number of tags.
+    headers: HeaderMap,
+    /// Whether the response keeps its caching headers, because the version is public.
+    keeps_cache_headers: bool,
+}
+
+impl VersionInfo {
+    /// Checks that the client may read a version, and describes it.
+    fn of_readable(call: &Call, found: &Found) -> Result<Self, ApiError> {
+        call.service
+            .authorize_version(&call.principal, found)
+            .map_err(access_error)?;
+        let Some(object) = found.payload.object() else {
+            return Ok(Self::default());
+        };
+
+        let config = call.local_config(&object.bucket)?;
+        Ok(Self {
+            headers: call.read_headers(&config, object, found.payload.size, found.date()),
+            keeps_cache_headers: caching::keeps_cache_headers(&call.request, &config, object),
+        })
+    }
+
+    /// Adds this information to the result of a read.
+    fn add_to<T>(self, result: OperationResult<T>) -> OperationResult<T> {
+        let mut response = with_headers(result, self.headers)?;
+        if self.keeps_cache_headers {
+            response.extensions.insert(PublicObject);
+        }
+        Ok(response)
+    }
+}
+
+/// What a `GET` or `HEAD` gets of a version.
+enum Selection {
+    /// The client has this version already. These are the headers of the 304.
+    NotModified(HeaderMap),
+    Content(Content),
+}
+
+/// The bytes of a version that a response has, and the headers that describe them.
+struct Content {
+    range: Range<u64>,
+    headers: HeaderMap,
+}
+
+/// Evaluates the preconditions, the range and the part number of a `GET` or `HEAD` for a version.
 fn select(
     call: &Call,
     found: &Found,
     range: Option<dto::Range>,
-    part: Option<i32>,
-) -> Result<(HeaderMap, Range<u64>), ApiError> {
-    let Payload {
-        size, media_type, ..
-    } = &found.payload;
-    let object = found.payload.object();
-    let tag = format!("\"{}\"", tag_of(&found.payload).value());
+    part_number: Option<i32>,
+) -> Result<Selection, ApiError> {
+    let request = &call.request;
+    let payload = &found.payload;
     let mut headers = HeaderMap::with_capacity(8);
-    add(&mut headers, "etag", &tag);
-    add(
-        &mut headers,
-        "last-modified",
-        &httpdate::fmt_http_date(seconds(found.date())),
-    );
-    call.service
-        .authorize_version(&call.principal(), found)
-        .map_err(refusal)?;
-    if let Some(object) = object {
-        let config = call
-            .service
-            .buckets
-            .bucket(&object.bucket)?
-            .map(|bucket| bucket.config)
-            .unwrap_or_default();
-        caching::allow_if_public(call, &config, object);
-        call.set_version_headers(
-            &config,
-            (object, *size),
-            found.date(),
-            config.versioning.map(|_| object.version_id()),
-        );
-        call.set_annotation_headers(object);
+    let etag = format!("\"{}\"", payload.entity_tag());
+    set_header(&mut headers, "etag", &etag);
+    let date = httpdate::fmt_http_date(whole_seconds(found.date()));
+    set_header(&mut headers, "last-modified", &date);
+
+    let preconditions = preconditions(request);
+    if !is_modified(request, &preconditions, found)? {
+        // A 304 repeats only the caching headers (RFC 9110 section 15.4.5).
+        for (name, value) in object_headers(request, payload) {
+            if CACHE_HEADERS.contains(&name) {
+                set_header(&mut headers, name, value);
+            }
+        }
+        return Ok(Selection::NotModified(headers));
     }
-    let preconditions = preconditions(call);
-    let is_modified = is_modified(call, &preconditions, found)?;
-    let kept = object.into_iter().flat_map(served_headers);
-    let overrides = call
-        .parameters
-        .iter()
-        .filter_map(|(name, value)| Some((name.strip_prefix("response-")?, value.as_str())));
-    let overrides = overrides.filter(|(name, _)| *name == "content-type" || HEADERS.contains(name));
-    let all = kept
-        .chain([("content-type", media_type.as_str())])
-        .chain(overrides);
-    // A 304 repeats only the caching headers (RFC 9110 section 15.4.5).
-    for (name, value) in all.filter(|(name, _)| is_modified || CACHE_HEADERS.contains(name)) {
-        add(&mut headers, name, value);
+    for (name, value) in object_headers(request, payload) {
+        set_header(&mut headers, name, value);
     }
-    if !is_modified {
-        let mut error = S3Error::new(S3ErrorCode::NotModified);
-        error.set_headers(headers);
-        return Err(ApiError(error));
-    }
-    let range = match (
-        range.filter(|_| preconditions.allows_range(&found.payload, &found.record, call.now())),
-        part,
-    ) {
+
+    // If `If-Range` does not hold, the client gets the whole object.
+    let range =
+        range.filter(|_| preconditions.allows_range(payload, &found.record, call.service.now()));
+    let range = match (range, part_number) {
         (None, None) => None,
-        (Some(range), None) => Some(range.check(*size).map_err(|_| outside(call, *size))?),
-        (None, Some(number)) => part_of(found, number, &mut headers)?,
+        (Some(range), None) => Some(resolve_range(range, payload.size)?),
+        (None, Some(number)) => select_part(payload, number, &mut headers)?,
         (Some(_), Some(_)) => {
             return Err(api_error!(
                 InvalidRequest,
@@ -222,207 +275,248 @@ fn select(
             ));
         }
     };
-    if let Some(checksum) = checksum_of(&found.payload)
-        .filter(|_| range.is_none() && call.header_or_query("x-amz-checksum-mode").is_some())
-    {
-        add(
-            &mut headers,
-            checksum.algorithm.header(),
-            &checksum.to_string(),
-        );
-        add(&mut headers, KIND, checksum.kind().name());
-    }
-    if let Some(range) = range.as_ref().filter(|range| !range.is_empty()) {
-        add(
-            &mut headers,
-            "content-range",
-            &format!("bytes {}-{}/{size}", range.start, range.end - 1),
-        );
-    }
-    let range = range.unwrap_or(0..*size);
-    add(
-        &mut headers,
-        "content-length",
-        &(range.end - range.start).to_string(),
-    );
-    add(&mut headers, "accept-ranges", "bytes");
-    Ok((headers, range))
+    Ok(Selection::Content(Content::new(
+        request, payload, range, headers,
+    )))
 }
 
-fn outside(call: &Call, size: u64) -> Error {
-    call.set_header("content-range", format_args!("bytes */{size}"));
-    Error::Range(size)
+impl Content {
+    /// Selects `range`, or the whole object if it is `None`. Completes `headers` with those that
+    /// depend on the range.
+    fn new(
+        request: &Request,
+        payload: &Payload,
+        range: Option<Range<u64>>,
+        mut headers: HeaderMap,
+    ) -> Self {
+        let size = payload.size;
+        if let Some(range) = &range {
+            // `Content-Range` cannot describe an empty part.
+            if !range.is_empty() {
+                let content_range = format!("bytes {}-{}/{size}", range.start, range.end - 1);
+                set_header(&mut headers, "content-range", &content_range);
+            }
+        } else if let Some(checksum) = checksum_of(payload)
+            && request.header_or_query("x-amz-checksum-mode").is_some()
+        {
+            set_header(
+                &mut headers,
+                checksum.algorithm.header(),
+                &checksum.to_string(),
+            );
+            set_header(&mut headers, CHECKSUM_TYPE, checksum.kind().name());
+        }
+
+        let range = range.unwrap_or(0..size);
+        let length = range.end - range.start;
+        set_header(&mut headers, "content-length", &length.to_string());
+        set_header(&mut headers, "accept-ranges", "bytes");
+        Self { range, headers }
+    }
 }
 
-/// Adds the headers about a part, and returns its bytes; `None` if it is the whole object.
-fn part_of(
-    found: &Found,
+/// Returns the stored headers of a version, followed by those with which the `response-` parameters
+/// of the request replace them.
+fn object_headers<'a>(
+    request: &'a Request,
+    payload: &'a Payload,
+) -> impl Iterator<Item = (&'a str, &'a str)> {
+    let stored = payload.object().into_iter().flat_map(served_headers);
+    let media_type = ("content-type", payload.media_type.as_str());
+    let overrides = request.parameters.iter().filter_map(|(parameter, value)| {
+        let name = parameter.strip_prefix("response-")?;
+        let may_override = name == "content-type" || HEADERS.contains(&name);
+        may_override.then_some((name, value.as_str()))
+    });
+    stored.chain([media_type]).chain(overrides)
+}
+
+/// Returns the bytes that a `Range` header selects in an object of that size. If it selects none,
+/// the error states the size.
+fn resolve_range(range: dto::Range, size: u64) -> Result<Range<u64>, ApiError> {
+    range.check(size).map_err(|_| {
+        let mut headers = HeaderMap::new();
+        set_header(&mut headers, "content-range", &format!("bytes */{size}"));
+        ApiError::from(Error::Range(size)).with_headers(headers)
+    })
+}
+
+/// Returns the range of the part with that number, and adds the headers about the part. Returns
+/// `None` for part 1 of an object that has no parts, which stands for the whole object.
+fn select_part(
+    payload: &Payload,
     number: i32,
     headers: &mut HeaderMap,
 ) -> Result<Option<Range<u64>>, ApiError> {
-    let parts = found
-        .payload
-        .object()
-        .map(Object::part_list)
-        .unwrap_or_default();
+    let parts = parts_of(payload);
     if parts.is_empty() && number == 1 {
         return Ok(None);
     }
-    let part = usize::try_from(number)
-        .ok()
-        .and_then(|number| parts.get(number.checked_sub(1)?));
+    let part = match usize::try_from(number) {
+        Ok(number @ 1..) => parts.get(number - 1),
+        Ok(_) | Err(_) => None,
+    };
     let part = part.ok_or_else(|| api_error!(InvalidPart, "The object has no part {number}."))?;
-    add(headers, "x-amz-mp-parts-count", &parts.len().to_string());
-    if let Some(checksum) = checksum_of(&found.payload) {
-        add(headers, KIND, checksum.kind().name());
+
+    set_header(headers, "x-amz-mp-parts-count", &parts.len().to_string());
+    if let Some(checksum) = checksum_of(payload) {
+        set_header(headers, CHECKSUM_TYPE, checksum.kind().name());
     }
     if let Some(checksum) = &part.checksum {
-        add(headers, checksum.algorithm.header(), &checksum.to_string());
+        set_header(headers, checksum.algorithm.header(), &checksum.to_string());
     }
     Ok(Some(part.range.clone()))
 }
 
-/// Adds a header, unless a peer's record has one that HTTP cannot carry.
-fn add(headers: &mut HeaderMap, name: &str, value: &str) {
-    if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
-        headers.insert(name, value);
+/// Returns the parts of an object. There are none unless a multipart upload has made it.
+fn parts_of(payload: &Payload) -> Vec<Part> {
+    payload.object().map(Object::part_list).unwrap_or_default()
+}
+
+/// Returns a 304 response with those headers.
+fn not_modified<T: Default>(headers: HeaderMap) -> S3Response<T> {
+    S3Response {
+        headers,
+        ..Substitute::NotModified.into_response()
+    }
+}
+
+/// Why a download has not opened the bytes of its object.
+enum Unopened {
+    /// The client has them already. These are the headers of the 304.
+    NotModified(HeaderMap),
+    Error(ApiError),
+}
+
+impl From<Error> for Unopened {
+    fn from(error: Error) -> Self {
+        Self::Error(error.into())
     }
 }
 
 pub(super) async fn get_object(
     call: &Call,
     input: dto::GetObjectInput,
-) -> Answer<dto::GetObjectOutput> {
-    let dto::GetObjectInput {
-        bucket,
-        key,
-        version_id,
-        range,
-        part_number,
-        ..
-    } = input;
-    let found = look_up(call, &bucket, &key, version_id.as_deref()).await?;
-    let select = |found: &Found| {
-        select(call, found, range, part_number)
-            .map(|(headers, range)| (range.clone(), (headers, range)))
+) -> OperationResult<dto::GetObjectOutput> {
+    let found = find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let found = found.with(call.prefetch.take());
+
+    // If the version is overwritten before it is opened, `read` selects again from its successor.
+    // The response describes the last version that was selected.
+    let last_version = RefCell::new(VersionInfo::default());
+    let select_from = |found: &Found| {
+        last_version.replace(VersionInfo::of_readable(call, found).map_err(Unopened::Error)?);
+        match select(call, found, input.range, input.part_number).map_err(Unopened::Error)? {
+            Selection::Content(content) => Ok((content.range.clone(), content)),
+            Selection::NotModified(headers) => Err(Unopened::NotModified(headers)),
+        }
     };
-    let (_, (headers, range), opened) = call
-        .service
-        .read(found.with(call.prefetch.take()), select)
-        .await?;
-    call.service
-        .blobs
-        .counts
-        .downloaded_bytes
-        .inc_by(range.end - range.start);
+    let result = match call.service.read(found, select_from).await {
+        Ok((_, content, opened)) => Ok(download(call, content, opened)),
+        Err(Unopened::NotModified(headers)) => Ok(not_modified(headers)),
+        Err(Unopened::Error(error)) => Err(error),
+    };
+    last_version.into_inner().add_to(result)
+}
+
+/// Returns the response that sends the selected bytes of an opened object, and counts them.
+fn download(call: &Call, content: Content, opened: Opened) -> S3Response<dto::GetObjectOutput> {
+    let Content { range, headers } = content;
+    let counts = &call.service.blobs.counts;
+    counts.downloaded_bytes.inc_by(range.end - range.start);
+
     let body = match opened.at_once(&range) {
         Some(bytes) => s3s::Body::from(bytes).into(),
         None => dto::StreamingBlob::wrap(SendWrapper::new(Box::pin(opened.stream(range)))),
     };
+    // `s3s` sends the status 206 if this field is set.
     let content_range = headers
         .get("content-range")
         .and_then(|range| range.to_str().ok())
         .map(str::to_owned);
-    Ok(S3Response::with_headers(
-        dto::GetObjectOutput {
-            body: Some(body),
-            content_range,
-            ..Default::default()
-        },
-        headers,
-    ))
+    let output = dto::GetObjectOutput {
+        body: Some(body),
+        content_range,
+        ..Default::default()
+    };
+    S3Response::with_headers(output, headers)
 }
 
 pub(super) async fn head_object(
     call: &Call,
     input: dto::HeadObjectInput,
-) -> Answer<dto::HeadObjectOutput> {
-    let dto::HeadObjectInput {
-        bucket,
-        key,
-        version_id,
-        range,
-        part_number,
-        ..
-    } = input;
-    let (headers, _) = select(
-        call,
-        &look_up(call, &bucket, &key, version_id.as_deref()).await?,
-        range,
-        part_number,
-    )?;
-    Ok(S3Response::with_headers(Default::default(), headers))
+) -> OperationResult<dto::HeadObjectOutput> {
+    let found = find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let version = VersionInfo::of_readable(call, &found)?;
+
+    let selection = select(call, &found, input.range, input.part_number);
+    let result = selection.map(|selection| match selection {
+        Selection::Content(content) => {
+            S3Response::with_headers(Default::default(), content.headers)
+        }
+        Selection::NotModified(headers) => not_modified(headers),
+    });
+    version.add_to(result)
 }
 
 pub(super) async fn get_object_attributes(
     call: &Call,
     input: dto::GetObjectAttributesInput,
-) -> Answer<dto::GetObjectAttributesOutput> {
-    let dto::GetObjectAttributesInput {
-        bucket,
-        key,
-        version_id,
-        max_parts,
-        part_number_marker,
-        ..
-    } = input;
-    let found = find(call, &bucket, &key, version_id.as_deref()).await?;
-    let written = found.date();
-    let Found { payload, .. } = found;
-    let limit = list::limit(max_parts)?;
-    let object_parts = payload
-        .object()
-        .map(Object::part_list)
-        .filter(|parts| !parts.is_empty())
-        .map(|parts| {
-            let total_parts_count = parts.len().try_into().ok();
-            let listed = |(number, Part { range, checksum }): (i32, Part)| {
-                with_checksum!(
-                    checksum.as_ref(),
-                    ObjectPart {
-                        part_number: Some(number),
-                        size: (range.end - range.start).try_into().ok()
-                    }
-                )
-            };
-            let parts: Vec<_> = (1..)
-                .zip(parts)
-                .filter(|(number, _)| Some(*number) > part_number_marker)
-                .take(limit)
-                .map(listed)
-                .collect();
-            let next_part_number_marker = parts.last().and_then(|part| part.part_number);
-            let is_truncated =
-                Some(!parts.is_empty() && next_part_number_marker < total_parts_count);
-            let parts = Some(parts);
-            dto::GetObjectAttributesParts {
-                is_truncated,
-                max_parts,
-                next_part_number_marker,
-                part_number_marker,
-                parts,
-                total_parts_count,
-            }
-        });
+) -> OperationResult<dto::GetObjectAttributesOutput> {
+    let found = find_readable(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let payload = &found.payload;
+    let object_parts = page_of_parts(payload, input.part_number_marker, input.max_parts)?;
+    let checksum = checksum_of(payload).map(|checksum| {
+        let checksum_type = Some(dto::ChecksumType::from_static(checksum.kind().name()));
+        with_checksum!(Some(checksum), Checksum { checksum_type })
+    });
+
     Ok(S3Response::new(dto::GetObjectAttributesOutput {
-        checksum: checksum_of(&payload).map(|checksum| {
-            with_checksum!(
-                Some(checksum),
-                Checksum {
-                    checksum_type: Some(dto::ChecksumType::from_static(checksum.kind().name()))
-                }
-            )
-        }),
-        e_tag: Some(tag_of(&payload)),
-        last_modified: timestamp(written),
-        version_id: payload
-            .object()
-            .map(Object::version_id)
-            .filter(|id| *id != ObjectVersionId::Null)
-            .map(|id| id.to_string()),
+        checksum,
+        e_tag: Some(etag_of(payload)),
+        last_modified: timestamp(found.date()),
+        version_id: non_null_version_id(payload).map(|id| id.to_string()),
         object_parts,
         object_size: payload.size.try_into().ok(),
         storage_class: Some(dto::StorageClass::from_static("STANDARD")),
         ..Default::default()
+    }))
+}
+
+/// Lists the parts of an object that follow `part_number_marker`, for GetObjectAttributes. Returns
+/// `None` if the object has no parts.
+fn page_of_parts(
+    payload: &Payload,
+    part_number_marker: Option<i32>,
+    max_parts: Option<i32>,
+) -> Result<Option<dto::GetObjectAttributesParts>, ApiError> {
+    let limit = list::page_size(max_parts)?;
+    let all_parts = parts_of(payload);
+    if all_parts.is_empty() {
+        return Ok(None);
+    }
+
+    let after = part_number_marker.unwrap_or(0);
+    let following = (1..).zip(&all_parts).filter(|(number, _)| *number > after);
+    let mut parts = Vec::new();
+    for (number, part) in following.take(limit) {
+        parts.push(with_checksum!(
+            part.checksum.as_ref(),
+            ObjectPart {
+                part_number: Some(number),
+                size: (part.range.end - part.range.start).try_into().ok()
+            }
+        ));
+    }
+
+    let total_count = i32::try_from(all_parts.len()).unwrap_or(i32::MAX);
+    let last_number = parts.last().and_then(|part| part.part_number);
+    Ok(Some(dto::GetObjectAttributesParts {
+        is_truncated: Some(last_number.is_some_and(|last| last < total_count)),
+        max_parts,
+        next_part_number_marker: last_number,
+        part_number_marker,
+        parts: Some(parts),
+        total_parts_count: Some(total_count),
     }))
 }

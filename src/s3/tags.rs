@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use gossip_cdn_protocol::model::object::Tags;
-use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
+use gossip_cdn_protocol::model::object::edit::Annotation;
 use s3s::xml::Deserializer;
 use s3s::{S3Response, dto};
 
-use super::errors::{ApiError, api_error, missing};
-use super::read::{find_object, version_id};
-use super::{Answer, Call};
+use super::errors::{ApiError, api_error};
+use super::read::{find_object, parse_version_id};
+use super::request::{Call, Request};
+use super::response::OperationResult;
 
 /// Most tags of an object and of a bucket, and most characters of a key and of a value, as in S3.
 const MAX_OF_OBJECT: usize = 10;
@@ -51,14 +52,21 @@ pub(super) fn tag_set(tags: impl IntoIterator<Item = (String, String)>) -> Vec<d
         .collect()
 }
 
-/// Validates the tags of an object.
-pub(super) fn object_tags(list: Vec<dto::Tag>) -> Result<Tags, ApiError> {
-    tags_in(list, MAX_OF_OBJECT)
+/// Returns the key and the value of a tag. Each is empty if it is absent.
+pub(super) fn key_and_value(tag: dto::Tag) -> (String, String) {
+    (tag.key.unwrap_or_default(), tag.value.unwrap_or_default())
+}
+
+/// Returns the validated tags in the `x-amz-tagging` header of an upload.
+pub(super) fn of_new_object(request: &Request) -> Result<Tags, ApiError> {
+    let header = request.header_or_query("x-amz-tagging").unwrap_or_default();
+    let pairs = form_urlencoded::parse(header.as_bytes()).into_owned();
+    tags_in(tag_set(pairs), MAX_OF_OBJECT)
 }
 
 /// The tags in the body of a CreateBucket request, which `s3s` does not know.
 pub(super) fn of_new_bucket(call: &Call) -> Result<Option<Tags>, ApiError> {
-    let Some(xml) = call.xml.get() else {
+    let Some(xml) = &call.xml else {
         return Ok(None);
     };
     let mut list = Vec::new();
@@ -75,23 +83,25 @@ pub(super) fn of_new_bucket(call: &Call) -> Result<Option<Tags>, ApiError> {
     Ok(Some(tags_in(list, MAX_OF_BUCKET)?).filter(|tags| !tags.0.is_empty()))
 }
 
-async fn set<T: Default>(
+/// Replaces the tags of the version with that id, or of the current version if there is no id.
+async fn set_object_tags<T: Default>(
     call: &Call,
-    (bucket, key, version): (&str, &str, Option<&str>),
+    bucket: &str,
+    key: &str,
+    version_id: Option<&str>,
     list: Vec<dto::Tag>,
-) -> Answer<T> {
-    let action = Action::Annotate {
-        version: version_id(key, version)?,
-        annotation: Annotation::Tags(object_tags(list)?),
-    };
-    call.annotate(&call.bucket(bucket).await?, key, action)
+) -> OperationResult<T> {
+    let version = parse_version_id(key, version_id)?;
+    let tags = tags_in(list, MAX_OF_OBJECT)?;
+    let bucket = call.bucket(bucket).await?;
+    call.annotate(&bucket, key, version, Annotation::Tags(tags))
         .await
 }
 
 pub(super) async fn get_object_tagging(
     call: &Call,
     input: dto::GetObjectTaggingInput,
-) -> Answer<dto::GetObjectTaggingOutput> {
+) -> OperationResult<dto::GetObjectTaggingOutput> {
     let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
     let version_id = object.written.map(|_| object.version_id().to_string());
     Ok(S3Response::new(dto::GetObjectTaggingOutput {
@@ -103,10 +113,13 @@ pub(super) async fn get_object_tagging(
 pub(super) async fn put_object_tagging(
     call: &Call,
     input: dto::PutObjectTaggingInput,
-) -> Answer<dto::PutObjectTaggingOutput> {
-    set(
+) -> OperationResult<dto::PutObjectTaggingOutput> {
+    let version_id = input.version_id.as_deref();
+    set_object_tags(
         call,
-        (&input.bucket, &input.key, input.version_id.as_deref()),
+        &input.bucket,
+        &input.key,
+        version_id,
         input.tagging.tag_set,
     )
     .await
@@ -115,22 +128,18 @@ pub(super) async fn put_object_tagging(
 pub(super) async fn delete_object_tagging(
     call: &Call,
     input: dto::DeleteObjectTaggingInput,
-) -> Answer<dto::DeleteObjectTaggingOutput> {
-    set(
-        call,
-        (&input.bucket, &input.key, input.version_id.as_deref()),
-        vec![],
-    )
-    .await
+) -> OperationResult<dto::DeleteObjectTaggingOutput> {
+    let version_id = input.version_id.as_deref();
+    set_object_tags(call, &input.bucket, &input.key, version_id, vec![]).await
 }
 
 pub(super) async fn get_bucket_tagging(
     call: &Call,
     input: dto::GetBucketTaggingInput,
-) -> Answer<dto::GetBucketTaggingOutput> {
+) -> OperationResult<dto::GetBucketTaggingOutput> {
     let Tags(tags) = call.bucket(&input.bucket).await?.config.tags;
     if tags.is_empty() {
-        return Err(missing("NoSuchTagSet", "tags"));
+        return Err(ApiError::no_setting("NoSuchTagSet", "tags"));
     }
     Ok(S3Response::new(dto::GetBucketTaggingOutput {
         tag_set: tag_set(tags),
@@ -140,7 +149,7 @@ pub(super) async fn get_bucket_tagging(
 pub(super) async fn put_bucket_tagging(
     call: &Call,
     input: dto::PutBucketTaggingInput,
-) -> Answer<dto::PutBucketTaggingOutput> {
+) -> OperationResult<dto::PutBucketTaggingOutput> {
     let tags = tags_in(input.tagging.tag_set, MAX_OF_BUCKET)?;
     call.store(&input.bucket, "tags", tags, |config| &mut config.tags)
         .await
@@ -149,7 +158,7 @@ pub(super) async fn put_bucket_tagging(
 pub(super) async fn delete_bucket_tagging(
     call: &Call,
     input: dto::DeleteBucketTaggingInput,
-) -> Answer<dto::DeleteBucketTaggingOutput> {
+) -> OperationResult<dto::DeleteBucketTaggingOutput> {
     call.store(&input.bucket, "tags", Tags::default(), |config| {
         &mut config.tags
     })

@@ -16,7 +16,8 @@ use gossip_cdn_service::Error;
 use super::errors::{ApiError, api_error};
 use super::marks::{bucket_in_host, has_s3_marks, is_for_other_service, parameters};
 use super::parameters::table::has_query_word;
-use super::{Call, seconds};
+use super::request::Request;
+use super::whole_seconds;
 
 /// How far the date of a signed request may be from the network's time, as in S3.
 const MAX_SKEW: Duration = Duration::from_mins(15);
@@ -91,14 +92,14 @@ pub fn may_be_forwarded(request: &HttpRequest) -> bool {
 }
 
 /// Refuses ambiguous requests, and signatures that do not cover enough.
-pub(super) fn validate(call: &Call) -> Result<(), ApiError> {
-    if is_for_other_service(&call.request) {
+pub(super) fn validate(request: &Request) -> Result<(), ApiError> {
+    if is_for_other_service(&request.http) {
         return Err(api_error!(
             NotImplemented,
             "This node serves S3, but not STS or IAM. Issue keys with gossip-cdn key create."
         ));
     }
-    let headers = call.request.headers();
+    let headers = request.http.headers();
     if let Some(name) = ["content-md5", "content-type", "date", "x-amz-date"]
         .into_iter()
         .find(|name| headers.get_all(*name).count() > 1)
@@ -116,7 +117,7 @@ pub(super) fn validate(call: &Call) -> Result<(), ApiError> {
             "The value of the header {name} is not valid UTF-8."
         ));
     }
-    if call
+    if request
         .parameter("events")
         .is_some_and(|name| name.starts_with("s3:"))
     {
@@ -129,7 +130,7 @@ pub(super) fn validate(call: &Call) -> Result<(), ApiError> {
     // `s3s` leaves a repeated parameter out of a SigV2 signature, but still uses it to choose the
     // operation.
     let mut seen = BTreeSet::new();
-    if let Some((name, _)) = call
+    if let Some((name, _)) = request
         .parameters
         .iter()
         .find(|(name, _)| !seen.insert(name.as_str()))
@@ -139,36 +140,36 @@ pub(super) fn validate(call: &Call) -> Result<(), ApiError> {
             "A request may have only one {name:?} parameter."
         ));
     }
-    if is_form(&call.request) && bucket_of_form(&call.request).is_none() {
+    if is_form(&request.http) && bucket_of_form(&request.http).is_none() {
         return Err(api_error!(
             MethodNotAllowed,
             "A form must be posted to the URL of its bucket."
         ));
     }
     // Only a SigV4 signature covers the query, and that of a form is in its body.
-    if is_form(&call.request) && !call.parameters.is_empty() {
+    if is_form(&request.http) && !request.parameters.is_empty() {
         return Err(api_error!(
             InvalidArgument,
             "The URL of a form must have no query. Put these parameters into its fields."
         ));
     }
-    check_signature(call)?;
-    check_period(call)
+    check_signature(request)?;
+    check_period(request)
 }
 
 /// Refuses what a request may do only with a signature, or only with a stronger one.
 pub(super) fn check_operation(
-    call: &Call,
+    request: &Request,
     operation: &str,
     is_signed: bool,
 ) -> Result<(), ApiError> {
-    if call.parameter("Signature").is_some() && !PRESIGNED_V2.contains(&operation) {
+    if request.parameter("Signature").is_some() && !PRESIGNED_V2.contains(&operation) {
         return Err(api_error!(
             AccessDenied,
             "A presigned URL for {operation} must use AWS Signature Version 4."
         ));
     }
-    match call
+    match request
         .parameters
         .iter()
         .find(|(name, _)| !is_signed && name.starts_with("response-"))
@@ -181,10 +182,10 @@ pub(super) fn check_operation(
     }
 }
 
-fn check_signature(call: &Call) -> Result<(), ApiError> {
-    let headers = call.request.headers();
-    let in_query_2 = call.parameter("Signature").is_some();
-    let in_query_4 = call.parameter("X-Amz-Signature").is_some();
+fn check_signature(request: &Request) -> Result<(), ApiError> {
+    let headers = request.http.headers();
+    let in_query_2 = request.parameter("Signature").is_some();
+    let in_query_4 = request.parameter("X-Amz-Signature").is_some();
     if headers.get_all(header::AUTHORIZATION).count()
         + usize::from(in_query_2)
         + usize::from(in_query_4)
@@ -195,25 +196,25 @@ fn check_signature(call: &Call) -> Result<(), ApiError> {
             "A request may have only one signature."
         ));
     }
-    match call.header("authorization") {
-        Some(text) if text.starts_with("AWS ") => check_date(call),
+    match request.header("authorization") {
+        Some(text) if text.starts_with("AWS ") => check_date(request),
         // A form has its own signature, and the framing of a body belongs to a signature.
         Some(_)
             if credential(headers).is_some()
-                && !is_form(&call.request)
+                && !is_form(&request.http)
                 && !headers.contains_key("x-amz-content-sha256") =>
         {
             Ok(())
         }
         Some(text) => match text.split("SignedHeaders=").collect::<Vec<_>>()[..] {
-            [_, rest] => check_signed(call, rest.split(',').next().unwrap_or_default()),
+            [_, rest] => check_signed(request, rest.split(',').next().unwrap_or_default()),
             _ => Err(api_error!(
                 AuthorizationHeaderMalformed,
                 "The Authorization header must use AWS Signature Version 4 or 2."
             )),
         },
         None if in_query_4 => {
-            let life = call
+            let life = request
                 .parameter("X-Amz-Expires")
                 .and_then(|life| life.parse().ok())
                 .filter(|life| (1..=MAX_PRESIGNED).contains(life));
@@ -224,47 +225,49 @@ fn check_signature(call: &Call) -> Result<(), ApiError> {
                 )
             })?;
             check_signed(
-                call,
-                call.parameter("X-Amz-SignedHeaders").unwrap_or_default(),
+                request,
+                request.parameter("X-Amz-SignedHeaders").unwrap_or_default(),
             )
         }
-        None if in_query_2 => check_expiry(call),
+        None if in_query_2 => check_expiry(request),
         None => Ok(()),
     }
 }
 
 /// Checks the time of a signature if this node's clock is wrong, because `s3s` knows only that
 /// clock. A request that `s3s` would refuse wrongly gets 503.
-fn check_period(call: &Call) -> Result<(), ApiError> {
-    let Some(clock) = call.service.wrong_clock() else {
+fn check_period(request: &Request) -> Result<(), ApiError> {
+    let Some(clock) = request.service.wrong_clock() else {
         return Ok(());
     };
-    let now = call.now().0;
+    let now = request.service.now().0;
     let skew = MAX_SKEW.as_secs() * 1000;
     let number = |name| {
-        call.parameter(name)?
+        request
+            .parameter(name)?
             .parse::<u64>()
             .ok()
             .map(|seconds| seconds.saturating_mul(1000))
     };
-    let is_signed_in_header = call
+    let is_signed_in_header = request
         .header("authorization")
         .is_some_and(|text| text.starts_with("AWS4"));
-    let period = if call.parameter("Signature").is_some() {
+    let period = if request.parameter("Signature").is_some() {
         number("Expires").map(|until| 0..=until)
-    } else if call.parameter("X-Amz-Signature").is_some() {
-        let date = call
+    } else if request.parameter("X-Amz-Signature").is_some() {
+        let date = request
             .parameter("X-Amz-Date")
             .and_then(parse_date)
             .zip(number("X-Amz-Expires"));
         date.map(|(date, life)| date.saturating_sub(skew)..=date.saturating_add(life))
     } else if is_signed_in_header {
-        call.header("x-amz-date")
+        request
+            .header("x-amz-date")
             .and_then(parse_date)
             .map(|date| date.saturating_sub(skew)..=date + skew)
     } else {
         // The date of a form is in its body.
-        is_form(&call.request).then(|| now.saturating_sub(skew)..=now + skew)
+        is_form(&request.http).then(|| now.saturating_sub(skew)..=now + skew)
     };
     match period {
         Some(period) if !period.contains(&now) && is_signed_in_header => Err(too_skewed()),
@@ -301,9 +304,9 @@ fn too_skewed() -> ApiError {
 
 /// Checks that a presigned SigV2 URL expires within a week. The URL does not say when it was
 /// signed.
-fn check_expiry(call: &Call) -> Result<(), ApiError> {
-    let latest = call.now().0 / 1000 + MAX_PRESIGNED + MAX_SKEW.as_secs();
-    match call
+fn check_expiry(request: &Request) -> Result<(), ApiError> {
+    let latest = request.service.now().0 / 1000 + MAX_PRESIGNED + MAX_SKEW.as_secs();
+    match request
         .parameter("Expires")
         .and_then(|time| time.parse::<u64>().ok())
     {
@@ -317,7 +320,7 @@ fn check_expiry(call: &Call) -> Result<(), ApiError> {
 
 /// Checks that a signature of version 4 covers all of S3's headers, and `Host`, which may name the
 /// bucket.
-fn check_signed(call: &Call, signed: &str) -> Result<(), ApiError> {
+fn check_signed(request: &Request, signed: &str) -> Result<(), ApiError> {
     let mut covered = BTreeSet::new();
     if !signed.split(';').all(|name| covered.insert(name)) {
         return Err(api_error!(
@@ -325,7 +328,7 @@ fn check_signed(call: &Call, signed: &str) -> Result<(), ApiError> {
             "SignedHeaders must not list a header more than once."
         ));
     }
-    let names = call.request.headers().keys().map(|name| name.as_str());
+    let names = request.http.headers().keys().map(|name| name.as_str());
     let needed = names.filter(|name| {
         name.starts_with("x-amz-")
             && !name.starts_with("x-amz-cf-")
@@ -341,10 +344,10 @@ fn check_signed(call: &Call, signed: &str) -> Result<(), ApiError> {
 }
 
 /// Checks the date of a request with a signature of version 2.
-fn check_date(call: &Call) -> Result<(), ApiError> {
-    let text = call
+fn check_date(request: &Request) -> Result<(), ApiError> {
+    let text = request
         .header("x-amz-date")
-        .or_else(|| call.header("date"))
+        .or_else(|| request.header("date"))
         .unwrap_or_default();
     let date = httpdate::parse_http_date(&text.replace("+0000", "GMT").replace("UTC", "GMT"));
     // A date with the wrong day of the week is a wrong time, rather than none.
@@ -360,7 +363,7 @@ fn check_date(call: &Call) -> Result<(), ApiError> {
             "A signed request needs a valid Date or x-amz-date header."
         )
     })?;
-    let skew = seconds(call.now())
+    let skew = whole_seconds(request.service.now())
         .duration_since(date)
         .unwrap_or_else(|ahead| ahead.duration());
     if skew <= MAX_SKEW {

@@ -1,154 +1,202 @@
 //! Implements versioning and object lock: their settings, retentions, legal holds, and the headers
 //! about a version.
 
+use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::model::bucket::lifecycle::Standing;
 use gossip_cdn_protocol::model::condition::Condition;
-use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::archive::{ObjectVersionId, Versioning};
 use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
 use gossip_cdn_protocol::model::object::import::Imported;
 use gossip_cdn_protocol::model::object::lock::{
     DefaultRetention, LockMode, LockSettings, Period, Retention,
 };
-use gossip_cdn_protocol::{Stamp, WallTime};
+use gossip_cdn_protocol::model::object::{Object, Tags};
+use gossip_cdn_protocol::{Payload, Stamp, WallTime};
+use gossip_cdn_schema::headers::ONE_COPY;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_service::Error;
-use gossip_cdn_service::auth::Resource;
+use gossip_cdn_service::blobs::WriteOptions;
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
-use http1::StatusCode;
+use http1::{HeaderMap, StatusCode};
 use percent_encoding::{CONTROLS, utf8_percent_encode};
 use s3s::{S3Response, dto};
 
 use super::buckets::encryption;
 use super::conditions::write_options;
-use super::errors::{ApiError, api_error, custom, missing};
-use super::read::{find_object, refuse_marker, version_id};
-use super::{Answer, Call, seconds, wall_time};
+use super::errors::{ApiError, api_error};
+use super::read::{delete_marker_error, find_object, parse_version_id};
+use super::request::Call;
+use super::response::{OperationResult, empty, set_header};
+use super::{wall_time, whole_seconds};
 
 /// The longest default retention, in years, as in S3.
 const MAX_YEARS: u16 = 100;
 
 impl Call {
-    /// Whether the client asks to override retentions in governance mode.
-    pub(super) fn bypasses_governance(&self) -> bool {
-        self.header_or_query("x-amz-bypass-governance-retention")
-            .is_some_and(|value| value.eq_ignore_ascii_case("true"))
-    }
-
-    /// Changes a field of a version.
-    pub(super) async fn annotate<T: Default>(
+    /// Applies an action to the versions of a key. It bypasses a retention in governance mode if
+    /// the client asks for that, and may.
+    pub(super) async fn edit(
         &self,
         bucket: &Bucket,
         key: &str,
         action: Action,
-    ) -> Answer<T> {
-        let options = write_options(self, Condition::default());
-        let edited = self
-            .service
+        options: &WriteOptions,
+    ) -> Result<Written, Error> {
+        let bypasses_governance = self
+            .request
+            .header_or_query("x-amz-bypass-governance-retention")
+            .is_some_and(|value| value.eq_ignore_ascii_case("true"));
+        self.service
             .edit(
-                &self.principal(),
+                &self.principal,
                 (bucket, key),
-                (action.clone(), self.bypasses_governance()),
-                &options,
+                (action, bypasses_governance),
+                options,
             )
-            .await;
-        if let (
-            Err(Error::UnknownVersion),
-            Action::Annotate {
-                version: Some(id), ..
-            },
-        ) = (&edited, action)
-            && self.service.find_version(&bucket.name, key, id)?.is_none()
-        {
-            return Err(refuse_marker(self, id));
-        }
-        edited?;
-        Ok(S3Response::new(T::default()))
+            .await
     }
 
-    /// Adds the headers about an object of that size that the request has written or read: its id,
-    /// when it expires, and its encryption.
-    pub(super) fn set_version_headers(
+    /// Changes the tags, the ACL or a lock of the version with that id, or of the current version
+    /// if there is no id.
+    pub(super) async fn annotate<T: Default>(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        version: Option<ObjectVersionId>,
+        annotation: Annotation,
+    ) -> OperationResult<T> {
+        let options = write_options(self, Condition::default());
+        let action = Action::Annotate {
+            version,
+            annotation,
+        };
+        let result = self.edit(bucket, key, action, &options).await;
+
+        // The edit treats a delete marker like an unknown version, but S3 has another error for it.
+        if let Err(Error::UnknownVersion) = result
+            && let Some(id) = version
+        {
+            let is_marker = self.service.find_version(&bucket.name, key, id)?.is_none();
+            if is_marker {
+                return Err(delete_marker_error(id));
+            }
+        }
+        result?;
+        Ok(empty())
+    }
+
+    /// Returns the headers about a version that the request reads: its id, its expiry, its
+    /// encryption, its locks and the number of its tags.
+    pub(super) fn read_headers(
         &self,
         config: &BucketConfig,
-        (object, size): (&Object, u64),
-        date: WallTime,
-        id: Option<ObjectVersionId>,
-    ) {
-        id.inspect(|id| self.set_header("x-amz-version-id", id));
-        if !object.is_archived
-            && let Some((due, rule)) =
-                config
-                    .lifecycle
-                    .expiry(&object.key, size, &object.tags, Standing::Current(date))
-        {
-            let date = httpdate::fmt_http_date(seconds(due));
-            let id = utf8_percent_encode(&rule.id, CONTROLS);
-            self.set_header(
-                "x-amz-expiration",
-                format_args!("expiry-date=\"{date}\", rule-id=\"{id}\""),
-            );
-        }
-        if self.service.settings.encrypted_disks {
-            self.set_header(encryption::HEADER, encryption::AES256);
-        }
-    }
-
-    /// The same for an object that it has written.
-    pub(super) fn set_written_headers(
-        &self,
         object: &Object,
         size: u64,
-        written: Stamp,
-    ) -> Result<(), ApiError> {
-        let config = self
-            .service
-            .buckets
-            .bucket(&object.bucket)?
-            .map(|bucket| bucket.config)
-            .unwrap_or_default();
-        // A stamp is ahead of its date if it follows one from a wrong clock.
-        let date = written.wall().min(self.now());
-        let Imported { id, date } = object.imported.unwrap_or(Imported {
-            id: ObjectVersionId::Stamp(written),
-            date,
-        });
-        self.set_version_headers(
-            &config,
-            (object, size),
-            date,
-            config.keeps_versions().then_some(id),
-        );
-        Ok(())
-    }
-
-    /// Adds the headers about the locks and the tags of an object.
-    pub(super) fn set_annotation_headers(&self, object: &Object) {
+        date: WallTime,
+    ) -> HeaderMap {
+        let mut headers = self.storage_headers(config, object, size, date);
+        if config.versioning.is_some() {
+            set_header(
+                &mut headers,
+                "x-amz-version-id",
+                &object.version_id().to_string(),
+            );
+        }
         if let Some(Retention { mode, until }) = object.retention {
-            self.set_header("x-amz-object-lock-mode", mode.name());
-            self.set_header("x-amz-object-lock-retain-until-date", rfc3339(until));
+            set_header(&mut headers, "x-amz-object-lock-mode", mode.name());
+            set_header(
+                &mut headers,
+                "x-amz-object-lock-retain-until-date",
+                &rfc3339(until),
+            );
         }
         if let Some(is_on) = object.legal_hold {
-            self.set_header("x-amz-object-lock-legal-hold", hold_status(is_on));
+            set_header(
+                &mut headers,
+                "x-amz-object-lock-legal-hold",
+                hold_status(is_on),
+            );
         }
-        if !object.tags.0.is_empty() {
-            self.set_header("x-amz-tagging-count", object.tags.0.len());
+        let Tags(tags) = &object.tags;
+        if !tags.is_empty() {
+            set_header(&mut headers, "x-amz-tagging-count", &tags.len().to_string());
         }
+        headers
     }
 
-    /// The bucket of that name, if it allows locks.
-    pub(super) async fn locking_bucket(&self, name: &str) -> Result<Bucket, ApiError> {
-        self.service
-            .barriers
-            .before_read(self.freshness(), Resource::Bucket(name))
-            .await?;
-        let bucket = Some(self.bucket(name).await?).filter(|bucket| bucket.config.lock.is_some());
-        bucket.ok_or_else(|| {
-            api_error!(
+    /// Returns the headers about a version that the request has written: its id, its expiry and its
+    /// encryption. A further header warns if it is durable on only one node.
+    pub(super) fn written_headers(
+        &self,
+        payload: Option<&Payload>,
+        stamp: Stamp,
+        copies: usize,
+    ) -> Result<HeaderMap, ApiError> {
+        let mut headers = HeaderMap::new();
+        if let Some(payload) = payload
+            && let Some(object) = payload.object()
+        {
+            let config = self.local_config(&object.bucket)?;
+            let (id, date) = match object.imported {
+                Some(Imported { id, date }) => (id, date),
+                // A stamp is ahead of its date if it follows one from a wrong clock.
+                None => (
+                    ObjectVersionId::Stamp(stamp),
+                    stamp.wall().min(self.service.now()),
+                ),
+            };
+            headers = self.storage_headers(&config, object, payload.size, date);
+            if config.keeps_versions() {
+                set_header(&mut headers, "x-amz-version-id", &id.to_string());
+            }
+        }
+
+        if copies == 1 {
+            let (name, value) = ONE_COPY;
+            set_header(&mut headers, name, value);
+        }
+        Ok(headers)
+    }
+
+    /// Returns the headers that say when a lifecycle rule expires a version of that size and date,
+    /// and how it is encrypted.
+    fn storage_headers(
+        &self,
+        config: &BucketConfig,
+        object: &Object,
+        size: u64,
+        date: WallTime,
+    ) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        let standing = Standing::Current(date);
+        if !object.is_archived
+            && let Some((expiry, rule)) =
+                config
+                    .lifecycle
+                    .expiry(&object.key, size, &object.tags, standing)
+        {
+            let expiry_date = httpdate::fmt_http_date(whole_seconds(expiry));
+            let rule_id = utf8_percent_encode(&rule.id, CONTROLS);
+            let value = format!("expiry-date=\"{expiry_date}\", rule-id=\"{rule_id}\"");
+            set_header(&mut headers, "x-amz-expiration", &value);
+        }
+        if self.service.settings.encrypted_disks {
+            set_header(&mut headers, encryption::HEADER, encryption::AES256);
+        }
+        headers
+    }
+
+    /// Returns the bucket of that name, with fresh settings. Fails unless it has object lock
+    /// enabled.
+    pub(super) async fn bucket_with_locks(&self, name: &str) -> Result<Bucket, ApiError> {
+        let bucket = self.fresh_bucket(name).await?;
+        if bucket.config.lock.is_none() {
+            return Err(api_error!(
                 InvalidRequest,
                 "This bucket has no object lock configuration. Enable object lock first."
-            )
-        })
+            ));
+        }
+        Ok(bucket)
     }
 
     /// The retention with that mode and end; `None` if it has neither.
@@ -159,7 +207,9 @@ impl Call {
     ) -> Result<Option<Retention>, ApiError> {
         match (mode.map(LockMode::named), until.map(wall_time).transpose()?) {
             (None, None) => Ok(None),
-            (Some(Some(_)), Some(until)) if until <= self.now() && self.import.get().is_none() => {
+            (Some(Some(_)), Some(until))
+                if until <= self.service.now() && self.import.is_none() =>
+            {
                 Err(api_error!(
                     InvalidArgument,
                     "A retention must end in the future."
@@ -175,7 +225,7 @@ impl Call {
 }
 
 /// Whether that status turns a legal hold on.
-pub(super) fn parse_hold(status: &str) -> Result<bool, ApiError> {
+pub(super) fn parse_legal_hold(status: &str) -> Result<bool, ApiError> {
     match status {
         "ON" => Ok(true),
         "OFF" => Ok(false),
@@ -193,7 +243,7 @@ fn hold_status(is_on: bool) -> &'static str {
 pub(super) async fn get_bucket_versioning(
     call: &Call,
     input: dto::GetBucketVersioningInput,
-) -> Answer<dto::GetBucketVersioningOutput> {
+) -> OperationResult<dto::GetBucketVersioningOutput> {
     let status = call
         .bucket(&input.bucket)
         .await?
@@ -209,7 +259,7 @@ pub(super) async fn get_bucket_versioning(
 pub(super) async fn put_bucket_versioning(
     call: &Call,
     input: dto::PutBucketVersioningInput,
-) -> Answer<dto::PutBucketVersioningOutput> {
+) -> OperationResult<dto::PutBucketVersioningOutput> {
     let dto::VersioningConfiguration {
         mfa_delete, status, ..
     } = input.versioning_configuration;
@@ -238,10 +288,10 @@ pub(super) async fn put_bucket_versioning(
 pub(super) async fn get_object_lock_configuration(
     call: &Call,
     input: dto::GetObjectLockConfigurationInput,
-) -> Answer<dto::GetObjectLockConfigurationOutput> {
+) -> OperationResult<dto::GetObjectLockConfigurationOutput> {
     let settings = call.bucket(&input.bucket).await?.config.lock;
     let settings = settings.ok_or_else(|| {
-        missing(
+        ApiError::no_setting(
             "ObjectLockConfigurationNotFoundError",
             "object lock configuration",
         )
@@ -273,7 +323,7 @@ pub(super) async fn get_object_lock_configuration(
 pub(super) async fn put_object_lock_configuration(
     call: &Call,
     input: dto::PutObjectLockConfigurationInput,
-) -> Answer<dto::PutObjectLockConfigurationOutput> {
+) -> OperationResult<dto::PutObjectLockConfigurationOutput> {
     let malformed = || {
         api_error!(
             MalformedXML,
@@ -295,7 +345,7 @@ pub(super) async fn put_object_lock_configuration(
     {
         let length = |number: i32, most| {
             let bad = || {
-                custom(
+                ApiError::custom(
                     "InvalidRetentionPeriod",
                     StatusCode::BAD_REQUEST,
                     format!("A retention lasts from a day to {MAX_YEARS} years."),
@@ -323,7 +373,7 @@ pub(super) async fn put_object_lock_configuration(
 }
 
 fn no_lock() -> ApiError {
-    custom(
+    ApiError::custom(
         "NoSuchObjectLockConfiguration",
         StatusCode::NOT_FOUND,
         "This version has no such lock.".to_owned(),
@@ -333,8 +383,8 @@ fn no_lock() -> ApiError {
 pub(super) async fn get_object_retention(
     call: &Call,
     input: dto::GetObjectRetentionInput,
-) -> Answer<dto::GetObjectRetentionOutput> {
-    call.locking_bucket(&input.bucket).await?;
+) -> OperationResult<dto::GetObjectRetentionOutput> {
+    call.bucket_with_locks(&input.bucket).await?;
     let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
     let Retention { mode, until } = object.retention.ok_or_else(no_lock)?;
     let retain_until_date =
@@ -349,8 +399,8 @@ pub(super) async fn get_object_retention(
 pub(super) async fn put_object_retention(
     call: &Call,
     input: dto::PutObjectRetentionInput,
-) -> Answer<dto::PutObjectRetentionOutput> {
-    let bucket = call.locking_bucket(&input.bucket).await?;
+) -> OperationResult<dto::PutObjectRetentionOutput> {
+    let bucket = call.bucket_with_locks(&input.bucket).await?;
     let wanted = input.retention.unwrap_or_default();
     let retention = call.parse_retention(
         wanted
@@ -359,14 +409,12 @@ pub(super) async fn put_object_retention(
             .map(dto::ObjectLockRetentionMode::as_str),
         wanted.retain_until_date.as_ref(),
     )?;
-    let version = version_id(&input.key, input.version_id.as_deref())?;
+    let version = parse_version_id(&input.key, input.version_id.as_deref())?;
     call.annotate(
         &bucket,
         &input.key,
-        Action::Annotate {
-            version,
-            annotation: Annotation::Retention(retention),
-        },
+        version,
+        Annotation::Retention(retention),
     )
     .await
 }
@@ -374,8 +422,8 @@ pub(super) async fn put_object_retention(
 pub(super) async fn get_object_legal_hold(
     call: &Call,
     input: dto::GetObjectLegalHoldInput,
-) -> Answer<dto::GetObjectLegalHoldOutput> {
-    call.locking_bucket(&input.bucket).await?;
+) -> OperationResult<dto::GetObjectLegalHoldOutput> {
+    call.bucket_with_locks(&input.bucket).await?;
     let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
     let status = Some(dto::ObjectLockLegalHoldStatus::from_static(hold_status(
         object.legal_hold.ok_or_else(no_lock)?,
@@ -388,24 +436,17 @@ pub(super) async fn get_object_legal_hold(
 pub(super) async fn put_object_legal_hold(
     call: &Call,
     input: dto::PutObjectLegalHoldInput,
-) -> Answer<dto::PutObjectLegalHoldOutput> {
-    let bucket = call.locking_bucket(&input.bucket).await?;
-    let is_on = parse_hold(
+) -> OperationResult<dto::PutObjectLegalHoldOutput> {
+    let bucket = call.bucket_with_locks(&input.bucket).await?;
+    let is_on = parse_legal_hold(
         input
             .legal_hold
             .and_then(|hold| hold.status)
             .as_ref()
             .map_or("", dto::ObjectLockLegalHoldStatus::as_str),
     )?;
-    let version = version_id(&input.key, input.version_id.as_deref())?;
+    let version = parse_version_id(&input.key, input.version_id.as_deref())?;
     call.audit(format!("legal-hold={}", hold_status(is_on)));
-    call.annotate(
-        &bucket,
-        &input.key,
-        Action::Annotate {
-            version,
-            annotation: Annotation::LegalHold(is_on),
-        },
-    )
-    .await
+    call.annotate(&bucket, &input.key, version, Annotation::LegalHold(is_on))
+        .await
 }

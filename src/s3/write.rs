@@ -1,463 +1,254 @@
-//! Implements the S3 write operations: PutObject, DeleteObject and DeleteObjects.
+//! Implements PutObject, and the steps that it shares with forms, copies and multipart uploads.
 
+pub(crate) mod delete;
 pub(crate) mod form;
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::model::blocks::upload::Digests;
-use gossip_cdn_protocol::model::condition::Condition;
-use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Object;
-use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
-use gossip_cdn_protocol::model::object::edit::Action;
+use gossip_cdn_protocol::model::object::lock::Retention;
 use gossip_cdn_protocol::model::version::MAX_TEXT;
-use gossip_cdn_service::auth::{Principal, Resource};
-use gossip_cdn_service::blobs::{Arrived, Kept, Shape, Target};
+use gossip_cdn_service::auth::Principal;
+use gossip_cdn_service::blobs::{Arrived, Kept, Shape, Target, WriteOptions};
 use gossip_cdn_service::buckets::{Bucket, RequiredBucket};
 use gossip_cdn_service::{Error, media, objects};
-use http1::StatusCode;
+use http1::HeaderMap;
 use s3s::{S3Response, dto};
 
-use super::checksums::{Intake, cut, hex, with_checksum};
-use super::conditions::{
-    condition, condition_of_tag, unwritten, with_size_and_date, write_options,
-};
+use super::checksums::{BodyVerifier, body_error, md5_hex, with_checksum};
+use super::conditions::{conditional_write_options, write_error};
 use super::errors::{ApiError, api_error};
-use super::read::version_id;
-use super::versions::parse_hold;
-use super::{Answer, Call, tags};
+use super::read::check_key;
+use super::request::{Call, Request};
+use super::response::OperationResult;
+use super::tags;
+use super::versions::parse_legal_hold;
 
-/// Most keys of one `DeleteObjects`, as in S3.
-const MAX_DELETES: usize = 1000;
-/// So many of them run at once, and share commits.
-const DELETES_AT_ONCE: usize = 64;
+/// The metadata of an object that a request is about to write.
+#[derive(Clone)]
+pub(super) struct NewObject {
+    pub(super) object: Object,
+    pub(super) media_type: String,
+}
 
-/// The object and the media type that the headers of a request describe.
-pub(super) async fn described(
+/// An object that has been received and written.
+pub(super) struct Stored {
+    pub(super) digests: Digests,
+    /// The headers about the new version, for the response.
+    pub(super) headers: HeaderMap,
+}
+
+/// Returns the object that the headers of a request describe. Fails if the bucket does not exist,
+/// or if the client may not write such an object.
+pub(super) async fn new_object(
     call: &Call,
-    bucket: &str,
+    bucket_name: &str,
     key: &str,
-) -> Result<(Object, String), ApiError> {
-    let settings = call.bucket(bucket).await?;
-    version_id(key, None)?;
-    // The AWS SDK for JavaScript moves metadata into the query of a presigned URL. There it
-    // replaces a header.
-    let query = call
-        .parameter("X-Amz-Signature")
-        .into_iter()
-        .flat_map(|_| &call.parameters);
-    let query: BTreeMap<_, _> = query
-        .map(|(name, value)| (name.to_ascii_lowercase(), value.as_bytes()))
-        .collect();
-    let headers = call
-        .headers()
-        .iter()
-        .map(|(name, value)| (name.as_str(), value.as_bytes()));
-    let lines = headers
-        .filter(|(name, _)| !query.contains_key(*name))
-        .chain(query.iter().map(|(name, value)| (name.as_str(), *value)));
-    let mut object = objects::describe(bucket, key, lines)?;
-    annotate(call, settings, &mut object).await?;
-    if let Some(import) = call.import.get() {
+) -> Result<NewObject, ApiError> {
+    let bucket = call.bucket(bucket_name).await?;
+    check_key(key)?;
+
+    let mut object = object_with_headers(&call.request, bucket_name, key)?;
+    add_annotations(call, bucket, &mut object).await?;
+    if let Some(import) = &call.import {
         object.imported = import.imported;
         object.etag.clone_from(&import.etag);
     }
-    if let Some((name, codings)) = object.headers.remove_entry("content-encoding") {
-        // This coding belongs to the request, not to the object.
-        let codings = codings
-            .split(',')
-            .filter(|coding| coding.trim() != "aws-chunked")
-            .collect::<Vec<_>>()
-            .join(",");
-        object
-            .headers
-            .extend((!codings.is_empty()).then(|| (name, codings.trim().to_owned())));
+    remove_aws_chunked(&mut object);
+
+    let media_type = media_type_of(&call.request, key)?;
+    Ok(NewObject { object, media_type })
+}
+
+/// Returns an object with the headers of the request that are stored. A parameter of a presigned
+/// URL replaces the header of the same name.
+fn object_with_headers(request: &Request, bucket: &str, key: &str) -> Result<Object, Error> {
+    let query: BTreeMap<String, &[u8]> = request
+        .presigned_parameters()
+        .iter()
+        .map(|(name, value)| (name.to_ascii_lowercase(), value.as_bytes()))
+        .collect();
+    let from_headers = request
+        .headers()
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_bytes()))
+        .filter(|(name, _)| !query.contains_key(*name));
+    let from_query = query.iter().map(|(name, value)| (name.as_str(), *value));
+    objects::describe(bucket, key, from_headers.chain(from_query))
+}
+
+/// Removes `aws-chunked` from an object's `Content-Encoding`. That coding belongs to the request,
+/// not to the object.
+fn remove_aws_chunked(object: &mut Object) {
+    let Some((name, codings)) = object.headers.remove_entry("content-encoding") else {
+        return;
+    };
+    let remaining = codings
+        .split(',')
+        .filter(|coding| coding.trim() != "aws-chunked")
+        .collect::<Vec<_>>()
+        .join(",");
+    if !remaining.is_empty() {
+        object.headers.insert(name, remaining.trim().to_owned());
     }
-    match call
-        .header_or_query("content-type")
-        .filter(|declared| !declared.is_empty())
-    {
-        None => Ok((object, media::media_type(None, Some(key))?)),
-        Some(declared) if declared.len() <= MAX_TEXT && !declared.contains(char::is_control) => {
-            Ok((object, declared.to_owned()))
-        }
-        Some(_) => Err(api_error!(
+}
+
+/// Returns the media type that a request declares, or else the one that the key's extension
+/// implies.
+fn media_type_of(request: &Request, key: &str) -> Result<String, ApiError> {
+    let declared = request.header_or_query("content-type").unwrap_or_default();
+    if declared.is_empty() {
+        return Ok(media::media_type(None, Some(key))?);
+    }
+    if declared.len() > MAX_TEXT || declared.contains(char::is_control) {
+        return Err(api_error!(
             InvalidArgument,
             "Content-Type must be at most {MAX_TEXT} bytes long and must not contain control \
              characters."
-        )),
+        ));
     }
+    Ok(declared.to_owned())
 }
 
-/// Gives an object the ACL, the tags and the locks that its upload asks for, if its client may.
-async fn annotate(call: &Call, mut bucket: Bucket, object: &mut Object) -> Result<(), ApiError> {
-    let tag = |(key, value): (Cow<'_, str>, Cow<'_, str>)| dto::Tag {
-        key: Some(key.into_owned()),
-        value: Some(value.into_owned()),
+/// Gives an object the locks, the ACL and the tags that its request asks for. Fails if the client
+/// may not set them.
+async fn add_annotations(
+    call: &Call,
+    mut bucket: Bucket,
+    object: &mut Object,
+) -> Result<(), ApiError> {
+    let request = &call.request;
+    object.retention = requested_retention(call)?;
+    if let Some(status) = request.header_or_query("x-amz-object-lock-legal-hold") {
+        object.legal_hold = Some(parse_legal_hold(status)?);
+    }
+    if object.retention.is_some() || object.legal_hold.is_some() {
+        bucket = call.bucket_with_locks(&bucket.name).await?;
+    }
+
+    object.acl = call.acl_of_new_object(&bucket.config)?;
+    object.tags = tags::of_new_object(request)?;
+    call.service
+        .authorize_new_version(&call.principal, &bucket, object)?;
+    Ok(())
+}
+
+/// Returns the retention that the headers of an upload ask for, if any.
+fn requested_retention(call: &Call) -> Result<Option<Retention>, ApiError> {
+    let request = &call.request;
+    let mode = request.header_or_query("x-amz-object-lock-mode");
+    let Some(date) = request.header_or_query("x-amz-object-lock-retain-until-date") else {
+        return call.parse_retention(mode, None);
     };
-    let tags = form_urlencoded::parse(
-        call.header_or_query("x-amz-tagging")
-            .unwrap_or_default()
-            .as_bytes(),
-    )
-    .map(tag)
-    .collect();
-    let until = call
-        .header_or_query("x-amz-object-lock-retain-until-date")
-        .map(|date| dto::Timestamp::parse(dto::TimestampFormat::DateTime, date));
-    let until = until.transpose().map_err(|_| {
-        api_error!(
+    let Ok(until) = dto::Timestamp::parse(dto::TimestampFormat::DateTime, date) else {
+        return Err(api_error!(
             InvalidArgument,
             "The end of the retention must be a date in ISO 8601."
-        )
-    })?;
-    object.retention = call.parse_retention(
-        call.header_or_query("x-amz-object-lock-mode"),
-        until.as_ref(),
-    )?;
-    object.legal_hold = call
-        .header_or_query("x-amz-object-lock-legal-hold")
-        .map(parse_hold)
-        .transpose()?;
-    if object.retention.is_some() || object.legal_hold.is_some() {
-        bucket = call.locking_bucket(&bucket.name).await?;
-    }
-    object.acl = call.acl_of_new_object(&bucket.config)?;
-    object.tags = tags::object_tags(tags)?;
-    Ok(call
-        .service
-        .authorize_new_version(&call.principal(), &bucket, object)?)
+        ));
+    };
+    call.parse_retention(mode, Some(&until))
 }
 
-/// The bytes of a request, without their frames.
-pub(super) fn chunks(
+/// Returns the bytes of a body that `s3s` has decoded. An absent body is empty.
+pub(super) fn body_chunks(
     body: Option<dto::StreamingBlob>,
 ) -> impl Stream<Item = Result<Bytes, ApiError>> + Unpin {
-    stream::iter(body).flatten().map_err(cut)
+    stream::iter(body).flatten().map_err(body_error)
 }
 
-/// The entity tag of a part, or of an object that was uploaded in one piece.
-pub(super) fn md5_tag(digests: &Digests) -> Option<dto::ETag> {
-    Some(dto::ETag::Strong(hex(digests.md5)))
+/// Returns the entity tag of a part, or of an object that was uploaded in one request.
+pub(super) fn md5_etag(digests: &Digests) -> dto::ETag {
+    dto::ETag::Strong(md5_hex(digests.md5))
 }
 
-/// Receives and publishes an object. Returns its digests.
-pub(super) async fn put(
+/// Receives the bytes of an object, verifies them, and writes the object's new version.
+pub(super) async fn store_object(
     call: &Call,
-    (mut object, media_type): (Object, String),
-    mut intake: Intake<'_>,
+    mut new: NewObject,
+    mut verifier: BodyVerifier<'_>,
     chunks: impl Stream<Item = Result<Bytes, ApiError>> + Unpin,
-) -> Result<Digests, ApiError> {
-    let quotas = &call.service.blobs.quotas;
-    let mut meter = quotas
-        .meter(&call.principal(), intake.announced, || {
-            Some(quotas.demand_of(&object))
-        })
+) -> Result<Stored, ApiError> {
+    let blobs = &call.service.blobs;
+    let demand = || Some(blobs.quotas.demand_of(&new.object));
+    let mut meter = blobs
+        .quotas
+        .meter(&call.principal, verifier.declared_length, demand)
         .await?;
-    let chunks = chunks.map(|chunk| intake.take(meter.take(chunk?).map_err(ApiError::from)));
-    let kept = call
-        .service
+
+    let chunks = chunks.map(|chunk| verifier.update(meter.take(chunk?)?));
+    let target = write_target(call, &new.object)?;
+    let kept = blobs
+        .receive(target, Some(&new.object), Shape::File, chunks)
+        .await?;
+    let digests = verifier.finish()?;
+
+    // An imported object keeps the entity tag that it had at the other server.
+    new.object.etag.get_or_insert_with(|| md5_hex(digests.md5));
+    new.object.checksum.clone_from(&digests.checksum);
+    let result = write_version(call, new, kept, conditional_write_options(call)?).await;
+    let headers = acknowledge(call, result)?;
+    Ok(Stored { digests, headers })
+}
+
+/// Describes the coming write of an object, so that its blocks are stored where that write needs
+/// them.
+pub(super) fn write_target(call: &Call, object: &Object) -> Result<Target, ApiError> {
+    let service = &call.service;
+    let blob = service.buckets.id(&object.bucket, &object.key);
+    let options = conditional_write_options(call)?;
+    Ok(service
         .blobs
-        .receive(
-            target_of(call, &object)?,
-            Some(&object),
-            Shape::File,
-            chunks,
-        )
-        .await?;
-    let digests = intake.finish()?;
-    object.etag.get_or_insert_with(|| hex(digests.md5));
-    object.checksum.clone_from(&digests.checksum);
-    acknowledge(call, write_version(call, (object, media_type), kept).await?).map(|()| digests)
+        .target(Some(blob), Some(&object.bucket), &options)?)
 }
 
-/// Describes the write of an object, for the blocks that it will take over.
-pub(super) fn target_of(
-    call: &Call,
-    Object { bucket, key, .. }: &Object,
-) -> Result<Target, ApiError> {
-    Ok(call.service.blobs.target(
-        Some(call.service.buckets.id(bucket, key)),
-        Some(bucket),
-        &write_options(call, condition(call)?),
-    )?)
-}
-
-/// Writes the version of an object. Pass the inner result to [`acknowledge`].
+/// Writes a version of an object whose bytes are `kept`. A bucket that the node's settings name is
+/// created if it is missing.
 pub(super) async fn write_version(
     call: &Call,
-    (object, media_type): (Object, String),
+    new: NewObject,
     kept: Kept,
-) -> Result<Result<Written, Error>, ApiError> {
-    let options = write_options(call, condition(call)?);
-    let is_implicit = call.service.settings.buckets.contains(&object.bucket);
-    let bucket = if is_implicit {
+    options: WriteOptions,
+) -> Result<Written, Error> {
+    let bucket = if call.service.settings.buckets.contains(&new.object.bucket) {
         RequiredBucket::CreatedBy(Principal::Admin)
     } else {
         RequiredBucket::Existing
     };
-    Ok(call
-        .service
-        .buckets
-        .put(
-            Arrived::of_object(kept, media_type, object, call.principal()),
-            options,
-            bucket,
-        )
-        .await)
+    let arrived = Arrived::of_object(kept, new.media_type, new.object, call.principal.clone());
+    call.service.buckets.put(arrived, options, bucket).await
 }
 
-/// Puts the result of a write into the response.
-pub(super) fn acknowledge(call: &Call, written: Result<Written, Error>) -> Result<(), ApiError> {
-    let written = written.map_err(|error| unwritten(call, error))?;
-    call.copies.set(Some(written.copies));
-    let Some(payload) = &written.payload else {
-        return Ok(());
-    };
-    payload.object().map_or(Ok(()), |object| {
-        call.set_written_headers(object, payload.size, written.version.stamp)
-    })
+/// Converts the result of [`write_version`] into the headers of the response, or into S3's error.
+pub(super) fn acknowledge(
+    call: &Call,
+    result: Result<Written, Error>,
+) -> Result<HeaderMap, ApiError> {
+    let written = result.map_err(|error| write_error(&call.request, error))?;
+    call.written_headers(
+        written.payload.as_ref(),
+        written.version.stamp,
+        written.copies,
+    )
 }
 
 pub(super) async fn put_object(
     call: &Call,
     input: dto::PutObjectInput,
-) -> Answer<dto::PutObjectOutput> {
-    let described = described(call, &input.bucket, &input.key).await?;
-    let digests = put(
-        call,
-        described,
-        Intake::of_body(call, None).await?,
-        chunks(input.body),
-    )
-    .await?;
-    Ok(S3Response::new(with_checksum!(
-        digests.checksum.as_ref(),
+) -> OperationResult<dto::PutObjectOutput> {
+    let new = new_object(call, &input.bucket, &input.key).await?;
+    let verifier = BodyVerifier::for_request(call, None).await?;
+    let stored = store_object(call, new, verifier, body_chunks(input.body)).await?;
+
+    let output = with_checksum!(
+        stored.digests.checksum.as_ref(),
         PutObjectOutput {
-            e_tag: md5_tag(&digests),
+            e_tag: Some(md5_etag(&stored.digests)),
             ..Default::default()
         }
-    )))
-}
-
-/// What a version id means depends on whether the bucket has versioning, so that must be known for
-/// certain.
-async fn bucket_to_delete_in(
-    call: &Call,
-    name: &str,
-    names_versions: bool,
-) -> Result<Bucket, ApiError> {
-    if names_versions {
-        call.service
-            .barriers
-            .before_read(call.freshness(), Resource::Bucket(name))
-            .await?;
-    }
-    call.bucket(name).await
-}
-
-/// Returns the id of the delete marker that it has added or removed. Succeeds also if there is no
-/// such object or version, as in S3.
-async fn delete(
-    call: &Call,
-    bucket: &Bucket,
-    key: &str,
-    version: Option<&str>,
-    expected: Condition,
-) -> Result<Option<ObjectVersionId>, ApiError> {
-    let buckets = &call.service.buckets;
-    let author = call.principal();
-    let options = write_options(call, expected);
-    call.may(
-        Right::Delete,
-        Resource::Object(buckets.owner, &bucket.name, key),
-    )?;
-    let edit = |action| {
-        call.service.edit(
-            &author,
-            (bucket, key),
-            (action, call.bypasses_governance()),
-            &options,
-        )
-    };
-    let deleted = match (bucket.config.versioning, version_id(key, version)?) {
-        (None, None | Some(ObjectVersionId::Null)) => buckets
-            .delete(
-                &author,
-                &bucket.name,
-                buckets.id(&bucket.name, key),
-                &options,
-            )
-            .await
-            .map(|_| None),
-        (None, Some(_)) => return Err(ApiError::no_version()),
-        (Some(_), None)
-            if let Some(marker) = call.import.get().and_then(|import| import.imported) =>
-        {
-            edit(Action::ImportMarker(marker))
-                .await
-                .map(|_| Some(marker.id))
-        }
-        (Some(_), None) => {
-            let id = |stamp| {
-                if bucket.config.keeps_versions() {
-                    ObjectVersionId::Stamp(stamp)
-                } else {
-                    ObjectVersionId::Null
-                }
-            };
-            edit(Action::Mark)
-                .await
-                .map(|written| Some(id(written.version.stamp)))
-        }
-        (Some(_), Some(id)) => {
-            let is_marker = buckets
-                .version(&bucket.name, key, id)?
-                .is_some_and(|(_, version)| version.content.is_marker());
-            match edit(Action::Destroy(id)).await {
-                // A marker exists, although it has no payload to compare.
-                Err(Error::Precondition(None)) if is_marker => return Err(ApiError::precondition()),
-                destroyed => destroyed.map(|_| is_marker.then_some(id)),
-            }
-        }
-    };
-    match deleted {
-        Err(Error::Precondition(_)) if call.import.get().is_some() => Err(ApiError::precondition()),
-        Err(
-            Error::UnknownBlob
-            | Error::UnknownVersion
-            | Error::Deleted(_)
-            | Error::Precondition(None),
-        ) => Ok(None),
-        deleted => Ok(deleted?),
-    }
-}
-
-pub(super) async fn delete_object(
-    call: &Call,
-    input: dto::DeleteObjectInput,
-) -> Answer<dto::DeleteObjectOutput> {
-    let dto::DeleteObjectInput {
-        bucket,
-        key,
-        version_id,
-        if_match_size: size,
-        if_match_last_modified_time: modified,
-        ..
-    } = input;
-    let bucket = bucket_to_delete_in(call, &bucket, version_id.is_some()).await?;
-    let expected = with_size_and_date(condition(call)?, size, modified.as_ref());
-    let marker = delete(call, &bucket, &key, version_id.as_deref(), expected).await?;
-    let version_id = marker.map(|id| id.to_string()).or(version_id);
-    Ok(S3Response::new(dto::DeleteObjectOutput {
-        delete_marker: marker.map(|_| true),
-        version_id,
-        request_charged: None,
-    }))
-}
-
-pub(super) async fn delete_objects(
-    call: &Call,
-    input: dto::DeleteObjectsInput,
-) -> Answer<dto::DeleteObjectsOutput> {
-    let dto::Delete { objects, quiet } = input.delete;
-    let bucket = &bucket_to_delete_in(
-        call,
-        &input.bucket,
-        objects.iter().any(|object| object.version_id.is_some()),
-    )
-    .await?;
-    if objects.len() > MAX_DELETES {
-        return Err(api_error!(
-            MalformedXML,
-            "One request may delete at most {MAX_DELETES} keys."
-        ));
-    }
-    let mut outcomes = Vec::with_capacity(objects.len());
-    for group in objects.chunks(DELETES_AT_ONCE) {
-        let deletes = group.iter().map(
-            |dto::ObjectIdentifier {
-                 key,
-                 version_id,
-                 e_tag,
-                 size,
-                 last_modified_time,
-             }| async move {
-                let expected = with_size_and_date(
-                    condition_of_tag(e_tag.as_ref().map(dto::ETag::value))?,
-                    *size,
-                    last_modified_time.as_ref(),
-                );
-                delete(call, bucket, key, version_id.as_deref(), expected).await
-            },
-        );
-        outcomes.extend(join_all(deletes).await);
-        // Clients retry a request that fails, but not the keys that fail in a request that
-        // succeeds.
-        if outcomes
-            .iter()
-            .any(|outcome| has_status(outcome, StatusCode::GATEWAY_TIMEOUT))
-        {
-            return Err(Error::Undecided.into());
-        }
-        if let Some(at) = outcomes
-            .iter()
-            .position(|outcome| has_status(outcome, StatusCode::SERVICE_UNAVAILABLE))
-        {
-            let has_deleted = outcomes.iter().any(Result::is_ok);
-            return Err(outcomes
-                .swap_remove(at)
-                .err()
-                .filter(|_| !has_deleted)
-                .unwrap_or_else(|| Error::Undecided.into()));
-        }
-    }
-    let mut output = dto::DeleteObjectsOutput::default();
-    for (
-        outcome,
-        dto::ObjectIdentifier {
-            key, version_id, ..
-        },
-    ) in outcomes.into_iter().zip(objects)
-    {
-        let key = Some(key);
-        match outcome {
-            Ok(_) if quiet == Some(true) => {}
-            Ok(marker) => {
-                let (delete_marker, delete_marker_version_id) =
-                    marker.map(|id| (true, id.to_string())).unzip();
-                output
-                    .deleted
-                    .get_or_insert_default()
-                    .push(dto::DeletedObject {
-                        key,
-                        version_id,
-                        delete_marker,
-                        delete_marker_version_id,
-                    });
-            }
-            Err(ApiError(error)) => {
-                let code = Some(error.code().as_str().to_owned());
-                let message = error.message().map(str::to_owned);
-                output.errors.get_or_insert_default().push(dto::Error {
-                    code,
-                    key,
-                    message,
-                    version_id,
-                });
-            }
-        }
-    }
-    Ok(S3Response::new(output))
-}
-
-fn has_status<T>(outcome: &Result<T, ApiError>, status: StatusCode) -> bool {
-    outcome
-        .as_ref()
-        .is_err_and(|ApiError(error)| error.status_code() == Some(status))
+    );
+    Ok(S3Response::with_headers(output, stored.headers))
 }

@@ -15,9 +15,10 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 use percent_encoding::percent_decode_str;
 use s3s::auth::SecretKey;
 
-use crate::Call;
+use super::AccessCheck;
 use crate::errors::{ApiError, api_error};
 use crate::marks::bucket_in_host;
+use crate::request::Request;
 
 /// The query parameters that a signature covers, in the order in which it covers them. `s3s` must
 /// use the same ones.
@@ -38,9 +39,9 @@ struct Signature<'a> {
 
 impl<'a> Signature<'a> {
     /// `None` if the request does not claim to have a signature of this version.
-    fn of(call: &'a Call) -> Result<Option<Self>, ApiError> {
-        if let Some(value) = call.parameter("Signature") {
-            let key_id = call.parameter("AWSAccessKeyId");
+    fn of(request: &'a Request) -> Result<Option<Self>, ApiError> {
+        if let Some(value) = request.parameter("Signature") {
+            let key_id = request.parameter("AWSAccessKeyId");
             let key_id = key_id.ok_or_else(|| {
                 api_error!(
                     InvalidRequest,
@@ -52,10 +53,10 @@ impl<'a> Signature<'a> {
             return Ok(Some(Self {
                 key_id,
                 value,
-                time: call.parameter("Expires").unwrap_or_default(),
+                time: request.parameter("Expires").unwrap_or_default(),
             }));
         }
-        let Some(credential) = call
+        let Some(credential) = request
             .header("authorization")
             .and_then(|text| text.strip_prefix("AWS "))
         else {
@@ -67,10 +68,10 @@ impl<'a> Signature<'a> {
                 "The Authorization header must have the form AWS ID:SIGNATURE."
             ));
         };
-        let time = if call.header("x-amz-date").is_some() {
+        let time = if request.header("x-amz-date").is_some() {
             ""
         } else {
-            call.header("date").unwrap_or_default()
+            request.header("date").unwrap_or_default()
         };
         Ok(Some(Self {
             key_id,
@@ -82,20 +83,21 @@ impl<'a> Signature<'a> {
 
 /// Verifies the SigV2 signature of a request, if it has one. Returns the path that `s3s` must be
 /// given.
-pub(crate) async fn verify(call: &Call) -> Result<String, ApiError> {
-    let path = call.request.path();
-    let Some(signature) = Signature::of(call)? else {
+pub(crate) async fn verify(access: &AccessCheck) -> Result<String, ApiError> {
+    let request = &access.request;
+    let path = request.http.path();
+    let Some(signature) = Signature::of(request)? else {
         return Ok(path.to_owned());
     };
-    let secret = Box::pin(call.secret_of(signature.key_id)).await?;
+    let secret = Box::pin(access.secret_of(signature.key_id)).await?;
     let mut spellings = vec![path.to_owned()];
     // boto3 signs the path of a bucket with a final slash, but sends it without. Both mean the
     // same.
-    if path.len() > 1 && path.matches('/').count() == 1 && bucket_in_host(&call.request).is_none() {
+    if path.len() > 1 && path.matches('/').count() == 1 && bucket_in_host(&request.http).is_none() {
         spellings.push(format!("{path}/"));
     }
     let is_signed = |path: &String| {
-        sign(&secret, &string_to_sign(call, signature.time, path)).matches(&signature.value)
+        sign(&secret, &string_to_sign(request, signature.time, path)).matches(&signature.value)
     };
     spellings
         .into_iter()
@@ -110,14 +112,17 @@ pub(crate) fn sign(secret: &SecretKey, text: &str) -> Secret {
     Secret::new(STANDARD.encode(mac.chain_update(text).finalize().into_bytes()))
 }
 
-fn string_to_sign(call: &Call, time: &str, path: &str) -> String {
+fn string_to_sign(request: &Request, time: &str, path: &str) -> String {
     let mut lines = vec![
-        call.request.method().to_string(),
-        call.header("content-md5").unwrap_or_default().to_owned(),
-        call.header("content-type").unwrap_or_default().to_owned(),
+        request.http.method().to_string(),
+        request.header("content-md5").unwrap_or_default().to_owned(),
+        request
+            .header("content-type")
+            .unwrap_or_default()
+            .to_owned(),
         time.to_owned(),
     ];
-    let headers = call.request.headers();
+    let headers = request.http.headers();
     let names: BTreeSet<&str> = headers
         .keys()
         .map(HeaderName::as_str)
@@ -131,19 +136,19 @@ fn string_to_sign(call: &Call, time: &str, path: &str) -> String {
             .collect();
         lines.push(format!("{name}:{}", values.join(",")));
     }
-    lines.push(canonical_resource(call, path));
+    lines.push(canonical_resource(request, path));
     lines.join("\n")
 }
 
 /// The bucket, the key and the signed parameters of a request.
-fn canonical_resource(call: &Call, path: &str) -> String {
-    let mut resource = match bucket_in_host(&call.request) {
+fn canonical_resource(request: &Request, path: &str) -> String {
+    let mut resource = match bucket_in_host(&request.http) {
         Some(bucket) => format!("/{bucket}{path}"),
         None => path.to_owned(),
     };
     let mut separator = '?';
     for name in SIGNED_PARAMETERS.split(' ') {
-        let Some(value) = call.parameter(name) else {
+        let Some(value) = request.parameter(name) else {
             continue;
         };
         resource.push(separator);

@@ -8,21 +8,22 @@
 
 use bytes::Bytes;
 
-/// Longest line with a length, in bytes.
+/// Longest line with the length of a frame, in bytes: 16 hexadecimal digits and the line end.
 const MAX_LINE: usize = 18;
 
-/// The place in a body.
+/// Splits the frames of one body. Its variants say where in the body it is.
 pub(super) enum Reframer {
-    /// Between frames, with the beginning of a line.
+    /// Between two frames. These bytes of the next line have arrived.
     Line(Vec<u8>),
-    /// In a frame, with so many bytes left.
+    /// In a frame, of which this many bytes are left.
     Frame(usize),
-    /// After the last frame, or after something that `s3s` has to judge.
+    /// After the last frame, or after malformed input that `s3s` will refuse. All further bytes
+    /// pass unchanged.
     Done,
 }
 
 impl Reframer {
-    /// Begins a body. One without unsigned frames stays as it is.
+    /// Returns the state at the start of a body. A body without unsigned frames passes unchanged.
     pub(super) fn new(has_frames: bool) -> Self {
         if has_frames {
             Self::Line(Vec::new())
@@ -31,43 +32,54 @@ impl Reframer {
         }
     }
 
-    /// Takes the next bytes, and returns them in frames that end within them.
-    pub(super) fn pass(&mut self, mut chunk: Bytes) -> Bytes {
-        let mut out = Vec::new();
+    /// Takes the next bytes of the body, and returns their content in complete frames. A frame that
+    /// continues after `chunk` is ended early, and its rest becomes a new frame in the next call.
+    pub(super) fn reframe(&mut self, mut chunk: Bytes) -> Bytes {
+        let mut output = Vec::new();
         while !chunk.is_empty() {
             match self {
-                Self::Done if out.is_empty() => return chunk,
-                Self::Done => out.extend_from_slice(&std::mem::take(&mut chunk)),
-                Self::Frame(left) => {
-                    let bytes = chunk.split_to(chunk.len().min(*left));
-                    [format!("{:x}\r\n", bytes.len()).as_bytes(), &bytes, b"\r\n"]
-                        .iter()
-                        .for_each(|piece| out.extend_from_slice(piece));
-                    *self = if *left == bytes.len() {
-                        Self::Line(Vec::new())
-                    } else {
-                        Self::Frame(*left - bytes.len())
-                    };
+                Self::Done if output.is_empty() => return chunk,
+                Self::Done => {
+                    output.extend_from_slice(&chunk);
+                    break;
+                }
+                Self::Frame(remaining) => {
+                    let content = chunk.split_to(chunk.len().min(*remaining));
+                    write_frame(&content, &mut output);
+                    *remaining -= content.len();
+                    if *remaining == 0 {
+                        *self = Self::Line(Vec::new());
+                    }
                 }
                 Self::Line(line) => {
                     line.extend_from_slice(&chunk.split_to(1));
                     if line == b"\r\n" {
+                        // This line end belongs to the previous frame.
                         line.clear();
-                    } else if let Some(length @ 1..) = length_in(line) {
+                    } else if let Some(length @ 1..) = parse_length(line) {
                         *self = Self::Frame(length);
                     } else if line.ends_with(b"\n") || line.len() > MAX_LINE {
-                        out.append(line);
+                        // This is the last frame, whose length is 0, or it is malformed.
+                        output.append(line);
                         *self = Self::Done;
                     }
                 }
             }
         }
-        out.into()
+        output.into()
     }
 }
 
-fn length_in(line: &[u8]) -> Option<usize> {
-    usize::from_str_radix(str::from_utf8(line.strip_suffix(b"\r\n")?).ok()?, 16).ok()
+fn write_frame(content: &[u8], output: &mut Vec<u8>) {
+    output.extend_from_slice(format!("{:x}\r\n", content.len()).as_bytes());
+    output.extend_from_slice(content);
+    output.extend_from_slice(b"\r\n");
+}
+
+/// Parses the line with the length of a frame. Returns `None` if it is incomplete or malformed.
+fn parse_length(line: &[u8]) -> Option<usize> {
+    let digits = str::from_utf8(line.strip_suffix(b"\r\n")?).ok()?;
+    usize::from_str_radix(digits, 16).ok()
 }
 
 #[cfg(test)]
@@ -84,7 +96,7 @@ mod tests {
             "\n1\r\nx\r\n0\r\nsum:",
             "1\r\n\r\n",
         ]
-        .map(|chunk| reframer.pass(chunk.into()));
+        .map(|chunk| reframer.reframe(chunk.into()));
         assert_eq!(
             passed,
             [
@@ -95,6 +107,6 @@ mod tests {
                 "1\r\n\r\n"
             ]
         );
-        assert_eq!(Reframer::new(false).pass("A\r\n0".into()), "A\r\n0");
+        assert_eq!(Reframer::new(false).reframe("A\r\n0".into()), "A\r\n0");
     }
 }

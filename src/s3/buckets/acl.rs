@@ -4,15 +4,16 @@
 
 use gossip_cdn_protocol::model::bucket::access::PublicAccessBlock;
 use gossip_cdn_protocol::model::object::Acl;
-use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
+use gossip_cdn_protocol::model::object::edit::Annotation;
 use gossip_cdn_schema::headers::OWN_ACL;
 use gossip_cdn_service::auth::{Denial, Resource, is_public};
 use gossip_cdn_service::buckets::BucketConfig;
 use s3s::{S3Response, dto};
 
-use crate::errors::{ApiError, api_error, missing};
-use crate::read::{find_object, version_id};
-use crate::{Answer, Call};
+use crate::errors::{ApiError, api_error};
+use crate::read::{find_object, parse_version_id};
+use crate::request::Call;
+use crate::response::{OperationResult, empty, set_header};
 
 const EVERYBODY: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 
@@ -30,11 +31,12 @@ impl Call {
     }
 
     fn own_acl(&self) -> Option<&str> {
-        self.header(OWN_ACL).filter(|acl| !acl.is_empty())
+        self.request.header(OWN_ACL).filter(|acl| !acl.is_empty())
     }
 
     fn canned_acl(&self) -> Option<&str> {
-        self.own_acl().or_else(|| self.header_or_query("x-amz-acl"))
+        self.own_acl()
+            .or_else(|| self.request.header_or_query("x-amz-acl"))
     }
 
     /// Whether the request's canned ACL is public or private; `None` if it has none, or one that
@@ -174,7 +176,7 @@ pub(super) fn apply(config: &mut BucketConfig, is_public: bool) {
 pub(crate) async fn get_bucket_acl(
     call: &Call,
     input: dto::GetBucketAclInput,
-) -> Answer<dto::GetBucketAclOutput> {
+) -> OperationResult<dto::GetBucketAclOutput> {
     let grants = call.grants(
         call.bucket(&input.bucket)
             .await?
@@ -190,7 +192,7 @@ pub(crate) async fn get_bucket_acl(
 pub(crate) async fn put_bucket_acl(
     call: &Call,
     input: dto::PutBucketAclInput,
-) -> Answer<dto::PutBucketAclOutput> {
+) -> OperationResult<dto::PutBucketAclOutput> {
     let is_public = call.sets_public(
         &call.bucket(&input.bucket).await?.config,
         input.access_control_policy,
@@ -202,41 +204,42 @@ pub(crate) async fn put_bucket_acl(
     .await
 }
 
+/// Returns whether an object is public. A further header has the object's own ACL, because the
+/// bucket's settings can make it public too.
 pub(crate) async fn get_object_acl(
     call: &Call,
     input: dto::GetObjectAclInput,
-) -> Answer<dto::GetObjectAclOutput> {
+) -> OperationResult<dto::GetObjectAclOutput> {
     let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
-    let grants = call.grants(is_public(
-        &call.bucket(&input.bucket).await?.config,
-        &object,
-    ));
-    let own = match object.acl {
+    let config = call.bucket(&input.bucket).await?.config;
+    let mut response = S3Response::new(dto::GetObjectAclOutput {
+        grants: call.grants(is_public(&config, &object)),
+        owner: Some(call.owner()),
+        request_charged: None,
+    });
+
+    let own_acl = match object.acl {
         Some(Acl::Private) => "private",
         Some(Acl::PublicRead) => "public-read",
         None => "none",
     };
-    call.set_header(OWN_ACL, own);
-    Ok(S3Response::new(dto::GetObjectAclOutput {
-        grants,
-        owner: Some(call.owner()),
-        request_charged: None,
-    }))
+    set_header(&mut response.headers, OWN_ACL, own_acl);
+    Ok(response)
 }
 
 pub(crate) async fn put_object_acl(
     call: &Call,
     input: dto::PutObjectAclInput,
-) -> Answer<dto::PutObjectAclOutput> {
+) -> OperationResult<dto::PutObjectAclOutput> {
     call.service
         .barriers
-        .before_read(call.freshness(), Resource::Bucket(&input.bucket))
+        .before_read(&call.freshness, Resource::Bucket(&input.bucket))
         .await?;
     let bucket = call.bucket(&input.bucket).await?;
     let acl = call
         .sets_public(&bucket.config, input.access_control_policy)?
         .map(object_acl);
-    let version = version_id(&input.key, input.version_id.as_deref())?;
+    let version = parse_version_id(&input.key, input.version_id.as_deref())?;
     let current = call
         .service
         .buckets
@@ -253,13 +256,13 @@ pub(crate) async fn put_object_acl(
     }
     let Some(acl) = acl else {
         // The bucket's owner has full control of every object anyway.
-        call.header_or_query("x-amz-acl").ok_or_else(|| {
+        call.request.header_or_query("x-amz-acl").ok_or_else(|| {
             api_error!(
                 InvalidRequest,
                 "The request needs a canned ACL or a list of grants."
             )
         })?;
-        return Ok(S3Response::new(Default::default()));
+        return Ok(empty());
     };
     // Even where ACLs are ignored, `private` closes an object that an earlier ACL has opened.
     if call.is_acl_ignored(&bucket.config) {
@@ -273,24 +276,21 @@ pub(crate) async fn put_object_acl(
             .object()
             .is_some_and(|object| object.acl != Some(Acl::PublicRead))
         {
-            return Ok(S3Response::new(Default::default()));
+            return Ok(empty());
         }
     }
     call.audit(format!("public={}", acl == Acl::PublicRead));
-    let action = Action::Annotate {
-        version,
-        annotation: Annotation::Acl(acl),
-    };
-    call.annotate(&bucket, &input.key, action).await
+    call.annotate(&bucket, &input.key, version, Annotation::Acl(acl))
+        .await
 }
 
 pub(crate) async fn get_public_access_block(
     call: &Call,
     input: dto::GetPublicAccessBlockInput,
-) -> Answer<dto::GetPublicAccessBlockOutput> {
+) -> OperationResult<dto::GetPublicAccessBlockOutput> {
     let block = call.bucket(&input.bucket).await?.config.public_access_block;
     let block = block.ok_or_else(|| {
-        missing(
+        ApiError::no_setting(
             "NoSuchPublicAccessBlockConfiguration",
             "public access block",
         )
@@ -309,7 +309,7 @@ pub(crate) async fn get_public_access_block(
 pub(crate) async fn put_public_access_block(
     call: &Call,
     input: dto::PutPublicAccessBlockInput,
-) -> Answer<dto::PutPublicAccessBlockOutput> {
+) -> OperationResult<dto::PutPublicAccessBlockOutput> {
     let wanted = input.public_access_block_configuration;
     let flags = [
         wanted.block_public_acls,
@@ -334,7 +334,7 @@ pub(crate) async fn put_public_access_block(
 pub(crate) async fn delete_public_access_block(
     call: &Call,
     input: dto::DeletePublicAccessBlockInput,
-) -> Answer<dto::DeletePublicAccessBlockOutput> {
+) -> OperationResult<dto::DeletePublicAccessBlockOutput> {
     call.store(&input.bucket, "access-block", None, |config| {
         &mut config.public_access_block
     })

@@ -15,9 +15,10 @@ use gossip_cdn_server::problem::Problem;
 use gossip_cdn_service::Service;
 use s3s::{S3Response, dto};
 
-use crate::errors::{api_error, missing};
+use crate::errors::{ApiError, api_error};
 use crate::marks::bucket_in_host;
-use crate::{Answer, Call};
+use crate::request::Call;
+use crate::response::OperationResult;
 
 /// What the rules of a bucket say about one request.
 pub struct Cors {
@@ -141,13 +142,13 @@ impl Cors {
 pub(crate) async fn get_bucket_cors(
     call: &Call,
     input: dto::GetBucketCorsInput,
-) -> Answer<dto::GetBucketCorsOutput> {
+) -> OperationResult<dto::GetBucketCorsOutput> {
     let CorsRules(rules) = call
         .bucket(&input.bucket)
         .await?
         .config
         .cors
-        .ok_or_else(|| missing("NoSuchCORSConfiguration", "CORS rules"))?;
+        .ok_or_else(|| ApiError::no_setting("NoSuchCORSConfiguration", "CORS rules"))?;
     let shown = |CorsRule {
                      id,
                      origins,
@@ -171,7 +172,7 @@ pub(crate) async fn get_bucket_cors(
 pub(crate) async fn put_bucket_cors(
     call: &Call,
     input: dto::PutBucketCorsInput,
-) -> Answer<dto::PutBucketCorsOutput> {
+) -> OperationResult<dto::PutBucketCorsOutput> {
     let parsed = |rule: dto::CORSRule| CorsRule {
         id: rule.id,
         origins: rule.allowed_origins,
@@ -194,7 +195,7 @@ pub(crate) async fn put_bucket_cors(
 pub(crate) async fn delete_bucket_cors(
     call: &Call,
     input: dto::DeleteBucketCorsInput,
-) -> Answer<dto::DeleteBucketCorsOutput> {
+) -> OperationResult<dto::DeleteBucketCorsOutput> {
     call.store(&input.bucket, "cors", None, |config| &mut config.cors)
         .await
 }

@@ -3,8 +3,9 @@
 
 use s3s::{S3Response, dto};
 
-use crate::errors::{ApiError, api_error, missing};
-use crate::{Answer, Call};
+use crate::errors::{ApiError, api_error};
+use crate::request::{Call, Request};
+use crate::response::OperationResult;
 
 /// The header with which a client asks for encryption, and with which a response confirms it.
 pub(crate) const HEADER: &str = "x-amz-server-side-encryption";
@@ -12,13 +13,13 @@ pub(crate) const HEADER: &str = "x-amz-server-side-encryption";
 pub(crate) const AES256: &str = "AES256";
 
 /// Checks that the node can honour a request for that algorithm.
-pub(crate) fn check(call: &Call, algorithm: &str) -> Result<(), ApiError> {
+pub(crate) fn check(request: &Request, algorithm: &str) -> Result<(), ApiError> {
     if algorithm != AES256 {
         Err(api_error!(
             NotImplemented,
             "The only supported server-side encryption is {AES256}; nothing was changed."
         ))
-    } else if call.service.settings.encrypted_disks {
+    } else if request.service.settings.encrypted_disks {
         Ok(())
     } else {
         Err(api_error!(
@@ -33,11 +34,11 @@ pub(crate) fn check(call: &Call, algorithm: &str) -> Result<(), ApiError> {
 pub(crate) async fn get_bucket_encryption(
     call: &Call,
     input: dto::GetBucketEncryptionInput,
-) -> Answer<dto::GetBucketEncryptionOutput> {
+) -> OperationResult<dto::GetBucketEncryptionOutput> {
     if !call.bucket(&input.bucket).await?.config.wants_encryption
         || !call.service.settings.encrypted_disks
     {
-        return Err(missing(
+        return Err(ApiError::no_setting(
             "ServerSideEncryptionConfigurationNotFoundError",
             "default encryption",
         ));
@@ -60,7 +61,7 @@ pub(crate) async fn get_bucket_encryption(
 pub(crate) async fn put_bucket_encryption(
     call: &Call,
     input: dto::PutBucketEncryptionInput,
-) -> Answer<dto::PutBucketEncryptionOutput> {
+) -> OperationResult<dto::PutBucketEncryptionOutput> {
     for rule in input.server_side_encryption_configuration.rules {
         let default = rule
             .apply_server_side_encryption_by_default
@@ -71,7 +72,7 @@ pub(crate) async fn put_bucket_encryption(
                     .is_none_or(str::is_empty)
             });
         check(
-            call,
+            &call.request,
             default
                 .as_ref()
                 .map_or("", |default| default.sse_algorithm.as_str()),
@@ -86,7 +87,7 @@ pub(crate) async fn put_bucket_encryption(
 pub(crate) async fn delete_bucket_encryption(
     call: &Call,
     input: dto::DeleteBucketEncryptionInput,
-) -> Answer<dto::DeleteBucketEncryptionOutput> {
+) -> OperationResult<dto::DeleteBucketEncryptionOutput> {
     call.store(&input.bucket, "encryption", false, |config| {
         &mut config.wants_encryption
     })

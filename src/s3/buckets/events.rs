@@ -7,12 +7,13 @@ use gossip_cdn_service::webhooks::check_rules;
 use s3s::{S3Response, dto};
 
 use crate::errors::{ApiError, api_error};
-use crate::{Answer, Call};
+use crate::request::Call;
+use crate::response::OperationResult;
 
 pub(crate) async fn get_bucket_notification_configuration(
     call: &Call,
     input: dto::GetBucketNotificationConfigurationInput,
-) -> Answer<dto::GetBucketNotificationConfigurationOutput> {
+) -> OperationResult<dto::GetBucketNotificationConfigurationOutput> {
     let queue_configurations = Some(
         call.bucket(&input.bucket)
             .await?
@@ -33,7 +34,7 @@ pub(crate) async fn get_bucket_notification_configuration(
 pub(crate) async fn put_bucket_notification_configuration(
     call: &Call,
     input: dto::PutBucketNotificationConfigurationInput,
-) -> Answer<dto::PutBucketNotificationConfigurationOutput> {
+) -> OperationResult<dto::PutBucketNotificationConfigurationOutput> {
     let queues = input
         .notification_configuration
         .queue_configurations
@@ -41,7 +42,7 @@ pub(crate) async fn put_bucket_notification_configuration(
     let rules: Vec<EventRule> = queues.into_iter().map(parsed).collect::<Result<_, _>>()?;
     call.service
         .barriers
-        .before_read(call.freshness(), Resource::Bucket(&input.bucket))
+        .before_read(&call.freshness, Resource::Bucket(&input.bucket))
         .await?;
     check_rules(&call.service.owner_settings()?, &rules)
         .map_err(|error| api_error!(InvalidArgument, "{}", error.describe().2))?;

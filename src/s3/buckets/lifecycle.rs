@@ -4,11 +4,14 @@
 use gossip_cdn_protocol::model::bucket::lifecycle::{FilterForm, Lifecycle, Rule};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::buckets::BucketConfig;
+use http1::HeaderMap;
 use s3s::{S3Response, dto};
 
-use crate::errors::{ApiError, api_error, missing};
+use crate::errors::{ApiError, api_error};
+use crate::request::Call;
+use crate::response::{OperationResult, set_header, with_headers};
 use crate::tags::{tag_set, tags_in};
-use crate::{Answer, Call, timestamp, wall_time};
+use crate::{timestamp, wall_time};
 
 /// No rule has a transition, so this header has no effect. But OpenTofu waits until it reads its
 /// value back.
@@ -17,14 +20,17 @@ pub(crate) const TRANSITION_MINIMUM: &str = "x-amz-transition-default-minimum-ob
 pub(crate) async fn get_bucket_lifecycle_configuration(
     call: &Call,
     input: dto::GetBucketLifecycleConfigurationInput,
-) -> Answer<dto::GetBucketLifecycleConfigurationOutput> {
+) -> OperationResult<dto::GetBucketLifecycleConfigurationOutput> {
     let BucketConfig {
         lifecycle: Lifecycle(rules),
         transition_minimum,
         ..
     } = call.bucket(&input.bucket).await?.config;
     if rules.is_empty() {
-        return Err(missing("NoSuchLifecycleConfiguration", "lifecycle rules"));
+        return Err(ApiError::no_setting(
+            "NoSuchLifecycleConfiguration",
+            "lifecycle rules",
+        ));
     }
     let rules = Some(rules.iter().cloned().map(shown).collect());
     Ok(S3Response::new(
@@ -38,7 +44,7 @@ pub(crate) async fn get_bucket_lifecycle_configuration(
 pub(crate) async fn put_bucket_lifecycle_configuration(
     call: &Call,
     input: dto::PutBucketLifecycleConfigurationInput,
-) -> Answer<dto::PutBucketLifecycleConfigurationOutput> {
+) -> OperationResult<dto::PutBucketLifecycleConfigurationOutput> {
     let rules = input
         .lifecycle_configuration
         .map(|configuration| configuration.rules)
@@ -53,21 +59,26 @@ pub(crate) async fn put_bucket_lifecycle_configuration(
             "There must be at least one rule."
         ));
     }
-    let transition_minimum = call.header_or_query(TRANSITION_MINIMUM);
-    transition_minimum.inspect(|minimum| call.set_header(TRANSITION_MINIMUM, minimum));
-    store(
+
+    let transition_minimum = call.request.header_or_query(TRANSITION_MINIMUM);
+    let mut headers = HeaderMap::new();
+    if let Some(minimum) = transition_minimum {
+        set_header(&mut headers, TRANSITION_MINIMUM, minimum);
+    }
+    let result = store(
         call,
         &input.bucket,
         Lifecycle(rules.into()),
         transition_minimum,
     )
-    .await
+    .await;
+    with_headers(result, headers)
 }
 
 pub(crate) async fn delete_bucket_lifecycle(
     call: &Call,
     input: dto::DeleteBucketLifecycleInput,
-) -> Answer<dto::DeleteBucketLifecycleOutput> {
+) -> OperationResult<dto::DeleteBucketLifecycleOutput> {
     store(call, &input.bucket, Lifecycle::default(), None).await
 }
 
@@ -76,7 +87,7 @@ async fn store<T: Default>(
     bucket: &str,
     rules: Lifecycle,
     transition_minimum: Option<&str>,
-) -> Answer<T> {
+) -> OperationResult<T> {
     rules
         .check_limits()
         .map_err(|why| api_error!(InvalidArgument, "{why}"))?;

@@ -4,19 +4,20 @@
 use gossip_cdn_protocol::model::bucket::policy::Policy;
 use s3s::{S3Response, dto};
 
-use crate::errors::{api_error, missing};
-use crate::{Answer, Call};
+use crate::errors::{ApiError, api_error};
+use crate::request::Call;
+use crate::response::OperationResult;
 
 pub(crate) async fn get_bucket_policy(
     call: &Call,
     input: dto::GetBucketPolicyInput,
-) -> Answer<dto::GetBucketPolicyOutput> {
+) -> OperationResult<dto::GetBucketPolicyOutput> {
     let policy = call
         .bucket(&input.bucket)
         .await?
         .config
         .policy
-        .ok_or_else(|| missing("NoSuchBucketPolicy", "policy"))?;
+        .ok_or_else(|| ApiError::no_setting("NoSuchBucketPolicy", "policy"))?;
     Ok(S3Response::new(dto::GetBucketPolicyOutput {
         policy: Some(policy.text),
     }))
@@ -25,7 +26,7 @@ pub(crate) async fn get_bucket_policy(
 pub(crate) async fn get_bucket_policy_status(
     call: &Call,
     input: dto::GetBucketPolicyStatusInput,
-) -> Answer<dto::GetBucketPolicyStatusOutput> {
+) -> OperationResult<dto::GetBucketPolicyStatusOutput> {
     let config = call.bucket(&input.bucket).await?.config;
     let is_public = Some(
         !config.public_prefixes().is_empty() || *config.policy_in_force() != Policy::default(),
@@ -38,7 +39,7 @@ pub(crate) async fn get_bucket_policy_status(
 pub(crate) async fn put_bucket_policy(
     call: &Call,
     input: dto::PutBucketPolicyInput,
-) -> Answer<dto::PutBucketPolicyOutput> {
+) -> OperationResult<dto::PutBucketPolicyOutput> {
     let policy = Policy::parse(&input.bucket, &input.policy).map_err(|why| {
         api_error!(
             MalformedPolicy,
@@ -55,7 +56,7 @@ pub(crate) async fn put_bucket_policy(
 pub(crate) async fn delete_bucket_policy(
     call: &Call,
     input: dto::DeleteBucketPolicyInput,
-) -> Answer<dto::DeleteBucketPolicyOutput> {
+) -> OperationResult<dto::DeleteBucketPolicyOutput> {
     call.store(&input.bucket, "policy", None, |config| &mut config.policy)
         .await
 }

@@ -61,16 +61,15 @@ pub(crate) fn outgoing_xml(xml: &[u8]) -> Option<String> {
     Some(changed)
 }
 
-/// The XML of a client, as `s3s` can parse it; `None` if it needs no change.
-pub(crate) fn incoming_xml(xml: &[u8]) -> Option<String> {
-    let mut changed = str::from_utf8(xml).ok()?.to_owned();
-    for name in Algorithm::ALL[FIELDS..]
-        .iter()
-        .map(|algorithm| algorithm.name())
-    {
-        changed = changed
+/// Moves the newer checksums in a client's XML into the element of SHA-256, so that `s3s` can parse
+/// it.
+pub(crate) fn incoming_xml(xml: &str) -> String {
+    let mut converted = xml.to_owned();
+    for algorithm in &Algorithm::ALL[FIELDS..] {
+        let name = algorithm.name();
+        converted = converted
             .replace(&format!("<Checksum{name}>"), &format!("{START}{name}:"))
             .replace(&format!("</Checksum{name}>"), END);
     }
-    (changed.as_bytes() != xml).then_some(changed)
+    converted
 }

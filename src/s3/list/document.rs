@@ -8,10 +8,10 @@
 //!    oldest. A client that meets a key twice acts on it twice.
 
 use gossip_cdn_service::Error;
+use s3s::dto;
 use s3s::xml::{SerResult, Serializer};
-use s3s::{S3Response, dto};
 
-use crate::{Answer, Call};
+use crate::response::{OperationResult, Substitute};
 
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
@@ -41,17 +41,15 @@ pub(super) struct VersionEntry {
     pub(super) fields: dto::ObjectVersion,
 }
 
-/// Answers with `list` in a root element of that name. The empty output that `s3s` gets is not
-/// sent.
-pub(crate) fn answer<T: Default>(call: &Call, root: &str, list: &impl Element) -> Answer<T> {
+/// Returns a response whose body is `list`, in a root element of that name.
+pub(crate) fn response<T: Default>(root: &str, list: &impl Element) -> OperationResult<T> {
     let mut xml = Vec::new();
     let mut writer = Serializer::new(&mut xml);
     writer.decl().map_err(Error::internal)?;
     writer
         .element_with_ns(root, NAMESPACE, |writer| list.write_content(writer))
         .map_err(Error::internal)?;
-    call.document.set(Some(xml.into()));
-    Ok(S3Response::new(T::default()))
+    Ok(Substitute::List(xml.into()).into_response())
 }
 
 /// Implements [`Element`] for types that `s3s` writes as text.

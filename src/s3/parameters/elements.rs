@@ -120,7 +120,7 @@ mod tests {
     fn verdict(operation: &str, xml: &str) -> String {
         match check(xml.as_bytes(), table::of(operation)) {
             Ok(()) => "accepted".to_owned(),
-            Err(ApiError(error)) => error.code().as_str().to_owned(),
+            Err(error) => error.code().to_owned(),
         }
     }
 

@@ -7,149 +7,164 @@
 //! 1. The signature and the policy are checked before the first byte of the file is read.
 //! 2. The policy must name the bucket, and cover every field.
 
+mod policy;
+
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::iter;
+use std::ops::RangeInclusive;
+use std::rc::Rc;
 
 use actix_multipart::{Field, Multipart, MultipartError};
 use actix_web::HttpResponse;
+use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use gossip_cdn_protocol::model::grant::Secret;
 use gossip_cdn_protocol::model::object::MAX_HEADERS;
-use gossip_cdn_protocol::{Sha256Digest, WallTime};
 use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_server::page::Text;
-use hmac::{Hmac, KeyInit as _, Mac as _};
 use s3s::dto;
-use s3s::post_policy::{PostPolicy, PostPolicyCondition};
 use s3s::xml::{Deserialize as _, Deserializer};
 
-use super::{described, put};
-use crate::access::sigv2;
-use crate::checksums::{CHECKSUM, Intake, cut, hex};
+use super::{Stored, new_object, store_object};
+use crate::access::AccessCheck;
+use crate::checksums::{BodyVerifier, body_error, md5_hex};
+use crate::conditions;
+use crate::errors::details::ErrorSubject;
 use crate::errors::{ApiError, api_error};
 use crate::parameters::{self, elements, table};
-use crate::{Call, wall_time};
+use crate::request::{Call, Request};
+use crate::response::{ReadableBy, add_common_headers};
+use crate::tags::key_and_value;
 
 /// Most bytes of the fields before the file, names and values together. S3 allows 20 KB.
 const MAX_FIELDS: usize = 64 << 10;
-/// The fields that a policy need not cover.
-const UNCOVERED: [&str; 5] = [
-    "awsaccesskeyid",
-    "policy",
-    "signature",
-    "submit",
-    "x-amz-signature",
-];
 
 /// The values of a form's fields, by their names in lowercase.
 type Fields = BTreeMap<String, String>;
 
-pub(crate) async fn post_object(call: &Call, bucket: &str) -> Result<HttpResponse, ApiError> {
-    let mut form = Multipart::new(call.request.headers(), call.body.clone());
+/// Authorizes a form that is posted to `bucket`, and stores its file.
+pub(crate) async fn post_object(
+    access: &AccessCheck,
+    bucket: &str,
+) -> Result<HttpResponse, ApiError> {
+    let request = &access.request;
+    access.begin_form(bucket);
+    let mut form = Multipart::new(request.http.headers(), request.body.clone());
     let (mut fields, file) = read_fields(&mut form).await?;
-    let name = file
-        .content_disposition()
-        .and_then(|disposition| disposition.get_filename())
-        .unwrap_or_default();
-    let is_signed = verify_signature(call, &fields).await?;
-    fill_in(
-        &mut fields,
-        name.rsplit(['/', '\\']).next().unwrap_or_default(),
-    )?;
-    let key = fields.get("key").cloned().ok_or_else(|| {
-        api_error!(
+
+    let credential = policy::verify_signature(access, &fields).await?;
+    substitute_file_name(&mut fields, file_name(&file))?;
+    let Some(key) = fields.get("key") else {
+        return Err(api_error!(
             InvalidArgument,
             "The form needs a field named key, before the file."
-        )
-    })?;
-    let (least, most) = fields.get("policy").map_or(Ok((0, u64::MAX)), |policy| {
-        check_policy(policy, &fields, bucket, call.now())
-    })?;
-    call.admit_form(is_signed, bucket, &key).await?;
+        ));
+    };
+    let allowed_sizes = policy::check(&fields, bucket, request.service.now())?;
+    let call = access.admit_form(credential, bucket, key).await?;
+
     // A form has its parameters in its fields, so the request's own headers must not ask for
     // anything.
-    parameters::check(call, &[])?;
-    let headers = headers_of(&fields)?;
-    call.form.get_or_init(|| headers);
-    crate::conditions::check(call, "PostObject")?;
-    parameters::check(call, table::of("PostObject"))?;
-
-    let size = Cell::new(0);
-    let counted = file.map_err(malformed).map(|chunk| {
-        size.update(|size| size + chunk.as_ref().map_or(0, |chunk| chunk.len() as u64));
-        if size.get() > most {
-            Err(api_error!(
-                EntityTooLarge,
-                "The policy allows at most {most} bytes."
-            ))
-        } else {
-            chunk
-        }
-    });
-    let too_small = std::iter::from_fn(|| {
-        (size.get() < least).then(|| {
-            Err(api_error!(
-                EntityTooSmall,
-                "The policy demands at least {least} bytes."
-            ))
-        })
-    });
-    let described = described(call, bucket, &key).await?;
-    let digests = put(
-        call,
-        described,
-        Intake::new(call, None, None).await?,
-        counted.chain(stream::iter(too_small)),
-    )
-    .await?;
-    Ok(answer(
-        call,
-        &fields,
-        bucket,
-        &format!("\"{}\"", hex(digests.md5)),
-    ))
+    parameters::check(request, &[])?;
+    let call = Call {
+        request: Rc::new(request.with_form(fields_as_headers(&fields)?)),
+        ..call
+    };
+    let subject = ErrorSubject {
+        bucket: Some(bucket),
+        key: None,
+        version_id: None,
+    };
+    let stored = Box::pin(store_file(&call, bucket, key, file, allowed_sizes))
+        .await
+        .map_err(|error| error.about(&call.request, subject))?;
+    Ok(success_response(request, &fields, bucket, &stored))
 }
 
-fn malformed(error: MultipartError) -> ApiError {
+/// Checks the fields of an authorized form, and stores its file like the body of a PutObject. Fails
+/// if the size of the file is not among `allowed_sizes`.
+async fn store_file(
+    call: &Call,
+    bucket: &str,
+    key: &str,
+    file: Field,
+    allowed_sizes: RangeInclusive<u64>,
+) -> Result<Stored, ApiError> {
+    conditions::check(&call.request, "PostObject")?;
+    parameters::check(&call.request, table::of("PostObject"))?;
+    let new = new_object(call, bucket, key).await?;
+    let verifier = BodyVerifier::new(call, None, None).await?;
+
+    let (min_size, max_size) = allowed_sizes.into_inner();
+    let size = Cell::new(0);
+    let chunks = file.map(|chunk| {
+        let chunk = chunk.map_err(form_error)?;
+        size.set(size.get() + chunk.len() as u64);
+        if size.get() > max_size {
+            return Err(api_error!(
+                EntityTooLarge,
+                "The policy allows at most {max_size} bytes."
+            ));
+        }
+        Ok(chunk)
+    });
+    // This runs after the last chunk, so a file that is too small fails before it is written.
+    let error_if_too_small = iter::from_fn(|| {
+        if size.get() >= min_size {
+            return None;
+        }
+        Some(Err(api_error!(
+            EntityTooSmall,
+            "The policy demands at least {min_size} bytes."
+        )))
+    });
+    let chunks = chunks.chain(stream::iter(error_if_too_small));
+    store_object(call, new, verifier, chunks).await
+}
+
+/// Converts an error of the form parser.
+fn form_error(error: MultipartError) -> ApiError {
     if let MultipartError::Payload(error) = error {
-        cut(error.into())
+        body_error(error.into())
     } else {
         api_error!(MalformedPOSTRequest, "The form cannot be read: {error}.")
     }
 }
 
-/// Reads the fields up to the file. As in S3, those after it are ignored.
+/// Reads the fields up to the file, and returns them with the unread file. As in S3, the fields
+/// after the file are ignored.
 async fn read_fields(form: &mut Multipart) -> Result<(Fields, Field), ApiError> {
     let mut fields = Fields::new();
-    let mut room = MAX_FIELDS;
-    let too_long = || {
-        api_error!(
-            MaxPostPreDataLengthExceededError,
-            "The fields before the file must not exceed {MAX_FIELDS} bytes."
-        )
-    };
-    while let Some(mut field) = form.try_next().await.map_err(malformed)? {
+    let mut bytes_left = MAX_FIELDS;
+    while let Some(mut field) = form.try_next().await.map_err(form_error)? {
         let name = field.name().unwrap_or_default().to_ascii_lowercase();
         if name == "file" {
             return Ok((fields, field));
         }
+
+        // The extra byte makes a field count even if its name and its value are empty.
+        bytes_left = bytes_left
+            .checked_sub(name.len() + 1)
+            .ok_or_else(fields_too_long)?;
         let mut value = Vec::new();
-        room = room.checked_sub(name.len() + 1).ok_or_else(too_long)?;
-        while let Some(chunk) = field.try_next().await.map_err(malformed)? {
-            room = room.checked_sub(chunk.len()).ok_or_else(too_long)?;
+        while let Some(chunk) = field.try_next().await.map_err(form_error)? {
+            bytes_left = bytes_left
+                .checked_sub(chunk.len())
+                .ok_or_else(fields_too_long)?;
             value.extend_from_slice(&chunk);
         }
-        if String::from_utf8(value)
-            .ok()
-            .is_none_or(|value| fields.insert(name.clone(), value).is_some())
-        {
-            return Err(api_error!(
-                InvalidArgument,
-                "The field {name:?} is repeated, or is not valid UTF-8."
-            ));
+
+        match String::from_utf8(value) {
+            Ok(value) if !fields.contains_key(&name) => {
+                fields.insert(name, value);
+            }
+            Ok(_) | Err(_) => {
+                return Err(api_error!(
+                    InvalidArgument,
+                    "The field {name:?} is repeated, or is not valid UTF-8."
+                ));
+            }
         }
     }
     Err(api_error!(
@@ -158,261 +173,138 @@ async fn read_fields(form: &mut Multipart) -> Result<(Fields, Field), ApiError> 
     ))
 }
 
-/// Checks the signature of the policy, in version 4 or 2. Returns false if the form has no trace of
-/// one.
-async fn verify_signature(call: &Call, fields: &Fields) -> Result<bool, ApiError> {
-    let field = |name| fields.get(name).map(String::as_str);
-    let (sent, expected) = match (
-        field("policy"),
-        field("x-amz-credential").zip(field("x-amz-signature")),
-        field("awsaccesskeyid").zip(field("signature")),
-    ) {
-        (Some(policy), Some((credential, sent)), None)
-            if field("x-amz-algorithm") == Some("AWS4-HMAC-SHA256") =>
-        {
-            let parts: Vec<_> = credential.rsplitn(5, '/').collect();
-            let [end @ "aws4_request", service @ "s3", region, date, id] = parts[..] else {
-                return Err(api_error!(
-                    InvalidArgument,
-                    "x-amz-credential must have the form ID/DATE/REGION/s3/aws4_request."
-                ));
-            };
-            let first = format!("AWS4{}", call.secret_of(id).await?.expose());
-            let signature = [region, service, end, policy]
-                .into_iter()
-                .fold(hmac_sha256(first.as_bytes(), date), |key, text| {
-                    hmac_sha256(&key, text)
-                });
-            (sent, Secret::new(Sha256Digest(signature).to_string()))
-        }
-        (Some(policy), None, Some((id, sent))) => {
-            (sent, sigv2::sign(&call.secret_of(id).await?, policy))
-        }
-        _ if UNCOVERED
-            .iter()
-            .all(|name| *name == "submit" || field(name).is_none()) =>
-        {
-            return Ok(false);
-        }
-        _ => {
-            return Err(api_error!(
-                InvalidArgument,
-                "A signed form needs a policy, an access key id and one signature."
-            ));
-        }
-    };
-    if expected.matches(sent) {
-        Ok(true)
-    } else {
-        Err(ApiError::wrong_signature())
-    }
+fn fields_too_long() -> ApiError {
+    api_error!(
+        MaxPostPreDataLengthExceededError,
+        "The fields before the file must not exceed {MAX_FIELDS} bytes."
+    )
 }
 
-fn hmac_sha256(key: &[u8], text: &str) -> [u8; 32] {
-    Hmac::<sha2::Sha256>::new_from_slice(key)
-        .expect("HMAC takes keys of any length")
-        .chain_update(text)
-        .finalize()
-        .into_bytes()
-        .into()
-}
-
-/// Checks the form against its policy. Returns the least and the greatest size of the file.
-fn check_policy(
-    policy: &str,
-    fields: &Fields,
-    bucket: &str,
-    now: WallTime,
-) -> Result<(u64, u64), ApiError> {
-    let mut document = STANDARD
-        .decode(policy)
-        .ok()
-        .and_then(|json| serde_json::from_slice::<serde_json::Value>(&json).ok())
+/// Returns the name that the client has given its file, without folders. It is empty if there is
+/// none.
+fn file_name(file: &Field) -> &str {
+    let path = file
+        .content_disposition()
+        .and_then(|disposition| disposition.get_filename())
         .unwrap_or_default();
-    if document["expiration"]
-        .as_str()
-        .is_some_and(|time| !time.contains('T'))
-    {
-        return Err(api_error!(
-            InvalidPolicyDocument,
-            "The expiration of a policy must be a time in ISO 8601."
-        ));
-    }
-    // Some libraries write the limits of the size as texts.
-    let conditions = document
-        .get_mut("conditions")
-        .and_then(serde_json::Value::as_array_mut)
-        .into_iter()
-        .flatten();
-    for limit in conditions
-        .filter(|condition| condition[0] == "content-length-range")
-        .filter_map(|range| range.as_array_mut())
-        .flatten()
-    {
-        if let Some(number) = limit.as_str().and_then(|text| text.parse::<u64>().ok()) {
-            *limit = number.into();
-        }
-    }
-    let policy = PostPolicy::from_base64(&STANDARD.encode(document.to_string()))
-        .map_err(|error| api_error!(InvalidPolicyDocument, "The policy is not valid: {error}."))?;
-    let refusal = |why: String| api_error!(AccessDenied, "The form violates its policy: {why}.");
-    if wall_time(&policy.expiration)? <= now {
-        return Err(refusal("the policy has expired".to_owned()));
-    }
-    let value_of = |name: &str| {
-        if name == "bucket" {
-            bucket
-        } else {
-            fields.get(name).map_or("", String::as_str)
-        }
-    };
-    let mut sizes = (0, u64::MAX);
-    let mut covered = Vec::from(UNCOVERED);
-    for condition in &policy.conditions {
-        let (field, holds) = match condition {
-            PostPolicyCondition::Eq { field, value } => (field, value_of(field) == value),
-            // A browser would use the last of several media types.
-            PostPolicyCondition::StartsWith { field, prefix } if field == "content-type" => (
-                field,
-                value_of(field)
-                    .split(',')
-                    .all(|one| one.trim_start().starts_with(prefix)),
-            ),
-            PostPolicyCondition::StartsWith { field, prefix } => {
-                (field, value_of(field).starts_with(prefix))
-            }
-            PostPolicyCondition::ContentLengthRange { min, max } => {
-                sizes = (sizes.0.max(*min), sizes.1.min(*max));
-                continue;
-            }
-        };
-        holds
-            .then(|| covered.push(field))
-            .ok_or_else(|| refusal(format!("the condition on {field} does not hold")))?;
-    }
-    let mut names = fields
-        .keys()
-        .map(String::as_str)
-        .filter(|name| !name.starts_with("x-ignore-") && !name.starts_with(CHECKSUM))
-        .chain(["bucket"]);
-    names
-        .find(|name| !covered.contains(name))
-        .map_or(Ok(sizes), |name| {
-            Err(refusal(format!("the policy has no condition on {name}")))
-        })
+    path.rsplit(['/', '\\']).next().unwrap_or_default()
 }
 
-/// Puts the name of the file in the place of `${filename}`.
-fn fill_in(fields: &mut Fields, name: &str) -> Result<(), ApiError> {
+/// Replaces `${filename}` with the name of the file, in all fields but the policy. Fails if that
+/// would add more bytes than the headers of an object may have.
+fn substitute_file_name(fields: &mut Fields, file_name: &str) -> Result<(), ApiError> {
     const VARIABLE: &str = "${filename}";
-    if name.len()
-        * fields
-            .values()
-            .map(|value| value.matches(VARIABLE).count())
-            .sum::<usize>()
-        > MAX_HEADERS
-    {
+
+    let occurrences: usize = fields
+        .values()
+        .map(|value| value.matches(VARIABLE).count())
+        .sum();
+    if occurrences * file_name.len() > MAX_HEADERS {
         return Err(api_error!(
             InvalidArgument,
             "The fields of the form are too long with this file name."
         ));
     }
-    for (_, value) in fields.iter_mut().filter(|(field, _)| *field != "policy") {
-        *value = value.replace(VARIABLE, name);
+
+    for (name, value) in fields {
+        if name != "policy" {
+            *value = value.replace(VARIABLE, file_name);
+        }
     }
     Ok(())
 }
 
-/// The headers of a PutObject that asks for the same.
-fn headers_of(fields: &Fields) -> Result<HeaderMap, ApiError> {
+/// Converts the fields of a form into the headers of an equivalent PutObject.
+fn fields_as_headers(fields: &Fields) -> Result<HeaderMap, ApiError> {
     let mut headers = HeaderMap::new();
-    for (name, value) in fields.iter().filter(|(name, _)| {
-        !UNCOVERED.contains(&name.as_str()) && !name.starts_with("x-ignore-") && *name != "key"
-    }) {
-        let (name, value) = match name.as_str() {
+    for (field, value) in fields {
+        if field == "key" || policy::is_exempt(field) {
+            continue;
+        }
+        let (name, value) = match field.as_str() {
             "acl" => ("x-amz-acl", value.clone()),
-            "tagging" => {
-                elements::check(value.as_bytes(), table::of("PutObjectTagging"))?;
-                let tagging = dto::Tagging::deserialize(&mut Deserializer::new(value.as_bytes()));
-                let tags = tagging
-                    .map_err(|_| {
-                        api_error!(
-                            MalformedXML,
-                            "The field tagging is not a valid Tagging document."
-                        )
-                    })?
-                    .tag_set;
-                let pairs = tags
-                    .into_iter()
-                    .map(|tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default()));
-                (
-                    "x-amz-tagging",
-                    form_urlencoded::Serializer::new(String::new())
-                        .extend_pairs(pairs)
-                        .finish(),
-                )
-            }
+            "tagging" => ("x-amz-tagging", tagging_as_header(value)?),
             name => (name, value.clone()),
         };
-        let line = HeaderName::try_from(name)
-            .ok()
-            .zip(HeaderValue::try_from(value).ok());
-        line.map(|(name, value)| headers.insert(name, value))
-            .ok_or_else(|| {
-                api_error!(InvalidArgument, "The field {name:?} is not a valid header.")
-            })?;
+
+        let invalid = || api_error!(InvalidArgument, "The field {name:?} is not a valid header.");
+        headers.insert(
+            HeaderName::try_from(name).map_err(|_| invalid())?,
+            HeaderValue::try_from(value).map_err(|_| invalid())?,
+        );
     }
     Ok(headers)
 }
 
-/// The redirect or the status that the form asks for.
-fn answer(call: &Call, fields: &Fields, bucket: &str, tag: &str) -> HttpResponse {
+/// Converts the XML document in the field `tagging` into the value of an `x-amz-tagging` header.
+fn tagging_as_header(xml: &str) -> Result<String, ApiError> {
+    elements::check(xml.as_bytes(), table::of("PutObjectTagging"))?;
+    let Ok(tagging) = dto::Tagging::deserialize(&mut Deserializer::new(xml.as_bytes())) else {
+        return Err(api_error!(
+            MalformedXML,
+            "The field tagging is not a valid Tagging document."
+        ));
+    };
+
+    let pairs = tagging.tag_set.into_iter().map(key_and_value);
+    Ok(form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(pairs)
+        .finish())
+}
+
+/// Returns the response to a form whose file is stored: the redirect or the status that its fields
+/// ask for, and 204 by default.
+fn success_response(
+    request: &Request,
+    fields: &Fields,
+    bucket: &str,
+    stored: &Stored,
+) -> HttpResponse {
     let field = |name| fields.get(name).map_or("", String::as_str);
-    let seen = call.request.connection_info();
     let key = field("key");
-    let mut location = format!(
-        "{}://{}{}/{}",
-        seen.scheme(),
-        seen.host(),
-        call.request.path().trim_end_matches('/'),
-        escaped(field("key"))
-    );
+    let etag = format!("\"{}\"", md5_hex(stored.digests.md5));
+
     let redirect = [field("success_action_redirect"), field("redirect")]
         .into_iter()
         .find(|url| url.starts_with("http://") || url.starts_with("https://"));
-    let mut answer = match (redirect, field("success_action_status")) {
-        (Some(url), _) => {
-            let query = form_urlencoded::Serializer::new(String::new())
-                .extend_pairs([("bucket", bucket), ("key", key), ("etag", tag)])
-                .finish();
-            location = format!("{url}{}{query}", if url.contains('?') { '&' } else { '?' });
-            HttpResponse::SeeOther()
-        }
-        (None, "200") => HttpResponse::Ok(),
-        (None, "201") => HttpResponse::Created(),
-        (None, _) => HttpResponse::NoContent(),
+    let status = match field("success_action_status") {
+        _ if redirect.is_some() => StatusCode::SEE_OTHER,
+        "200" => StatusCode::OK,
+        "201" => StatusCode::CREATED,
+        _ => StatusCode::NO_CONTENT,
     };
-    crate::headers::finish(
-        call,
-        answer
-            .insert_header(("ETag", tag))
-            .insert_header(("Location", location.as_str())),
-        "",
-    );
-    if redirect.is_some() || field("success_action_status") != "201" {
-        return answer.finish();
+    let location = match redirect {
+        Some(url) => redirect_location(url, bucket, key, &etag),
+        None => format!("{}/{}", request.url().trim_end_matches('/'), escaped(key)),
+    };
+
+    let mut response = HttpResponse::build(status);
+    response.insert_header(("ETag", etag.as_str()));
+    response.insert_header(("Location", location.as_str()));
+    for (name, value) in &stored.headers {
+        response.insert_header((name.as_str(), value.as_bytes()));
     }
-    let elements = [
-        ("Location", location.as_str()),
-        ("Bucket", bucket),
-        ("Key", key),
-        ("ETag", tag),
-    ];
-    let elements: String = elements
-        .iter()
-        .map(|(name, text)| format!("<{name}>{}</{name}>", Text(text)))
-        .collect();
-    answer.content_type("application/xml").body(format!(
-        "<?xml version=\"1.0\" encoding=\"UTF-8\"?><PostResponse>{elements}</PostResponse>"
+    add_common_headers(request, &mut response, "", ReadableBy::AnyOrigin);
+    if status != StatusCode::CREATED {
+        return response.finish();
+    }
+
+    response.content_type("application/xml").body(format!(
+        "<?xml version=\"1.0\" \
+         encoding=\"UTF-8\"?><PostResponse><Location>{}</Location><Bucket>{}</Bucket><Key>{}</\
+         Key><ETag>{}</ETag></PostResponse>",
+        Text(&location),
+        Text(bucket),
+        Text(key),
+        Text(&etag)
     ))
+}
+
+/// Appends the bucket, the key and the entity tag of the new object to the query of `url`.
+fn redirect_location(url: &str, bucket: &str, key: &str, etag: &str) -> String {
+    let query = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs([("bucket", bucket), ("key", key), ("etag", etag)])
+        .finish();
+    let separator = if url.contains('?') { '&' } else { '?' };
+    format!("{url}{separator}{query}")
 }

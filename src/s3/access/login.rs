@@ -1,0 +1,196 @@
+//! Finds out who has sent a request, and reports that to the pools, the log and the limit on failed
+//! logins.
+//!
+//! The `s3s` crate verifies signatures, and calls back only if a signature is right. So a wrong one
+//! is detected afterwards, by the error code in the response.
+
+use gossip_cdn_protocol::model::grant::Invalid;
+use gossip_cdn_server::pool::Client;
+use gossip_cdn_server::request::authorization::credential;
+use gossip_cdn_server::request::{hold, identify, note, sender_of};
+use gossip_cdn_server::transport::Transport;
+use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET, Denial, Principal};
+use s3s::auth::SecretKey;
+
+use super::{AccessCheck, Credential};
+use crate::errors::{ApiError, api_error};
+use crate::request::Request;
+use crate::{Operation, validation};
+
+/// The sender of a request.
+pub(super) struct Login {
+    pub(super) principal: Principal,
+    /// Whether the sender has signed with a secret key. The key of an open node is not secret.
+    pub(super) is_proven: bool,
+}
+
+/// Verifies a key that was sent as in the native API, and returns its principal. Returns `None` if
+/// the request has no such key. A web page cannot sign, because browsers offer no cryptography over
+/// plain HTTP.
+pub(crate) async fn authenticate_plain_key(
+    request: &Request,
+) -> Result<Option<Principal>, ApiError> {
+    let service = &request.service;
+    let Some(key) = credential(request.http.headers()) else {
+        return Ok(None);
+    };
+    if !service.settings.is_locked {
+        return Ok(Some(service.anonymous()));
+    }
+
+    let (id, secret) = key.split_once(':').unwrap_or(("", &key));
+    let sender = sender_of(&request.http);
+    let plain_from = Transport::of(&request.http).plain_from;
+    let principal = service.authenticate(id, secret, sender, plain_from).await?;
+    if matches!(principal, Principal::Rejected(_)) {
+        note(&request.http, |details| {
+            details.rejected_key = service.loggable_id(id);
+        });
+    }
+    Ok(Some(principal))
+}
+
+impl AccessCheck {
+    /// Returns the secret of the access key with which the request claims to be signed, and
+    /// remembers the key. An invalid id counts as a failed login.
+    pub(crate) async fn secret_of(&self, key_id: &str) -> Result<SecretKey, ApiError> {
+        let service = &self.request.service;
+        match service.find_key(key_id).await? {
+            Ok(key) => Ok(self.named_key.get_or_init(|| key).secret.reveal().into()),
+            Err(reason) => {
+                let http = &self.request.http;
+                note(http, |details| {
+                    details.rejected_key = service.loggable_id(key_id);
+                });
+                Box::pin(service.on_invalid(reason, sender_of(http), None)).await;
+                Err(invalid_key_error(&self.request, reason))
+            }
+        }
+    }
+
+    /// Identifies the sender of a request whose signature is right or absent. Unless a secret key
+    /// proves the sender, the request must also have an allowed origin and host name.
+    pub(super) fn log_in(
+        &self,
+        credential: Credential<'_>,
+        operation: &str,
+    ) -> Result<Login, ApiError> {
+        let request = &self.request;
+        let principal = match credential {
+            Credential::Signature => self.named_key.get().map(|key| key.principal.clone()),
+            Credential::PlainKey(principal) => Some(principal.clone()),
+            Credential::Absent => None,
+        };
+        let is_signed = matches!(credential, Credential::Signature) && principal.is_some();
+        let principal = principal.unwrap_or_else(|| request.service.anonymous());
+
+        admit_sender(request, &principal, operation)?;
+        validation::check_operation(request, operation, is_signed)?;
+        let is_proven = is_signed && request.service.settings.is_locked;
+        if !is_proven {
+            check_host_and_origin(request)?;
+        }
+        Ok(Login {
+            principal,
+            is_proven,
+        })
+    }
+
+    /// Handles a request that has failed with `error_code`. Counts it as a failed login if its
+    /// signature was wrong. Fails if the sender may not try its key now, because the original error
+    /// would reveal whether the signature was right.
+    pub(crate) async fn check_failed_login(
+        &self,
+        error_code: Option<&str>,
+    ) -> Result<(), ApiError> {
+        let Some(named_key) = self.named_key.get() else {
+            return Ok(());
+        };
+        let is_unproven = matches!(self.request.client(), Client::Address(_) | Client::Node(_));
+        if !is_unproven {
+            return Ok(());
+        }
+
+        let service = &self.request.service;
+        let sender = sender_of(&self.request.http);
+        let (_, key_id) = service.identify(&named_key.principal, sender.address);
+        note(&self.request.http, |details| details.rejected_key = key_id);
+
+        let guessable_key = named_key.principal.guessable_key();
+        if let Some(key) = guessable_key {
+            service.auth.throttle.admit(sender, key).await?;
+        }
+        if error_code == Some("SignatureDoesNotMatch") {
+            service
+                .on_invalid(Invalid::Unknown, sender, guessable_key)
+                .await;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the error for an access key id that the node does not accept.
+fn invalid_key_error(request: &Request, reason: Invalid) -> ApiError {
+    if !request.service.settings.is_locked {
+        return api_error!(
+            InvalidAccessKeyId,
+            "This node is open and has no keys of its own. Sign with the access key id {DEMO_KEY} \
+             and the secret {DEMO_SECRET}."
+        );
+    }
+    let message = match reason {
+        Invalid::Revoked => "This key was revoked. Ask for a new one.",
+        Invalid::Expired(_) | Invalid::Exposed => "This key is no longer valid. Ask for a new one.",
+        Invalid::Unknown | Invalid::Foreign => {
+            "This node does not know that access key id. Check that the key is for this network."
+        }
+    };
+    api_error!(InvalidAccessKeyId, "{message}")
+}
+
+/// Records the sender and the operation for the log and the metrics, and charges the request to the
+/// sender's share of the pools.
+fn admit_sender(request: &Request, principal: &Principal, operation: &str) -> Result<(), ApiError> {
+    let service = &request.service;
+    let sender = sender_of(&request.http);
+    if let Some(key) = principal.guessable_key()
+        && service.auth.throttle.blocks(sender, key)
+    {
+        // `check_failed_login` then treats this request exactly like one with a wrong signature.
+        return Err(Denial::Throttled.into());
+    }
+
+    let (mut client, key_id) = service.identify(principal, sender.address);
+    // Presigned URLs and forms are handed to other people, so they count as the key's shared links.
+    if let Client::Key(number) = client
+        && request.header("authorization").is_none()
+    {
+        client = Client::Links(number);
+    }
+    identify(&request.http, (client, key_id));
+    note(&request.http, |details| {
+        details.operation = Some(operation.to_owned());
+        if let Some(supported) = Operation::named(operation) {
+            details.kind.operation = supported.name;
+        }
+    });
+
+    hold(&request.http, service.pools.admit_request(client)?);
+    Ok(())
+}
+
+/// Protects against DNS rebinding and cross-site request forgery. Only an open node checks the host
+/// name, because an attacker's page has no key for a locked one.
+fn check_host_and_origin(request: &Request) -> Result<(), ApiError> {
+    let guards = &request.guards;
+    let head = request.http.head();
+    let denied = |problem| api_error!(AccessDenied, "{problem}");
+
+    let is_bucket_host = request
+        .header("host")
+        .is_some_and(|host| guards.hosts.subdomain(host).is_some());
+    if !is_bucket_host && !request.service.settings.is_locked {
+        guards.hosts.check(head).map_err(denied)?;
+    }
+    guards.origins.check(head).map_err(denied)
+}

@@ -1,0 +1,89 @@
+//! Converts a response of `s3s` into one of actix-web, and corrects where it differs from S3's.
+
+use std::io;
+
+use actix_web::HttpResponse;
+use actix_web::body::SizedStream;
+use actix_web::http::StatusCode;
+use bytes::Bytes;
+use futures_util::TryStreamExt as _;
+use gossip_cdn_server::request::note;
+
+use crate::access::Verdict;
+use crate::checksums::fields;
+use crate::errors::code_in;
+use crate::errors::details::{ErrorDetails, ErrorSubject};
+use crate::request::Request;
+use crate::response::add_common_headers;
+
+/// Converts a response and adds the headers that all responses have. Notes the code of an error for
+/// the log.
+pub(super) fn convert(
+    request: &Request,
+    verdict: &Verdict,
+    response: s3s::HttpResponse,
+) -> HttpResponse {
+    let error_code = code_in(&response);
+    let (mut head, body) = response.into_parts();
+    let status =
+        StatusCode::from_u16(head.status.as_u16()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    // Only the response to a `GET` or `HEAD` of an object has this header. actix-web sets it again.
+    let content_length = head
+        .headers
+        .remove("content-length")
+        .and_then(|length| length.to_str().ok()?.parse().ok());
+
+    let mut builder = HttpResponse::build(status);
+    for (name, value) in &head.headers {
+        builder.append_header(fields::outgoing_header(name.as_str(), value.as_bytes()));
+    }
+    let media_type = head
+        .headers
+        .get("content-type")
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
+    add_common_headers(request, &mut builder, media_type, verdict.readable_by);
+
+    if status == StatusCode::NOT_MODIFIED {
+        return builder.finish();
+    }
+    if let Some(length) = content_length {
+        return builder.body(SizedStream::new(length, body.map_err(io::Error::other)));
+    }
+    let xml = body.bytes().unwrap_or_default();
+    let Some(code) = error_code else {
+        return builder.body(corrected_xml(request, xml));
+    };
+
+    note(&request.http, |details| details.error = Some(code.clone()));
+    let details = head.extensions.remove().unwrap_or_else(|| {
+        let subject = ErrorSubject {
+            bucket: verdict.bucket.as_deref(),
+            key: verdict.key.as_deref(),
+            version_id: request.parameter("versionId"),
+        };
+        ErrorDetails::new(request, subject, &code, &head.headers)
+    });
+    builder.body(details.insert_into(request, &code, &String::from_utf8_lossy(&xml)))
+}
+
+/// Corrects the checksums, the entity tags and the carriage returns in the XML of a successful
+/// response.
+fn corrected_xml(request: &Request, mut xml: Bytes) -> Bytes {
+    if let Some(with_newer_checksums) = fields::outgoing_xml(&xml) {
+        xml = with_newer_checksums.into();
+    }
+
+    // In the response to GetObjectAttributes, S3 writes the entity tag without quotation marks.
+    if request.parameter("attributes").is_some() {
+        return String::from_utf8_lossy(&xml)
+            .replace("<ETag>\"", "<ETag>")
+            .replace("\"</ETag>", "</ETag>")
+            .into();
+    }
+    // A parser would read a carriage return in a key as a line feed (XML 1.0 section 2.11).
+    if xml.contains(&b'\r') {
+        return String::from_utf8_lossy(&xml).replace('\r', "&#13;").into();
+    }
+    xml
+}
