@@ -9,8 +9,8 @@ pub(crate) mod policy;
 
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::archive::Versioning;
-use gossip_cdn_protocol::model::object::check_place;
 use gossip_cdn_protocol::model::object::lock::LockSettings;
+use gossip_cdn_protocol::model::object::{Acl, check_place};
 use gossip_cdn_schema::buckets::import::SOURCE_HEADER;
 use gossip_cdn_schema::headers::IGNORES_ACLS;
 use gossip_cdn_server::request::{Action, note};
@@ -36,23 +36,20 @@ pub(super) fn owner_id(service: &Service) -> String {
 }
 
 impl Call {
-    /// The bucket of that name. If it is missing but the node's settings name it, it is created.
+    /// Returns the bucket of that name. Creates it if it is missing and the node's settings name
+    /// it.
     pub(super) async fn bucket(&self, name: &str) -> Result<Bucket, ApiError> {
         let buckets = &self.service.buckets;
-        match buckets.find(&self.freshness, name).await {
-            Err(Error::UnknownBucket)
-                if self
-                    .service
-                    .settings
-                    .buckets
-                    .iter()
-                    .any(|implicit| implicit == name) =>
-            {
-                buckets.make_if_unknown(&Principal::Admin, name).await?;
-                Ok(buckets.find(&self.freshness, name).await?)
-            }
-            found => Ok(found?),
+        let result = buckets.find(&self.freshness, name).await;
+
+        let implicit_buckets = &self.service.settings.buckets;
+        if matches!(result, Err(Error::UnknownBucket))
+            && implicit_buckets.iter().any(|implicit| implicit == name)
+        {
+            buckets.make_if_unknown(&Principal::Admin, name).await?;
+            return Ok(buckets.find(&self.freshness, name).await?);
         }
+        Ok(result?)
     }
 
     /// Returns the bucket of that name, with settings that are as fresh as the request needs.
@@ -79,7 +76,7 @@ impl Call {
         }
     }
 
-    /// Records the request in the audit log, with the values that it asks for.
+    /// Marks the request for the audit log. `change` has the values that it asks for.
     pub(super) fn audit(&self, change: String) {
         note(&self.request.http, |details| {
             details.action = Some(Action::Admin);
@@ -87,7 +84,8 @@ impl Call {
         });
     }
 
-    /// Changes the settings of a bucket. `summary` describes the change for the audit log.
+    /// Changes the settings of a bucket, and returns an empty response. `summary` describes the
+    /// change for the audit log.
     pub(super) async fn configure<T: Default>(
         &self,
         bucket: &str,
@@ -95,105 +93,112 @@ impl Call {
         change: impl Fn(&mut BucketConfig),
     ) -> OperationResult<T> {
         self.audit(summary);
-        let change = |config: &mut BucketConfig| {
+        let infallible_change = |config: &mut BucketConfig| {
             change(config);
             Ok(())
         };
-        self.service.buckets.configure(bucket, change).await?;
+        self.service
+            .buckets
+            .configure(bucket, infallible_change)
+            .await?;
         Ok(empty())
     }
 
-    /// Replaces one setting of a bucket. `name` is its name in the audit log.
-    pub(super) async fn store<T: Default, V: Clone + Serialize>(
+    /// Sets one field of a bucket's settings to `value`, and returns an empty response. `name` is
+    /// the setting's name in the audit log.
+    pub(super) async fn replace_setting<T: Default, V: Clone + Serialize>(
         &self,
         bucket: &str,
         name: &str,
         value: V,
         field: fn(&mut BucketConfig) -> &mut V,
     ) -> OperationResult<T> {
-        let summary = format!(
-            "{name}={}",
-            serde_json::to_string(&value).map_err(Error::internal)?
-        );
-        self.configure(bucket, summary, |config| field(config).clone_from(&value))
+        let json = serde_json::to_string(&value).map_err(Error::internal)?;
+        let change = |config: &mut BucketConfig| field(config).clone_from(&value);
+        self.configure(bucket, format!("{name}={json}"), change)
             .await
     }
 }
 
+/// Lists a page of the buckets in which the client has a right. The continuation token is the name
+/// of the last bucket on the page.
 pub(super) async fn list_buckets(
     call: &Call,
     input: dto::ListBucketsInput,
 ) -> OperationResult<dto::ListBucketsOutput> {
-    let dto::ListBucketsInput {
-        continuation_token,
-        max_buckets,
-        prefix,
-        ..
-    } = input;
-    let limit = max_buckets
-        .and_then(|most| most.try_into().ok())
-        .unwrap_or(MAX_BUCKETS)
-        .clamp(1, MAX_BUCKETS);
-    let start = prefix.as_deref().unwrap_or_default();
-    let after = continuation_token.unwrap_or_default();
-    let found = call
+    let limit = match input.max_buckets.map(usize::try_from) {
+        Some(Ok(requested)) => requested.clamp(1, MAX_BUCKETS),
+        Some(Err(_)) | None => MAX_BUCKETS,
+    };
+    let prefix = input.prefix.as_deref().unwrap_or_default();
+    let after = input.continuation_token.as_deref().unwrap_or_default();
+
+    // One more bucket than the page holds shows whether the list goes on.
+    let mut buckets = call
         .service
-        .buckets_of(&call.principal, &call.freshness, (start, &after, limit + 1))
+        .buckets_of(&call.principal, &call.freshness, (prefix, after, limit + 1))
         .await?;
-    let continuation_token = found.get(limit).map(|_| found[limit - 1].name.clone());
-    let listed = |bucket: Bucket| dto::Bucket {
+    let mut continuation_token = None;
+    if buckets.len() > limit {
+        buckets.truncate(limit);
+        continuation_token = buckets.last().map(|bucket| bucket.name.clone());
+    }
+
+    let entries = buckets.into_iter().map(|bucket| dto::Bucket {
         name: Some(bucket.name),
         creation_date: timestamp(bucket.created),
         bucket_region: None,
-    };
-    let buckets = Some(found.into_iter().take(limit).map(listed).collect());
+    });
     let list = dto::ListBucketsOutput {
-        buckets,
+        buckets: Some(entries.collect()),
         continuation_token,
         owner: Some(call.owner()),
-        prefix,
+        prefix: input.prefix,
     };
     document::response("ListAllMyBucketsResult", &list)
 }
 
-/// Succeeds also if the bucket is there, because rclone creates it before every upload.
+/// Creates a bucket. Succeeds also if it exists with the requested settings, because rclone creates
+/// its bucket before every upload.
 pub(super) async fn create_bucket(
     call: &Call,
     input: dto::CreateBucketInput,
 ) -> OperationResult<dto::CreateBucketOutput> {
     let name = &input.bucket;
     check_place(name, "").map_err(Error::Object)?;
-    let is_public = call.wants_public(&BucketConfig::default())? == Some(true);
+    let is_public = call.canned_acl(&BucketConfig::default())? == Some(Acl::PublicRead);
     let has_locks = input.object_lock_enabled_for_bucket == Some(true);
     let tags = tags::of_new_bucket(call)?;
+    // Setting any of these later would need the admin right too.
     if is_public || has_locks || tags.is_some() {
         call.check_right(Right::Admin, Resource::Bucket(name))?;
         call.audit(format!("public={is_public} lock={has_locks}"));
     }
-    let change = |config: &mut BucketConfig| {
-        acl::apply(config, is_public);
+
+    let initialize = |config: &mut BucketConfig| {
+        acl::set_bucket_public(config, is_public);
         config.versioning = has_locks.then_some(Versioning::Enabled);
         config.lock = has_locks.then(LockSettings::default);
         config.tags = tags.clone().unwrap_or_default();
     };
-    if !call
+    let is_new = call
         .service
         .buckets
-        .make(&call.principal, name, change)
-        .await?
-    {
+        .make(&call.principal, name, initialize)
+        .await?;
+    if !is_new {
         let config = call.bucket(name).await?.config;
+        let lacks_public_access = is_public && !config.is_public("");
+        let lacks_locks = has_locks && config.lock.is_none();
         let has_other_tags = tags.is_some_and(|tags| tags != config.tags);
-        if is_public && !config.is_public("")
-            || has_locks && config.lock.is_none()
-            || has_other_tags
-        {
+        if lacks_public_access || lacks_locks || has_other_tags {
             return Err(api_error!(
                 BucketAlreadyOwnedByYou,
                 "This bucket exists with other settings, which were not changed."
             ));
         }
     }
+
     Ok(S3Response::new(dto::CreateBucketOutput {
         location: Some(format!("/{name}")),
     }))
@@ -234,6 +239,7 @@ pub(super) async fn delete_bucket(
     Ok(empty())
 }
 
+/// Returns the node's one region, if the bucket exists.
 pub(super) async fn get_bucket_location(
     call: &Call,
     input: dto::GetBucketLocationInput,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use gossip_cdn_protocol::model::object::Tags;
 use gossip_cdn_protocol::model::object::edit::Annotation;
-use s3s::xml::Deserializer;
+use s3s::xml::{DeResult, Deserializer};
 use s3s::{S3Response, dto};
 
 use super::errors::{ApiError, api_error};
@@ -12,37 +12,47 @@ use super::read::{find_object, parse_version_id};
 use super::request::{Call, Request};
 use super::response::OperationResult;
 
-/// Most tags of an object and of a bucket, and most characters of a key and of a value, as in S3.
+/// Most tags of an object. All four limits are those of S3.
 const MAX_OF_OBJECT: usize = 10;
+/// Most tags of a bucket.
 const MAX_OF_BUCKET: usize = 50;
+/// Most characters of a tag's key.
 const MAX_KEY: usize = 128;
+/// Most characters of a tag's value.
 const MAX_VALUE: usize = 256;
 
-/// Validates at most `most` tags.
-pub(super) fn tags_in(list: Vec<dto::Tag>, most: usize) -> Result<Tags, ApiError> {
-    let count = list.len();
-    let tags = BTreeMap::from_iter(
-        list.into_iter()
-            .map(|tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default())),
-    );
-    let fits = |text: &str, most| text.chars().count() <= most && !text.contains(char::is_control);
-    if count > most {
-        Err(api_error!(InvalidTag, "There may be at most {most} tags."))
-    } else if tags.len() < count
-        || !tags
-            .iter()
-            .all(|(key, value)| !key.is_empty() && fits(key, MAX_KEY) && fits(value, MAX_VALUE))
-    {
-        Err(api_error!(
+/// Converts a list of tags. Fails if there are more than `max_count`, if a key is empty or
+/// repeated, or if a text is not allowed.
+pub(super) fn validate_tags(list: Vec<dto::Tag>, max_count: usize) -> Result<Tags, ApiError> {
+    if list.len() > max_count {
+        return Err(api_error!(
             InvalidTag,
-            "A tag has a unique key of 1 to {MAX_KEY} characters, and a value of at most \
-             {MAX_VALUE}."
-        ))
-    } else {
-        Ok(Tags(tags))
+            "There may be at most {max_count} tags."
+        ));
     }
+
+    let mut tags = BTreeMap::new();
+    for (key, value) in list.into_iter().map(key_and_value) {
+        let is_valid =
+            !key.is_empty() && is_allowed_text(&key, MAX_KEY) && is_allowed_text(&value, MAX_VALUE);
+        if !is_valid || tags.contains_key(&key) {
+            return Err(api_error!(
+                InvalidTag,
+                "A tag has a unique key of 1 to {MAX_KEY} characters, and a value of at most \
+                 {MAX_VALUE}."
+            ));
+        }
+        tags.insert(key, value);
+    }
+    Ok(Tags(tags))
 }
 
+/// Returns whether a text has at most `max_length` characters, and no control character.
+fn is_allowed_text(text: &str, max_length: usize) -> bool {
+    text.chars().count() <= max_length && !text.contains(char::is_control)
+}
+
+/// Converts keys and values into the tags of `s3s`.
 pub(super) fn tag_set(tags: impl IntoIterator<Item = (String, String)>) -> Vec<dto::Tag> {
     tags.into_iter()
         .map(|(key, value)| dto::Tag {
@@ -61,26 +71,37 @@ pub(super) fn key_and_value(tag: dto::Tag) -> (String, String) {
 pub(super) fn of_new_object(request: &Request) -> Result<Tags, ApiError> {
     let header = request.header_or_query("x-amz-tagging").unwrap_or_default();
     let pairs = form_urlencoded::parse(header.as_bytes()).into_owned();
-    tags_in(tag_set(pairs), MAX_OF_OBJECT)
+    validate_tags(tag_set(pairs), MAX_OF_OBJECT)
 }
 
-/// The tags in the body of a CreateBucket request, which `s3s` does not know.
+/// Returns the validated tags in the body of a CreateBucket request, or `None` if it has none.
+/// `s3s` does not know that element.
 pub(super) fn of_new_bucket(call: &Call) -> Result<Option<Tags>, ApiError> {
     let Some(xml) = &call.xml else {
         return Ok(None);
     };
-    let mut list = Vec::new();
-    let parsed =
-        Deserializer::new(xml).named_element("CreateBucketConfiguration", |configuration| {
-            configuration.for_each_element(|element, name| match name {
-                b"Tags" => element
-                    .list_content::<dto::Tag>("Tag")
-                    .map(|tags| list.extend(tags)),
-                _ => element.text(|_| Ok(())),
-            })
-        });
-    parsed.map_err(|_| api_error!(MalformedXML, "A tag has one key and one value."))?;
-    Ok(Some(tags_in(list, MAX_OF_BUCKET)?).filter(|tags| !tags.0.is_empty()))
+    let list = parse_bucket_tags(xml)
+        .map_err(|_| api_error!(MalformedXML, "A tag has one key and one value."))?;
+    if list.is_empty() {
+        return Ok(None);
+    }
+    validate_tags(list, MAX_OF_BUCKET).map(Some)
+}
+
+/// Reads the tags in a `CreateBucketConfiguration` document, and skips its other elements.
+fn parse_bucket_tags(xml: &[u8]) -> DeResult<Vec<dto::Tag>> {
+    let mut tags = Vec::new();
+    Deserializer::new(xml).named_element("CreateBucketConfiguration", |configuration| {
+        configuration.for_each_element(|element, name| {
+            if name == b"Tags" {
+                tags.extend(element.list_content::<dto::Tag>("Tag")?);
+                Ok(())
+            } else {
+                element.text(|_| Ok(()))
+            }
+        })
+    })?;
+    Ok(tags)
 }
 
 /// Replaces the tags of the version with that id, or of the current version if there is no id.
@@ -92,7 +113,7 @@ async fn set_object_tags<T: Default>(
     list: Vec<dto::Tag>,
 ) -> OperationResult<T> {
     let version = parse_version_id(key, version_id)?;
-    let tags = tags_in(list, MAX_OF_OBJECT)?;
+    let tags = validate_tags(list, MAX_OF_OBJECT)?;
     let bucket = call.bucket(bucket).await?;
     call.annotate(&bucket, key, version, Annotation::Tags(tags))
         .await
@@ -103,7 +124,11 @@ pub(super) async fn get_object_tagging(
     input: dto::GetObjectTaggingInput,
 ) -> OperationResult<dto::GetObjectTaggingOutput> {
     let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
-    let version_id = object.written.map(|_| object.version_id().to_string());
+    // The response has no version id unless the object stores the stamp of its upload.
+    let version_id = object
+        .written
+        .is_some()
+        .then(|| object.version_id().to_string());
     Ok(S3Response::new(dto::GetObjectTaggingOutput {
         tag_set: tag_set(object.tags.0),
         version_id,
@@ -150,8 +175,8 @@ pub(super) async fn put_bucket_tagging(
     call: &Call,
     input: dto::PutBucketTaggingInput,
 ) -> OperationResult<dto::PutBucketTaggingOutput> {
-    let tags = tags_in(input.tagging.tag_set, MAX_OF_BUCKET)?;
-    call.store(&input.bucket, "tags", tags, |config| &mut config.tags)
+    let tags = validate_tags(input.tagging.tag_set, MAX_OF_BUCKET)?;
+    call.replace_setting(&input.bucket, "tags", tags, |config| &mut config.tags)
         .await
 }
 
@@ -159,7 +184,7 @@ pub(super) async fn delete_bucket_tagging(
     call: &Call,
     input: dto::DeleteBucketTaggingInput,
 ) -> OperationResult<dto::DeleteBucketTaggingOutput> {
-    call.store(&input.bucket, "tags", Tags::default(), |config| {
+    call.replace_setting(&input.bucket, "tags", Tags::default(), |config| {
         &mut config.tags
     })
     .await

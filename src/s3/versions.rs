@@ -199,32 +199,35 @@ impl Call {
         Ok(bucket)
     }
 
-    /// The retention with that mode and end; `None` if it has neither.
+    /// Returns the retention with that mode and end, or `None` if both are absent. Only an import
+    /// may set a retention that has ended.
     pub(super) fn parse_retention(
         &self,
         mode: Option<&str>,
         until: Option<&dto::Timestamp>,
     ) -> Result<Option<Retention>, ApiError> {
-        match (mode.map(LockMode::named), until.map(wall_time).transpose()?) {
-            (None, None) => Ok(None),
-            (Some(Some(_)), Some(until))
-                if until <= self.service.now() && self.import.is_none() =>
-            {
-                Err(api_error!(
-                    InvalidArgument,
-                    "A retention must end in the future."
-                ))
-            }
-            (Some(Some(mode)), Some(until)) => Ok(Some(Retention { mode, until })),
-            _ => Err(api_error!(
+        if mode.is_none() && until.is_none() {
+            return Ok(None);
+        }
+        let until = until.map(wall_time).transpose()?;
+        let (Some(mode), Some(until)) = (mode.and_then(LockMode::named), until) else {
+            return Err(api_error!(
                 MalformedXML,
                 "A retention needs the mode GOVERNANCE or COMPLIANCE, and a date."
-            )),
+            ));
+        };
+
+        if until <= self.service.now() && self.import.is_none() {
+            return Err(api_error!(
+                InvalidArgument,
+                "A retention must end in the future."
+            ));
         }
+        Ok(Some(Retention { mode, until }))
     }
 }
 
-/// Whether that status turns a legal hold on.
+/// Parses the status of a legal hold. Returns true for `ON`.
 pub(super) fn parse_legal_hold(status: &str) -> Result<bool, ApiError> {
     match status {
         "ON" => Ok(true),
@@ -244,12 +247,8 @@ pub(super) async fn get_bucket_versioning(
     call: &Call,
     input: dto::GetBucketVersioningInput,
 ) -> OperationResult<dto::GetBucketVersioningOutput> {
-    let status = call
-        .bucket(&input.bucket)
-        .await?
-        .config
-        .versioning
-        .map(|state| dto::BucketVersioningStatus::from_static(state.name()));
+    let versioning = call.bucket(&input.bucket).await?.config.versioning;
+    let status = versioning.map(|state| dto::BucketVersioningStatus::from_static(state.name()));
     Ok(S3Response::new(dto::GetBucketVersioningOutput {
         status,
         mfa_delete: None,
@@ -270,108 +269,116 @@ pub(super) async fn put_bucket_versioning(
              lock."
         ));
     }
-    let state = status.and_then(|status| Versioning::named(status.as_str()));
-    let state = state.ok_or_else(|| {
-        api_error!(
+    let Some(state) = status.and_then(|status| Versioning::named(status.as_str())) else {
+        return Err(api_error!(
             MalformedXML,
             "The status of versioning is Enabled or Suspended."
-        )
-    })?;
-    call.configure(
-        &input.bucket,
-        format!("versioning={}", state.name()),
-        |config| config.versioning = Some(state),
-    )
-    .await
+        ));
+    };
+
+    let summary = format!("versioning={}", state.name());
+    let change = |config: &mut BucketConfig| config.versioning = Some(state);
+    call.configure(&input.bucket, summary, change).await
 }
 
 pub(super) async fn get_object_lock_configuration(
     call: &Call,
     input: dto::GetObjectLockConfigurationInput,
 ) -> OperationResult<dto::GetObjectLockConfigurationOutput> {
-    let settings = call.bucket(&input.bucket).await?.config.lock;
-    let settings = settings.ok_or_else(|| {
-        ApiError::no_setting(
+    let Some(settings) = call.bucket(&input.bucket).await?.config.lock else {
+        return Err(ApiError::no_setting(
             "ObjectLockConfigurationNotFoundError",
             "object lock configuration",
-        )
-    })?;
-    let default = settings
-        .default_retention
-        .map(|DefaultRetention { mode, period }| {
-            let (days, years) = match period {
-                Period::Days(days) => (Some(days.into()), None),
-                Period::Years(years) => (None, Some(years.into())),
-            };
-            dto::DefaultRetention {
-                mode: Some(mode.name().to_owned().into()),
-                days,
-                years,
-            }
-        });
+        ));
+    };
+
     let configuration = dto::ObjectLockConfiguration {
         object_lock_enabled: Some(dto::ObjectLockEnabled::from_static("Enabled")),
-        rule: default.map(|default| dto::ObjectLockRule {
-            default_retention: Some(default),
-        }),
+        rule: settings.default_retention.map(default_retention_to_s3),
     };
     Ok(S3Response::new(dto::GetObjectLockConfigurationOutput {
         object_lock_configuration: Some(configuration),
     }))
 }
 
+fn default_retention_to_s3(retention: DefaultRetention) -> dto::ObjectLockRule {
+    let mut converted = dto::DefaultRetention {
+        mode: Some(retention.mode.name().to_owned().into()),
+        days: None,
+        years: None,
+    };
+    match retention.period {
+        Period::Days(days) => converted.days = Some(days.into()),
+        Period::Years(years) => converted.years = Some(years.into()),
+    }
+    dto::ObjectLockRule {
+        default_retention: Some(converted),
+    }
+}
+
+/// Enables object lock, and replaces the default retention. Object lock cannot be disabled.
 pub(super) async fn put_object_lock_configuration(
     call: &Call,
     input: dto::PutObjectLockConfigurationInput,
 ) -> OperationResult<dto::PutObjectLockConfigurationOutput> {
-    let malformed = || {
-        api_error!(
-            MalformedXML,
-            "Object lock can only be Enabled. A default retention has a mode, and either days or \
-             years."
-        )
-    };
-    let wanted = input.object_lock_configuration.filter(|wanted| {
-        wanted
-            .object_lock_enabled
-            .as_ref()
-            .is_some_and(|state| state.as_str() == "Enabled")
-    });
-    let mut settings = LockSettings::default();
-    if let Some(dto::DefaultRetention { mode, days, years }) = wanted
-        .ok_or_else(malformed)?
-        .rule
-        .and_then(|rule| rule.default_retention)
-    {
-        let length = |number: i32, most| {
-            let bad = || {
-                ApiError::custom(
-                    "InvalidRetentionPeriod",
-                    StatusCode::BAD_REQUEST,
-                    format!("A retention lasts from a day to {MAX_YEARS} years."),
-                )
-            };
-            u16::try_from(number)
-                .ok()
-                .filter(|number| (1..=most).contains(number))
-                .ok_or_else(bad)
-        };
-        let mode = mode
-            .and_then(|mode| LockMode::named(mode.as_str()))
-            .ok_or_else(malformed)?;
-        let period = match (days, years) {
-            (Some(days), None) => Period::Days(length(days, 365 * MAX_YEARS)?),
-            (None, Some(years)) => Period::Years(length(years, MAX_YEARS)?),
-            (None, None) | (Some(_), Some(_)) => return Err(malformed()),
-        };
-        settings.default_retention = Some(DefaultRetention { mode, period });
+    let requested = input.object_lock_configuration.unwrap_or_default();
+    let is_enabled = requested
+        .object_lock_enabled
+        .is_some_and(|state| state.as_str() == "Enabled");
+    if !is_enabled {
+        return Err(malformed_lock_configuration());
     }
-    call.store(&input.bucket, "lock", Some(settings), |config| {
+
+    let mut settings = LockSettings::default();
+    if let Some(retention) = requested.rule.and_then(|rule| rule.default_retention) {
+        settings.default_retention = Some(default_retention_from_s3(retention)?);
+    }
+    call.replace_setting(&input.bucket, "lock", Some(settings), |config| {
         &mut config.lock
     })
     .await
 }
 
+/// Converts a default retention. Fails unless it has a mode, and either days or years.
+fn default_retention_from_s3(
+    retention: dto::DefaultRetention,
+) -> Result<DefaultRetention, ApiError> {
+    let Some(mode) = retention
+        .mode
+        .and_then(|mode| LockMode::named(mode.as_str()))
+    else {
+        return Err(malformed_lock_configuration());
+    };
+    let period = match (retention.days, retention.years) {
+        (Some(days), None) => Period::Days(check_period_length(days, 365 * MAX_YEARS)?),
+        (None, Some(years)) => Period::Years(check_period_length(years, MAX_YEARS)?),
+        (None, None) | (Some(_), Some(_)) => return Err(malformed_lock_configuration()),
+    };
+    Ok(DefaultRetention { mode, period })
+}
+
+/// Checks that the number of days or years of a default retention is between 1 and `max`.
+fn check_period_length(length: i32, max: u16) -> Result<u16, ApiError> {
+    match u16::try_from(length) {
+        Ok(length) if (1..=max).contains(&length) => Ok(length),
+        Ok(_) | Err(_) => Err(ApiError::custom(
+            "InvalidRetentionPeriod",
+            StatusCode::BAD_REQUEST,
+            format!("A retention lasts from a day to {MAX_YEARS} years."),
+        )),
+    }
+}
+
+fn malformed_lock_configuration() -> ApiError {
+    api_error!(
+        MalformedXML,
+        "Object lock can only be Enabled. A default retention has a mode, and either days or \
+         years."
+    )
+}
+
+/// Returns the error for a version without the retention or the legal hold that a client asks
+/// about.
 fn no_lock() -> ApiError {
     ApiError::custom(
         "NoSuchObjectLockConfiguration",
@@ -387,6 +394,7 @@ pub(super) async fn get_object_retention(
     call.bucket_with_locks(&input.bucket).await?;
     let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
     let Retention { mode, until } = object.retention.ok_or_else(no_lock)?;
+
     let retain_until_date =
         dto::Timestamp::parse(dto::TimestampFormat::DateTime, &rfc3339(until)).ok();
     let retention = Some(dto::ObjectLockRetention {
@@ -396,27 +404,23 @@ pub(super) async fn get_object_retention(
     Ok(S3Response::new(dto::GetObjectRetentionOutput { retention }))
 }
 
+/// Replaces the retention of a version. A request without a mode and a date removes it.
 pub(super) async fn put_object_retention(
     call: &Call,
     input: dto::PutObjectRetentionInput,
 ) -> OperationResult<dto::PutObjectRetentionOutput> {
     let bucket = call.bucket_with_locks(&input.bucket).await?;
-    let wanted = input.retention.unwrap_or_default();
-    let retention = call.parse_retention(
-        wanted
-            .mode
-            .as_ref()
-            .map(dto::ObjectLockRetentionMode::as_str),
-        wanted.retain_until_date.as_ref(),
-    )?;
+    let requested = input.retention.unwrap_or_default();
+    let mode = requested
+        .mode
+        .as_ref()
+        .map(dto::ObjectLockRetentionMode::as_str);
+    let retention = call.parse_retention(mode, requested.retain_until_date.as_ref())?;
     let version = parse_version_id(&input.key, input.version_id.as_deref())?;
-    call.annotate(
-        &bucket,
-        &input.key,
-        version,
-        Annotation::Retention(retention),
-    )
-    .await
+
+    let annotation = Annotation::Retention(retention);
+    call.annotate(&bucket, &input.key, version, annotation)
+        .await
 }
 
 pub(super) async fn get_object_legal_hold(
@@ -425,8 +429,10 @@ pub(super) async fn get_object_legal_hold(
 ) -> OperationResult<dto::GetObjectLegalHoldOutput> {
     call.bucket_with_locks(&input.bucket).await?;
     let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let is_on = object.legal_hold.ok_or_else(no_lock)?;
+
     let status = Some(dto::ObjectLockLegalHoldStatus::from_static(hold_status(
-        object.legal_hold.ok_or_else(no_lock)?,
+        is_on,
     )));
     Ok(S3Response::new(dto::GetObjectLegalHoldOutput {
         legal_hold: Some(dto::ObjectLockLegalHold { status }),
@@ -438,14 +444,10 @@ pub(super) async fn put_object_legal_hold(
     input: dto::PutObjectLegalHoldInput,
 ) -> OperationResult<dto::PutObjectLegalHoldOutput> {
     let bucket = call.bucket_with_locks(&input.bucket).await?;
-    let is_on = parse_legal_hold(
-        input
-            .legal_hold
-            .and_then(|hold| hold.status)
-            .as_ref()
-            .map_or("", dto::ObjectLockLegalHoldStatus::as_str),
-    )?;
+    let status = input.legal_hold.and_then(|hold| hold.status);
+    let is_on = parse_legal_hold(status.as_ref().map_or("", |status| status.as_str()))?;
     let version = parse_version_id(&input.key, input.version_id.as_deref())?;
+
     call.audit(format!("legal-hold={}", hold_status(is_on)));
     call.annotate(&bucket, &input.key, version, Annotation::LegalHold(is_on))
         .await

@@ -3,162 +3,167 @@
 //! There is one owner, so an ACL says only whether everybody may read. Any other grant is refused.
 
 use gossip_cdn_protocol::model::bucket::access::PublicAccessBlock;
-use gossip_cdn_protocol::model::object::Acl;
+use gossip_cdn_protocol::model::object::archive::ObjectVersionId;
 use gossip_cdn_protocol::model::object::edit::Annotation;
+use gossip_cdn_protocol::model::object::{Acl, Object};
 use gossip_cdn_schema::headers::OWN_ACL;
-use gossip_cdn_service::auth::{Denial, Resource, is_public};
+use gossip_cdn_service::auth::{Denial, is_public};
 use gossip_cdn_service::buckets::BucketConfig;
 use s3s::{S3Response, dto};
 
+use super::owner_id;
 use crate::errors::{ApiError, api_error};
 use crate::read::{find_object, parse_version_id};
 use crate::request::Call;
 use crate::response::{OperationResult, empty, set_header};
 
+/// The URI of the group of all users, including anonymous ones.
 const EVERYBODY: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 
 impl Call {
-    /// The ACL that an upload, a form or a copy gives its object.
+    /// Returns the ACL that an upload, a form or a copy gives its object, if any.
     pub(crate) fn acl_of_new_object(&self, config: &BucketConfig) -> Result<Option<Acl>, ApiError> {
         if self.is_acl_ignored(config) {
             return Ok(None);
         }
-        Ok(self.wants_public(config)?.map(object_acl))
+        self.canned_acl(config)
     }
 
+    /// Returns whether the bucket ignores the ACL of this request. It never ignores one in the
+    /// header [`OWN_ACL`].
     fn is_acl_ignored(&self, config: &BucketConfig) -> bool {
-        config.ignores_acls && self.own_acl().is_none()
+        config.ignores_acls && self.own_acl_header().is_none()
     }
 
-    fn own_acl(&self) -> Option<&str> {
+    fn own_acl_header(&self) -> Option<&str> {
         self.request.header(OWN_ACL).filter(|acl| !acl.is_empty())
     }
 
-    fn canned_acl(&self) -> Option<&str> {
-        self.own_acl()
+    /// Returns the name of the request's canned ACL. It is empty if there is none.
+    fn canned_acl_name(&self) -> &str {
+        self.own_acl_header()
             .or_else(|| self.request.header_or_query("x-amz-acl"))
+            .unwrap_or_default()
     }
 
-    /// Whether the request's canned ACL is public or private; `None` if it has none, or one that
-    /// changes nothing.
-    pub(super) fn wants_public(&self, config: &BucketConfig) -> Result<Option<bool>, ApiError> {
-        match self.canned_acl() {
-            None | Some("" | "bucket-owner-full-control" | "bucket-owner-read") => Ok(None),
-            Some("private") => Ok(Some(false)),
-            Some("public-read" | "public-read-write" | "authenticated-read")
+    /// Returns the canned ACL of the request, or `None` if it has none, or one that changes
+    /// nothing. Fails if the ACL is not supported, or if the bucket blocks public ACLs.
+    pub(super) fn canned_acl(&self, config: &BucketConfig) -> Result<Option<Acl>, ApiError> {
+        match self.canned_acl_name() {
+            "" | "bucket-owner-full-control" | "bucket-owner-read" => Ok(None),
+            "private" => Ok(Some(Acl::Private)),
+            "public-read" | "public-read-write" | "authenticated-read"
                 if config.access_block().block_acls =>
             {
                 Err(Denial::PublicAccessBlocked.into())
             }
-            Some("public-read") => Ok(Some(true)),
-            Some(
-                "public-read-write" | "authenticated-read" | "aws-exec-read" | "log-delivery-write",
-            ) => Err(unsupported()),
-            Some(other) => Err(api_error!(
+            "public-read" => Ok(Some(Acl::PublicRead)),
+            "public-read-write" | "authenticated-read" | "aws-exec-read" | "log-delivery-write" => {
+                Err(unsupported())
+            }
+            other => Err(api_error!(
                 InvalidArgument,
                 "{other:?} is not a canned ACL. Use private or public-read."
             )),
         }
     }
 
-    /// The same for a request that sets an ACL, which may also list its grants.
-    fn sets_public(
+    /// Returns the ACL that a PutBucketAcl or PutObjectAcl asks for, by its list of grants or else
+    /// by its canned ACL. Returns `None` if it asks for no change.
+    fn requested_acl(
         &self,
         config: &BucketConfig,
         policy: Option<dto::AccessControlPolicy>,
-    ) -> Result<Option<bool>, ApiError> {
-        let is_public = match policy {
-            Some(policy) => Some(self.grants_public(policy)?),
-            None => self.wants_public(config)?,
+    ) -> Result<Option<Acl>, ApiError> {
+        let acl = match policy {
+            Some(policy) => Some(self.acl_of_grants(policy)?),
+            None => self.canned_acl(config)?,
         };
         // MinIO refuses this request too.
-        if is_public == Some(true) && self.is_acl_ignored(config) {
+        if acl == Some(Acl::PublicRead) && self.is_acl_ignored(config) {
             return Err(api_error!(
                 NotImplemented,
                 "This bucket ignores ACLs. `gossip-cdn bucket set BUCKET --ignore-acls false` \
                  changes that."
             ));
         }
-        Ok(is_public)
+        Ok(acl)
     }
 
-    /// Whether a list of grants lets everybody read.
-    fn grants_public(&self, policy: dto::AccessControlPolicy) -> Result<bool, ApiError> {
-        if self.canned_acl().is_some_and(|canned| !canned.is_empty()) {
+    /// Converts a list of grants into an ACL. The list must give the owner full control, and may
+    /// let everybody read. Any other grant is refused.
+    fn acl_of_grants(&self, policy: dto::AccessControlPolicy) -> Result<Acl, ApiError> {
+        if !self.canned_acl_name().is_empty() {
             return Err(api_error!(
                 InvalidRequest,
                 "A request may have a canned ACL or a list of grants, but not both."
             ));
         }
-        if policy
-            .owner
-            .and_then(|owner| owner.id)
-            .is_some_and(|id| !id.is_empty() && Some(id) != self.owner().id)
+        let owner = owner_id(&self.service);
+        if let Some(named_owner) = policy.owner.and_then(|owner| owner.id)
+            && !named_owner.is_empty()
+            && named_owner != owner
         {
             return Err(api_error!(AccessDenied, "An ACL cannot change the owner."));
         }
-        let grants = policy.grants.unwrap_or_default();
-        let is_to = |grant: &dto::Grant, permission, is_meant: &dyn Fn(&dto::Grantee) -> bool| {
-            grant
-                .permission
-                .as_ref()
-                .is_some_and(|given| given.as_str() == permission)
-                && grant.grantee.as_ref().is_some_and(is_meant)
-        };
-        let is_owner = |to: &dto::Grantee| {
-            to.type_.as_str() == dto::Type::CANONICAL_USER && to.id == self.owner().id
-        };
-        let (own, others): (Vec<_>, Vec<_>) = grants
-            .iter()
-            .partition(|grant| is_to(grant, "FULL_CONTROL", &is_owner));
-        let is_supported = !own.is_empty()
-            && others
-                .iter()
-                .all(|grant| is_to(grant, "READ", &|to| to.uri.as_deref() == Some(EVERYBODY)));
-        if is_supported {
-            Ok(!others.is_empty())
-        } else {
-            Err(unsupported())
+
+        let mut acl = Acl::Private;
+        let mut has_owner_grant = false;
+        for grant in policy.grants.unwrap_or_default() {
+            let (Some(permission), Some(grantee)) = (grant.permission, grant.grantee) else {
+                return Err(unsupported());
+            };
+            let is_owner = grantee.type_.as_str() == dto::Type::CANONICAL_USER
+                && grantee.id.as_ref() == Some(&owner);
+            let is_everybody = grantee.uri.as_deref() == Some(EVERYBODY);
+            match permission.as_str() {
+                "FULL_CONTROL" if is_owner => has_owner_grant = true,
+                "READ" if is_everybody => acl = Acl::PublicRead,
+                _ => return Err(unsupported()),
+            }
         }
+        if !has_owner_grant {
+            return Err(unsupported());
+        }
+        Ok(acl)
     }
 
-    fn grants(&self, is_public: bool) -> Option<Vec<dto::Grant>> {
-        let grant = |kind, dto::Owner { display_name, id }, uri, permission| dto::Grant {
-            grantee: Some(dto::Grantee {
-                type_: dto::Type::from_static(kind),
-                display_name,
-                id,
-                uri,
+    /// Returns the grants of a bucket or an object: the owner has full control, and everybody may
+    /// read it if it is public.
+    fn grants(&self, is_public: bool) -> Vec<dto::Grant> {
+        let mut grants = Vec::new();
+        if is_public {
+            let everybody = dto::Grantee {
+                type_: dto::Type::from_static("Group"),
+                uri: Some(EVERYBODY.to_owned()),
+                id: None,
+                display_name: None,
                 email_address: None,
-            }),
-            permission: Some(dto::Permission::from_static(permission)),
+            };
+            grants.push(grant(everybody, "READ"));
+        }
+
+        let dto::Owner { display_name, id } = self.owner();
+        let owner = dto::Grantee {
+            type_: dto::Type::from_static("CanonicalUser"),
+            uri: None,
+            id,
+            display_name,
+            email_address: None,
         };
-        let public = is_public.then(|| {
-            grant(
-                "Group",
-                dto::Owner::default(),
-                Some(EVERYBODY.to_owned()),
-                "READ",
-            )
-        });
-        Some(
-            public
-                .into_iter()
-                .chain([grant("CanonicalUser", self.owner(), None, "FULL_CONTROL")])
-                .collect(),
-        )
+        grants.push(grant(owner, "FULL_CONTROL"));
+        grants
     }
 }
 
-/// The ACL that makes an object public or private.
-fn object_acl(is_public: bool) -> Acl {
-    if is_public {
-        Acl::PublicRead
-    } else {
-        Acl::Private
+fn grant(grantee: dto::Grantee, permission: &'static str) -> dto::Grant {
+    dto::Grant {
+        grantee: Some(grantee),
+        permission: Some(dto::Permission::from_static(permission)),
     }
 }
 
+/// Returns the error for an ACL that is valid in S3, but that a node cannot enforce.
 fn unsupported() -> ApiError {
     api_error!(
         NotImplemented,
@@ -167,8 +172,8 @@ fn unsupported() -> ApiError {
     )
 }
 
-/// Applies the ACL of a bucket. As in S3, a public one allows listing.
-pub(super) fn apply(config: &mut BucketConfig, is_public: bool) {
+/// Makes a whole bucket public or private. As in S3, everybody may also list a public bucket.
+pub(super) fn set_bucket_public(config: &mut BucketConfig, is_public: bool) {
     config.set_public("", is_public);
     config.is_listable = is_public;
 }
@@ -177,14 +182,10 @@ pub(crate) async fn get_bucket_acl(
     call: &Call,
     input: dto::GetBucketAclInput,
 ) -> OperationResult<dto::GetBucketAclOutput> {
-    let grants = call.grants(
-        call.bucket(&input.bucket)
-            .await?
-            .config
-            .has_public_prefix(""),
-    );
+    let config = call.bucket(&input.bucket).await?.config;
+    let is_public = config.has_public_prefix("");
     Ok(S3Response::new(dto::GetBucketAclOutput {
-        grants,
+        grants: Some(call.grants(is_public)),
         owner: Some(call.owner()),
     }))
 }
@@ -193,15 +194,15 @@ pub(crate) async fn put_bucket_acl(
     call: &Call,
     input: dto::PutBucketAclInput,
 ) -> OperationResult<dto::PutBucketAclOutput> {
-    let is_public = call.sets_public(
-        &call.bucket(&input.bucket).await?.config,
-        input.access_control_policy,
-    )?;
-    let is_public = is_public.ok_or_else(unsupported)?;
-    call.configure(&input.bucket, format!("public={is_public}"), |config| {
-        apply(config, is_public)
-    })
-    .await
+    let config = call.bucket(&input.bucket).await?.config;
+    let Some(acl) = call.requested_acl(&config, input.access_control_policy)? else {
+        return Err(unsupported());
+    };
+
+    let is_public = acl == Acl::PublicRead;
+    let change = |config: &mut BucketConfig| set_bucket_public(config, is_public);
+    call.configure(&input.bucket, format!("public={is_public}"), change)
+        .await
 }
 
 /// Returns whether an object is public. A further header has the object's own ACL, because the
@@ -213,7 +214,7 @@ pub(crate) async fn get_object_acl(
     let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
     let config = call.bucket(&input.bucket).await?.config;
     let mut response = S3Response::new(dto::GetObjectAclOutput {
-        grants: call.grants(is_public(&config, &object)),
+        grants: Some(call.grants(is_public(&config, &object))),
         owner: Some(call.owner()),
         request_charged: None,
     });
@@ -227,74 +228,86 @@ pub(crate) async fn get_object_acl(
     Ok(response)
 }
 
+/// Makes a version of an object public or private. Only the current version can be made public.
 pub(crate) async fn put_object_acl(
     call: &Call,
     input: dto::PutObjectAclInput,
 ) -> OperationResult<dto::PutObjectAclOutput> {
-    call.service
-        .barriers
-        .before_read(&call.freshness, Resource::Bucket(&input.bucket))
-        .await?;
-    let bucket = call.bucket(&input.bucket).await?;
-    let acl = call
-        .sets_public(&bucket.config, input.access_control_policy)?
-        .map(object_acl);
-    let version = parse_version_id(&input.key, input.version_id.as_deref())?;
-    let current = call
-        .service
-        .buckets
-        .object(&input.bucket, &input.key)?
-        .and_then(|(_, payload)| Some(payload.object()?.version_id()));
-    if current.is_none() && version.is_none() {
+    let bucket = call.fresh_bucket(&input.bucket).await?;
+    let key = &input.key;
+    let acl = call.requested_acl(&bucket.config, input.access_control_policy)?;
+    let named_id = parse_version_id(key, input.version_id.as_deref())?;
+
+    let current_id = current_version_id(call, &bucket.name, key)?;
+    let Some(id) = named_id.or(current_id) else {
         return Err(ApiError::no_key());
-    }
-    if version.is_some() && version != current && acl == Some(Acl::PublicRead) {
+    };
+    if acl == Some(Acl::PublicRead) && Some(id) != current_id {
         return Err(api_error!(
             NotImplemented,
             "An earlier version cannot be public. Copy it to a key of its own."
         ));
     }
+
     let Some(acl) = acl else {
-        // The bucket's owner has full control of every object anyway.
-        call.request.header_or_query("x-amz-acl").ok_or_else(|| {
-            api_error!(
+        if call.request.header_or_query("x-amz-acl").is_none() {
+            return Err(api_error!(
                 InvalidRequest,
                 "The request needs a canned ACL or a list of grants."
-            )
-        })?;
+            ));
+        }
+        // The canned ACL is for the bucket's owner, who has full control of every object anyway.
         return Ok(empty());
     };
-    // Even where ACLs are ignored, `private` closes an object that an earlier ACL has opened.
-    if call.is_acl_ignored(&bucket.config) {
-        let id = version.or(current).ok_or_else(ApiError::no_key)?;
-        let (_, stored) = call
-            .service
-            .buckets
-            .version(&input.bucket, &input.key, id)?
-            .ok_or_else(ApiError::no_version)?;
-        if stored
-            .object()
-            .is_some_and(|object| object.acl != Some(Acl::PublicRead))
-        {
-            return Ok(empty());
-        }
+    // Where ACLs are ignored, `private` only closes an object that an earlier ACL has opened.
+    if call.is_acl_ignored(&bucket.config) && lacks_public_acl(call, &bucket.name, key, id)? {
+        return Ok(empty());
     }
+
     call.audit(format!("public={}", acl == Acl::PublicRead));
-    call.annotate(&bucket, &input.key, version, Annotation::Acl(acl))
+    call.annotate(&bucket, key, named_id, Annotation::Acl(acl))
         .await
+}
+
+/// Returns the id of a key's current version, or `None` if the key has no object.
+fn current_version_id(
+    call: &Call,
+    bucket: &str,
+    key: &str,
+) -> Result<Option<ObjectVersionId>, ApiError> {
+    let Some((_, payload)) = call.service.buckets.object(bucket, key)? else {
+        return Ok(None);
+    };
+    Ok(payload.object().map(Object::version_id))
+}
+
+/// Returns whether the version with that id is an object whose own ACL is not `public-read`.
+/// Returns false for a delete marker.
+fn lacks_public_acl(
+    call: &Call,
+    bucket: &str,
+    key: &str,
+    id: ObjectVersionId,
+) -> Result<bool, ApiError> {
+    let Some((_, version)) = call.service.buckets.version(bucket, key, id)? else {
+        return Err(ApiError::no_version());
+    };
+    Ok(version
+        .object()
+        .is_some_and(|object| object.acl != Some(Acl::PublicRead)))
 }
 
 pub(crate) async fn get_public_access_block(
     call: &Call,
     input: dto::GetPublicAccessBlockInput,
 ) -> OperationResult<dto::GetPublicAccessBlockOutput> {
-    let block = call.bucket(&input.bucket).await?.config.public_access_block;
-    let block = block.ok_or_else(|| {
-        ApiError::no_setting(
+    let Some(block) = call.bucket(&input.bucket).await?.config.public_access_block else {
+        return Err(ApiError::no_setting(
             "NoSuchPublicAccessBlockConfiguration",
             "public access block",
-        )
-    })?;
+        ));
+    };
+
     let configuration = dto::PublicAccessBlockConfiguration {
         block_public_acls: Some(block.block_acls),
         block_public_policy: Some(block.block_policy),
@@ -310,22 +323,14 @@ pub(crate) async fn put_public_access_block(
     call: &Call,
     input: dto::PutPublicAccessBlockInput,
 ) -> OperationResult<dto::PutPublicAccessBlockOutput> {
-    let wanted = input.public_access_block_configuration;
-    let flags = [
-        wanted.block_public_acls,
-        wanted.ignore_public_acls,
-        wanted.block_public_policy,
-        wanted.restrict_public_buckets,
-    ];
-    let [block_acls, ignore_acls, block_policy, ignore_policy] =
-        flags.map(Option::unwrap_or_default);
+    let requested = input.public_access_block_configuration;
     let block = PublicAccessBlock {
-        block_acls,
-        ignore_acls,
-        block_policy,
-        ignore_policy,
+        block_acls: requested.block_public_acls.unwrap_or(false),
+        ignore_acls: requested.ignore_public_acls.unwrap_or(false),
+        block_policy: requested.block_public_policy.unwrap_or(false),
+        ignore_policy: requested.restrict_public_buckets.unwrap_or(false),
     };
-    call.store(&input.bucket, "access-block", Some(block), |config| {
+    call.replace_setting(&input.bucket, "access-block", Some(block), |config| {
         &mut config.public_access_block
     })
     .await
@@ -335,7 +340,7 @@ pub(crate) async fn delete_public_access_block(
     call: &Call,
     input: dto::DeletePublicAccessBlockInput,
 ) -> OperationResult<dto::DeletePublicAccessBlockOutput> {
-    call.store(&input.bucket, "access-block", None, |config| {
+    call.replace_setting(&input.bucket, "access-block", None, |config| {
         &mut config.public_access_block
     })
     .await

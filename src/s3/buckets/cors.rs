@@ -1,10 +1,10 @@
 //! Implements the CORS rules of a bucket. They apply to its URLs at both APIs, and replace the
 //! node's own headers.
 //!
-//! A rule only lets a browser send a request and read its answer. The request still needs its
+//! A rule only lets a browser send a request and read its response. The request still needs its
 //! signature or its key.
 
-use actix_web::http::header::{self, HeaderMap, HeaderValue};
+use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse};
@@ -20,70 +20,53 @@ use crate::marks::bucket_in_host;
 use crate::request::Call;
 use crate::response::OperationResult;
 
-/// What the rules of a bucket say about one request.
+/// What the CORS rules of a bucket say about one request.
 pub struct Cors {
     origin: Option<String>,
-    /// The method and the headers that a preflight asks about, or the method of another request.
-    asked: (String, String),
+    /// The method that a preflight asks about, or the method of any other request.
+    method: String,
+    /// The headers that a preflight asks about. Empty for any other request.
+    requested_headers: String,
+    /// The rule that allows the request, if any does.
     rule: Option<CorsRule>,
 }
 
 impl Cors {
-    /// `None` unless the request is for a bucket with rules. A request with credentials and without
-    /// an origin comes from no page, and its answer has `Vary: Origin` anyway.
+    /// Finds the rule for a request. Returns `None` if the request is not for a bucket with CORS
+    /// rules, or if the rules cannot matter to it.
     pub fn of(request: &HttpRequest) -> Option<Self> {
-        let text = |name| {
-            request
-                .headers()
-                .get(name)
-                .and_then(|value| value.to_str().ok())
+        let origin = header_text(request, header::ORIGIN);
+        // Such a request comes from no web page, and its response has `Vary: Origin` anyway.
+        if origin.is_none() && has_credentials(request) {
+            return None;
+        }
+
+        let service = request.app_data::<Data<Service>>()?;
+        let bucket_name = bucket_name_of(service, request)?;
+        let Ok(Some(bucket)) = service.buckets.bucket(&bucket_name) else {
+            return None;
         };
-        let origin = text(header::ORIGIN);
-        let has_credentials = || {
-            text(header::AUTHORIZATION).is_some()
-                || request.query_string().contains("&X-Amz-Signature=")
-        };
-        let service = request
-            .app_data::<Data<Service>>()
-            .filter(|_| origin.is_some() || !has_credentials())?;
-        let site = || {
-            service
-                .sites
-                .find(|| host_name(request.head()))
-                .map(|site| site.record.name.clone())
-        };
-        let in_path = || {
-            split(request.path())
-                .filter(|(owner, ..)| owner.is_none())
-                .map(|(_, bucket, _)| bucket.to_owned())
-        };
-        let rules = service
-            .buckets
-            .bucket(
-                &site()
-                    .or_else(|| bucket_in_host(request))
-                    .or_else(in_path)?,
-            )
-            .ok()??
-            .config
-            .cors?;
-        let method =
-            text(header::ACCESS_CONTROL_REQUEST_METHOD).unwrap_or(request.method().as_str());
-        let headers = text(header::ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default();
-        let rule = origin
-            .and_then(|origin| rules.find(origin, method, headers))
-            .cloned();
+        let rules = bucket.config.cors?;
+
+        let method = header_text(request, header::ACCESS_CONTROL_REQUEST_METHOD)
+            .unwrap_or(request.method().as_str());
+        let requested_headers =
+            header_text(request, header::ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default();
+        let rule = origin.and_then(|origin| rules.find(origin, method, requested_headers));
         Some(Self {
             origin: origin.map(str::to_owned),
-            asked: (method.to_owned(), headers.to_owned()),
-            rule,
+            method: method.to_owned(),
+            requested_headers: requested_headers.to_owned(),
+            rule: rule.cloned(),
         })
     }
 
-    /// The answer to a preflight, before [`Self::apply`].
+    /// Returns the response to a preflight. [`Self::apply`] then adds its CORS headers.
     pub fn preflight(&self) -> HttpResponse {
-        let refusal = |status, why| HttpResponse::from_error(Problem::new(status, "cors", why));
-        if self.origin.is_none() || self.asked.0 == Method::OPTIONS.as_str() {
+        let refusal =
+            |status, message| HttpResponse::from_error(Problem::new(status, "cors", message));
+        // Without `Access-Control-Request-Method`, the method is that of the preflight itself.
+        if self.origin.is_none() || self.method == Method::OPTIONS.as_str() {
             refusal(
                 StatusCode::BAD_REQUEST,
                 "A preflight needs the headers Origin and Access-Control-Request-Method.",
@@ -98,44 +81,98 @@ impl Cors {
         }
     }
 
-    /// Replaces the CORS headers of a response.
+    /// Replaces the CORS headers of a response with those of the rule. If no rule allows the
+    /// request, it only removes them.
     pub fn apply(self, headers: &mut HeaderMap) {
+        const VARY: &str = "Origin, Access-Control-Request-Headers, Access-Control-Request-Method";
+
         headers.retain(|name, _| !name.as_str().starts_with("access-control-"));
-        headers.append(
-            header::VARY,
-            HeaderValue::from_static(
-                "Origin, Access-Control-Request-Headers, Access-Control-Request-Method",
-            ),
+        headers.append(header::VARY, HeaderValue::from_static(VARY));
+        let Some(rule) = self.rule else {
+            return;
+        };
+
+        let allowed_origin = if rule.origins.iter().any(|origin| origin == "*") {
+            "*".to_owned()
+        } else {
+            self.origin.unwrap_or_default()
+        };
+        insert_unless_empty(headers, header::ACCESS_CONTROL_ALLOW_ORIGIN, allowed_origin);
+        insert_unless_empty(
+            headers,
+            header::ACCESS_CONTROL_ALLOW_METHODS,
+            rule.methods.join(", "),
         );
-        let Some(rule) = self.rule else { return };
-        let lines = [
-            (
-                header::ACCESS_CONTROL_ALLOW_ORIGIN,
-                if rule.origins.iter().any(|origin| origin == "*") {
-                    Some("*".to_owned())
-                } else {
-                    self.origin
-                },
-            ),
-            (
-                header::ACCESS_CONTROL_ALLOW_METHODS,
-                Some(rule.methods.join(", ")),
-            ),
-            (header::ACCESS_CONTROL_ALLOW_HEADERS, Some(self.asked.1)),
-            (
+        insert_unless_empty(
+            headers,
+            header::ACCESS_CONTROL_ALLOW_HEADERS,
+            self.requested_headers,
+        );
+        if let Some(names) = rule.exposed {
+            insert_unless_empty(
+                headers,
                 header::ACCESS_CONTROL_EXPOSE_HEADERS,
-                rule.exposed.map(|names| names.join(", ")),
-            ),
-            (
-                header::ACCESS_CONTROL_MAX_AGE,
-                rule.max_age.map(|seconds| seconds.to_string()),
-            ),
-        ];
-        for (name, text) in lines {
-            text.filter(|text| !text.is_empty())
-                .and_then(|text| HeaderValue::try_from(text).ok())
-                .map(|value| headers.insert(name, value));
+                names.join(", "),
+            );
         }
+        if let Some(seconds) = rule.max_age {
+            insert_unless_empty(headers, header::ACCESS_CONTROL_MAX_AGE, seconds.to_string());
+        }
+    }
+}
+
+/// Returns the value of a request's header, or `None` if it is absent or not ASCII.
+fn header_text(request: &HttpRequest, name: HeaderName) -> Option<&str> {
+    request.headers().get(name)?.to_str().ok()
+}
+
+/// Returns whether a request has a key, or is presigned with SigV4.
+fn has_credentials(request: &HttpRequest) -> bool {
+    header_text(request, header::AUTHORIZATION).is_some()
+        || request.query_string().contains("&X-Amz-Signature=")
+}
+
+/// Returns the name of the bucket that a request is for: that of its site, or the bucket in its
+/// host name or in its path. Returns `None` for a path that names an owner.
+fn bucket_name_of(service: &Service, request: &HttpRequest) -> Option<String> {
+    if let Some(site) = service.sites.find(|| host_name(request.head())) {
+        return Some(site.record.name.clone());
+    }
+    if let Some(bucket) = bucket_in_host(request) {
+        return Some(bucket);
+    }
+    let (owner, bucket, _) = split(request.path())?;
+    owner.is_none().then(|| bucket.to_owned())
+}
+
+/// Sets a header, unless its value is empty or not valid in HTTP.
+fn insert_unless_empty(headers: &mut HeaderMap, name: HeaderName, value: String) {
+    if !value.is_empty()
+        && let Ok(value) = HeaderValue::try_from(value)
+    {
+        headers.insert(name, value);
+    }
+}
+
+fn rule_to_s3(rule: CorsRule) -> dto::CORSRule {
+    dto::CORSRule {
+        id: rule.id,
+        allowed_origins: rule.origins,
+        allowed_methods: rule.methods,
+        allowed_headers: rule.headers,
+        expose_headers: rule.exposed,
+        max_age_seconds: rule.max_age,
+    }
+}
+
+fn rule_from_s3(rule: dto::CORSRule) -> CorsRule {
+    CorsRule {
+        id: rule.id,
+        origins: rule.allowed_origins,
+        methods: rule.allowed_methods,
+        headers: rule.allowed_headers,
+        exposed: rule.expose_headers,
+        max_age: rule.max_age_seconds,
     }
 }
 
@@ -143,29 +180,14 @@ pub(crate) async fn get_bucket_cors(
     call: &Call,
     input: dto::GetBucketCorsInput,
 ) -> OperationResult<dto::GetBucketCorsOutput> {
-    let CorsRules(rules) = call
-        .bucket(&input.bucket)
-        .await?
-        .config
-        .cors
-        .ok_or_else(|| ApiError::no_setting("NoSuchCORSConfiguration", "CORS rules"))?;
-    let shown = |CorsRule {
-                     id,
-                     origins,
-                     methods,
-                     headers,
-                     exposed,
-                     max_age,
-                 }| dto::CORSRule {
-        id,
-        allowed_origins: origins,
-        allowed_methods: methods,
-        allowed_headers: headers,
-        expose_headers: exposed,
-        max_age_seconds: max_age,
+    let Some(CorsRules(rules)) = call.bucket(&input.bucket).await?.config.cors else {
+        return Err(ApiError::no_setting(
+            "NoSuchCORSConfiguration",
+            "CORS rules",
+        ));
     };
     Ok(S3Response::new(dto::GetBucketCorsOutput {
-        cors_rules: Some(rules.into_iter().map(shown).collect()),
+        cors_rules: Some(rules.into_iter().map(rule_to_s3).collect()),
     }))
 }
 
@@ -173,20 +195,12 @@ pub(crate) async fn put_bucket_cors(
     call: &Call,
     input: dto::PutBucketCorsInput,
 ) -> OperationResult<dto::PutBucketCorsOutput> {
-    let parsed = |rule: dto::CORSRule| CorsRule {
-        id: rule.id,
-        origins: rule.allowed_origins,
-        methods: rule.allowed_methods,
-        headers: rule.allowed_headers,
-        exposed: rule.expose_headers,
-        max_age: rule.max_age_seconds,
-    };
-    let rules = Vec::from_iter(input.cors_configuration.cors_rules.into_iter().map(parsed));
-    let rules = CorsRules(rules);
+    let requested = input.cors_configuration.cors_rules;
+    let rules = CorsRules(requested.into_iter().map(rule_from_s3).collect());
     rules
         .check()
-        .map_err(|why| api_error!(InvalidRequest, "{why}"))?;
-    call.store(&input.bucket, "cors", Some(rules), |config| {
+        .map_err(|reason| api_error!(InvalidRequest, "{reason}"))?;
+    call.replace_setting(&input.bucket, "cors", Some(rules), |config| {
         &mut config.cors
     })
     .await
@@ -196,6 +210,6 @@ pub(crate) async fn delete_bucket_cors(
     call: &Call,
     input: dto::DeleteBucketCorsInput,
 ) -> OperationResult<dto::DeleteBucketCorsOutput> {
-    call.store(&input.bucket, "cors", None, |config| &mut config.cors)
+    call.replace_setting(&input.bucket, "cors", None, |config| &mut config.cors)
         .await
 }

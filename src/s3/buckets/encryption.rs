@@ -12,7 +12,7 @@ pub(crate) const HEADER: &str = "x-amz-server-side-encryption";
 /// The only algorithm: encryption with keys that the server manages.
 pub(crate) const AES256: &str = "AES256";
 
-/// Checks that the node can honour a request for that algorithm.
+/// Checks that the node can honour a request for server-side encryption with that algorithm.
 pub(crate) fn check(request: &Request, algorithm: &str) -> Result<(), ApiError> {
     if algorithm != AES256 {
         Err(api_error!(
@@ -35,14 +35,15 @@ pub(crate) async fn get_bucket_encryption(
     call: &Call,
     input: dto::GetBucketEncryptionInput,
 ) -> OperationResult<dto::GetBucketEncryptionOutput> {
-    if !call.bucket(&input.bucket).await?.config.wants_encryption
-        || !call.service.settings.encrypted_disks
-    {
+    let config = call.bucket(&input.bucket).await?.config;
+    let is_encrypted = config.wants_encryption && call.service.settings.encrypted_disks;
+    if !is_encrypted {
         return Err(ApiError::no_setting(
             "ServerSideEncryptionConfigurationNotFoundError",
             "default encryption",
         ));
     }
+
     let default = dto::ServerSideEncryptionByDefault {
         kms_master_key_id: None,
         sse_algorithm: dto::ServerSideEncryption::from_static(AES256),
@@ -63,32 +64,31 @@ pub(crate) async fn put_bucket_encryption(
     input: dto::PutBucketEncryptionInput,
 ) -> OperationResult<dto::PutBucketEncryptionOutput> {
     for rule in input.server_side_encryption_configuration.rules {
-        let default = rule
-            .apply_server_side_encryption_by_default
-            .filter(|default| {
-                default
-                    .kms_master_key_id
-                    .as_deref()
-                    .is_none_or(str::is_empty)
-            });
-        check(
-            &call.request,
-            default
-                .as_ref()
-                .map_or("", |default| default.sse_algorithm.as_str()),
-        )?;
+        check(&call.request, algorithm_of(&rule))?;
     }
-    call.store(&input.bucket, "encryption", true, |config| {
+    call.replace_setting(&input.bucket, "encryption", true, |config| {
         &mut config.wants_encryption
     })
     .await
+}
+
+/// Returns the algorithm that a rule asks for. Returns the empty name, which [`check`] refuses, if
+/// the rule has no algorithm or names a KMS key.
+fn algorithm_of(rule: &dto::ServerSideEncryptionRule) -> &str {
+    let Some(default) = &rule.apply_server_side_encryption_by_default else {
+        return "";
+    };
+    match default.kms_master_key_id.as_deref() {
+        None | Some("") => default.sse_algorithm.as_str(),
+        Some(_) => "",
+    }
 }
 
 pub(crate) async fn delete_bucket_encryption(
     call: &Call,
     input: dto::DeleteBucketEncryptionInput,
 ) -> OperationResult<dto::DeleteBucketEncryptionOutput> {
-    call.store(&input.bucket, "encryption", false, |config| {
+    call.replace_setting(&input.bucket, "encryption", false, |config| {
         &mut config.wants_encryption
     })
     .await

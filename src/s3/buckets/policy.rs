@@ -12,25 +12,23 @@ pub(crate) async fn get_bucket_policy(
     call: &Call,
     input: dto::GetBucketPolicyInput,
 ) -> OperationResult<dto::GetBucketPolicyOutput> {
-    let policy = call
-        .bucket(&input.bucket)
-        .await?
-        .config
-        .policy
-        .ok_or_else(|| ApiError::no_setting("NoSuchBucketPolicy", "policy"))?;
+    let Some(policy) = call.bucket(&input.bucket).await?.config.policy else {
+        return Err(ApiError::no_setting("NoSuchBucketPolicy", "policy"));
+    };
     Ok(S3Response::new(dto::GetBucketPolicyOutput {
         policy: Some(policy.text),
     }))
 }
 
+/// Reports a bucket as public if its settings or its policy open any part of it to everybody.
 pub(crate) async fn get_bucket_policy_status(
     call: &Call,
     input: dto::GetBucketPolicyStatusInput,
 ) -> OperationResult<dto::GetBucketPolicyStatusOutput> {
     let config = call.bucket(&input.bucket).await?.config;
-    let is_public = Some(
-        !config.public_prefixes().is_empty() || *config.policy_in_force() != Policy::default(),
-    );
+    let has_public_prefix = !config.public_prefixes().is_empty();
+    let has_public_policy = *config.policy_in_force() != Policy::default();
+    let is_public = Some(has_public_prefix || has_public_policy);
     Ok(S3Response::new(dto::GetBucketPolicyStatusOutput {
         policy_status: Some(dto::PolicyStatus { is_public }),
     }))
@@ -40,14 +38,14 @@ pub(crate) async fn put_bucket_policy(
     call: &Call,
     input: dto::PutBucketPolicyInput,
 ) -> OperationResult<dto::PutBucketPolicyOutput> {
-    let policy = Policy::parse(&input.bucket, &input.policy).map_err(|why| {
+    let policy = Policy::parse(&input.bucket, &input.policy).map_err(|reason| {
         api_error!(
             MalformedPolicy,
-            "The policy was not stored: {why}. A policy may only allow everybody s3:GetObject, \
+            "The policy was not stored: {reason}. A policy may only allow everybody s3:GetObject, \
              s3:GetObjectVersion and s3:ListBucket. To give others more rights, issue keys."
         )
     })?;
-    call.store(&input.bucket, "policy", Some(policy), |config| {
+    call.replace_setting(&input.bucket, "policy", Some(policy), |config| {
         &mut config.policy
     })
     .await
@@ -57,6 +55,6 @@ pub(crate) async fn delete_bucket_policy(
     call: &Call,
     input: dto::DeleteBucketPolicyInput,
 ) -> OperationResult<dto::DeleteBucketPolicyOutput> {
-    call.store(&input.bucket, "policy", None, |config| &mut config.policy)
+    call.replace_setting(&input.bucket, "policy", None, |config| &mut config.policy)
         .await
 }
