@@ -19,10 +19,10 @@ type Writer<'a> = Serializer<&'a mut Vec<u8>>;
 
 /// A value that appears in a list.
 pub(crate) trait Element {
-    /// Writes what is between its tags.
+    /// Writes the content of the element, without its own tags.
     fn write_content(&self, writer: &mut Writer<'_>) -> SerResult;
 
-    /// Writes it as an element with that name.
+    /// Writes the value as an element with that name.
     fn write(&self, name: &str, writer: &mut Writer<'_>) -> SerResult {
         writer.element(name, |writer| self.write_content(writer))
     }
@@ -66,7 +66,10 @@ macro_rules! texts {
 /// Implements [`Element`] for structures, given their children in order. A field that is `None` is
 /// left out, and a `repeated` one becomes an element for each of its items.
 macro_rules! structures {
-    ($($type:ident { $($name:ident: $field:ident),* } $(repeated { $($item:ident: $list:ident),* })?;)*) => {
+    ($(
+        $type:ident { $($name:ident: $field:ident),* $(,)? }
+        $(repeated { $($item:ident: $list:ident,)* })?;
+    )*) => {
         $(impl Element for dto::$type {
             fn write_content(&self, writer: &mut Writer<'_>) -> SerResult {
                 $(write_all(stringify!($name), &self.$field, writer)?;)*
@@ -77,6 +80,7 @@ macro_rules! structures {
     };
 }
 
+/// Writes each of `values` as an element with that name.
 fn write_all<'a, T: Element + 'a>(
     name: &str,
     values: impl IntoIterator<Item = &'a T>,
@@ -101,47 +105,129 @@ texts!(
 );
 
 structures! {
-    ListBucketsOutput { Owner: owner, Buckets: buckets, ContinuationToken: continuation_token, Prefix: prefix };
+    ListBucketsOutput {
+        Owner: owner,
+        Buckets: buckets,
+        ContinuationToken: continuation_token,
+        Prefix: prefix,
+    };
+
     Bucket { Name: name, CreationDate: creation_date };
+
     Owner { ID: id, DisplayName: display_name };
 
     ListObjectsOutput {
-        Name: name, Prefix: prefix, Marker: marker, NextMarker: next_marker, MaxKeys: max_keys, Delimiter: delimiter,
-        EncodingType: encoding_type, IsTruncated: is_truncated
-    } repeated { Contents: contents, CommonPrefixes: common_prefixes };
+        Name: name,
+        Prefix: prefix,
+        Marker: marker,
+        NextMarker: next_marker,
+        MaxKeys: max_keys,
+        Delimiter: delimiter,
+        EncodingType: encoding_type,
+        IsTruncated: is_truncated,
+    } repeated {
+        Contents: contents,
+        CommonPrefixes: common_prefixes,
+    };
+
     ListObjectsV2Output {
-        Name: name, Prefix: prefix, StartAfter: start_after, ContinuationToken: continuation_token,
-        NextContinuationToken: next_continuation_token, KeyCount: key_count, MaxKeys: max_keys, Delimiter: delimiter,
-        EncodingType: encoding_type, IsTruncated: is_truncated
-    } repeated { Contents: contents, CommonPrefixes: common_prefixes };
-    Object { Key: key, LastModified: last_modified, ETag: e_tag, Size: size, Owner: owner, StorageClass: storage_class };
+        Name: name,
+        Prefix: prefix,
+        StartAfter: start_after,
+        ContinuationToken: continuation_token,
+        NextContinuationToken: next_continuation_token,
+        KeyCount: key_count,
+        MaxKeys: max_keys,
+        Delimiter: delimiter,
+        EncodingType: encoding_type,
+        IsTruncated: is_truncated,
+    } repeated {
+        Contents: contents,
+        CommonPrefixes: common_prefixes,
+    };
+
+    Object {
+        Key: key,
+        LastModified: last_modified,
+        ETag: e_tag,
+        Size: size,
+        Owner: owner,
+        StorageClass: storage_class,
+    };
+
     CommonPrefix { Prefix: prefix };
 
     ListObjectVersionsOutput {
-        Name: name, Prefix: prefix, KeyMarker: key_marker, VersionIdMarker: version_id_marker, NextKeyMarker: next_key_marker,
-        NextVersionIdMarker: next_version_id_marker, MaxKeys: max_keys, Delimiter: delimiter, EncodingType: encoding_type,
-        IsTruncated: is_truncated
+        Name: name,
+        Prefix: prefix,
+        KeyMarker: key_marker,
+        VersionIdMarker: version_id_marker,
+        NextKeyMarker: next_key_marker,
+        NextVersionIdMarker: next_version_id_marker,
+        MaxKeys: max_keys,
+        Delimiter: delimiter,
+        EncodingType: encoding_type,
+        IsTruncated: is_truncated,
     };
+
     ObjectVersion {
-        Key: key, VersionId: version_id, IsLatest: is_latest, LastModified: last_modified, ETag: e_tag, Size: size, Owner: owner,
-        StorageClass: storage_class
+        Key: key,
+        VersionId: version_id,
+        IsLatest: is_latest,
+        LastModified: last_modified,
+        ETag: e_tag,
+        Size: size,
+        Owner: owner,
+        StorageClass: storage_class,
     };
 
     ListMultipartUploadsOutput {
-        Bucket: bucket, KeyMarker: key_marker, UploadIdMarker: upload_id_marker, NextKeyMarker: next_key_marker,
-        NextUploadIdMarker: next_upload_id_marker, Delimiter: delimiter, Prefix: prefix, MaxUploads: max_uploads,
-        EncodingType: encoding_type, IsTruncated: is_truncated
-    } repeated { Upload: uploads, CommonPrefixes: common_prefixes };
-    MultipartUpload { Key: key, UploadId: upload_id, Owner: owner, Initiated: initiated };
+        Bucket: bucket,
+        KeyMarker: key_marker,
+        UploadIdMarker: upload_id_marker,
+        NextKeyMarker: next_key_marker,
+        NextUploadIdMarker: next_upload_id_marker,
+        Delimiter: delimiter,
+        Prefix: prefix,
+        MaxUploads: max_uploads,
+        EncodingType: encoding_type,
+        IsTruncated: is_truncated,
+    } repeated {
+        Upload: uploads,
+        CommonPrefixes: common_prefixes,
+    };
+
+    MultipartUpload {
+        Key: key,
+        UploadId: upload_id,
+        Owner: owner,
+        Initiated: initiated,
+    };
 
     ListPartsOutput {
-        Bucket: bucket, Key: key, UploadId: upload_id, Owner: owner, StorageClass: storage_class, PartNumberMarker: part_number_marker,
-        NextPartNumberMarker: next_part_number_marker, MaxParts: max_parts, IsTruncated: is_truncated
-    } repeated { Part: parts };
+        Bucket: bucket,
+        Key: key,
+        UploadId: upload_id,
+        Owner: owner,
+        StorageClass: storage_class,
+        PartNumberMarker: part_number_marker,
+        NextPartNumberMarker: next_part_number_marker,
+        MaxParts: max_parts,
+        IsTruncated: is_truncated,
+    } repeated {
+        Part: parts,
+    };
+
     Part {
-        PartNumber: part_number, LastModified: last_modified, ETag: e_tag, Size: size, ChecksumCRC32: checksum_crc32,
-        ChecksumCRC32C: checksum_crc32c, ChecksumCRC64NVME: checksum_crc64nvme, ChecksumSHA1: checksum_sha1,
-        ChecksumSHA256: checksum_sha256
+        PartNumber: part_number,
+        LastModified: last_modified,
+        ETag: e_tag,
+        Size: size,
+        ChecksumCRC32: checksum_crc32,
+        ChecksumCRC32C: checksum_crc32c,
+        ChecksumCRC64NVME: checksum_crc64nvme,
+        ChecksumSHA1: checksum_sha1,
+        ChecksumSHA256: checksum_sha256,
     };
 }
 
@@ -164,14 +250,12 @@ impl Element for VersionList {
     fn write_content(&self, writer: &mut Writer<'_>) -> SerResult {
         self.page.write_content(writer)?;
         for entry in &self.entries {
-            entry.fields.write(
-                if entry.is_marker {
-                    "DeleteMarker"
-                } else {
-                    "Version"
-                },
-                writer,
-            )?;
+            let name = if entry.is_marker {
+                "DeleteMarker"
+            } else {
+                "Version"
+            };
+            entry.fields.write(name, writer)?;
         }
         write_all(
             "CommonPrefixes",
