@@ -4,7 +4,8 @@
 use std::borrow::Cow;
 
 use actix_web::HttpRequest;
-use actix_web::http::{Method, header};
+use actix_web::http::Method;
+use actix_web::http::header::{self, HeaderValue};
 use actix_web::web::Data;
 use gossip_cdn_server::guard::Guards;
 
@@ -20,52 +21,54 @@ const PARAMETERS: [&str; 8] = [
     "x-id",
 ];
 
-/// The parameters of a query, decoded as `s3s` decodes them.
+/// Returns the names and values in a request's query, decoded as `s3s` decodes them.
 pub(super) fn parameters(
     request: &HttpRequest,
 ) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
     form_urlencoded::parse(request.query_string().as_bytes())
 }
 
-/// Whether a request has a header or a query parameter that only S3 clients send.
+/// Returns whether a request has a header or a query parameter that only S3 clients send.
 pub(super) fn has_s3_marks(request: &HttpRequest) -> bool {
-    // CloudFront adds `x-amz-cf-id` to the requests of all clients, and `x-amz-meta-` is for plain
-    // uploads too.
-    let is_amz = |name: &str| {
-        name.starts_with("x-amz-")
-            && !name.starts_with("x-amz-cf-")
-            && !name.starts_with("x-amz-meta-")
-    };
-    let has_header = request
-        .headers()
-        .iter()
-        .any(|(name, value)| match name.as_str() {
-            "authorization" => value.as_bytes().starts_with(b"AWS"),
-            "access-control-request-headers" => {
-                value.to_str().is_ok_and(|names| names.contains("x-amz-"))
-            }
-            name => is_amz(name) || name == "amz-sdk-invocation-id",
-        });
-    has_header || parameters(request).any(|(name, _)| PARAMETERS.contains(&&*name))
+    let mut headers = request.headers().iter();
+    headers.any(|(name, value)| is_s3_header(name.as_str(), value))
+        || parameters(request).any(|(name, _)| PARAMETERS.contains(&name.as_ref()))
 }
 
-/// The bucket in a host name of the form `BUCKET.name`.
+/// Returns whether only S3 clients send this header, or browsers in a preflight for them.
+fn is_s3_header(name: &str, value: &HeaderValue) -> bool {
+    match name {
+        "authorization" => value.as_bytes().starts_with(b"AWS"),
+        "access-control-request-headers" => {
+            value.to_str().is_ok_and(|names| names.contains("x-amz-"))
+        }
+        "amz-sdk-invocation-id" => true,
+        // CloudFront adds `x-amz-cf-id` to the requests of all clients.
+        _ if name.starts_with("x-amz-cf-") => false,
+        // Uploads through the native API have such metadata too.
+        _ if name.starts_with("x-amz-meta-") => false,
+        _ => name.starts_with("x-amz-"),
+    }
+}
+
+/// Returns the bucket in a host name of the form `BUCKET.name`, or `None` for any other host.
 pub(super) fn bucket_in_host(request: &HttpRequest) -> Option<String> {
-    request
-        .app_data::<Data<Guards>>()?
-        .hosts
-        .subdomain(request.headers().get(header::HOST)?.to_str().ok()?)
+    let guards = request.app_data::<Data<Guards>>()?;
+    let host = request.headers().get(header::HOST)?.to_str().ok()?;
+    guards.hosts.subdomain(host)
 }
 
-/// Whether a request is for an AWS service such as STS or IAM. Tools send those to the same
-/// endpoint as S3's.
+/// Returns whether a request is for an AWS service such as STS or IAM. Tools post those as
+/// URL-encoded forms to the root of the S3 endpoint.
 pub(super) fn is_for_other_service(request: &HttpRequest) -> bool {
-    let media_type = request.headers().get(header::CONTENT_TYPE);
-    request.method() == Method::POST
-        && request.path() == "/"
-        && media_type.is_some_and(|text| {
-            text.as_bytes()
-                .starts_with(b"application/x-www-form-urlencoded")
-        })
-        && bucket_in_host(request).is_none()
+    if request.method() != Method::POST || request.path() != "/" {
+        return false;
+    }
+    let Some(media_type) = request.headers().get(header::CONTENT_TYPE) else {
+        return false;
+    };
+    let is_url_encoded = media_type
+        .as_bytes()
+        .starts_with(b"application/x-www-form-urlencoded");
+    is_url_encoded && bucket_in_host(request).is_none()
 }

@@ -1,5 +1,5 @@
-//! Answers the paths of MinIO that scripts and health checks use. They hide the same keys of a
-//! bucket named `minio`.
+//! Answers the paths of MinIO that scripts and health checks use. In a bucket named `minio`, they
+//! hide the keys that have the same paths.
 
 use actix_web::http::StatusCode;
 use actix_web::web::Data;
@@ -20,17 +20,18 @@ pub enum MinioRequest {
     Ready,
     /// Like `/readyz?strong`.
     Cluster,
-    /// What a node does not have, with a sentence that says what to use instead.
+    /// Something that a node does not offer. The message says what to use instead.
     Refused(&'static str),
 }
 
 impl MinioRequest {
-    /// `None` for all other requests.
+    /// Recognises a request for one of the paths of MinIO. Returns `None` for any other request.
     pub fn of(request: &HttpRequest) -> Option<Self> {
-        let path = request
-            .path()
-            .strip_prefix("/minio/")
-            .filter(|_| bucket_in_host(request).is_none())?;
+        let path = request.path().strip_prefix("/minio/")?;
+        if bucket_in_host(request).is_some() {
+            return None;
+        }
+
         let check = match path {
             "health/live" => Self::Live,
             "health/ready" => Self::Ready,
@@ -48,14 +49,14 @@ impl MinioRequest {
             }
             _ => return None,
         };
-        Some(if request.method().is_safe() {
-            check
-        } else {
-            Self::Refused("This path is reserved for health checks.")
-        })
+        if !request.method().is_safe() {
+            return Some(Self::Refused("This path is reserved for health checks."));
+        }
+        Some(check)
     }
 
-    /// The answer. It needs no key, and has no secret.
+    /// Returns the response: 200 if the checked condition holds, 503 if not, and 501 for a refused
+    /// request. It needs no key, and reveals no secret.
     pub async fn answer(self, request: &HttpRequest) -> HttpResponse {
         let (Some(service), Some(ready)) = (
             request.app_data::<Data<Service>>(),
@@ -63,19 +64,20 @@ impl MinioRequest {
         ) else {
             return HttpResponse::InternalServerError().finish();
         };
-        let obstacle = match self {
-            Self::Live => service.settings.unapplied.check().map(|()| None),
-            Self::Ready => service.obstacle(ready).await,
-            Self::Cluster => service.obstacle_to_strong_buckets(ready).await,
-            Self::Refused(why) => {
+
+        let is_ready = match self {
+            Self::Live => service.settings.unapplied.check().is_ok(),
+            Self::Ready => matches!(service.obstacle(ready).await, Ok(None)),
+            Self::Cluster => matches!(service.obstacle_to_strong_buckets(ready).await, Ok(None)),
+            Self::Refused(message) => {
                 return HttpResponse::NotImplemented()
-                    .json(json!({ "Code": "NotImplemented", "Message": why }));
+                    .json(json!({ "Code": "NotImplemented", "Message": message }));
             }
         };
-        let is_ready = matches!(obstacle, Ok(None));
-        if let Some(client) = request.peer_addr().filter(|_| is_ready) {
+        if is_ready && let Some(client) = request.peer_addr() {
             service.shutdown.on_ready(client.ip());
         }
+
         let status = if is_ready {
             StatusCode::OK
         } else {

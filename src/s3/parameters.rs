@@ -57,104 +57,130 @@ pub(super) struct Parameter {
 pub(super) type Parameters = &'static [&'static [Parameter]];
 
 impl Parameter {
+    /// Returns whether this parameter is the header with that lowercase name.
     fn is_header_named(&self, name: &str) -> bool {
-        match self.place {
-            Place::Query | Place::Element => false,
-            Place::Header | Place::HeaderOrQuery | Place::Anywhere => {
-                name == self.name || self.name.ends_with('-') && name.starts_with(self.name)
-            }
+        if matches!(self.place, Place::Query | Place::Element) {
+            return false;
+        }
+        let is_prefix = self.name.ends_with('-');
+        if is_prefix {
+            name.starts_with(self.name)
+        } else {
+            name == self.name
         }
     }
 
+    /// Refuses a value of this parameter that the node does not support.
     fn check_value(&self, value: &str) -> Result<(), ApiError> {
-        match self.values {
-            Some(values) if !value.is_empty() && !values.contains(&value) => Err(api_error!(
-                NotImplemented,
-                "This node does not support {} for {}; nothing was changed.",
-                quoted(value),
-                self.name
-            )),
-            _ => Ok(()),
+        let is_accepted =
+            value.is_empty() || self.values.is_none_or(|values| values.contains(&value));
+        if is_accepted {
+            return Ok(());
         }
+        Err(api_error!(
+            NotImplemented,
+            "This node does not support {} for {}; nothing was changed.",
+            quoted(value),
+            self.name
+        ))
     }
 }
 
-/// The parameters of an operation, followed by those of all operations. The first one with a name
-/// counts.
-fn all(parameters: Parameters) -> impl Iterator<Item = &'static Parameter> {
+/// Returns the parameters of an operation, followed by those that all operations have. If two have
+/// the same name, the first counts.
+fn with_common(parameters: Parameters) -> impl Iterator<Item = &'static Parameter> {
     parameters.iter().copied().flatten().chain(table::COMMON)
+}
+
+/// Finds the declaration of the header with that lowercase name.
+fn find_header(parameters: Parameters, name: &str) -> Option<&'static Parameter> {
+    with_common(parameters).find(|parameter| parameter.is_header_named(name))
+}
+
+/// Finds the declaration of the query parameter with exactly that name.
+fn find_query(parameters: Parameters, name: &str) -> Option<&'static Parameter> {
+    with_common(parameters)
+        .find(|parameter| parameter.place == Place::Query && parameter.name == name)
 }
 
 /// Checks the headers and the query of a request against the parameters of its operation.
 pub(super) fn check(request: &Request, parameters: Parameters) -> Result<(), ApiError> {
-    // This reads the whole request, so it must not be repeated for each parameter.
-    let has_s3_marks = marks::has_s3_marks(&request.http);
-    for (name, value) in &request.parameters {
-        check_query(request, parameters, name, value, has_s3_marks)?;
-    }
-    for (name, value) in request
-        .headers()
-        .iter()
-        .filter(|(name, value)| name.as_str().starts_with(AMZ) && !value.is_empty())
-    {
-        let declared = all(parameters).find(|parameter| parameter.is_header_named(name.as_str()));
-        let declared =
-            declared.ok_or_else(|| unsupported("header or form field", name.as_str()))?;
+    check_query(request, parameters)?;
+
+    for (name, value) in request.headers() {
+        if !name.as_str().starts_with(AMZ) || value.is_empty() {
+            continue;
+        }
+        let Some(declared) = find_header(parameters, name.as_str()) else {
+            return Err(unsupported("header or form field", name.as_str()));
+        };
         declared.check_value(&String::from_utf8_lossy(value.as_bytes()))?;
     }
+
     check_common(request)
 }
 
-fn check_query(
+/// Checks that each name in the query is a declared parameter or a declared header, or does not
+/// belong to S3.
+fn check_query(request: &Request, parameters: Parameters) -> Result<(), ApiError> {
+    // This reads the whole request, so it must not be repeated for each parameter.
+    let has_s3_marks = marks::has_s3_marks(&request.http);
+    for (name, value) in &request.parameters {
+        if let Some(declared) = find_query(parameters, name) {
+            declared.check_value(value)?;
+            continue;
+        }
+
+        let lowercase = name.to_ascii_lowercase();
+        if let Some(declared) = find_header(parameters, &lowercase) {
+            check_header_in_query(request, declared, name, value)?;
+        } else if is_s3_word(request, &lowercase, value, has_s3_marks) {
+            return Err(unsupported("query parameter", name));
+        }
+    }
+    Ok(())
+}
+
+/// Checks a query parameter that has the name of a declared header. SDKs move or copy headers into
+/// the query of a presigned URL. The parameter is refused if the node would not act on its value.
+fn check_header_in_query(
     request: &Request,
-    parameters: Parameters,
+    declared: &Parameter,
     name: &str,
     value: &str,
-    has_s3_marks: bool,
 ) -> Result<(), ApiError> {
-    if let Some(declared) =
-        all(parameters).find(|parameter| parameter.place == Place::Query && parameter.name == name)
-    {
+    let header_name = name.to_ascii_lowercase();
+    let header = request.header(&header_name);
+    if header == Some(value) {
         return declared.check_value(value);
     }
-    let lowercase = name.to_ascii_lowercase();
-    let Some(declared) = all(parameters).find(|parameter| parameter.is_header_named(&lowercase))
-    else {
-        return if is_s3_word(request, &lowercase, value, has_s3_marks) {
-            Err(unsupported("query parameter", name))
-        } else {
-            Ok(())
-        };
-    };
-    // SDKs move or copy headers into the query of a presigned URL.
-    let header = request.header(&lowercase);
-    if lowercase.starts_with(AMZ) && header.is_some_and(|header| header != value) {
+    if header.is_some() && header_name.starts_with(AMZ) {
         return Err(api_error!(
             InvalidArgument,
             "The header and the query parameter {} have different values.",
             quoted(name)
         ));
     }
-    let is_read = declared.place == Place::HeaderOrQuery
-        && request.header_or_query(&lowercase) == Some(value);
-    if is_read || header == Some(value) || declared.place == Place::Anywhere {
-        declared.check_value(value)
-    } else if declared.place == Place::HeaderOrQuery {
-        Err(api_error!(
+
+    match declared.place {
+        Place::Anywhere => declared.check_value(value),
+        Place::HeaderOrQuery if request.header_or_query(&header_name) == Some(value) => {
+            declared.check_value(value)
+        }
+        Place::HeaderOrQuery => Err(api_error!(
             InvalidArgument,
             "Send {} as a header, or sign the URL with AWS Signature Version 4.",
             quoted(name)
-        ))
-    } else {
-        Err(api_error!(
+        )),
+        Place::Header | Place::Query | Place::Element => Err(api_error!(
             InvalidArgument,
             "Send {} as a header.",
             quoted(name)
-        ))
+        )),
     }
 }
 
-/// Whether a name in the query, in lowercase, belongs to S3.
+/// Returns whether a lowercase name in the query belongs to S3.
 ///
 /// S3 gets new names every year, and they look like those that it has: words of letters and
 /// hyphens. A word without a value selects an operation, like `?annotation`. A word with a value
@@ -168,23 +194,25 @@ fn is_s3_word(request: &Request, name: &str, value: &str, has_s3_marks: bool) ->
     if name.starts_with("response-") || table::has_query_word(name) {
         return true;
     }
-    let is_word = name.len() > 2
-        && name
-            .bytes()
-            .all(|byte| byte.is_ascii_lowercase() || byte == b'-');
-    let is_selector = value.is_empty()
-        && name.len() > 2
-        && name.starts_with(|letter: char| letter.is_ascii_lowercase());
-    if request.http.method().is_safe() {
-        is_selector && has_s3_marks
-    } else {
-        is_word || is_selector
+    // A very short name, such as `v`, is taken for a cache buster.
+    if name.len() <= 2 {
+        return false;
     }
+
+    let may_select_operation =
+        value.is_empty() && name.starts_with(|letter: char| letter.is_ascii_lowercase());
+    if request.http.method().is_safe() {
+        return may_select_operation && has_s3_marks;
+    }
+    let is_word = name
+        .bytes()
+        .all(|byte| byte.is_ascii_lowercase() || byte == b'-');
+    is_word || may_select_operation
 }
 
-/// Checks the parameters that any operation may have.
+/// Checks the values of the parameters that any operation may have.
 fn check_common(request: &Request) -> Result<(), ApiError> {
-    // A server that ignores this header takes a part of an object for the whole (RFC 9110 section
+    // A server that ignores this header takes a range of an object for the whole (RFC 9110 section
     // 14.5).
     if request.http.method() == Method::PUT
         && request.parameter("uploadId").is_none()
@@ -192,13 +220,13 @@ fn check_common(request: &Request) -> Result<(), ApiError> {
     {
         return Err(unsupported("header", "Content-Range"));
     }
+
     for name in [
         "x-amz-expected-bucket-owner",
         "x-amz-source-expected-bucket-owner",
     ] {
-        if request
-            .header_or_query(name)
-            .is_some_and(|owner| owner != owner_id(&request.service))
+        if let Some(expected_owner) = request.header_or_query(name)
+            && expected_owner != owner_id(&request.service)
         {
             return Err(api_error!(
                 AccessDenied,
@@ -206,21 +234,24 @@ fn check_common(request: &Request) -> Result<(), ApiError> {
             ));
         }
     }
-    // The one class that there is keeps at least as many copies as reduced redundancy promises.
-    if request
-        .header_or_query("x-amz-storage-class")
-        .is_some_and(|class| !["", "STANDARD", "REDUCED_REDUNDANCY"].contains(&class))
+
+    // The only class keeps at least as many copies as reduced redundancy promises.
+    if let Some(class) = request.header_or_query("x-amz-storage-class")
+        && !matches!(class, "" | "STANDARD" | "REDUCED_REDUNDANCY")
     {
         return Err(api_error!(
             InvalidStorageClass,
             "The only storage class is STANDARD; nothing was changed."
         ));
     }
-    request
-        .header_or_query(encryption::HEADER)
-        .map_or(Ok(()), |algorithm| encryption::check(request, algorithm))
+
+    if let Some(algorithm) = request.header_or_query(encryption::HEADER) {
+        encryption::check(request, algorithm)?;
+    }
+    Ok(())
 }
 
+/// Returns the error for an unsupported parameter. `kind` says where the request has it.
 fn unsupported(kind: &str, name: &str) -> ApiError {
     api_error!(
         NotImplemented,
@@ -229,6 +260,7 @@ fn unsupported(kind: &str, name: &str) -> ApiError {
     )
 }
 
+/// Shortens and quotes a client's text for an error message.
 fn quoted(text: &str) -> String {
     format!("{:?}", text.chars().take(MAX_QUOTED).collect::<String>())
 }

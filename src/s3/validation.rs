@@ -4,10 +4,12 @@
 //! signed. [`crate::access`] describes how the signature itself is verified.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::time::{Duration, UNIX_EPOCH};
 
 use actix_web::HttpRequest;
 use actix_web::http::{Method, header};
+use gossip_cdn_protocol::WallTime;
 use gossip_cdn_schema::keys::split;
 use gossip_cdn_schema::time::parse_rfc3339;
 use gossip_cdn_server::request::authorization::credential;
@@ -22,7 +24,7 @@ use super::whole_seconds;
 /// How far the date of a signed request may be from the network's time, as in S3.
 const MAX_SKEW: Duration = Duration::from_mins(15);
 /// Longest life of a presigned URL, in seconds. S3 has the same limit for SigV4.
-const MAX_PRESIGNED: u64 = 7 * 24 * 3600;
+const MAX_PRESIGNED_SECONDS: u64 = 7 * 24 * 3600;
 /// The operations that a presigned SigV2 URL may run. SigV2 signs only some parameters, so whoever
 /// has a URL for another operation could change what it does, for example the prefix of a listing.
 const PRESIGNED_V2: [&str; 5] = [
@@ -33,7 +35,7 @@ const PRESIGNED_V2: [&str; 5] = [
     "UploadPart",
 ];
 
-/// Whether an S3 client sent the request, or a browser that is about to send one.
+/// Returns whether an S3 client has sent the request, or a browser that is about to send one.
 pub fn is_s3(request: &HttpRequest) -> bool {
     has_s3_marks(request)
         || bucket_in_host(request).is_some()
@@ -41,51 +43,61 @@ pub fn is_s3(request: &HttpRequest) -> bool {
         || writes_subresource(request)
 }
 
-/// Whether a request changes a part of an object, as `DELETE /BUCKET/KEY?tagging` does. The native
-/// API would ignore the word, and delete the whole object.
+/// Returns whether a request changes a subresource of an object, as `DELETE /BUCKET/KEY?tagging`
+/// does. The native API would ignore the query, and delete the whole object.
 fn writes_subresource(request: &HttpRequest) -> bool {
-    !request.method().is_safe()
-        && !request.path().starts_with("/-/")
-        && split(request.path()).is_some()
-        && parameters(request).any(|(name, value)| value.is_empty() && has_query_word(&name))
+    if request.method().is_safe() {
+        return false;
+    }
+    let path = request.path();
+    let is_s3_path = !path.starts_with("/-/") && split(path).is_some();
+    is_s3_path && parameters(request).any(|(name, value)| value.is_empty() && has_query_word(&name))
 }
 
+/// Returns whether a request posts an HTML form that can have a file.
 fn is_form(request: &HttpRequest) -> bool {
-    let media_type = || {
-        request
-            .headers()
-            .get(header::CONTENT_TYPE)
-            .map(|text| String::from_utf8_lossy(text.as_bytes()).to_ascii_lowercase())
+    if request.method() != Method::POST {
+        return false;
+    }
+    let Some(media_type) = request.headers().get(header::CONTENT_TYPE) else {
+        return false;
     };
-    request.method() == Method::POST
-        && media_type().is_some_and(|text| text.contains("multipart/form-data"))
+    String::from_utf8_lossy(media_type.as_bytes())
+        .to_ascii_lowercase()
+        .contains("multipart/form-data")
 }
 
-/// The bucket to which a request posts a form. A browser asks first if the page watches the
-/// upload's progress.
+/// Returns whether a request is the CORS preflight for a `POST`. A browser sends one before a form
+/// if the page watches the upload's progress.
+fn is_preflight_of_post(request: &HttpRequest) -> bool {
+    request.method() == Method::OPTIONS
+        && request
+            .headers()
+            .get(header::ACCESS_CONTROL_REQUEST_METHOD)
+            .is_some_and(|method| method == "POST")
+}
+
+/// Returns the bucket to which a request posts a form, or is about to. Returns `None` for any other
+/// request, and if the URL is not that of a whole bucket.
 pub(super) fn bucket_of_form(request: &HttpRequest) -> Option<String> {
-    let asks = || {
-        request.method() == Method::OPTIONS
-            && request
-                .headers()
-                .get(header::ACCESS_CONTROL_REQUEST_METHOD)
-                .is_some_and(|method| method == "POST")
-    };
-    let path = Some(request.path()).filter(|_| is_form(request) || asks())?;
-    match bucket_in_host(request) {
-        Some(bucket) => (path == "/").then_some(bucket),
-        None => {
-            // With the slash, a form reaches a bucket such as `metrics` too.
-            let folder = format!("{}/", path.strip_suffix('/').unwrap_or(path));
-            split(&folder)
-                .filter(|(owner, _, key)| owner.is_none() && key.is_empty())
-                .map(|(_, bucket, _)| bucket.to_owned())
-        }
+    if !is_form(request) && !is_preflight_of_post(request) {
+        return None;
+    }
+    let path = request.path();
+    if let Some(bucket) = bucket_in_host(request) {
+        return (path == "/").then_some(bucket);
+    }
+
+    // With the final slash, a bucket such as `metrics` is not taken for the node's own route.
+    let path_with_slash = format!("{}/", path.strip_suffix('/').unwrap_or(path));
+    match split(&path_with_slash) {
+        Some((None, bucket, "")) => Some(bucket.to_owned()),
+        Some(_) | None => None,
     }
 }
 
-/// Whether an S3 request is a copy, or about one multipart upload. Nodes forward only such requests
-/// to each other.
+/// Returns whether an S3 request is a copy, or about one multipart upload. Nodes forward only such
+/// requests to each other.
 pub fn may_be_forwarded(request: &HttpRequest) -> bool {
     request.headers().contains_key("x-amz-copy-source")
         || parameters(request).any(|(name, _)| name == "uploadId")
@@ -99,27 +111,42 @@ pub(super) fn validate(request: &Request) -> Result<(), ApiError> {
             "This node serves S3, but not STS or IAM. Issue keys with gossip-cdn key create."
         ));
     }
+    check_headers(request)?;
+    check_query(request)?;
+    if is_form(&request.http) {
+        check_form_url(request)?;
+    }
+    check_signature(request)?;
+    check_time_if_clock_is_wrong(request)
+}
+
+/// Refuses a repeated header that may have only one value, and an `x-amz-` header that is not
+/// UTF-8.
+fn check_headers(request: &Request) -> Result<(), ApiError> {
     let headers = request.http.headers();
-    if let Some(name) = ["content-md5", "content-type", "date", "x-amz-date"]
-        .into_iter()
-        .find(|name| headers.get_all(*name).count() > 1)
-    {
-        return Err(api_error!(
-            InvalidArgument,
-            "A request may have only one {name} header."
-        ));
+    for name in ["content-md5", "content-type", "date", "x-amz-date"] {
+        if headers.get_all(name).count() > 1 {
+            return Err(api_error!(
+                InvalidArgument,
+                "A request may have only one {name} header."
+            ));
+        }
     }
-    if let Some((name, _)) = headers.iter().find(|(name, value)| {
-        name.as_str().starts_with("x-amz-") && str::from_utf8(value.as_bytes()).is_err()
-    }) {
-        return Err(api_error!(
-            InvalidArgument,
-            "The value of the header {name} is not valid UTF-8."
-        ));
+    for (name, value) in headers {
+        if name.as_str().starts_with("x-amz-") && str::from_utf8(value.as_bytes()).is_err() {
+            return Err(api_error!(
+                InvalidArgument,
+                "The value of the header {name} is not valid UTF-8."
+            ));
+        }
     }
-    if request
-        .parameter("events")
-        .is_some_and(|name| name.starts_with("s3:"))
+    Ok(())
+}
+
+/// Refuses MinIO's request for a stream of events, and a query with a repeated parameter.
+fn check_query(request: &Request) -> Result<(), ApiError> {
+    if let Some(event) = request.parameter("events")
+        && event.starts_with("s3:")
     {
         return Err(api_error!(
             NotImplemented,
@@ -127,172 +154,297 @@ pub(super) fn validate(request: &Request) -> Result<(), ApiError> {
              webhooks."
         ));
     }
+
     // `s3s` leaves a repeated parameter out of a SigV2 signature, but still uses it to choose the
     // operation.
     let mut seen = BTreeSet::new();
-    if let Some((name, _)) = request
-        .parameters
-        .iter()
-        .find(|(name, _)| !seen.insert(name.as_str()))
-    {
-        return Err(api_error!(
-            InvalidArgument,
-            "A request may have only one {name:?} parameter."
-        ));
+    for (name, _) in &request.parameters {
+        if !seen.insert(name) {
+            return Err(api_error!(
+                InvalidArgument,
+                "A request may have only one {name:?} parameter."
+            ));
+        }
     }
-    if is_form(&request.http) && bucket_of_form(&request.http).is_none() {
+    Ok(())
+}
+
+/// Checks that a form is posted to the URL of a bucket, without a query.
+fn check_form_url(request: &Request) -> Result<(), ApiError> {
+    if bucket_of_form(&request.http).is_none() {
         return Err(api_error!(
             MethodNotAllowed,
             "A form must be posted to the URL of its bucket."
         ));
     }
-    // Only a SigV4 signature covers the query, and that of a form is in its body.
-    if is_form(&request.http) && !request.parameters.is_empty() {
+    // The signature of a form is in its body, and does not cover the query.
+    if !request.parameters.is_empty() {
         return Err(api_error!(
             InvalidArgument,
             "The URL of a form must have no query. Put these parameters into its fields."
         ));
     }
-    check_signature(request)?;
-    check_period(request)
+    Ok(())
 }
 
-/// Refuses what a request may do only with a signature, or only with a stronger one.
+/// Refuses an operation that is not safe for a presigned SigV2 URL, and `response-` parameters in
+/// an unsigned request.
 pub(super) fn check_operation(
     request: &Request,
     operation: &str,
     is_signed: bool,
 ) -> Result<(), ApiError> {
-    if request.parameter("Signature").is_some() && !PRESIGNED_V2.contains(&operation) {
+    if is_presigned_v2(request) && !PRESIGNED_V2.contains(&operation) {
         return Err(api_error!(
             AccessDenied,
             "A presigned URL for {operation} must use AWS Signature Version 4."
         ));
     }
-    match request
-        .parameters
-        .iter()
-        .find(|(name, _)| !is_signed && name.starts_with("response-"))
-    {
-        Some((name, _)) => Err(api_error!(
-            InvalidRequest,
-            "The parameter {name:?} is allowed only in a signed request."
-        )),
-        None => Ok(()),
+    if is_signed {
+        return Ok(());
     }
+
+    for (name, _) in &request.parameters {
+        if name.starts_with("response-") {
+            return Err(api_error!(
+                InvalidRequest,
+                "The parameter {name:?} is allowed only in a signed request."
+            ));
+        }
+    }
+    Ok(())
 }
 
+fn is_presigned_v2(request: &Request) -> bool {
+    request.parameter("Signature").is_some()
+}
+
+fn is_presigned_v4(request: &Request) -> bool {
+    request.parameter("X-Amz-Signature").is_some()
+}
+
+fn has_v4_authorization(request: &Request) -> bool {
+    request
+        .header("authorization")
+        .is_some_and(|text| text.starts_with("AWS4"))
+}
+
+/// Checks that a request has at most one signature, and that this signature covers enough and does
+/// not last too long. The signature itself is verified later.
 fn check_signature(request: &Request) -> Result<(), ApiError> {
-    let headers = request.http.headers();
-    let in_query_2 = request.parameter("Signature").is_some();
-    let in_query_4 = request.parameter("X-Amz-Signature").is_some();
-    if headers.get_all(header::AUTHORIZATION).count()
-        + usize::from(in_query_2)
-        + usize::from(in_query_4)
-        > 1
-    {
+    let in_headers = request
+        .http
+        .headers()
+        .get_all(header::AUTHORIZATION)
+        .count();
+    let in_query = ["Signature", "X-Amz-Signature"]
+        .into_iter()
+        .filter(|name| request.parameter(name).is_some())
+        .count();
+    if in_headers + in_query > 1 {
         return Err(api_error!(
             InvalidArgument,
             "A request may have only one signature."
         ));
     }
-    match request.header("authorization") {
-        Some(text) if text.starts_with("AWS ") => check_date(request),
-        // A form has its own signature, and the framing of a body belongs to a signature.
-        Some(_)
-            if credential(headers).is_some()
-                && !is_form(&request.http)
-                && !headers.contains_key("x-amz-content-sha256") =>
-        {
-            Ok(())
-        }
-        Some(text) => match text.split("SignedHeaders=").collect::<Vec<_>>()[..] {
-            [_, rest] => check_signed(request, rest.split(',').next().unwrap_or_default()),
-            _ => Err(api_error!(
-                AuthorizationHeaderMalformed,
-                "The Authorization header must use AWS Signature Version 4 or 2."
-            )),
-        },
-        None if in_query_4 => {
-            let life = request
-                .parameter("X-Amz-Expires")
-                .and_then(|life| life.parse().ok())
-                .filter(|life| (1..=MAX_PRESIGNED).contains(life));
-            life.ok_or_else(|| {
-                api_error!(
-                    AccessDenied,
-                    "X-Amz-Expires must be between 1 and 604800 seconds (one week)."
-                )
-            })?;
-            check_signed(
-                request,
-                request.parameter("X-Amz-SignedHeaders").unwrap_or_default(),
-            )
-        }
-        None if in_query_2 => check_expiry(request),
-        None => Ok(()),
+
+    if let Some(authorization) = request.header("authorization") {
+        check_authorization_header(request, authorization)
+    } else if is_presigned_v4(request) {
+        check_presigned_v4(request)
+    } else if is_presigned_v2(request) {
+        check_presigned_v2(request)
+    } else {
+        Ok(())
     }
 }
 
-/// Checks the time of a signature if this node's clock is wrong, because `s3s` knows only that
-/// clock. A request that `s3s` would refuse wrongly gets 503.
-fn check_period(request: &Request) -> Result<(), ApiError> {
-    let Some(clock) = request.service.wrong_clock() else {
+/// Checks an `Authorization` header, which has a SigV2 signature, a plain key or a SigV4 signature.
+fn check_authorization_header(request: &Request, authorization: &str) -> Result<(), ApiError> {
+    if authorization.starts_with("AWS ") {
+        return check_v2_date(request);
+    }
+
+    // A plain key is not accepted with a form, which has its own signature. Nor is it accepted with
+    // `x-amz-content-sha256`, because `s3s` decodes and verifies only the body of a signed request.
+    let headers = request.http.headers();
+    let has_plain_key = credential(headers).is_some();
+    if has_plain_key && !is_form(&request.http) && !headers.contains_key("x-amz-content-sha256") {
+        return Ok(());
+    }
+
+    let sections: Vec<&str> = authorization.split("SignedHeaders=").collect();
+    let [_, after_keyword] = sections[..] else {
+        return Err(api_error!(
+            AuthorizationHeaderMalformed,
+            "The Authorization header must use AWS Signature Version 4 or 2."
+        ));
+    };
+    let signed_headers = after_keyword.split(',').next().unwrap_or_default();
+    check_signed_headers(request, signed_headers)
+}
+
+/// Checks that a presigned SigV4 URL is valid for at most a week, and covers the headers that it
+/// must.
+fn check_presigned_v4(request: &Request) -> Result<(), ApiError> {
+    let lifetime = number_parameter(request, "X-Amz-Expires");
+    if !matches!(lifetime, Some(1..=MAX_PRESIGNED_SECONDS)) {
+        return Err(api_error!(
+            AccessDenied,
+            "X-Amz-Expires must be between 1 and 604800 seconds (one week)."
+        ));
+    }
+    let signed_headers = request.parameter("X-Amz-SignedHeaders").unwrap_or_default();
+    check_signed_headers(request, signed_headers)
+}
+
+/// Checks that a presigned SigV2 URL expires within a week from now. The URL does not say when it
+/// was signed.
+fn check_presigned_v2(request: &Request) -> Result<(), ApiError> {
+    let now_seconds = request.service.now().0 / 1000;
+    let latest_expiry = now_seconds + MAX_PRESIGNED_SECONDS + MAX_SKEW.as_secs();
+    match number_parameter(request, "Expires") {
+        Some(expiry) if expiry <= latest_expiry => Ok(()),
+        Some(_) | None => Err(api_error!(
+            AccessDenied,
+            "A presigned URL must expire within a week. Sign it for a shorter time."
+        )),
+    }
+}
+
+/// Returns the value of a query parameter, or `None` if it is absent or not a number.
+fn number_parameter(request: &Request, name: &str) -> Option<u64> {
+    request.parameter(name)?.parse().ok()
+}
+
+/// Checks that a SigV4 signature covers all of S3's headers, and `Host`, which may name the bucket.
+/// `signed_headers` has the names that it covers, separated by semicolons.
+fn check_signed_headers(request: &Request, signed_headers: &str) -> Result<(), ApiError> {
+    let mut covered = BTreeSet::new();
+    for name in signed_headers.split(';') {
+        if !covered.insert(name) {
+            return Err(api_error!(
+                AuthorizationHeaderMalformed,
+                "SignedHeaders must not list a header more than once."
+            ));
+        }
+    }
+
+    let names = request.http.headers().keys().map(|name| name.as_str());
+    for name in names.filter(|name| must_be_signed(name)).chain(["host"]) {
+        if !covered.contains(name) {
+            return Err(api_error!(
+                AccessDenied,
+                "The signature does not cover the header {name}."
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a header belongs to S3 and must be listed in `SignedHeaders`. CloudFront adds
+/// its headers after the client has signed, and the hash of the body is always a part of the signed
+/// text.
+fn must_be_signed(name: &str) -> bool {
+    name.starts_with("x-amz-") && !name.starts_with("x-amz-cf-") && name != "x-amz-content-sha256"
+}
+
+/// Checks that the date of a request with a SigV2 `Authorization` header is close to the network's
+/// time.
+fn check_v2_date(request: &Request) -> Result<(), ApiError> {
+    let text = request
+        .header("x-amz-date")
+        .or_else(|| request.header("date"))
+        .unwrap_or_default();
+    let in_gmt = text.replace("+0000", "GMT").replace("UTC", "GMT");
+    let date = match httpdate::parse_http_date(&in_gmt) {
+        Ok(date) => date,
+        // A date with the wrong day of the week counts as a wrong time, rather than as no date.
+        Err(_) if has_year_since_1970(text) => UNIX_EPOCH,
+        Err(_) => {
+            return Err(api_error!(
+                AccessDenied,
+                "A signed request needs a valid Date or x-amz-date header."
+            ));
+        }
+    };
+
+    let skew = match whole_seconds(request.service.now()).duration_since(date) {
+        Ok(behind) => behind,
+        Err(ahead) => ahead.duration(),
+    };
+    if skew > MAX_SKEW {
+        return Err(too_skewed());
+    }
+    Ok(())
+}
+
+/// Returns whether a text such as `Tue, 07 Jul 2010 21:53:04 GMT` has a year from 1970 on.
+fn has_year_since_1970(date: &str) -> bool {
+    let year = date.split(' ').nth(3).unwrap_or_default();
+    matches!(year.parse::<u16>(), Ok(1970..))
+}
+
+/// Checks the time of a signature against the network's time if this node's own clock is wrong,
+/// because `s3s` knows only that clock. A valid request that `s3s` would refuse gets 503.
+fn check_time_if_clock_is_wrong(request: &Request) -> Result<(), ApiError> {
+    const RETRY_SECONDS: u32 = 5;
+
+    let Some(WallTime(own_time)) = request.service.wrong_clock() else {
         return Ok(());
     };
-    let now = request.service.now().0;
-    let skew = MAX_SKEW.as_secs() * 1000;
-    let number = |name| {
-        request
-            .parameter(name)?
-            .parse::<u64>()
-            .ok()
-            .map(|seconds| seconds.saturating_mul(1000))
+    let WallTime(network_time) = request.service.now();
+    let Some(period) = validity_period(request, network_time) else {
+        return Ok(());
     };
-    let is_signed_in_header = request
-        .header("authorization")
-        .is_some_and(|text| text.starts_with("AWS4"));
-    let period = if request.parameter("Signature").is_some() {
-        number("Expires").map(|until| 0..=until)
-    } else if request.parameter("X-Amz-Signature").is_some() {
-        let date = request
-            .parameter("X-Amz-Date")
-            .and_then(parse_date)
-            .zip(number("X-Amz-Expires"));
-        date.map(|(date, life)| date.saturating_sub(skew)..=date.saturating_add(life))
-    } else if is_signed_in_header {
-        request
-            .header("x-amz-date")
-            .and_then(parse_date)
-            .map(|date| date.saturating_sub(skew)..=date + skew)
-    } else {
-        // The date of a form is in its body.
-        is_form(&request.http).then(|| now.saturating_sub(skew)..=now + skew)
-    };
-    match period {
-        Some(period) if !period.contains(&now) && is_signed_in_header => Err(too_skewed()),
-        Some(period) if !period.contains(&now) => {
-            Err(api_error!(AccessDenied, "Request has expired"))
+
+    if !period.contains(&network_time) {
+        if has_v4_authorization(request) {
+            return Err(too_skewed());
         }
-        Some(period) if !period.contains(&clock.0) => Err(Error::Busy(
-            5,
-            "The clock of this node is wrong, so it cannot check signatures. Use another node."
-                .to_owned(),
-        )
-        .into()),
-        Some(_) | None => Ok(()),
+        return Err(api_error!(AccessDenied, "Request has expired"));
+    }
+    if !period.contains(&own_time) {
+        let message =
+            "The clock of this node is wrong, so it cannot check signatures. Use another node.";
+        return Err(Error::Busy(RETRY_SECONDS, message.to_owned()).into());
+    }
+    Ok(())
+}
+
+/// Returns when the signature of a request is valid, in milliseconds since 1970. Returns `None` if
+/// its dates are malformed, if it is a SigV2 header, or if there is no signature.
+fn validity_period(request: &Request, now: u64) -> Option<RangeInclusive<u64>> {
+    let skew = MAX_SKEW.as_secs() * 1000;
+    if is_presigned_v2(request) {
+        let expiry = number_parameter(request, "Expires")?.saturating_mul(1000);
+        Some(0..=expiry)
+    } else if is_presigned_v4(request) {
+        let date = parse_amz_date(request.parameter("X-Amz-Date")?)?;
+        let lifetime = number_parameter(request, "X-Amz-Expires")?.saturating_mul(1000);
+        Some(date.saturating_sub(skew)..=date.saturating_add(lifetime))
+    } else if has_v4_authorization(request) {
+        let date = parse_amz_date(request.header("x-amz-date")?)?;
+        Some(date.saturating_sub(skew)..=date + skew)
+    } else if is_form(&request.http) {
+        // The date of a form is in its body, so assume that it has just been signed.
+        Some(now.saturating_sub(skew)..=now + skew)
+    } else {
+        None
     }
 }
 
 /// Parses a date of the form `20261229T172600Z` into milliseconds since 1970.
-fn parse_date(text: &str) -> Option<u64> {
-    let [year, month, day_and_hour, minute, rest] =
-        [0..4, 4..6, 6..11, 11..13, 13..16].map(|range| text.get(range));
-    parse_rfc3339(&format!(
-        "{}-{}-{}:{}:{}",
-        year?, month?, day_and_hour?, minute?, rest?
-    ))
-    .map(|time| time.0)
+fn parse_amz_date(text: &str) -> Option<u64> {
+    let year = text.get(0..4)?;
+    let month = text.get(4..6)?;
+    let day_and_hour = text.get(6..11)?;
+    let minute = text.get(11..13)?;
+    let second_and_zone = text.get(13..16)?;
+    let WallTime(millis) = parse_rfc3339(&format!(
+        "{year}-{month}-{day_and_hour}:{minute}:{second_and_zone}"
+    ))?;
+    Some(millis)
 }
 
 fn too_skewed() -> ApiError {
@@ -300,75 +452,4 @@ fn too_skewed() -> ApiError {
         RequestTimeTooSkewed,
         "The request time differs from the node's time by more than 15 minutes. Check both clocks."
     )
-}
-
-/// Checks that a presigned SigV2 URL expires within a week. The URL does not say when it was
-/// signed.
-fn check_expiry(request: &Request) -> Result<(), ApiError> {
-    let latest = request.service.now().0 / 1000 + MAX_PRESIGNED + MAX_SKEW.as_secs();
-    match request
-        .parameter("Expires")
-        .and_then(|time| time.parse::<u64>().ok())
-    {
-        Some(time) if time <= latest => Ok(()),
-        _ => Err(api_error!(
-            AccessDenied,
-            "A presigned URL must expire within a week. Sign it for a shorter time."
-        )),
-    }
-}
-
-/// Checks that a signature of version 4 covers all of S3's headers, and `Host`, which may name the
-/// bucket.
-fn check_signed(request: &Request, signed: &str) -> Result<(), ApiError> {
-    let mut covered = BTreeSet::new();
-    if !signed.split(';').all(|name| covered.insert(name)) {
-        return Err(api_error!(
-            AuthorizationHeaderMalformed,
-            "SignedHeaders must not list a header more than once."
-        ));
-    }
-    let names = request.http.headers().keys().map(|name| name.as_str());
-    let needed = names.filter(|name| {
-        name.starts_with("x-amz-")
-            && !name.starts_with("x-amz-cf-")
-            && *name != "x-amz-content-sha256"
-    });
-    match needed.chain(["host"]).find(|name| !covered.contains(name)) {
-        Some(name) => Err(api_error!(
-            AccessDenied,
-            "The signature does not cover the header {name}."
-        )),
-        None => Ok(()),
-    }
-}
-
-/// Checks the date of a request with a signature of version 2.
-fn check_date(request: &Request) -> Result<(), ApiError> {
-    let text = request
-        .header("x-amz-date")
-        .or_else(|| request.header("date"))
-        .unwrap_or_default();
-    let date = httpdate::parse_http_date(&text.replace("+0000", "GMT").replace("UTC", "GMT"));
-    // A date with the wrong day of the week is a wrong time, rather than none.
-    let has_year = text
-        .split(' ')
-        .nth(3)
-        .and_then(|year| year.parse::<u16>().ok())
-        .is_some_and(|year| year >= 1970);
-    let date = date.ok().or(has_year.then_some(UNIX_EPOCH));
-    let date = date.ok_or_else(|| {
-        api_error!(
-            AccessDenied,
-            "A signed request needs a valid Date or x-amz-date header."
-        )
-    })?;
-    let skew = whole_seconds(request.service.now())
-        .duration_since(date)
-        .unwrap_or_else(|ahead| ahead.duration());
-    if skew <= MAX_SKEW {
-        Ok(())
-    } else {
-        Err(too_skewed())
-    }
 }

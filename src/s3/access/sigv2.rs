@@ -22,7 +22,8 @@ use crate::request::Request;
 
 /// The query parameters that a signature covers, in the order in which it covers them. `s3s` must
 /// use the same ones.
-const SIGNED_PARAMETERS: &str = "accelerate acl analytics cors defaultObjectAcl delete inventory lifecycle location logging \
+const SIGNED_PARAMETERS: &str = "\
+     accelerate acl analytics cors defaultObjectAcl delete inventory lifecycle location logging \
      metrics notification object-lock partNumber policy replication requestPayment \
      response-cache-control response-content-disposition response-content-encoding \
      response-content-language response-content-type response-expires restore select select-type \
@@ -38,30 +39,37 @@ struct Signature<'a> {
 }
 
 impl<'a> Signature<'a> {
-    /// `None` if the request does not claim to have a signature of this version.
+    /// Reads the signature of a request. Returns `None` if the request has no SigV2 signature.
     fn of(request: &'a Request) -> Result<Option<Self>, ApiError> {
         if let Some(value) = request.parameter("Signature") {
-            let key_id = request.parameter("AWSAccessKeyId");
-            let key_id = key_id.ok_or_else(|| {
-                api_error!(
-                    InvalidRequest,
-                    "A presigned URL needs the parameter AWSAccessKeyId."
-                )
-            })?;
-            // Some clients escape the signature twice.
-            let value = percent_decode_str(value).decode_utf8_lossy().into_owned();
-            return Ok(Some(Self {
-                key_id,
-                value,
-                time: request.parameter("Expires").unwrap_or_default(),
-            }));
+            return Self::of_presigned_url(request, value).map(Some);
         }
-        let Some(credential) = request
-            .header("authorization")
-            .and_then(|text| text.strip_prefix("AWS "))
-        else {
-            return Ok(None);
+        let authorization = request.header("authorization").unwrap_or_default();
+        match authorization.strip_prefix("AWS ") {
+            Some(credential) => Self::of_header(request, credential).map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Reads the signature of a presigned URL whose parameter `Signature` has that value.
+    fn of_presigned_url(request: &'a Request, value: &str) -> Result<Self, ApiError> {
+        let Some(key_id) = request.parameter("AWSAccessKeyId") else {
+            return Err(api_error!(
+                InvalidRequest,
+                "A presigned URL needs the parameter AWSAccessKeyId."
+            ));
         };
+        Ok(Self {
+            key_id,
+            // Some clients escape the signature twice.
+            value: percent_decode_str(value).decode_utf8_lossy().into_owned(),
+            time: request.parameter("Expires").unwrap_or_default(),
+        })
+    }
+
+    /// Reads the signature of a request whose `Authorization` header is `AWS ` and then
+    /// `credential`.
+    fn of_header(request: &'a Request, credential: &'a str) -> Result<Self, ApiError> {
         let Some((key_id, value)) = credential.split_once(':') else {
             return Err(api_error!(
                 InvalidArgument,
@@ -73,16 +81,16 @@ impl<'a> Signature<'a> {
         } else {
             request.header("date").unwrap_or_default()
         };
-        Ok(Some(Self {
+        Ok(Self {
             key_id,
             value: value.to_owned(),
             time,
-        }))
+        })
     }
 }
 
-/// Verifies the SigV2 signature of a request, if it has one. Returns the path that `s3s` must be
-/// given.
+/// Verifies the SigV2 signature of a request, if it has one. Returns the path as the client has
+/// signed it, because `s3s` verifies the signature again.
 pub(crate) async fn verify(access: &AccessCheck) -> Result<String, ApiError> {
     let request = &access.request;
     let path = request.http.path();
@@ -90,28 +98,34 @@ pub(crate) async fn verify(access: &AccessCheck) -> Result<String, ApiError> {
         return Ok(path.to_owned());
     };
     let secret = Box::pin(access.secret_of(signature.key_id)).await?;
-    let mut spellings = vec![path.to_owned()];
+
     // boto3 signs the path of a bucket with a final slash, but sends it without. Both mean the
     // same.
-    if path.len() > 1 && path.matches('/').count() == 1 && bucket_in_host(&request.http).is_none() {
+    let mut spellings = vec![path.to_owned()];
+    let is_one_segment = path.len() > 1 && path.matches('/').count() == 1;
+    if is_one_segment && bucket_in_host(&request.http).is_none() {
         spellings.push(format!("{path}/"));
     }
-    let is_signed = |path: &String| {
-        sign(&secret, &string_to_sign(request, signature.time, path)).matches(&signature.value)
-    };
-    spellings
-        .into_iter()
-        .find(is_signed)
-        .ok_or_else(ApiError::wrong_signature)
+
+    for spelling in spellings {
+        let expected = sign(&secret, &string_to_sign(request, signature.time, &spelling));
+        if expected.matches(&signature.value) {
+            return Ok(spelling);
+        }
+    }
+    Err(ApiError::wrong_signature())
 }
 
-/// The signature of a text. A [`Secret`] can only be compared in constant time.
+/// Computes the SigV2 signature of a text. It is returned as a [`Secret`], which can only be
+/// compared in constant time.
 pub(crate) fn sign(secret: &SecretKey, text: &str) -> Secret {
     let mac = Hmac::<sha1::Sha1>::new_from_slice(secret.expose().as_bytes())
         .expect("HMAC takes keys of any length");
     Secret::new(STANDARD.encode(mac.chain_update(text).finalize().into_bytes()))
 }
 
+/// Returns the text that a SigV2 signature covers: the method, two standard headers, the time, the
+/// sorted `x-amz-` headers and the resource, each on its own line.
 fn string_to_sign(request: &Request, time: &str, path: &str) -> String {
     let mut lines = vec![
         request.http.method().to_string(),
@@ -122,6 +136,7 @@ fn string_to_sign(request: &Request, time: &str, path: &str) -> String {
             .to_owned(),
         time.to_owned(),
     ];
+
     let headers = request.http.headers();
     let names: BTreeSet<&str> = headers
         .keys()
@@ -136,16 +151,19 @@ fn string_to_sign(request: &Request, time: &str, path: &str) -> String {
             .collect();
         lines.push(format!("{name}:{}", values.join(",")));
     }
+
     lines.push(canonical_resource(request, path));
     lines.join("\n")
 }
 
-/// The bucket, the key and the signed parameters of a request.
+/// Returns the resource as SigV2 signs it: the bucket, the key, and those of the
+/// [`SIGNED_PARAMETERS`] that the request has.
 fn canonical_resource(request: &Request, path: &str) -> String {
     let mut resource = match bucket_in_host(&request.http) {
         Some(bucket) => format!("/{bucket}{path}"),
         None => path.to_owned(),
     };
+
     let mut separator = '?';
     for name in SIGNED_PARAMETERS.split(' ') {
         let Some(value) = request.parameter(name) else {

@@ -6,11 +6,11 @@
 use quick_xml::Reader;
 use quick_xml::events::Event;
 
-use super::{Parameter, Parameters, Place, all, unsupported};
+use super::{Parameter, Parameters, Place, unsupported, with_common};
 use crate::errors::{ApiError, api_error};
 
-/// How the names of the elements end that hold a number.
-const NUMBERS: [&str; 8] = [
+/// The endings of the names of all elements that hold a number.
+const NUMBER_SUFFIXES: [&str; 8] = [
     "Days",
     "Initiation",
     "Number",
@@ -24,51 +24,41 @@ const NUMBERS: [&str; 8] = [
 /// Refuses a document with anything but the declared elements. `s3s` checks the name of its root
 /// element.
 pub(crate) fn check(xml: &[u8], parameters: Parameters) -> Result<(), ApiError> {
-    let declared: Vec<&Parameter> = all(parameters)
+    let declared: Vec<&Parameter> = with_common(parameters)
         .filter(|parameter| parameter.place == Place::Element)
         .collect();
     let mut reader = Reader::from_reader(xml);
     reader.config_mut().expand_empty_elements = true;
+
     // The paths of the open elements. That of the root element is empty. An unknown path ends the
     // loop, so they are few.
-    let mut open: Vec<String> = Vec::new();
+    let mut open_paths: Vec<String> = Vec::new();
     // The text since the last tag, with its references still escaped.
     let mut text = String::new();
     loop {
-        match reader
-            .read_event()
-            .map_err(|_| api_error!(MalformedXML, "The request body is not well-formed XML."))?
-        {
+        let Ok(event) = reader.read_event() else {
+            return Err(api_error!(
+                MalformedXML,
+                "The request body is not well-formed XML."
+            ));
+        };
+        match event {
             Event::Start(tag) => {
-                if !open.is_empty() {
+                let mut path = String::new();
+                if let Some(parent) = open_paths.last() {
                     check_blank(&text)?;
+                    let name = String::from_utf8_lossy(tag.name().into_inner());
+                    path = child_path(&declared, parent, &name)?;
                 }
-                let name = String::from_utf8_lossy(tag.name().into_inner());
-                let path = match open.last().map(String::as_str) {
-                    None => String::new(),
-                    Some("") => name.into_owned(),
-                    Some(parent) => format!("{parent}/{name}"),
-                };
-                if !open.is_empty()
-                    && !declared
-                        .iter()
-                        .any(|element| is_within(element.name, &path))
-                {
-                    return Err(unsupported("XML element", &path));
-                }
-                open.push(path);
+                open_paths.push(path);
                 text.clear();
             }
             Event::End(_) => {
-                let path = open.pop().unwrap_or_default();
-                check_number(&path, &text)?;
-                match declared.iter().find(|element| element.name == path) {
-                    Some(element) => element.check_value(&text)?,
-                    None => check_blank(&text)?,
-                }
+                let path = open_paths.pop().unwrap_or_default();
+                check_text(&declared, &path, &text)?;
                 text.clear();
             }
-            Event::Text(piece) => text.push_str(&String::from_utf8_lossy(&piece)),
+            Event::Text(bytes) => text.push_str(&String::from_utf8_lossy(&bytes)),
             Event::GeneralRef(name) => text.extend(["&", &String::from_utf8_lossy(&name), ";"]),
             Event::CData(_) => {
                 return Err(api_error!(
@@ -86,21 +76,47 @@ pub(crate) fn check(xml: &[u8], parameters: Parameters) -> Result<(), ApiError> 
     }
 }
 
-/// `s3s` reads a number up to its first other character, so `1 000` days would be one day.
-fn check_number(path: &str, text: &str) -> Result<(), ApiError> {
-    if NUMBERS.iter().any(|ending| path.ends_with(ending)) && text.trim().parse::<i64>().is_err() {
-        return Err(api_error!(MalformedXML, "{path} must be a whole number."));
+/// Returns the path of the element `name` inside `parent`. Fails unless that element is declared,
+/// or contains one that is.
+fn child_path(declared: &[&Parameter], parent: &str, name: &str) -> Result<String, ApiError> {
+    let path = if parent.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{parent}/{name}")
+    };
+    if declared
+        .iter()
+        .any(|element| is_within(element.name, &path))
+    {
+        Ok(path)
+    } else {
+        Err(unsupported("XML element", &path))
     }
-    Ok(())
 }
 
-/// Whether `path` is `ancestor`, or is below it.
+/// Checks the text before the end tag of the element at `path`. A declared element must have a
+/// supported value. Any other element only groups its children, so it must have no text.
+fn check_text(declared: &[&Parameter], path: &str, text: &str) -> Result<(), ApiError> {
+    // `s3s` reads a number up to its first other character, so `1 000` days would be one day.
+    let holds_number = NUMBER_SUFFIXES.iter().any(|suffix| path.ends_with(suffix));
+    if holds_number && text.trim().parse::<i64>().is_err() {
+        return Err(api_error!(MalformedXML, "{path} must be a whole number."));
+    }
+
+    match declared.iter().find(|element| element.name == path) {
+        Some(element) => element.check_value(text),
+        None => check_blank(text),
+    }
+}
+
+/// Returns whether `path` is `ancestor`, or is below it.
 fn is_within(path: &str, ancestor: &str) -> bool {
     path.strip_prefix(ancestor)
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Checks text that stands where only elements belong. Some encoders escape the line breaks there.
+/// Checks that the text between elements is only white space. Some encoders escape the line breaks
+/// there.
 fn check_blank(text: &str) -> Result<(), ApiError> {
     if quick_xml::escape::unescape(text).is_ok_and(|text| text.trim().is_empty()) {
         Ok(())

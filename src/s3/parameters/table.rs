@@ -15,7 +15,7 @@ use super::{Parameter, Parameters, Place};
 use crate::REGION;
 use crate::buckets::lifecycle::TRANSITION_MINIMUM;
 
-/// An operation that is not listed has only the [`COMMON`] parameters.
+/// The parameters of each operation. One that is not listed has only the [`COMMON`] parameters.
 const TABLE: &[(&str, Parameters)] = &[
     (
         "ListBuckets",
@@ -543,7 +543,7 @@ const PARTS: &[Parameter] = &[
     element("Part/ChecksumXXHASH128"),
 ];
 
-/// The parameters of an operation, apart from the common ones.
+/// Returns the parameters of an operation, apart from the common ones.
 pub(crate) fn of(operation: &str) -> Parameters {
     TABLE
         .iter()
@@ -551,23 +551,26 @@ pub(crate) fn of(operation: &str) -> Parameters {
         .map_or(&[], |(_, parameters)| parameters)
 }
 
-/// Whether any operation of S3 has that name in its query, whatever its case.
+/// Returns whether any operation of S3 has that name in its query, in upper or lower case.
 pub(crate) fn has_query_word(name: &str) -> bool {
     static WORDS: LazyLock<BTreeSet<String>> = LazyLock::new(|| {
-        let declared = TABLE
-            .iter()
-            .flat_map(|(_, parameters)| parameters.iter().copied().flatten());
-        let words = declared
-            .filter(|parameter| parameter.place == Place::Query)
-            .map(|parameter| parameter.name);
-        words
-            .chain(OTHER_WORDS.split(' '))
+        let mut words: BTreeSet<String> = OTHER_WORDS
+            .split(' ')
             .map(str::to_ascii_lowercase)
-            .collect()
+            .collect();
+        for (_, groups) in TABLE {
+            for parameter in groups.iter().copied().flatten() {
+                if parameter.place == Place::Query {
+                    words.insert(parameter.name.to_ascii_lowercase());
+                }
+            }
+        }
+        words
     });
     WORDS.contains(&name.to_ascii_lowercase())
 }
 
+/// Declares a query parameter.
 const fn query(name: &'static str) -> Parameter {
     Parameter {
         place: Place::Query,
@@ -576,6 +579,7 @@ const fn query(name: &'static str) -> Parameter {
     }
 }
 
+/// Declares a header that must not be moved into the query.
 const fn header(name: &'static str) -> Parameter {
     Parameter {
         place: Place::Header,
@@ -584,6 +588,7 @@ const fn header(name: &'static str) -> Parameter {
     }
 }
 
+/// Declares a header that may also be in the query of a presigned URL.
 const fn header_or_query(name: &'static str) -> Parameter {
     Parameter {
         place: Place::HeaderOrQuery,
@@ -592,6 +597,7 @@ const fn header_or_query(name: &'static str) -> Parameter {
     }
 }
 
+/// Declares a header or a query parameter that is accepted, but that nothing reads.
 const fn no_effect(name: &'static str) -> Parameter {
     Parameter {
         place: Place::Anywhere,
@@ -600,6 +606,7 @@ const fn no_effect(name: &'static str) -> Parameter {
     }
 }
 
+/// Declares an XML element by its path below the root element.
 const fn element(path: &'static str) -> Parameter {
     Parameter {
         place: Place::Element,
@@ -609,7 +616,7 @@ const fn element(path: &'static str) -> Parameter {
 }
 
 impl Parameter {
-    /// Refuses all other values.
+    /// Restricts the parameter to these values, and the empty one.
     const fn only(self, values: &'static [&'static str]) -> Self {
         Self {
             values: Some(values),
