@@ -6,59 +6,66 @@
 
 use gossip_cdn_protocol::model::object::checksum::{Algorithm, Checksum};
 
-/// How many algorithms have a field. The last of them is SHA-256.
+/// How many algorithms have a field.
 const FIELDS: usize = 5;
+/// The index of the field of SHA-256.
+const SHA256_FIELD: usize = FIELDS - 1;
 const START: &str = "<ChecksumSHA256>";
 const END: &str = "</ChecksumSHA256>";
 
-/// The values of the five fields, in the order of [`Algorithm::ALL`].
+/// Returns the five checksum fields of `s3s`, in the order of [`Algorithm::ALL`]. At most one is
+/// set.
 pub(crate) fn of(checksum: Option<&Checksum>) -> [Option<String>; FIELDS] {
     let mut fields = [const { None }; FIELDS];
-    if let Some(checksum) = checksum {
-        match Algorithm::ALL[..FIELDS]
-            .iter()
-            .position(|known| *known == checksum.algorithm)
-        {
-            Some(index) => fields[index] = Some(checksum.to_string()),
-            None => fields[FIELDS - 1] = Some(format!("{}:{checksum}", checksum.algorithm.name())),
-        }
+    let Some(checksum) = checksum else {
+        return fields;
+    };
+
+    let own_field = Algorithm::ALL[..FIELDS]
+        .iter()
+        .position(|algorithm| *algorithm == checksum.algorithm);
+    match own_field {
+        Some(index) => fields[index] = Some(checksum.to_string()),
+        None => fields[SHA256_FIELD] = Some(format!("{}:{checksum}", checksum.algorithm.name())),
     }
     fields
 }
 
-/// The algorithm and the text of a newer checksum in the field of SHA-256.
-fn newer(field: &str) -> Option<(Algorithm, &str)> {
-    let (name, text) = field.split_once(':')?;
-    Some((
-        Algorithm::ALL
-            .into_iter()
-            .find(|known| known.name() == name)?,
-        text,
-    ))
+/// Splits the field of SHA-256 into the algorithm and the value of a newer checksum. Returns `None`
+/// if the field has a real SHA-256.
+fn parse_newer(field: &str) -> Option<(Algorithm, &str)> {
+    let (name, value) = field.split_once(':')?;
+    let algorithm = Algorithm::ALL
+        .into_iter()
+        .find(|algorithm| algorithm.name() == name)?;
+    Some((algorithm, value))
 }
 
-/// A header of `s3s`, as the client gets it.
+/// Moves a newer checksum from the SHA-256 header that `s3s` has written into its own header.
+/// Returns any other header unchanged.
 pub(crate) fn outgoing_header<'a>(name: &'a str, value: &'a [u8]) -> (&'a str, &'a [u8]) {
-    let found = if name == Algorithm::Sha256.header() {
-        str::from_utf8(value).ok().and_then(newer)
-    } else {
-        None
-    };
-    found.map_or((name, value), |(algorithm, text)| {
-        (algorithm.header(), text.as_bytes())
-    })
+    if name == Algorithm::Sha256.header()
+        && let Ok(field) = str::from_utf8(value)
+        && let Some((algorithm, checksum)) = parse_newer(field)
+    {
+        return (algorithm.header(), checksum.as_bytes());
+    }
+    (name, value)
 }
 
-/// The XML of `s3s`, as the client gets it; `None` if it needs no change.
+/// Moves the newer checksums from the SHA-256 elements that `s3s` has written into their own
+/// elements. Returns `None` if the XML has no SHA-256 element.
 pub(crate) fn outgoing_xml(xml: &[u8]) -> Option<String> {
-    let (before, rest) = str::from_utf8(xml).ok()?.split_once(START)?;
-    let mut changed = before.to_owned();
+    let (beginning, rest) = str::from_utf8(xml).ok()?.split_once(START)?;
+    let mut converted = beginning.to_owned();
+    // Each section has the text of one SHA-256 element, its end tag, and the XML up to the next.
     for section in rest.split(START) {
-        let (field, after) = section.split_once(END)?;
-        let (algorithm, text) = newer(field).unwrap_or((Algorithm::Sha256, field));
-        changed += &format!("<Checksum{0}>{text}</Checksum{0}>{after}", algorithm.name());
+        let (field, following) = section.split_once(END)?;
+        let (algorithm, value) = parse_newer(field).unwrap_or((Algorithm::Sha256, field));
+        let name = algorithm.name();
+        converted += &format!("<Checksum{name}>{value}</Checksum{name}>{following}");
     }
-    Some(changed)
+    Some(converted)
 }
 
 /// Moves the newer checksums in a client's XML into the element of SHA-256, so that `s3s` can parse

@@ -10,6 +10,7 @@ use twox_hash::{XxHash3_64, XxHash3_128, XxHash64};
 /// Computes one checksum, or none.
 pub(crate) struct Checksummer(Option<(Algorithm, Box<dyn Hasher>)>);
 
+/// What the hashers of all libraries can do.
 trait Hasher {
     fn update(&mut self, bytes: &[u8]);
     fn finish(self: Box<Self>) -> Vec<u8>;
@@ -32,6 +33,7 @@ impl<T> Hasher for Adapter<T> {
     }
 }
 
+/// Makes a [`Hasher`] from a library's state type and its two functions.
 fn adapt<T: Default + 'static>(
     update: fn(&mut T, &[u8]),
     finish: fn(T) -> Vec<u8>,
@@ -43,10 +45,13 @@ fn adapt<T: Default + 'static>(
     })
 }
 
+/// Returns a [`Hasher`] for an algorithm that `s3s` implements.
 fn of_s3s<T: crypto::Checksum + Default + 'static>() -> Box<dyn Hasher> {
     adapt(T::update, |state| state.finalize().as_ref().to_vec())
 }
 
+/// Returns a new hasher for an algorithm. The digest of an xxHash is its number in big-endian
+/// order.
 fn hasher(algorithm: Algorithm) -> Box<dyn Hasher> {
     match algorithm {
         Algorithm::Crc32 => of_s3s::<crypto::Crc32>(),
@@ -82,7 +87,7 @@ impl Checksummer {
         }
     }
 
-    /// The checksum, if there is an algorithm.
+    /// Returns the checksum, or `None` if there is no algorithm.
     pub(crate) fn finish(self) -> Option<Checksum> {
         self.0
             .map(|(algorithm, hasher)| Checksum::new(algorithm, Digest(hasher.finish())))

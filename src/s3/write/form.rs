@@ -289,15 +289,17 @@ fn success_response(
         return response.finish();
     }
 
-    response.content_type("application/xml").body(format!(
-        "<?xml version=\"1.0\" \
-         encoding=\"UTF-8\"?><PostResponse><Location>{}</Location><Bucket>{}</Bucket><Key>{}</\
-         Key><ETag>{}</ETag></PostResponse>",
-        Text(&location),
-        Text(bucket),
-        Text(key),
-        Text(&etag)
-    ))
+    let mut xml = String::from(r#"<?xml version="1.0" encoding="UTF-8"?><PostResponse>"#);
+    for (name, text) in [
+        ("Location", location.as_str()),
+        ("Bucket", bucket),
+        ("Key", key),
+        ("ETag", &etag),
+    ] {
+        xml += &format!("<{name}>{}</{name}>", Text(text));
+    }
+    xml += "</PostResponse>";
+    response.content_type("application/xml").body(xml)
 }
 
 /// Appends the bucket, the key and the entity tag of the new object to the query of `url`.
