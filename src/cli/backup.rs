@@ -70,13 +70,13 @@ pub struct DownloadArgs {
     region: Region,
 }
 
-/// The place of a backup, if it is at another S3 server.
-pub fn backup_url(place: &Path) -> Option<&str> {
-    place.to_str().filter(|text| text.contains("://"))
+/// Returns the location of a backup as a URL, or `None` if the location is a local folder.
+pub fn backup_url(location: &Path) -> Option<&str> {
+    location.to_str().filter(|text| text.contains("://"))
 }
 
-/// Downloads and decrypts the backup at `url`, or the one before it, into a folder from which it
-/// can be restored.
+/// Downloads and decrypts the backup at `url` into `dir`, from where it can be restored. With
+/// `is_previous`, downloads the earlier backup that is kept while later runs are incomplete.
 #[cfg_attr(
     not(feature = "remote-backup"),
     expect(unused_variables, reason = "it only refuses")
@@ -88,7 +88,10 @@ pub async fn download_backup(
     dir: &Path,
 ) -> Result<(), CommandError> {
     cfg_select! {
-        feature = "remote-backup" => Box::pin(download::run(&Screen::new(false), url, arguments, is_previous, dir)).await,
+        feature = "remote-backup" => {
+            let screen = Screen::new(false);
+            Box::pin(download::run(&screen, url, arguments, is_previous, dir)).await
+        }
         _ => Err(not_built()),
     }
 }
@@ -104,7 +107,7 @@ fn not_built() -> CommandError {
 
 pub(crate) async fn run(screen: &Screen, arguments: BackupArgs) -> Outcome {
     if backup_url(&arguments.destination).is_none() {
-        return to_folder(screen, arguments).await;
+        return back_up_to_folder(screen, arguments).await;
     }
     cfg_select! {
         feature = "remote-backup" => Box::pin(upload::run(screen, arguments)).await,
@@ -112,7 +115,8 @@ pub(crate) async fn run(screen: &Screen, arguments: BackupArgs) -> Outcome {
     }
 }
 
-async fn to_folder(screen: &Screen, arguments: BackupArgs) -> Outcome {
+/// Copies the node into a local folder. Transfers only the pieces that the folder lacks.
+async fn back_up_to_folder(screen: &Screen, arguments: BackupArgs) -> Outcome {
     let BackupArgs {
         destination: dir,
         recipients,
@@ -128,43 +132,42 @@ async fn to_folder(screen: &Screen, arguments: BackupArgs) -> Outcome {
                 .to_owned(),
         ));
     }
+
     let client = connection.owner().await?;
-    let node = printable(&client.json::<StatusResponse>("/-/status").await?.id);
+    let status: StatusResponse = client.json("/-/status").await?;
     let mut folder = BackupFolder::open(&dir)?;
-    let check_node = |folder: &BackupFolder, node: &str| {
-        if replace {
-            Ok(())
-        } else {
-            folder.check_node(node)
-        }
-    };
-    check_node(&folder, &node)?;
+    if !replace {
+        folder.check_node(&printable(&status.id))?;
+    }
     if verify {
+        let damaged = folder.verify(screen);
         screen.note(&format!(
             "verified the existing backup, and found {}",
-            counted(folder.verify(screen) as u64, "damaged piece")
+            counted(damaged as u64, "damaged piece")
         ));
     }
-    let response = ask(&client, local, &folder.held).await?;
-    let received = receive(screen, response, async |frame| folder.take(frame)).await;
-    // The next run can use the pieces that have arrived, even if this one has failed.
-    let manifest = folder.store_staged().and(received).map_err(|error| {
+
+    let response = request_backup(&client, local, &folder.existing).await?;
+    let received = receive_frames(screen, response, async |frame| folder.write_frame(frame)).await;
+    // The next run can use the pieces that have arrived, even if this run has failed.
+    let mut manifest = folder.store_staged().and(received).map_err(|error| {
         CommandError::Failed(format!(
             "{error}; the backup in {} is as it was before, and the next run will resume",
             dir.display()
         ))
     })?;
-    // A load balancer may have chosen another node for the second request.
-    check_node(&folder, &manifest.node.to_string())?;
-    let manifest = Manifest {
-        unreadable: manifest.unreadable + folder.rejected,
-        ..manifest
-    };
+
+    if !replace {
+        // A load balancer may have chosen another node for the second request.
+        folder.check_node(&manifest.node.to_string())?;
+    }
+    manifest.unreadable += folder.rejected;
     folder.commit(&manifest)?;
     report(screen, &dir, &manifest, folder.copied)
 }
 
-fn report(screen: &Screen, place: &Path, manifest: &Manifest, copied: u64) -> Outcome {
+/// Prints the summary of a finished backup, and reports what the backup lacks.
+fn report(screen: &Screen, location: &Path, manifest: &Manifest, copied: u64) -> Outcome {
     let Manifest {
         name,
         node,
@@ -176,42 +179,45 @@ fn report(screen: &Screen, place: &Path, manifest: &Manifest, copied: u64) -> Ou
         ..
     } = manifest;
     let result = json!({
-        "node": node, "time": time, "files": files, "copied_bytes": copied,
-        "skipped": skipped, "unreadable": unreadable, "is_current": is_current,
+        "node": node,
+        "time": time,
+        "files": files,
+        "copied_bytes": copied,
+        "skipped": skipped,
+        "unreadable": unreadable,
+        "is_current": is_current,
     });
     screen.show(&result, "")?;
+
     let name = printable(name);
     let time = printable(time);
     let copied = HumanBytes(copied);
     screen.note(&format!(
         "{} holds {name} (node {node}) as of {time}, with {files} files and buckets; {copied} \
          were copied",
-        place.display()
+        location.display()
     ));
     report_gaps(screen, manifest)
 }
 
-/// Asks the node for a backup without the pieces that are `held` already.
-async fn ask(
+/// Requests a backup from the node. The node omits the `existing` pieces, and with `is_local` also
+/// the contents that only other nodes have.
+async fn request_backup(
     client: &Client,
     is_local: bool,
-    held: &BTreeSet<ContentHash>,
+    existing: &BTreeSet<ContentHash>,
 ) -> Result<ClientResponse, CommandError> {
-    let hashes = Vec::from_iter(held.iter().flat_map(|hash| hash.0));
-    client
-        .success(
-            client
-                .write(Method::POST, &format!("/-/backup?local={is_local}"))
-                .send_body(hashes),
-        )
-        .await
+    let concatenated_hashes: Vec<u8> = existing.iter().flat_map(|hash| hash.0).collect();
+    let request = client.write(Method::POST, &format!("/-/backup?local={is_local}"));
+    client.success(request.send_body(concatenated_hashes)).await
 }
 
-/// Passes on all frames but the last.
-async fn receive(
+/// Reads the node's response, and passes each frame with contents to `write_frame`. Returns the
+/// manifest from the final frame.
+async fn receive_frames(
     screen: &Screen,
     mut response: ClientResponse,
-    mut take: impl AsyncFnMut(Frame) -> Result<(), CommandError>,
+    mut write_frame: impl AsyncFnMut(Frame) -> Result<(), CommandError>,
 ) -> Result<Manifest, CommandError> {
     let bar = screen.bar("backup", None);
     let mut buffer = BytesMut::new();
@@ -223,7 +229,7 @@ async fn receive(
         while let Some(frame) = Frame::decode(&mut buffer).map_err(invalid)? {
             match frame {
                 Frame::Data(_) | Frame::Piece(_) | Frame::Discard | Frame::Keep(_) => {
-                    take(frame).await?
+                    write_frame(frame).await?
                 }
                 Frame::Failed(why) => {
                     return Err(CommandError::Failed(format!(
@@ -243,40 +249,33 @@ async fn receive(
     ))
 }
 
-/// Says what the backup lacks. It is a failure if the user did not ask for that.
-fn report_gaps(
-    screen: &Screen,
-    &Manifest {
-        skipped,
-        unreadable,
-        is_current,
-        ..
-    }: &Manifest,
-) -> Outcome {
-    if skipped > 0 {
+/// Prints what the backup lacks. Each gap counts as an error, except for the contents that the user
+/// has excluded with `--local`.
+fn report_gaps(screen: &Screen, manifest: &Manifest) -> Outcome {
+    if manifest.skipped > 0 {
         screen.note(&format!(
             "the contents of {} are only on other nodes; back up those nodes too, or omit --local",
-            counted(skipped, "file")
+            counted(manifest.skipped, "file")
         ));
     }
-    let outdated = (!is_current).then(|| {
-        "the node could not reach a majority of the voters, so the backup may lack recent writes; \
-         see `gossip-cdn doctor`"
-            .to_owned()
-    });
-    let incomplete = (unreadable > 0).then(|| {
-        format!(
+
+    let mut tally = Tally::default();
+    if !manifest.is_current {
+        let message = "the node could not reach a majority of the voters, so the backup may lack \
+                       recent writes; see `gossip-cdn doctor`";
+        screen.note(message);
+        tally.add(CommandError::Failed(message.to_owned()));
+    }
+    if manifest.unreadable > 0 {
+        let message = format!(
             "the backup lacks the contents of {}, which no live node could provide intact. If \
              they were overwritten meanwhile, run the command again; otherwise see `gossip-cdn ls \
              --lost` and `gossip-cdn data scrub`. Until a run is complete, nothing is removed \
              from the backup, and `gossip-cdn restore --previous` gives the backup from before",
-            counted(unreadable, "file")
-        )
-    });
-    let mut tally = Tally::default();
-    for gap in outdated.into_iter().chain(incomplete) {
-        screen.note(&gap);
-        tally.add(CommandError::Failed(gap));
+            counted(manifest.unreadable, "file")
+        );
+        screen.note(&message);
+        tally.add(CommandError::Failed(message));
     }
     Ok(tally)
 }
