@@ -92,24 +92,20 @@ pub(crate) async fn run(screen: &Screen, arguments: KeyArgs) -> Outcome {
         KeyCommand::Login(arguments) => login::login(screen, arguments).await,
         KeyCommand::Logout(arguments) => login::logout(screen, arguments),
         KeyCommand::Ls { connection } => {
-            let found: Verbatim<AccessKeysResponse> =
-                connection.admin().await?.json("/-/keys").await?;
-            screen
-                .show(&found.json, &rows(found.read.keys))
-                .map(|()| Tally::default())
+            let client = connection.admin().await?;
+            let response: Verbatim<AccessKeysResponse> = client.json("/-/keys").await?;
+            screen.show(&response.json, &key_table(response.read.keys))?;
+            Ok(Tally::default())
         }
         KeyCommand::Revoke { ids, connection } => {
-            delete(
-                screen,
-                &connection.admin().await?,
-                "/-/keys",
-                ids.iter().map(|id| escaped(id)),
-            )
-            .await
+            let client = connection.admin().await?;
+            let escaped_ids = ids.iter().map(|id| escaped(id));
+            delete(screen, &client, "/-/keys", escaped_ids).await
         }
     }
 }
 
+/// Issues an access key. Prints its id and its secret, unless the user has supplied them.
 async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
     let CreateArgs {
         name,
@@ -121,88 +117,95 @@ async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
         bytes,
         connection,
     } = arguments;
-    buckets.extend(
-        previews
-            .iter()
-            .map(|site| format!("{site}/{}", Series::Previews.prefix())),
-    );
-    let may = scope(may, &buckets);
-    KeyScope::parse(&may).map_err(|bad| CommandError::Usage(bad.to_string()))?;
-    let seconds = span.map(|span| span.0.as_secs());
-    let bytes = bytes.map(|size| size.0);
+    for site in &previews {
+        buckets.push(format!("{site}/{}", Series::Previews.prefix()));
+    }
+    let permissions = combine_permissions(may, &buckets);
+    KeyScope::parse(&permissions).map_err(|error| CommandError::Usage(error.to_string()))?;
+
     let client = connection.admin().await?;
-    let (id, secret) = given
-        .then(read_key)
-        .transpose()?
-        .map(|key| (key.id, key.secret))
-        .unzip();
-    let request = AccessKeyRequest {
+    let mut request = AccessKeyRequest {
         name: name.unwrap_or_default(),
-        may,
-        seconds,
+        may: permissions,
+        seconds: span.map(|span| span.0.as_secs()),
         until: None,
-        id,
-        secret,
-        bytes,
+        id: None,
+        secret: None,
+        bytes: bytes.map(|size| size.0),
     };
+    if given {
+        let supplied_key = read_key()?;
+        request.id = Some(supplied_key.id);
+        request.secret = Some(supplied_key.secret);
+    }
     let sent = client.write(Method::POST, "/-/keys").send_json(&request);
-    let key: Verbatim<AccessKeyResponse> =
-        client.parse(&collect(client.success(sent).await?).await?)?;
+    let body = collect(client.success(sent).await?).await?;
+    let key: Verbatim<AccessKeyResponse> = client.parse(&body)?;
+
     let id = printable(&key.read.id);
     let secret = printable(&key.read.secret.unwrap_or_default());
     let variables = format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}");
     screen.show(&key.json, if given { "" } else { &variables })?;
-    let once = if given {
+
+    let warning = if given {
         ""
     } else {
         "The secret is shown only once. "
     };
     screen.note(&format!(
-        "{once}The key (permissions: {}) is valid on all your nodes until {}. Use its id and its \
-         secret in S3 clients, `curl -u ID:SECRET`, the console or `gossip-cdn login`. To revoke \
-         it: gossip-cdn key revoke {id}",
+        "{warning}The key (permissions: {}) is valid on all your nodes until {}. Use its id and \
+         its secret in S3 clients, `curl -u ID:SECRET`, the console or `gossip-cdn login`. To \
+         revoke it: gossip-cdn key revoke {id}",
         printable(&key.read.may.join(" ")),
         printable(key.read.until.as_deref().unwrap_or("it is revoked"))
     ));
     Ok(Tally::default())
 }
 
-/// The permissions that `--may` and `--bucket` stand for together.
-fn scope(may: Vec<String>, buckets: &[String]) -> Vec<String> {
-    let (placed, mut unplaced): (Vec<_>, Vec<_>) = may
+/// Combines the values of `--may` and `--bucket` into permissions of the form `RIGHTS[:BUCKET]`.
+///
+/// A value of `--may` that names a bucket is kept as it is. The other values apply to each of
+/// `buckets`, or to everything if `buckets` is empty.
+fn combine_permissions(may: Vec<String>, buckets: &[String]) -> Vec<String> {
+    if may.is_empty() && buckets.is_empty() {
+        return vec![DEFAULT_RIGHTS.to_owned()];
+    }
+    let (with_bucket, without_bucket): (Vec<_>, Vec<_>) = may
         .into_iter()
         .partition(|permission| permission.contains(':'));
-    if unplaced.is_empty() && (placed.is_empty() || !buckets.is_empty()) {
-        unplaced.push(DEFAULT_RIGHTS.to_owned());
+    if buckets.is_empty() {
+        return [without_bucket, with_bucket].concat();
     }
-    if !buckets.is_empty() {
-        unplaced = buckets
-            .iter()
-            .map(|bucket| format!("{}:{bucket}", unplaced.join(",")))
-            .collect();
-    }
-    [unplaced, placed].concat()
+
+    let rights = if without_bucket.is_empty() {
+        DEFAULT_RIGHTS.to_owned()
+    } else {
+        without_bucket.join(",")
+    };
+    let mut permissions: Vec<String> = buckets
+        .iter()
+        .map(|bucket| format!("{rights}:{bucket}"))
+        .collect();
+    permissions.extend(with_bucket);
+    permissions
 }
 
-fn rows(keys: Vec<AccessKeyResponse>) -> String {
-    let mut rows = vec![
-        ["ID", "NAME", "MAY", "UNTIL", "STATE", "USED"]
-            .map(String::from)
-            .to_vec(),
-    ];
+/// Formats access keys as the table that `key ls` prints.
+fn key_table(keys: Vec<AccessKeyResponse>) -> String {
+    let heading = ["ID", "NAME", "MAY", "UNTIL", "STATE", "USED"];
+    let mut rows = vec![heading.map(String::from).to_vec()];
     for key in keys {
-        let used = key
-            .used
-            .zip(key.bytes)
-            .map(|(used, most)| format!("{} of {}", bytes(used), bytes(most)));
-        let until = key.until.unwrap_or_else(|| "-".to_owned());
+        let usage = match (key.used, key.bytes) {
+            (Some(used), Some(limit)) => format!("{} of {}", bytes(used), bytes(limit)),
+            _ => String::new(),
+        };
         rows.push(vec![
             key.id,
             key.name,
             key.may.join(" "),
-            until,
+            key.until.unwrap_or_else(|| "-".to_owned()),
             key.state.name().to_owned(),
-            used.unwrap_or_default(),
+            usage,
         ]);
     }
     table(&rows)
@@ -232,7 +235,7 @@ mod tests {
             ("metrics read:app", "", "metrics read:app"),
         ] {
             assert_eq!(
-                scope(words(may), &words(buckets)),
+                combine_permissions(words(may), &words(buckets)),
                 words(expected),
                 "--may {may} --bucket {buckets}"
             );

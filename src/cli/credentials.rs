@@ -3,7 +3,8 @@
 //! The first of these keys is used:
 //!
 //! 1. `GOSSIP_CDN_KEY`;
-//! 2. the key that `login` saved for the node, unless the command needs the admin key and 4 has it;
+//! 2. the key that `login` saved for the node, unless the command needs the admin key and that key
+//!    can be read (see 4);
 //! 3. an issued key in the AWS variables, unless the command manages the node ([`Purpose`]);
 //! 4. the admin key, if the node runs on this machine and this user can read the file;
 //! 5. the root key in `GOSSIP_CDN_ROOT_KEY` and `GOSSIP_CDN_ROOT_SECRET`, or else any key in the
@@ -39,7 +40,7 @@ use super::screen::printable;
 /// How the ids of AWS's own keys begin.
 const AWS_PREFIXES: [&str; 2] = ["AKIA", "ASIA"];
 /// How long a node may take to answer a request that only serves to choose the key.
-const PROBE: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The node to connect to.
 #[derive(Debug, Args)]
@@ -61,174 +62,215 @@ pub(crate) struct Staleness {
     pub(crate) stale: bool,
 }
 
-/// What a command does. A user who exports an issued key to try it out expects its limits to apply
-/// to data, but must still be able to issue the next key.
+/// The kind of work that a command does, which affects the choice of its key.
+///
+/// A user who exports an issued key to try it out expects its limits to apply to data, but must
+/// still be able to issue the next key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Purpose {
+    /// The command reads or writes files.
     Data,
+    /// The command inspects or manages the node.
     Management,
-    /// It changes the members or their disks, or gets secrets. Only the admin key may do that.
+    /// The command changes the members or their disks, or gets secrets. Only the admin key may do
+    /// that.
     Ownership,
 }
 
-fn key_in_variables(id: &str, secret: &str) -> Option<Key> {
-    let key = Key::parse(&format!("{}:{}", variable(id)?, variable(secret)?), id)?;
-    (!AWS_PREFIXES.iter().any(|prefix| key.id.starts_with(prefix))).then_some(key)
+/// Reads an access key from two environment variables. Returns `None` if they hold no valid key, or
+/// a key of AWS itself, which must never be sent to a node.
+fn key_in_variables(id_variable: &str, secret_variable: &str) -> Option<Key> {
+    let id = variable(id_variable)?;
+    let secret = variable(secret_variable)?;
+    let key = Key::parse(&format!("{id}:{secret}"), id_variable)?;
+    let belongs_to_aws = AWS_PREFIXES.iter().any(|prefix| key.id.starts_with(prefix));
+    if belongs_to_aws { None } else { Some(key) }
 }
 
 impl Connection {
-    /// Whether the user has named the node.
+    /// Returns whether the user has named the node.
     pub(crate) fn is_named(&self) -> bool {
         self.node.is_some()
     }
 
-    /// A client for a command that reads or writes data.
+    /// Creates a client for a command that reads or writes data.
     pub(crate) async fn client(self) -> Result<Client, CommandError> {
         let (client, logins) = self.without_key()?;
-        with_key(client, &logins, Purpose::Data).await
+        add_key(client, &logins, Purpose::Data).await
     }
 
-    /// A client for a command that inspects or manages the node.
+    /// Creates a client for a command that inspects or manages the node.
     pub(crate) async fn admin(self) -> Result<Client, CommandError> {
         let (client, logins) = self.without_key()?;
-        with_key(client, &logins, Purpose::Management).await
+        add_key(client, &logins, Purpose::Management).await
     }
 
-    /// A client for a command that needs the admin key.
+    /// Creates a client for a command that needs the admin key.
     pub(crate) async fn owner(self) -> Result<Client, CommandError> {
         let (client, logins) = self.without_key()?;
-        with_key(client, &logins, Purpose::Ownership).await
+        add_key(client, &logins, Purpose::Ownership).await
     }
 
-    /// A client for a command that reads blobs, at the nodes in `from` or else at those in their
-    /// links. If all of these are other nodes, no key is needed, and the node of this connection is
-    /// not contacted.
+    /// Creates a client for a command that reads `blobs`, from the nodes in `from` or else from the
+    /// nodes in their links.
+    ///
+    /// If the node of this connection is not among those nodes, the client needs no key, and that
+    /// node is not contacted.
     pub(crate) async fn reader(
         self,
         blobs: &[BlobName],
         from: &[NodeUrl],
     ) -> Result<Client, CommandError> {
         let (client, logins) = self.without_key()?;
-        let is_here = |blob: &BlobName| {
-            blob.node()
-                .map_or(from.is_empty(), |node| *node == client.node)
+        let is_read_from_own_node = |blob: &BlobName| match blob.node() {
+            Some(linked_node) => *linked_node == client.node,
+            None => from.is_empty(),
         };
-        let is_needed = from.contains(&client.node) || blobs.iter().any(is_here);
-        if is_needed {
-            with_key(client, &logins, Purpose::Data).await
+        if from.contains(&client.node) || blobs.iter().any(is_read_from_own_node) {
+            add_key(client, &logins, Purpose::Data).await
         } else {
             Ok(client)
         }
     }
 
-    /// A client that sends no key, and the saved keys.
+    /// Creates a client that sends no key, and returns it with the saved logins. Its node is the
+    /// one that the user has named, or that of the last login, or the one on this machine.
     pub(crate) fn without_key(self) -> Result<(Client, Logins), CommandError> {
         let logins = Logins::load()?;
-        let node = self.node.map_or_else(
-            || {
-                logins
-                    .default
-                    .clone()
-                    .unwrap_or_else(local_node::url)
-                    .parse()
-            },
-            Ok,
-        );
-        Ok((Client::new(node?), logins))
+        let node = match (self.node, &logins.default) {
+            (Some(named_node), _) => named_node,
+            (None, Some(last_login)) => last_login.parse()?,
+            (None, None) => local_node::url().parse()?,
+        };
+        Ok((Client::new(node), logins))
     }
 }
 
-/// A client for each of `nodes`. The node of `client` gets that client's key, and any other the key
-/// that `login` saved for it.
+/// Creates a client for each of `nodes`. The node of `client` gets that client's key. Any other
+/// node gets the key that `login` saved for it, if there is one.
 pub(crate) fn clients_at(client: &Client, nodes: &[NodeUrl]) -> Result<Vec<Client>, CommandError> {
     let logins = Logins::load()?;
-    let at = |node: &NodeUrl| match logins.key_for(node).filter(|_| *node != client.node) {
-        Some(key) => client.at(node).with_key(key),
-        None => Ok(client.at(node)),
-    };
-    nodes.iter().map(at).collect()
+    let mut clients = Vec::new();
+    for node in nodes {
+        let mut node_client = client.at(node);
+        if *node != client.node
+            && let Some(key) = logins.key_for(node)
+        {
+            node_client = node_client.with_key(key)?;
+        }
+        clients.push(node_client);
+    }
+    Ok(clients)
 }
 
-/// Whether the server says that it is a locked node. If it does not answer, the command's own
-/// request reports that.
+/// Returns whether the server says that it is a locked node. Returns `false` if the server does not
+/// answer, because the command's own request will report that.
 pub(crate) async fn asks_for_key(client: &Client) -> bool {
-    let Ok(Ok(response)) = tokio::time::timeout(PROBE, client.read("/-/whoami").send()).await
-    else {
+    let request = client.read("/-/whoami").send();
+    let Ok(Ok(response)) = tokio::time::timeout(PROBE_TIMEOUT, request).await else {
         return false;
     };
-    let is_of_node = response
+    let is_locked_node = response
         .headers()
         .get_all(header::WWW_AUTHENTICATE)
         .any(|value| value.as_bytes().ends_with(b"realm=\"gossip-cdn\""));
     // The connection is reused only if the body was read.
     drop(super::client::collect(response).await);
-    is_of_node
+    is_locked_node
 }
 
-async fn with_key(
-    mut client: Client,
+/// Gives `client` the first available access key, in the order that the module's documentation
+/// lists. Returns the client without a key if there is none.
+async fn add_key(
+    client: Client,
     logins: &Logins,
     purpose: Purpose,
 ) -> Result<Client, CommandError> {
     if let Some(text) = variable("GOSSIP_CDN_KEY") {
-        let malformed =
-            || CommandError::Usage("GOSSIP_CDN_KEY must have the form ID:SECRET".into());
-        return client.with_key(Key::parse(&text, "GOSSIP_CDN_KEY").ok_or_else(malformed)?);
-    }
-    if let Some(key) = logins.key_for(&client.node) {
-        if purpose == Purpose::Ownership
-            && client.node.is_on_this_machine()
-            && let Ok(admin) = with_admin_key(&client).await
-        {
-            return Ok(admin);
-        }
+        let Some(key) = Key::parse(&text, "GOSSIP_CDN_KEY") else {
+            return Err(CommandError::Usage(
+                "GOSSIP_CDN_KEY must have the form ID:SECRET".into(),
+            ));
+        };
         return client.with_key(key);
     }
-    let aws = key_in_variables("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY");
-    let issued = aws
-        .clone()
-        .filter(|key| purpose == Purpose::Data && key.id.parse::<KeyId>().is_ok());
-    let fallback = key_in_variables("GOSSIP_CDN_ROOT_KEY", "GOSSIP_CDN_ROOT_SECRET").or(aws);
+
+    if let Some(saved_key) = logins.key_for(&client.node) {
+        if purpose == Purpose::Ownership
+            && client.node.is_on_this_machine()
+            && let Ok(Some(admin_client)) = with_admin_key(&client).await
+        {
+            return Ok(admin_client);
+        }
+        return client.with_key(saved_key);
+    }
+
+    add_implicit_key(client, purpose).await
+}
+
+/// Gives `client` a key that the user has not chosen for this node: the admin key of a node on this
+/// machine, the root key, or the key in the AWS variables.
+async fn add_implicit_key(mut client: Client, purpose: Purpose) -> Result<Client, CommandError> {
+    let aws_key = key_in_variables("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY");
+    let root_key = key_in_variables("GOSSIP_CDN_ROOT_KEY", "GOSSIP_CDN_ROOT_SECRET");
     let is_local = client.node.is_on_this_machine();
-    if !(is_local || fallback.is_some()) || !asks_for_key(&client).await {
+    let may_have_key = is_local || aws_key.is_some() || root_key.is_some();
+    // The variables are often set for other programs, so only a locked node may see them.
+    if !may_have_key || !asks_for_key(&client).await {
         return Ok(client);
     }
-    if is_local && issued.is_none() {
-        match with_admin_key(&client).await {
-            Ok(admin) => return Ok(admin),
-            Err(why) => client.admin_key_problem = why,
+
+    if purpose == Purpose::Data
+        && let Some(key) = &aws_key
+    {
+        let is_issued_key = key.id.parse::<KeyId>().is_ok();
+        if is_issued_key {
+            return client.with_key(key.clone());
         }
     }
-    match issued.or(fallback) {
+    if is_local {
+        match with_admin_key(&client).await {
+            Ok(Some(admin_client)) => return Ok(admin_client),
+            Ok(None) => {}
+            Err(problem) => client.admin_key_problem = Some(problem),
+        }
+    }
+    match root_key.or(aws_key) {
         Some(key) => client.with_key(key),
         None => Ok(client),
     }
 }
 
-/// Asks the node where its admin key is, and reads it. Any server can name any file, so the key is
-/// used only if it belongs to the TLS key that the server has proved. The error explains why a file
-/// that was named is not used.
-async fn with_admin_key(client: &Client) -> Result<Client, Option<String>> {
-    let pin = ExpectedFingerprint::default();
-    let mut pinned = client
+/// Asks the node which file has its admin key, and returns a client that sends that key.
+///
+/// Returns `None` if the server names no file. The error explains why the key cannot be used.
+async fn with_admin_key(client: &Client) -> Result<Option<Client>, String> {
+    // The first TLS handshake records here which node the server has proved to be.
+    let proved_node = ExpectedFingerprint::default();
+    let mut admin_client = client
         .clone()
-        .with_fingerprint(Rc::clone(&pin))
+        .with_fingerprint(Rc::clone(&proved_node))
         .map_err(|error| error.to_string())?;
-    pinned.time_limit = PROBE;
-    let AdminKeyResponse { file } = pinned.json("/-/admin-key").await.or(Err(None))?;
+    admin_client.time_limit = PROBE_TIMEOUT;
+    let Ok(AdminKeyResponse { file }) = admin_client.json("/-/admin-key").await else {
+        return Ok(None);
+    };
+
     let source = printable(&file);
     let key = AdminKey::read(Path::new(&file))
         .ok_or_else(|| format!("this user cannot read the admin key in {source}"))?;
-    if pin.get() != Some(&key.node) {
-        return Err(Some(format!(
+    // Any server can name any file, so a key is sent only to the node that it belongs to.
+    if proved_node.get() != Some(&key.node) {
+        return Err(format!(
             "the admin key in {source} was not sent, because the server is not the node that \
              wrote it"
-        )));
+        ));
     }
-    pinned.time_limit = client.time_limit;
-    Ok(pinned.sending(Key {
+
+    admin_client.time_limit = client.time_limit;
+    Ok(Some(admin_client.sending(Key {
         id: key.id,
         secret: key.secret,
         source,
-    }))
+    })))
 }

@@ -14,8 +14,8 @@ use super::screen::{Screen, Verbatim, bytes, printable, table};
 use super::{Connection, Outcome};
 
 /// How often to ask the node for the progress of a removal.
-const ASK: Duration = Duration::from_millis(500);
-/// After so many questions the progress is printed.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of polls between two reports of the progress.
 const REPORT_EVERY: u32 = 10;
 
 /// The subcommands of `disk`.
@@ -74,73 +74,48 @@ pub(crate) async fn run(screen: &Screen, command: DiskCommand) -> Outcome {
     match command {
         DiskCommand::Ls(connection) => {
             let disks: Verbatim<DisksResponse> = connection.admin().await?.json("/-/disks").await?;
-            screen.show(&disks.json, &rows(&disks.read))?;
+            screen.show(&disks.json, &disk_table(&disks.read))?;
         }
-        DiskCommand::Add(AddArgs {
-            disk,
-            force,
-            connection,
-        }) => add(screen, &connection.owner().await?, &disk, force).await?,
-        DiskCommand::Rm(RemoveArgs {
-            disk,
-            force,
-            connection,
-        }) => {
-            remove(screen, &connection.owner().await?, &disk, force).await?;
-            let outcome = if force {
-                "is forgotten, and its files were not moved"
-            } else {
-                "can be unmounted"
-            };
-            screen.show(
-                &json!({ "removed": disk.path.display().to_string(), "files_moved": !force }),
-                &format!(
-                    "{} {outcome}; remove it from the node's settings",
-                    disk.path.display()
-                ),
-            )?;
-        }
+        DiskCommand::Add(arguments) => add(screen, arguments).await?,
+        DiskCommand::Rm(arguments) => remove(screen, arguments).await?,
     }
     Ok(Tally::default())
 }
 
-async fn change(
+/// Asks the node to add (`PUT`) or remove (`DELETE`) a disk. Returns the node's disks after that
+/// request.
+async fn change_disk(
     client: &Client,
     method: Method,
-    DiskArgument { path, size }: &DiskArgument,
-    force: bool,
-) -> Result<DisksResponse, CommandError> {
-    let disk = format!(
-        "{}{}",
-        path.display(),
-        size.map(|size| format!("={size}")).unwrap_or_default()
-    );
-    client
-        .change(
-            method,
-            &with_query(
-                "/-/disks",
-                &[
-                    ("disk", Some(disk)),
-                    ("force", force.then(|| "true".to_owned())),
-                ],
-            ),
-        )
-        .await
-}
-
-async fn add(
-    screen: &Screen,
-    client: &Client,
     disk: &DiskArgument,
     force: bool,
-) -> Result<(), CommandError> {
+) -> Result<DisksResponse, CommandError> {
+    let path_and_size = match disk.size {
+        Some(size) => format!("{}={size}", disk.path.display()),
+        None => disk.path.display().to_string(),
+    };
+    let query = [
+        ("disk", Some(path_and_size)),
+        ("force", force.then(|| "true".to_owned())),
+    ];
+    client.change(method, &with_query("/-/disks", &query)).await
+}
+
+/// Adds a disk to the node, and prints the node's disks and advice about the new one.
+async fn add(screen: &Screen, arguments: AddArgs) -> Result<(), CommandError> {
+    let AddArgs {
+        disk,
+        force,
+        connection,
+    } = arguments;
+    let client = connection.owner().await?;
+    let DisksResponse(disks_before) = client.json("/-/disks").await?;
+    let response = change_disk(&client, Method::PUT, &disk, force).await?;
+    screen.show(&json!(response), &disk_table(&response))?;
+
+    let DisksResponse(disks_after) = response;
     let path = disk.path.display().to_string();
-    let DisksResponse(before) = client.json("/-/disks").await?;
-    let after = change(client, Method::PUT, disk, force).await?;
-    screen.show(&json!(after), &rows(&after))?;
-    if after
-        .0
+    if disks_after
         .get(&path)
         .is_some_and(DiskResponse::looks_unmounted)
     {
@@ -149,16 +124,16 @@ async fn add(
              `gossip-cdn disk rm`"
         ));
     }
-    if before
+    let is_first_disk = disks_before
         .values()
-        .all(|disk| disk.state == DiskState::Unmarked)
-    {
+        .all(|disk| disk.state == DiskState::Unmarked);
+    if is_first_disk {
         screen.note(
             "the large files of the data folder now move to this disk; `gossip-cdn disk ls` shows \
              them arrive",
         );
     }
-    if !before.contains_key(&path) {
+    if !disks_before.contains_key(&path) {
         screen.note(
             "the node remembers this disk; name it with --disk too, so that it is found if the \
              data folder is lost",
@@ -167,63 +142,90 @@ async fn add(
     Ok(())
 }
 
-async fn remove(
+/// Removes a disk from the node, and prints the result when the removal has finished.
+async fn remove(screen: &Screen, arguments: RemoveArgs) -> Result<(), CommandError> {
+    let RemoveArgs {
+        disk,
+        force,
+        connection,
+    } = arguments;
+    let client = connection.owner().await?;
+    poll_removal(screen, &client, &disk, force).await?;
+
+    let path = disk.path.display().to_string();
+    let outcome = if force {
+        "is forgotten, and its files were not moved"
+    } else {
+        "can be unmounted"
+    };
+    screen.show(
+        &json!({ "removed": path, "files_moved": !force }),
+        &format!("{path} {outcome}; remove it from the node's settings"),
+    )
+}
+
+/// Repeats the request to remove a disk until the node no longer lists that disk. Fails if the node
+/// cannot move the disk's files.
+async fn poll_removal(
     screen: &Screen,
     client: &Client,
     disk: &DiskArgument,
     force: bool,
 ) -> Result<(), CommandError> {
     let path = disk.path.display().to_string();
-    let mut asked = 0;
-    while let Some(left) = change(client, Method::DELETE, disk, force)
-        .await?
-        .0
-        .remove(&path)
-    {
-        if let Some(why) = left.reason {
+    let mut polls = 0;
+    loop {
+        let DisksResponse(disks) = change_disk(client, Method::DELETE, disk, force).await?;
+        let Some(status) = disks.get(&path) else {
+            return Ok(());
+        };
+        if let Some(reason) = &status.reason {
             let remedy = "The node keeps trying; add a disk, or run `gossip-cdn disk add` to use \
                           this one again";
             return Err(CommandError::Failed(format!(
                 "the files of {path} cannot be moved: {}. {remedy}",
-                printable(&why)
+                printable(reason)
             )));
         }
-        asked += 1;
-        if asked % REPORT_EVERY == 0 {
+
+        polls += 1;
+        if polls % REPORT_EVERY == 0 {
             screen.note(&format!(
                 "{} ({}) left to move",
-                counted(left.files, "file"),
-                bytes(left.used)
+                counted(status.files, "file"),
+                bytes(status.used)
             ));
         }
-        tokio::time::sleep(ASK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Ok(())
 }
 
-fn rows(DisksResponse(disks): &DisksResponse) -> String {
+/// Formats a node's disks as the table that `disk ls` prints.
+fn disk_table(DisksResponse(disks): &DisksResponse) -> String {
     if disks.is_empty() {
         return "this node keeps all files in its data folder\n".to_owned();
     }
-    let row = |(path, disk): (&String, &DiskResponse)| {
-        let is_known = matches!(
+    let heading = ["PATH", "STATE", "FILES", "USED", "FREE", "LIMIT", "NOTE"];
+    let mut rows = vec![heading.map(String::from).to_vec()];
+    for (path, disk) in disks {
+        let is_usage_known = matches!(
             disk.state,
             DiskState::Online | DiskState::Emptying | DiskState::ReadOnly
         );
-        let figures = [disk.files.to_string(), bytes(disk.used), bytes(disk.free)]
-            .map(|text| if is_known { text } else { "-".to_owned() });
-        let reason = printable(disk.reason.as_deref().unwrap_or_default());
-        let limit = disk.limit.map_or("-".to_owned(), bytes);
-        [printable(path), disk.state.name().to_owned()]
-            .into_iter()
-            .chain(figures)
-            .chain([limit, reason])
-            .collect()
-    };
-    let heading = ["PATH", "STATE", "FILES", "USED", "FREE", "LIMIT", "NOTE"]
-        .map(str::to_owned)
-        .to_vec();
-    table(&Vec::from_iter(
-        [heading].into_iter().chain(disks.iter().map(row)),
-    ))
+        let [files, used, free] = if is_usage_known {
+            [disk.files.to_string(), bytes(disk.used), bytes(disk.free)]
+        } else {
+            ["-"; 3].map(String::from)
+        };
+        rows.push(vec![
+            printable(path),
+            disk.state.name().to_owned(),
+            files,
+            used,
+            free,
+            disk.limit.map_or("-".to_owned(), bytes),
+            printable(disk.reason.as_deref().unwrap_or_default()),
+        ]);
+    }
+    table(&rows)
 }

@@ -26,19 +26,22 @@ pub(crate) fn exit_code(error: &CommandError) -> i32 {
     }
 }
 
-/// The result of several steps. The first fault decides; each one was reported when it happened.
+/// The result of a command that continues after errors. Each error is printed when it happens, and
+/// the first one determines the exit code.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     first: Option<CommandError>,
 }
 
 impl Tally {
+    /// Records an error that has been printed already.
     pub(crate) fn add(&mut self, error: CommandError) {
         self.first.get_or_insert(error);
     }
 
-    /// Reports the error of one step, and lets the command go on, unless no further step can
-    /// succeed.
+    /// Prints and records the error of one step, if any, so that the command can continue. Returns
+    /// the error instead if no further step can succeed: the node is unreachable, or the output is
+    /// closed.
     pub(crate) fn go_on(
         &mut self,
         screen: &Screen,
@@ -54,7 +57,7 @@ impl Tally {
         }
     }
 
-    /// The exit code: that of the first fault.
+    /// Returns the exit code of the first error, or 0 if there was none.
     pub(crate) fn exit_code(&self) -> i32 {
         self.first.as_ref().map_or(0, exit_code)
     }

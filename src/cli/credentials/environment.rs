@@ -1,6 +1,6 @@
 //! Reads the environment variables that name a key or the node on this machine.
 
-/// The value of an environment variable, unless it is empty.
+/// Returns the value of an environment variable, or `None` if it is unset or empty.
 #[expect(
     clippy::disallowed_methods,
     reason = "clap reads a variable only for a flag, and no flag may carry a secret"

@@ -13,30 +13,33 @@ const SERVICE_SETTINGS: &str = "/etc/gossip-cdn/node.env";
 /// Where a node without settings listens.
 const DEFAULT_URL: &str = "http://127.0.0.1:7701";
 
-/// The base URL of the node on this machine. A node with a certificate accepts plain HTTP from
-/// there too.
+/// Returns the base URL of the node on this machine. The URL uses plain HTTP, which a node accepts
+/// from its own machine even if it has a certificate.
 pub(super) fn url() -> String {
-    let of_service = |name: &str| value_in(&fs::read_to_string(SERVICE_SETTINGS).ok()?, name);
-    listen(variable)
-        .or_else(|| listen(of_service))
-        .as_deref()
-        .and_then(url_of)
+    let address = listen_address(variable).or_else(|| listen_address(service_variable));
+    address
+        .and_then(|address| url_of(&address))
         .unwrap_or_else(|| DEFAULT_URL.to_owned())
 }
 
-/// The address that a node with these variables listens on, if they or its configuration file set
-/// one.
-fn listen(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
-    variable("GOSSIP_CDN_LISTEN").or_else(|| {
-        let config: toml::Table = fs::read_to_string(variable("GOSSIP_CDN_CONFIG")?)
-            .ok()?
-            .parse()
-            .ok()?;
-        Some(config.get("listen")?.as_str()?.to_owned())
-    })
+/// Returns the value of a variable in the environment file of the systemd service.
+fn service_variable(name: &str) -> Option<String> {
+    value_in(&fs::read_to_string(SERVICE_SETTINGS).ok()?, name)
 }
 
-/// The value of a variable in an environment file. As in systemd, the last assignment counts.
+/// Returns the listening address that a node's environment sets, either directly or through the
+/// configuration file that it names. `variable` looks up a variable of that environment.
+fn listen_address(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+    if let Some(address) = variable("GOSSIP_CDN_LISTEN") {
+        return Some(address);
+    }
+    let config_path = variable("GOSSIP_CDN_CONFIG")?;
+    let config: toml::Table = fs::read_to_string(config_path).ok()?.parse().ok()?;
+    Some(config.get("listen")?.as_str()?.to_owned())
+}
+
+/// Returns the value of a variable in the text of an environment file. As in systemd, the last
+/// assignment counts.
 fn value_in(file: &str, name: &str) -> Option<String> {
     let (_, value) = file
         .lines()
@@ -45,12 +48,13 @@ fn value_in(file: &str, name: &str) -> Option<String> {
     Some(value.trim().trim_matches(['"', '\'']).to_owned())
 }
 
-/// The URL that leads to a listening address. Port 0 does not tell where the node is.
+/// Returns the URL at which this machine reaches a listening address. Returns `None` for an invalid
+/// address, and for port 0, which does not say where the node listens.
 fn url_of(listen: &str) -> Option<String> {
-    let mut address = listen
-        .parse()
-        .ok()
-        .filter(|address: &SocketAddr| address.port() != 0)?;
+    let mut address: SocketAddr = listen.parse().ok()?;
+    if address.port() == 0 {
+        return None;
+    }
     if address.ip().is_unspecified() {
         address.set_ip(if address.is_ipv4() {
             Ipv4Addr::LOCALHOST.into()
@@ -91,7 +95,7 @@ mod tests {
         ] {
             let file = format!("GOSSIP_CDN_CONFIG={}\n{more}", config.path().display());
             assert_eq!(
-                listen(|name| value_in(&file, name)).as_deref(),
+                listen_address(|name| value_in(&file, name)).as_deref(),
                 Some(address)
             );
         }

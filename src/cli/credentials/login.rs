@@ -30,7 +30,10 @@ pub(crate) struct LogoutArgs {
     node: Option<NodeUrl>,
 }
 
-pub(crate) async fn login(screen: &Screen, LoginArgs { node }: LoginArgs) -> Outcome {
+/// Makes a node the default for later commands. If the node is locked, reads an access key, checks
+/// it at the node, and saves it.
+pub(crate) async fn login(screen: &Screen, arguments: LoginArgs) -> Outcome {
+    let LoginArgs { node } = arguments;
     let mut logins = Logins::load()?;
     let mut client = Client::new(node.clone());
     let key = if asks_for_key(&client).await {
@@ -42,12 +45,15 @@ pub(crate) async fn login(screen: &Screen, LoginArgs { node }: LoginArgs) -> Out
         client = client.with_key(key.clone())?;
     }
     let caller: CallerResponse = client.json("/-/whoami").await?;
+
     logins.default = Some(node.to_string());
-    logins.keys.remove(&node.to_string());
-    logins
-        .keys
-        .extend(key.iter().map(|key| (node.to_string(), key.reveal())));
+    if let Some(key) = &key {
+        logins.keys.insert(node.to_string(), key.reveal());
+    } else {
+        logins.keys.remove(&node.to_string());
+    }
     let file = logins.save()?;
+
     screen.note(&match key {
         Some(key) => format!(
             "saved the key {} ({}) in {}",
@@ -63,24 +69,24 @@ pub(crate) async fn login(screen: &Screen, LoginArgs { node }: LoginArgs) -> Out
     Ok(Tally::default())
 }
 
-pub(crate) fn logout(screen: &Screen, LogoutArgs { node }: LogoutArgs) -> Outcome {
+/// Removes the saved login for a node, or for the default node if none is named.
+pub(crate) fn logout(screen: &Screen, arguments: LogoutArgs) -> Outcome {
     let mut logins = Logins::load()?;
-    let Some(node) = node
-        .map(|node| node.to_string())
-        .or_else(|| logins.default.clone())
-    else {
-        let saved = String::from_iter(
-            logins
-                .keys
-                .keys()
-                .map(|node| format!("; to remove a saved key, run `gossip-cdn logout {node}`")),
-        );
-        return Err(CommandError::NotFound(format!(
-            "there is no current login{saved}"
-        )));
+    let node = match (arguments.node, &logins.default) {
+        (Some(named_node), _) => named_node.to_string(),
+        (None, Some(default_node)) => default_node.clone(),
+        (None, None) => {
+            let mut message = "there is no current login".to_owned();
+            for node in logins.keys.keys() {
+                message += &format!("; to remove a saved key, run `gossip-cdn logout {node}`");
+            }
+            return Err(CommandError::NotFound(message));
+        }
     };
+
     let was_default = logins.default.take_if(|default| *default == node).is_some();
-    if logins.keys.remove(&node).is_none() && !was_default {
+    let had_key = logins.keys.remove(&node).is_some();
+    if !had_key && !was_default {
         return Err(CommandError::NotFound(format!(
             "there is no login for {node}"
         )));
@@ -92,40 +98,49 @@ pub(crate) fn logout(screen: &Screen, LogoutArgs { node }: LogoutArgs) -> Outcom
     Ok(Tally::default())
 }
 
-/// Reads a key from the terminal, or else from standard input. The id is not echoed either, because
-/// users paste `ID:SECRET` there.
+/// Reads an access key from the terminal, or else from standard input.
 pub(crate) fn read_key() -> Result<Key, CommandError> {
-    let ask = |prompt: &str| {
-        let terminal = Term::stderr();
-        terminal
-            .write_str(prompt)
-            .and_then(|()| terminal.read_secure_line())
-    };
-    let text = match io::stdin().is_terminal() {
-        true => ask("Key id (not shown): ").and_then(|id| {
-            Ok(if id.contains(':') {
-                id
-            } else {
-                format!("{id}\n{}", ask("Secret: ")?)
-            })
-        }),
-        false => io::read_to_string(io::stdin()),
+    let input = if io::stdin().is_terminal() {
+        prompt_for_key()
+    } else {
+        io::read_to_string(io::stdin())
     };
     let text =
-        text.map_err(|error| CommandError::Failed(format!("cannot read the key: {error}")))?;
+        input.map_err(|error| CommandError::Failed(format!("cannot read the key: {error}")))?;
     let expected = "expected a key as ID:SECRET, as an id and a secret on two lines, or as the \
                     output of `gossip-cdn key create`";
-    key_in(&text).ok_or_else(|| CommandError::Usage(expected.into()))
+    parse_key(&text).ok_or_else(|| CommandError::Usage(expected.into()))
 }
 
-fn key_in(text: &str) -> Option<Key> {
-    let lines = text.trim().lines().map(str::trim);
-    let values = lines.map(|line| {
-        line.trim_start_matches("AWS_ACCESS_KEY_ID=")
-            .trim_start_matches("AWS_SECRET_ACCESS_KEY=")
-    });
-    let values: Vec<_> = values.collect();
-    Key::parse(&values.join(":"), "standard input").filter(|_| values.len() <= 2)
+/// Asks for a key on the terminal. Returns `ID:SECRET`, or the id and the secret on two lines.
+fn prompt_for_key() -> io::Result<String> {
+    let terminal = Term::stderr();
+    // The id is not echoed either, because users paste `ID:SECRET` at this prompt.
+    terminal.write_str("Key id (not shown): ")?;
+    let id = terminal.read_secure_line()?;
+    if id.contains(':') {
+        return Ok(id);
+    }
+    terminal.write_str("Secret: ")?;
+    let secret = terminal.read_secure_line()?;
+    Ok(format!("{id}\n{secret}"))
+}
+
+/// Parses a key that is given as `ID:SECRET`, as an id and a secret on two lines, or as the two
+/// variables that `key create` prints.
+fn parse_key(text: &str) -> Option<Key> {
+    let mut values = Vec::new();
+    for line in text.trim().lines() {
+        let value = line
+            .trim()
+            .trim_start_matches("AWS_ACCESS_KEY_ID=")
+            .trim_start_matches("AWS_SECRET_ACCESS_KEY=");
+        values.push(value);
+    }
+    if values.len() > 2 {
+        return None;
+    }
+    Key::parse(&values.join(":"), "standard input")
 }
 
 #[cfg(test)]
@@ -140,13 +155,13 @@ mod tests {
             "AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=se:cret\n",
         ] {
             assert_eq!(
-                key_in(text).map(|key| key.reveal()).as_deref(),
+                parse_key(text).map(|key| key.reveal()).as_deref(),
                 Some("id:se:cret"),
                 "{text}"
             );
         }
         for text in ["", "id", "id:", ":secret", "id\nsecret\nmore"] {
-            assert!(key_in(text).is_none(), "{text}");
+            assert!(parse_key(text).is_none(), "{text}");
         }
     }
 }

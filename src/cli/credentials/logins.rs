@@ -25,11 +25,14 @@ pub(crate) struct Logins {
 }
 
 impl Logins {
+    /// Loads the saved logins. Returns an empty set of logins if their file is missing or
+    /// inaccessible.
     pub(crate) fn load() -> Result<Self, CommandError> {
-        let Some(file) = file() else {
+        let Some(path) = file_path() else {
             return Ok(Self::default());
         };
-        match fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
+        match Self::read(&path) {
+            Ok(logins) => Ok(logins),
             // Service accounts often have no home folder, or inherit that of another user.
             Err(error)
                 if matches!(
@@ -39,16 +42,21 @@ impl Logins {
             {
                 Ok(Self::default())
             }
-            read => read.map_err(|error| CommandError::of_file("read", &file, &error)),
+            Err(error) => Err(CommandError::of_file("read", &path, &error)),
         }
+    }
+
+    fn read(file: &Path) -> io::Result<Self> {
+        Ok(serde_json::from_slice(&fs::read(file)?)?)
     }
 
     pub(crate) fn key_for(&self, node: &NodeUrl) -> Option<Key> {
         Key::parse(self.keys.get(&node.to_string())?, "`gossip-cdn login`")
     }
 
+    /// Saves the logins, and returns the path of their file.
     pub(crate) fn save(&self) -> Result<PathBuf, CommandError> {
-        let file = file().ok_or_else(|| {
+        let file = file_path().ok_or_else(|| {
             CommandError::Failed("cannot save the login: set HOME or XDG_CONFIG_HOME".into())
         })?;
         self.write(&file)
@@ -63,23 +71,18 @@ impl Logins {
             .mode(0o700)
             .create(file.parent().unwrap_or(file))?;
         let text = serde_json::to_string_pretty(self)? + "\n";
-        replace(
-            file,
-            &file.with_extension(std::process::id().to_string()),
-            text.as_bytes(),
-        )
-        .map(drop)
+        let draft = file.with_extension(std::process::id().to_string());
+        replace(file, &draft, text.as_bytes())?;
+        Ok(())
     }
 }
 
-/// The file's place according to the XDG Base Directory Specification.
-fn file() -> Option<PathBuf> {
-    let configured = variable("XDG_CONFIG_HOME")
-        .map(PathBuf::from)
-        .filter(|folder| folder.is_absolute());
-    Some(
-        configured
-            .or_else(|| Some(Path::new(&variable("HOME")?).join(".config")))?
-            .join("gossip-cdn/credentials.json"),
-    )
+/// Returns the path of the logins' file according to the XDG Base Directory Specification, or
+/// `None` if the environment names no folder for it.
+fn file_path() -> Option<PathBuf> {
+    let config_dir = match variable("XDG_CONFIG_HOME").map(PathBuf::from) {
+        Some(folder) if folder.is_absolute() => folder,
+        Some(_) | None => Path::new(&variable("HOME")?).join(".config"),
+    };
+    Some(config_dir.join("gossip-cdn/credentials.json"))
 }
