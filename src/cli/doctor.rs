@@ -20,6 +20,7 @@ mod webhooks;
 
 use std::time::Duration;
 
+use awc::ClientResponse;
 use awc::http::header;
 use clap::Args;
 use gossip_cdn_platform::clock::Clock;
@@ -40,9 +41,10 @@ use super::health;
 use super::screen::{Screen, table};
 use super::{Connection, Outcome};
 
-/// If two clocks differ by more, warn: they decide which of two concurrent writes is the later one.
+/// The difference between two clocks that causes a warning. Clocks decide which of two concurrent
+/// writes is the later one.
 const CLOCK_WARN: Duration = Duration::from_secs(5);
-/// If they differ by more, everything that is written gets a wrong date.
+/// The difference between two clocks that is a fault, because every write gets a wrong date.
 const CLOCK_FAIL: Duration = Duration::from_secs(600);
 /// How long a check may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -119,8 +121,8 @@ impl Finding {
         }
     }
 
-    /// A problem of other nodes. It is a fault if the operator can repair one of them, and
-    /// otherwise a warning.
+    /// Creates a finding about other nodes. It is a fault if any of them has the same owner as this
+    /// node, so that the operator can repair it, and otherwise a warning.
     fn of_others(check: &'static str, any_is_own: bool, detail: String, remedy: &str) -> Self {
         if any_is_own {
             Self::fault(check, detail, remedy)
@@ -130,114 +132,128 @@ impl Finding {
     }
 }
 
+/// Runs all checks, and prints their findings. The command fails if any finding is a fault.
 pub(crate) async fn run(screen: &Screen, arguments: DoctorArgs) -> Outcome {
-    let DoctorArgs { connection } = arguments;
-    let mut client = connection.admin().await?;
+    let mut client = arguments.connection.admin().await?;
     client.time_limit = TIMEOUT;
-    let mut findings = Vec::new();
-    let is_reachable = reachable(&client, &mut findings).await;
-    if is_reachable && readiness::has_no_network(&client).await {
-        findings.push(readiness::check(&client).await);
-    } else if is_reachable {
-        // This is what an operator wants to know first.
-        let health = health::ask(screen, &client).await;
-        let stored = health
-            .as_ref()
-            .ok()
-            .and_then(|health| health.storage)
-            .unwrap_or_default();
-        findings.splice(..0, data::check(health));
-        findings.push(readiness::check(&client).await);
-        findings.extend(inspect(&client, stored).await);
-    }
-    let checks = Vec::from_iter(findings.iter().map(as_json));
-    screen.show(
-        &json!({ "node": client.node.to_string(), "checks": checks }),
-        &as_text(&findings),
-    )?;
+    let findings = diagnose(screen, &client).await;
+
+    let checks: Vec<Value> = findings.iter().map(as_json).collect();
+    let result = json!({ "node": client.node.to_string(), "checks": checks });
+    screen.show(&result, &as_text(&findings))?;
+
     let mut tally = Tally::default();
     if findings
         .iter()
         .any(|finding| finding.verdict == Verdict::Fault)
     {
+        // The findings explain the problem, so the error only sets the exit code.
         tally.add(CommandError::Failed(String::new()));
     }
     Ok(tally)
 }
 
-/// The checks that need a key on a locked node.
+/// Runs the checks that the node is able to answer, and returns the findings in the order in which
+/// they are printed.
+async fn diagnose(screen: &Screen, client: &Client) -> Vec<Finding> {
+    let mut findings = match check_connection_and_clock(client).await {
+        Ok(findings) => findings,
+        Err(error) => {
+            let remedy = "if the node runs at another address or port, name it with --node or \
+                          GOSSIP_CDN_NODE, and check for a firewall. Otherwise start it \
+                          (`systemctl start gossip-cdn-node`, or `gossip-cdn node`); if it exits, \
+                          its log says why";
+            return vec![Finding::fault("node", error.to_string(), remedy)];
+        }
+    };
+    if readiness::has_no_network(client).await {
+        findings.push(readiness::check(client).await);
+        return findings;
+    }
+
+    let health = health::ask(screen, client).await;
+    let stored = match &health {
+        Ok(health) => health.storage.unwrap_or_default(),
+        Err(_) => Storage::default(),
+    };
+    if let Some(finding) = data::check(health) {
+        // An operator wants to know first whether the data is safe.
+        findings.insert(0, finding);
+    }
+    findings.push(readiness::check(client).await);
+    findings.extend(inspect(client, stored).await);
+    findings
+}
+
+/// Runs the checks that depend on the node's status, for which a locked node requires a key.
 async fn inspect(client: &Client, stored: Storage) -> Vec<Finding> {
     let status: StatusResponse = match client.json("/-/status").await {
         Ok(status) => status,
         Err(CommandError::Denied(why)) => {
-            return vec![Finding::fault(
-                "access",
-                why,
-                "the remaining checks need a key with the read right on all buckets",
-            )];
+            let remedy = "the remaining checks need a key with the read right on all buckets";
+            return vec![Finding::fault("access", why, remedy)];
         }
         Err(error) => {
-            return vec![Finding::fault(
-                "version",
-                error.to_string(),
-                "check that --node is the base URL of a Gossip CDN node",
-            )];
+            let remedy = "check that --node is the base URL of a Gossip CDN node";
+            return vec![Finding::fault("version", error.to_string(), remedy)];
         }
     };
     let placement: Option<PlacementResponse> = client.json("/-/placement").await.ok();
-    let placement = placement.as_ref();
-    let mut findings = vec![
-        version(&status),
-        storage::disk(status.disk.as_ref()),
-        storage::damage(&status.damage),
-        storage::copies(placement),
-    ];
-    findings.extend(
-        status
-            .disks
-            .0
-            .iter()
-            .map(|(path, disk)| storage::further_disk(path, disk)),
-    );
-    findings.extend(storage::damaged_records(&status));
-    findings.extend(storage::dropped_objects(&status));
-    findings.extend(storage::corrected_bits(&status.damage));
-    findings.extend(storage::rebuilt_indexes(&status.damage));
-    findings.extend(placement.and_then(|placement| data::code(placement, stored)));
-    findings.extend(
-        placement
-            .and_then(|placement| placement.object_store.as_ref())
-            .map(storage::object_store),
-    );
-    match inspect_network(client, &status, placement).await {
-        Ok(found) => findings.extend(found),
-        Err(error) => findings.push(Finding::fault(
-            "members",
-            error.to_string(),
-            "see the other checks and the node's log",
-        )),
+
+    let mut findings = vec![check_version(&status)];
+    findings.extend(inspect_storage(&status, placement.as_ref(), stored));
+    match inspect_network(client, &status, placement.as_ref()).await {
+        Ok(network_findings) => findings.extend(network_findings),
+        Err(error) => {
+            let remedy = "see the other checks and the node's log";
+            findings.push(Finding::fault("members", error.to_string(), remedy));
+        }
     }
+
     findings.extend(webhooks::check(client).await);
-    findings.extend(unfinished_imports(client).await);
+    findings.extend(check_imports(client).await);
     findings.extend(origins::check(&status.cache));
     findings.extend(dns::check(client).await);
-    findings.extend(refused_hosts(client).await);
-    findings.extend(access_logs(client).await);
-    findings.extend(
-        status
-            .bootstraps
-            .iter()
-            .map(|(address, registered)| bootstrap(address, *registered)),
-    );
-    findings.extend(
-        [exposed, plain_keys, certificate, failed_jobs]
-            .into_iter()
-            .filter_map(|check| check(&status)),
-    );
+    findings.extend(check_hosts(client).await);
+    findings.extend(check_access_logs(client).await);
+    for (address, registered) in &status.bootstraps {
+        findings.push(check_bootstrap(address, *registered));
+    }
+    findings.extend(check_exposure(&status));
+    findings.extend(check_plain_keys(&status));
+    findings.extend(check_certificate(&status));
+    findings.extend(check_jobs(&status));
     findings
 }
 
-/// The checks that concern the other nodes.
+/// Runs the checks of the node's disks and of what it stores on them.
+fn inspect_storage(
+    status: &StatusResponse,
+    placement: Option<&PlacementResponse>,
+    stored: Storage,
+) -> Vec<Finding> {
+    let mut findings = vec![
+        storage::check_free_space(status.disk.as_ref()),
+        storage::check_damage(&status.damage),
+        storage::check_capacity(placement),
+    ];
+    for (path, disk) in &status.disks.0 {
+        findings.push(storage::check_additional_disk(path, disk));
+    }
+    findings.extend(storage::check_damaged_records(status));
+    findings.extend(storage::check_dropped_objects(status));
+    findings.extend(storage::check_corrected_bits(&status.damage));
+    findings.extend(storage::check_rebuilt_indexes(&status.damage));
+    if let Some(placement) = placement {
+        findings.extend(data::check_code(placement, stored));
+        if let Some(object_store) = &placement.object_store {
+            findings.push(storage::check_object_store(object_store));
+        }
+    }
+    findings
+}
+
+/// Runs the checks that concern the other nodes.
 async fn inspect_network(
     client: &Client,
     status: &StatusResponse,
@@ -245,36 +261,46 @@ async fn inspect_network(
 ) -> Result<Vec<Finding>, CommandError> {
     let known: Members = client.json("/-/members").await?;
     let map: Map = client.json("/-/network").await?;
-    let mut findings = Vec::from_iter(versions::check(status, &map));
-    if let Some(finding) = members::exclusion(&status.standing, &known, status.blobs != 0)
-        .or_else(|| reachability::without_relay(&known))
-    {
-        // To such a node the voters seem to be lost, and the advice to recover or to create a
-        // history would do harm.
+    let mut findings = Vec::new();
+    findings.extend(versions::check(status, &map));
+
+    // A node that is excluded or cut off sees the voters as lost. Skip the remaining checks,
+    // because their advice to recover or to create a history would do harm.
+    let has_files = status.blobs != 0;
+    let isolation = members::check_exclusion(&status.standing, &known, has_files)
+        .or_else(|| reachability::check_own_relays(&known));
+    if let Some(finding) = isolation {
         findings.push(finding);
         return Ok(findings);
     }
+
     findings.extend(members::check(&status.standing, &known));
-    findings.extend(placement.and_then(|placement| storage::full_members(placement, &known)));
-    findings.extend(origins::empty_shields(&status.cache, &known));
+    if let Some(placement) = placement {
+        findings.extend(storage::check_full_members(placement, &known));
+    }
+    findings.extend(origins::check_shields(&status.cache, &known));
     findings.extend(clocks::check(&status.time, &known));
     findings.extend(reachability::check(status, &known));
-    findings.extend(readiness::of_members(&known, &map));
+    findings.extend(readiness::check_members(&known, &map));
+    // An incompatible voter also seems to be lost, and must not lead to a recovery either.
     if !versions::has_incompatible_voter(status) {
-        findings.push(consensus::history(
-            status,
-            &known,
-            readiness::misses_majority(client, &known).await,
-        ));
+        let misses_majority = readiness::misses_majority(client, &known).await;
+        findings.push(consensus::check_history(status, &known, misses_majority));
     }
-    findings.extend(consensus::two_voters(&status.epoch, &known));
+    findings.extend(consensus::check_two_voters(&status.epoch, &known));
     Ok(findings)
 }
 
 fn as_json(finding: &Finding) -> Value {
-    json!({ "check": finding.check, "verdict": finding.verdict.name(), "detail": finding.detail, "remedy": finding.remedy })
+    json!({
+        "check": finding.check,
+        "verdict": finding.verdict.name(),
+        "detail": finding.detail,
+        "remedy": finding.remedy,
+    })
 }
 
+/// Formats findings as a table. A remedy follows its finding on further rows, after an arrow.
 fn as_text(findings: &[Finding]) -> String {
     let mut rows = Vec::new();
     for finding in findings {
@@ -283,187 +309,184 @@ fn as_text(findings: &[Finding]) -> String {
             finding.check.into(),
             finding.detail.clone(),
         ]);
-        for (at, line) in finding
-            .remedy
-            .iter()
-            .flat_map(|remedy| remedy.lines())
-            .enumerate()
-        {
+        let remedy = finding.remedy.as_deref().unwrap_or_default();
+        for (index, line) in remedy.lines().enumerate() {
+            let marker = if index == 0 { "->" } else { "  " };
             rows.push(vec![
                 String::new(),
                 String::new(),
-                format!("{} {line}", if at == 0 { "->" } else { "  " }),
+                format!("{marker} {line}"),
             ]);
         }
     }
     table(&rows)
 }
 
-/// Whether the node answers at all. Its answer also tells its clock.
-async fn reachable(client: &Client, findings: &mut Vec<Finding>) -> bool {
+/// Checks that the node answers, and compares the `Date` of its response with this machine's clock.
+/// Fails if the node does not answer.
+async fn check_connection_and_clock(client: &Client) -> Result<Vec<Finding>, CommandError> {
     let clock = Clock::new();
-    match client.answer(client.read("/healthz").send()).await {
-        Ok(response) => {
-            findings.push(Finding::fine(
-                "node",
-                format!("{} is reachable", client.node),
-            ));
-            let date = response
-                .headers()
-                .get(header::DATE)
-                .and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
-            let theirs = date.and_then(|date| date.duration_since(std::time::UNIX_EPOCH).ok());
-            let ours = Duration::from_millis(clock.now().wall.0);
-            findings.push(theirs.map_or_else(
-                || Finding::unknown("clock", "the node sent no Date header"),
-                |theirs| compare_clocks(ours, theirs),
-            ));
-            true
-        }
-        Err(error) => {
-            let remedy = "if the node runs at another address or port, name it with --node or \
-                          GOSSIP_CDN_NODE, and check for a firewall. Otherwise start it \
-                          (`systemctl start gossip-cdn-node`, or `gossip-cdn node`); if it exits, \
-                          its log says why";
-            findings.push(Finding::fault("node", error.to_string(), remedy));
-            false
-        }
-    }
+    let response = client.answer(client.read("/healthz").send()).await?;
+    let local_time = Duration::from_millis(clock.now().wall.0);
+
+    let connection_finding = Finding::fine("node", format!("{} is reachable", client.node));
+    let clock_finding = match response_time(&response) {
+        Some(node_time) => compare_clocks(local_time, node_time),
+        None => Finding::unknown("clock", "the node sent no Date header"),
+    };
+    Ok(vec![connection_finding, clock_finding])
+}
+
+/// Returns the `Date` header of a response as the time since 1970.
+fn response_time(response: &ClientResponse) -> Option<Duration> {
+    let text = response.headers().get(header::DATE)?.to_str().ok()?;
+    let date = httpdate::parse_http_date(text).ok()?;
+    date.duration_since(std::time::UNIX_EPOCH).ok()
 }
 
 /// Warns about an open node that other machines can reach.
-fn exposed(status: &StatusResponse) -> Option<Finding> {
+fn check_exposure(status: &StatusResponse) -> Option<Finding> {
+    if !status.exposed {
+        return None;
+    }
     let detail = "the node is open and accepts connections from other machines, so anyone who can \
                   reach it can read, write and delete";
     let remedy = "listen on 127.0.0.1 only, or start a locked node with a new data folder: see \
                   docs/access.md";
-    status
-        .exposed
-        .then(|| Finding::warning("access", detail, remedy))
+    Some(Finding::warning("access", detail, remedy))
 }
 
 /// Warns if clients cannot use HTTPS under one of the node's names.
-fn certificate(status: &StatusResponse) -> Option<Finding> {
+fn check_certificate(status: &StatusResponse) -> Option<Finding> {
+    if !status.lacks_certificate {
+        return None;
+    }
     let detail = "a certificate is missing or has expired, so HTTPS fails under its name";
     let remedy = "wait a minute if the name is new; otherwise the node's log says why. If you use \
                   --tls-cert, renew that file";
-    status
-        .lacks_certificate
-        .then(|| Finding::warning("https", detail, remedy))
+    Some(Finding::warning("https", detail, remedy))
 }
 
 /// Reports the background jobs that have crashed.
-fn failed_jobs(status: &StatusResponse) -> Option<Finding> {
-    let failed = Vec::from_iter(
-        status
-            .jobs
-            .iter()
-            .filter(|(_, state)| **state == JobState::Failed)
-            .map(|(name, _)| name.as_str()),
-    );
-    let detail = format!("these background jobs have crashed: {}", failed.join(", "));
-    (!failed.is_empty()).then(|| {
-        Finding::fault(
-            "jobs",
-            detail,
-            "restart the node, and report the error in its log as a bug",
-        )
-    })
+fn check_jobs(status: &StatusResponse) -> Option<Finding> {
+    let crashed: Vec<&str> = status
+        .jobs
+        .iter()
+        .filter(|(_, state)| **state == JobState::Failed)
+        .map(|(name, _)| name.as_str())
+        .collect();
+    if crashed.is_empty() {
+        return None;
+    }
+    let detail = format!("these background jobs have crashed: {}", crashed.join(", "));
+    let remedy = "restart the node, and report the error in its log as a bug";
+    Some(Finding::fault("jobs", detail, remedy))
 }
 
-async fn access_logs(client: &Client) -> Option<Finding> {
+/// Warns if access logs are configured, but cannot be written or lack lines.
+async fn check_access_logs(client: &Client) -> Option<Finding> {
     let AccessLogsResponse { access_logs } = client.json("/-/access-logs").await.ok()?;
-    access_logs.first_key_value()?;
+    if access_logs.is_empty() {
+        return None;
+    }
     let TrafficResponse {
         dropped_log_lines,
         log_errors,
         ..
     } = client.json("/-/traffic").await.ok()?;
-    let dropped = (dropped_log_lines > 0)
-        .then(|| format!("the access logs of the last hour lack {dropped_log_lines} lines"));
-    let detail = log_errors.into_iter().next().or(dropped)?;
-    Some(Finding::warning(
-        "logs",
-        detail,
-        "check the buckets in `gossip-cdn access-log ls`, and their quotas",
-    ))
+
+    let detail = if let Some(first_error) = log_errors.into_iter().next() {
+        first_error
+    } else if dropped_log_lines > 0 {
+        format!("the access logs of the last hour lack {dropped_log_lines} lines")
+    } else {
+        return None;
+    };
+    let remedy = "check the buckets in `gossip-cdn access-log ls`, and their quotas";
+    Some(Finding::warning("logs", detail, remedy))
 }
 
-/// A node that was cut off when the first site was created reports its clients' names only
-/// afterwards.
-async fn refused_hosts(client: &Client) -> Option<Finding> {
-    let HostsResponse {
-        used, restricted, ..
-    } = client.json("/-/hosts").await.ok()?;
-    if !restricted || used.is_empty() {
+/// Warns about undeclared host names that clients have used, and that the node now refuses because
+/// of a site.
+///
+/// Such names can appear late: a node that was cut off when the first site was created reports them
+/// only after it has reconnected.
+async fn check_hosts(client: &Client) -> Option<Finding> {
+    let hosts: HostsResponse = client.json("/-/hosts").await.ok()?;
+    if !hosts.restricted || hosts.used.is_empty() {
         return None;
     }
+    let names: Vec<String> = hosts.used.into_keys().collect();
     let detail = format!(
         "clients with a key have used these names, which are now refused: {}",
-        Vec::from_iter(used.into_keys()).join(", ")
+        names.join(", ")
     );
-    Some(Finding::warning(
-        "hosts",
-        detail,
-        "declare them with `gossip-cdn host add`, or give them up with `gossip-cdn host rm`",
-    ))
+    let remedy =
+        "declare them with `gossip-cdn host add`, or give them up with `gossip-cdn host rm`";
+    Some(Finding::warning("hosts", detail, remedy))
 }
 
-async fn unfinished_imports(client: &Client) -> Option<Finding> {
+/// Warns about imports that have not ended.
+async fn check_imports(client: &Client) -> Option<Finding> {
     let ImportsResponse { imports, .. } = client.json("/-/imports?stale").await.ok()?;
-    let running = Vec::from_iter(
-        imports
-            .iter()
-            .filter(|(_, state)| state.is_running)
-            .map(|(name, state)| format!("{name} from {}", state.source)),
-    );
+    let running: Vec<String> = imports
+        .iter()
+        .filter(|(_, state)| state.is_running)
+        .map(|(name, state)| format!("{name} from {}", state.source))
+        .collect();
+    if running.is_empty() {
+        return None;
+    }
     let detail = format!(
         "nothing expires and no events are sent until these imports end: {}",
         running.join(", ")
     );
-    (!running.is_empty()).then(|| {
-        Finding::warning(
-            "imports",
-            detail,
-            "finish them with `gossip-cdn import URL`, or end them with --abandon",
-        )
-    })
+    let remedy = "finish them with `gossip-cdn import URL`, or end them with --abandon";
+    Some(Finding::warning("imports", detail, remedy))
 }
 
-/// Warns if secrets have crossed a network unencrypted.
-fn plain_keys(status: &StatusResponse) -> Option<Finding> {
+/// Warns if access keys have crossed a network unencrypted.
+fn check_plain_keys(status: &StatusResponse) -> Option<Finding> {
+    if status.plain_keys == 0 {
+        return None;
+    }
     let detail = format!(
         "access keys were sent over plain HTTP, where others can read them (requests: {})",
         status.plain_keys
     );
     let remedy =
         "give the node a certificate, or put it behind a TLS proxy, and have clients use https://";
-    (status.plain_keys > 0).then(|| Finding::warning("access", detail, remedy))
+    Some(Finding::warning("access", detail, remedy))
 }
 
-/// Compares two clocks, both as time since 1970. A date in a header has whole seconds.
-fn compare_clocks(ours: Duration, theirs: Duration) -> Finding {
-    let apart = ours.abs_diff(theirs).saturating_sub(Duration::from_secs(1));
-    let detail = match apart.as_secs() == 0 {
-        true => "the clocks of the node and this machine agree".to_owned(),
-        false => format!(
-            "the node's clock is {} s {} this machine's",
-            apart.as_secs(),
-            if theirs > ours { "ahead of" } else { "behind" }
-        ),
+/// Compares this machine's clock with the node's. Both are given as the time since 1970.
+fn compare_clocks(local_time: Duration, node_time: Duration) -> Finding {
+    // The node's time comes from a header with whole seconds, so it may be off by one second.
+    let skew = local_time
+        .abs_diff(node_time)
+        .saturating_sub(Duration::from_secs(1));
+    let seconds = skew.as_secs();
+    let detail = if seconds == 0 {
+        "the clocks of the node and this machine agree".to_owned()
+    } else if node_time > local_time {
+        format!("the node's clock is {seconds} s ahead of this machine's")
+    } else {
+        format!("the node's clock is {seconds} s behind this machine's")
     };
+
     let remedy = "synchronise both clocks, for example with NTP: timestamps decide which of two \
                   concurrent writes wins";
-    if apart > CLOCK_FAIL {
+    if skew > CLOCK_FAIL {
         Finding::fault("clock", detail, remedy)
-    } else if apart > CLOCK_WARN {
+    } else if skew > CLOCK_WARN {
         Finding::warning("clock", detail, remedy)
     } else {
         Finding::fine("clock", detail)
     }
 }
 
-fn version(status: &StatusResponse) -> Finding {
+/// Warns if the node and this client have different versions.
+fn check_version(status: &StatusResponse) -> Finding {
     let ours = env!("CARGO_PKG_VERSION");
     if status.version == ours {
         return Finding::fine(
@@ -482,11 +505,12 @@ fn version(status: &StatusResponse) -> Finding {
     )
 }
 
-/// Whether the node is registered at one of its bootstrap nodes.
-fn bootstrap(address: &str, registered: Option<bool>) -> Finding {
+/// Reports whether the node is registered at the bootstrap node at `address`. `registered` is
+/// `None` before the first attempt has ended.
+fn check_bootstrap(address: &str, registered: Option<bool>) -> Finding {
     match registered {
         Some(true) => Finding::fine("bootstrap", format!("the node is registered at {address}")),
-        // Known members work without it, so this is no error of the node.
+        // Members that know each other need no bootstrap node, so this is only a warning.
         Some(false) => Finding::warning(
             "bootstrap",
             format!("the node could not register at {address}; it will retry within a minute"),
@@ -532,7 +556,7 @@ mod tests {
     #[test]
     fn an_exposed_node_and_unencrypted_keys_are_warnings() {
         let verdicts = |status| {
-            [exposed(&status), plain_keys(&status)]
+            [check_exposure(&status), check_plain_keys(&status)]
                 .map(|found| found.map(|finding| finding.verdict))
         };
         assert_eq!(
@@ -554,7 +578,7 @@ mod tests {
     #[test]
     fn only_a_job_that_has_crashed_is_a_fault() {
         let verdict = |state| {
-            failed_jobs(&StatusResponse {
+            check_jobs(&StatusResponse {
                 jobs: [("scrub".into(), state)].into(),
                 ..Default::default()
             })
@@ -568,7 +592,7 @@ mod tests {
 
     #[test]
     fn a_bootstrap_node_is_judged_by_what_the_node_says() {
-        let verdict = |registered| bootstrap("http://b", registered).verdict;
+        let verdict = |registered| check_bootstrap("http://b", registered).verdict;
         assert_eq!(
             [Some(true), Some(false), None].map(verdict),
             [Verdict::Fine, Verdict::Warning, Verdict::Unknown]
@@ -577,12 +601,12 @@ mod tests {
 
     #[test]
     fn every_fault_has_a_remedy() {
-        let mut findings = vec![version(&StatusResponse {
+        let mut findings = vec![check_version(&StatusResponse {
             version: "0.0.0".into(),
             ..Default::default()
         })];
         let refused = Some(RefusalReason("it was expelled".into()));
-        findings.extend(members::exclusion(
+        findings.extend(members::check_exclusion(
             &Standing {
                 refused,
                 ..Standing::default()

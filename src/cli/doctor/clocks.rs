@@ -13,6 +13,8 @@ const REMEDY: &str = "synchronise the clocks of all nodes, for example with NTP"
 const CONFIRM: &str = "correct any wrong clock, and start the nodes that are down; if the time is \
                        right and this remains, run `gossip-cdn data confirm-time` at this node";
 
+/// Reports each member whose clock is wrong, and any doubt about the time that has paused expiry on
+/// this node.
 pub(super) fn check(time: &TimeStatus, known: &Members) -> Vec<Finding> {
     let reference = if time.source == TimeSource::Network {
         "the network's time"
@@ -21,22 +23,14 @@ pub(super) fn check(time: &TimeStatus, known: &Members) -> Vec<Finding> {
     };
     let mut findings = Vec::new();
     for (id, seconds) in &time.wrong_clocks {
-        let name = known
-            .members
-            .iter()
-            .find(|member| member.id == *id)
-            .map_or(id, |member| &member.address);
+        let member = known.members.iter().find(|member| member.id == *id);
+        let name = printable(member.map_or(id, |member| &member.address));
         let distance = humantime::format_duration(Duration::from_secs(seconds.unsigned_abs()));
         let direction = if *seconds > 0 { "ahead of" } else { "behind" };
-        findings.push(Finding::fault(
-            CHECK,
-            format!(
-                "the clock of {} is {distance} {direction} {reference}",
-                printable(name)
-            ),
-            REMEDY,
-        ));
+        let detail = format!("the clock of {name} is {distance} {direction} {reference}");
+        findings.push(Finding::fault(CHECK, detail, REMEDY));
     }
+
     match time.source {
         TimeSource::Network | TimeSource::Own | TimeSource::Measuring => {}
         TimeSource::Jumped => findings.push(Finding::warning(
@@ -58,8 +52,8 @@ pub(super) fn check(time: &TimeStatus, known: &Members) -> Vec<Finding> {
              and no retention begins or ends",
             CONFIRM,
         )),
-        // Without a wrong clock, voters are missing, and other checks say so.
-        TimeSource::Unknown if findings.is_empty() => {}
+        // If no clock is wrong, the cause is missing voters, which other checks report.
+        TimeSource::Unknown if time.wrong_clocks.is_empty() => {}
         TimeSource::Unknown => findings.push(Finding::fault(
             CHECK,
             "no majority of the voters agrees on the time, so nothing expires, and no retention \

@@ -1,19 +1,19 @@
 //! The checks of the consensus that strong buckets, conditional writes and messages depend on.
 
 use gossip_cdn_schema::members::MemberStatus::{Alive, Expelled, Forgotten, Suspect};
-use gossip_cdn_schema::members::{MemberResponse, Members};
+use gossip_cdn_schema::members::{MemberStatus, Members};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::status::{EpochResponse, ForkResponse, StatusResponse};
 
 use super::Finding;
 
 const CHECK: &str = "consensus";
-/// Up to so many nodes create a history by themselves.
-const SELF_FOUNDING: usize = 3;
+/// The largest network that creates a history by itself.
+const MAX_SELF_FOUNDING_NODES: usize = 3;
 
-/// Whether the node belongs to the right history, and a majority of its voters is running.
-/// `misses_majority` says that the node has just called them in vain.
-pub(super) fn history(
+/// Checks that the node belongs to the right history, and that a majority of its voters is running.
+/// `misses_majority` says that the node has just failed to reach a majority.
+pub(super) fn check_history(
     status: &StatusResponse,
     members: &Members,
     misses_majority: bool,
@@ -25,9 +25,10 @@ pub(super) fn history(
         history.pending
     );
     if status.epoch.history.is_none() {
-        return without_history(&detail, members);
+        return report_missing_history(&detail, members);
     }
-    let forks: Vec<String> = history.forks.iter().map(fork).collect();
+
+    let forks: Vec<String> = history.forks.iter().map(describe_fork).collect();
     if !forks.is_empty() {
         let remedy = "a node violated the protocol, or a voter's folder was put back without \
                       `gossip-cdn restore`. Do not rely on the order of messages and writes from \
@@ -47,17 +48,19 @@ pub(super) fn history(
                       adopt ID` on this node";
         return Finding::fault(CHECK, detail, remedy);
     }
-    majority(&detail, status, members, misses_majority)
+    check_voters(&detail, status, members, misses_majority)
 }
 
-/// Warns if there are two voters, because neither may fail.
-pub(super) fn two_voters(epoch: &EpochResponse, members: &Members) -> Option<Finding> {
-    let has_third = members
+/// Warns if there are exactly two voters, because a majority then needs both.
+pub(super) fn check_two_voters(epoch: &EpochResponse, members: &Members) -> Option<Finding> {
+    if epoch.voters.len() != 2 {
+        return None;
+    }
+    let own_live_nodes = members
         .current()
         .filter(|member| member.state == Alive && members.is_own(member))
-        .count()
-        > 2;
-    let remedy = if has_third {
+        .count();
+    let remedy = if own_live_nodes > 2 {
         "wait a minute if the third node has just joined. If it runs with --no-vote, restart it \
          without that flag, or add another node"
     } else {
@@ -67,12 +70,14 @@ pub(super) fn two_voters(epoch: &EpochResponse, members: &Members) -> Option<Fin
     };
     let detail = "two nodes vote, so strong buckets and conditional writes fail while either has \
                   crashed or is cut off";
-    (epoch.voters.len() == 2).then(|| Finding::warning("voters", detail, remedy))
+    Some(Finding::warning("voters", detail, remedy))
 }
 
-fn without_history(detail: &str, members: &Members) -> Finding {
+/// Returns the finding for a node that belongs to no history. This is only a warning in a network
+/// that is small enough to create a history by itself.
+fn report_missing_history(detail: &str, members: &Members) -> Finding {
     let detail = format!("{detail}: the node belongs to no history");
-    if members.current().count() > SELF_FOUNDING {
+    if members.current().count() > MAX_SELF_FOUNDING_NODES {
         let remedy = "strong buckets and conditional writes fail, and messages stay pending. A \
                       new node joins the history of the others within seconds; if no node has \
                       one, run `gossip-cdn data recover` on one node";
@@ -84,113 +89,123 @@ fn without_history(detail: &str, members: &Members) -> Finding {
     Finding::warning(CHECK, detail, remedy)
 }
 
-fn majority(
-    detail: &str,
+/// Checks that enough voters are alive, and that this node keeps up with the log. Returns the most
+/// serious finding, whose text begins with `summary`.
+fn check_voters(
+    summary: &str,
     status: &StatusResponse,
     members: &Members,
     misses_majority: bool,
 ) -> Finding {
     let StatusResponse { epoch, history, .. } = status;
-    let votes = |member: &MemberResponse| epoch.voters.contains(&member.id);
-    let count = |state| {
-        members
-            .members
-            .iter()
-            .filter(|member| member.state == state && votes(member))
-            .count()
+    let voters = epoch.voters.len();
+    let majority = voters / 2 + 1;
+    let alive = count_voters(epoch, members, Alive);
+    let suspect = count_voters(epoch, members, Suspect);
+    let detail = format!("{summary}; {alive} of {voters} voters alive");
+
+    // A node that hears from nobody is slow to declare the others dead. So suspected voters count
+    // as down if the node has just failed to reach a majority.
+    let possibly_alive = if misses_majority {
+        alive
+    } else {
+        alive + suspect
     };
-    let all = epoch.voters.len();
-    let alive = count(Alive);
-    let suspect = count(Suspect);
-    let detail = format!("{detail}; {alive} of {all} voters alive");
-    // A node that hears nobody is slow to declare the others dead.
-    if alive + suspect <= all / 2 || alive <= all / 2 && misses_majority {
+    if possibly_alive < majority {
         let remedy = "restart the voting nodes that are down; if they are running, this node is \
                       cut off from them, so check the network and the firewalls. Until a majority \
                       answers, strong buckets and conditional writes fail, and messages stay \
                       pending. If their disks are lost, run `gossip-cdn data recover` on one of \
                       the remaining nodes";
-        Finding::fault(CHECK, detail, remedy)
-    } else if history.full {
+        return Finding::fault(CHECK, detail, remedy);
+    }
+    if history.full {
         let detail = format!(
             "{detail}; the node's disk is too full to apply new writes, so strong buckets fail \
              here"
         );
-        Finding::fault(CHECK, detail, super::storage::FREE_DISK)
-    } else if history.no_source {
+        return Finding::fault(CHECK, detail, super::storage::FREE_DISK);
+    }
+    if history.no_source {
         let detail = format!(
             "{detail}; the node must catch up, but no live node has all writes, so strong buckets \
              fail here"
         );
-        Finding::fault(
-            CHECK,
-            detail,
-            "start the nodes that are down; if their disks are lost, run `gossip-cdn data recover`",
-        )
-    } else if alive <= all / 2 {
-        Finding::unknown(
-            CHECK,
-            format!("{detail}, {suspect} suspected of being down: check again in half a minute"),
-        )
-    } else if history.catching_up {
+        let remedy =
+            "start the nodes that are down; if their disks are lost, run `gossip-cdn data recover`";
+        return Finding::fault(CHECK, detail, remedy);
+    }
+
+    if alive < majority {
+        let detail =
+            format!("{detail}, {suspect} suspected of being down: check again in half a minute");
+        return Finding::unknown(CHECK, detail);
+    }
+    if history.catching_up {
         let detail = format!(
             "{detail}; the node is catching up, and does not vote or serve strong buckets yet"
         );
-        Finding::warning(
-            CHECK,
-            detail,
-            "wait; if this does not end, check that the node can reach the other voters",
-        )
-    } else if let Some(other) = history.apart.first() {
+        let remedy = "wait; if this does not end, check that the node can reach the other voters";
+        return Finding::warning(CHECK, detail, remedy);
+    }
+    if let Some(other) = history.apart.first() {
+        let detail =
+            format!("{detail}; the node recently discovered nodes with another history, {other}");
         let remedy = "messages are not delivered between the two histories: run `gossip-cdn \
                       message adopt ID` on the nodes of one history to move them to the other";
-        Finding::warning(
-            CHECK,
-            format!("{detail}; the node recently discovered nodes with another history, {other}"),
-            remedy,
-        )
-    } else if !status.synchronised {
-        Finding::unknown(
-            CHECK,
-            format!("{detail}; the node is fetching the writes and messages that it missed"),
-        )
-    } else if alive < all && alive <= all / 2 + 1 {
-        let remedy = if alive + count(Forgotten) + count(Expelled) == all {
+        return Finding::warning(CHECK, detail, remedy);
+    }
+    if !status.synchronised {
+        let detail =
+            format!("{detail}; the node is fetching the writes and messages that it missed");
+        return Finding::unknown(CHECK, detail);
+    }
+
+    if alive == majority && alive < voters {
+        let removed =
+            count_voters(epoch, members, Forgotten) + count_voters(epoch, members, Expelled);
+        let remedy = if alive + removed == voters {
             "wait: a node that was removed loses its vote after it has been offline for a minute"
         } else {
             "start the voters that are down. If one is permanently gone, run `gossip-cdn member \
              forget ID` so that it can be replaced"
         };
-        Finding::warning(
-            CHECK,
-            format!("{detail}: if one more voter stops, strong buckets and messages stop too"),
-            remedy,
-        )
-    } else {
-        Finding::fine(CHECK, detail)
+        let detail =
+            format!("{detail}: if one more voter stops, strong buckets and messages stop too");
+        return Finding::warning(CHECK, detail, remedy);
     }
+    Finding::fine(CHECK, detail)
 }
 
-/// What the status knows about a fork, in words.
-fn fork(fork: &ForkResponse) -> String {
-    let slot = fork
-        .slot
-        .map_or_else(|| "a slot".to_owned(), |slot| format!("slot {slot}"));
-    let ballot = fork.ballot.zip(fork.coordinator.as_ref());
-    let ballot = ballot
-        .map(|(round, node)| {
-            format!(" (this node's messages came from coordinator {node}, in ballot {round})")
-        })
-        .unwrap_or_default();
-    format!(
-        "node {} and this node have different messages in {slot}{ballot}",
+/// Counts the voters of `epoch` that are in this state.
+fn count_voters(epoch: &EpochResponse, members: &Members, state: MemberStatus) -> usize {
+    members
+        .members
+        .iter()
+        .filter(|member| member.state == state && epoch.voters.contains(&member.id))
+        .count()
+}
+
+/// Describes where this node's history differs from that of another node.
+fn describe_fork(fork: &ForkResponse) -> String {
+    let slot = match fork.slot {
+        Some(slot) => format!("slot {slot}"),
+        None => "a slot".to_owned(),
+    };
+    let mut text = format!(
+        "node {} and this node have different messages in {slot}",
         fork.node
-    )
+    );
+    if let (Some(round), Some(node)) = (fork.ballot, &fork.coordinator) {
+        text += &format!(" (this node's messages came from coordinator {node}, in ballot {round})");
+    }
+    text
 }
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_schema::members::MemberStatus::{self, Dead};
+    use gossip_cdn_schema::members::MemberResponse;
+    use gossip_cdn_schema::members::MemberStatus::Dead;
     use gossip_cdn_schema::status::HistoryResponse;
 
     use super::*;
@@ -227,7 +242,7 @@ mod tests {
     fn suspected_voters_are_a_fault_if_no_majority_answers() {
         let status = status(&["a", "b", "c"]);
         let verdict = |state, misses_majority| {
-            history(
+            check_history(
                 &status,
                 &members(&[("a", Alive), ("b", state)]),
                 misses_majority,
@@ -259,7 +274,7 @@ mod tests {
                 ..Default::default()
             },
         ];
-        let finding = history(&status, &Members::default(), false);
+        let finding = check_history(&status, &Members::default(), false);
         let said = "node a and this node have different messages in slot 7 (this node's messages \
                     came from coordinator c, in ballot 2); node b and this node have different \
                     messages in a slot";
@@ -279,7 +294,7 @@ mod tests {
                 ..status(voters)
             };
             status.history.apart = apart.iter().map(|&id| id.to_owned()).collect();
-            history(&status, &members, false)
+            check_history(&status, &members, false)
         };
         for (finding, verdict) in [
             (judged(&[a, b], &[], true), Verdict::Fine),
@@ -311,7 +326,7 @@ mod tests {
         ] {
             let members = members(&[("a", Alive), ("b", Alive), ("c", state)]);
             assert!(
-                history(&status, &members, false)
+                check_history(&status, &members, false)
                     .remedy
                     .unwrap()
                     .starts_with(remedy),
@@ -333,7 +348,7 @@ mod tests {
                 full: flag == "full",
                 ..Default::default()
             };
-            history(&status, &members(count), false)
+            check_history(&status, &members(count), false)
         };
         for (finding, verdict, remedy) in [
             (judged(&[], "", 3), Verdict::Warning, "--found"),
@@ -374,7 +389,7 @@ mod tests {
     #[test]
     fn only_two_voters_are_a_warning() {
         let warns = |count: usize| {
-            two_voters(&status(&vec!["a"; count]).epoch, &Members::default()).is_some()
+            check_two_voters(&status(&vec!["a"; count]).epoch, &Members::default()).is_some()
         };
         assert_eq!([1, 2, 3].map(warns), [false, true, false]);
     }
@@ -384,7 +399,7 @@ mod tests {
         for (state, remedy) in [(Alive, "wait"), (Dead, "add a third node")] {
             let mut members = members(&[("a", Alive), ("b", Alive), ("c", state)]);
             members.members[0].is_self = true;
-            let finding = two_voters(&status(&["a", "b"]).epoch, &members).unwrap();
+            let finding = check_two_voters(&status(&["a", "b"]).epoch, &members).unwrap();
             assert!(finding.remedy.unwrap().starts_with(remedy), "{state:?}");
         }
     }

@@ -12,105 +12,111 @@ use crate::screen::bytes;
 
 const CHECK: &str = "data";
 
-/// `None` if the key may not ask, which a later check reports.
+/// Reports whether all files have their copies. Returns `None` if the access key may not ask that,
+/// which a later check reports.
 pub(super) fn check(health: Result<HealthResponse, CommandError>) -> Option<Finding> {
-    let HealthResponse {
-        summary: detail,
-        files,
-        counting,
-        ..
-    } = match health {
-        Ok(health) => health,
-        Err(CommandError::Denied(_)) => return None,
-        Err(error) => return Some(Finding::unknown(CHECK, error.to_string())),
-    };
-    let Some(files) = files else {
-        return Some(Finding::unknown(
-            CHECK,
-            format!("{detail} Try again later, or ask another node."),
-        ));
-    };
-    // The list has all three kinds of files, so deleting is advised only if none of them can come
-    // back.
-    Some(
-        if files.lost > 0 && files.damaged + files.unavailable == 0 {
-            Finding::fault(
-                CHECK,
-                detail,
-                format!("`gossip-cdn ls --lost` lists the lost files; {REPLACE_LOST}"),
-            )
-        } else if files.damaged > 0 {
-            let remedy = "`gossip-cdn ls --lost` lists the files. The nodes keep their damaged \
-                          copies, and keep trying to repair them. To repair one now, upload the \
-                          same content again, or restore a backup as an additional node";
-            Finding::fault(CHECK, detail, remedy)
-        } else if files.unavailable > 0 {
-            let remedy = "start the nodes that are down, because they may have the only copies, \
-                          and bring back any disk that is offline or fails reads; `gossip-cdn ls \
-                          --lost` lists the files. If these nodes are gone for good, run \
-                          `gossip-cdn member forget ID --yes`";
-            Finding::fault(CHECK, detail, remedy)
-        } else if files.under_replicated > 0 {
-            let remedy = "`gossip-cdn ls --at-risk` lists the files. If a node has just joined, \
-                          wait until it has its copies. Start any nodes that are down, or run \
-                          `gossip-cdn member forget ID` if they are gone for good, so that nodes \
-                          with free space rebuild their copies";
-            Finding::warning(CHECK, detail, remedy)
-        } else if counting {
-            Finding::unknown(CHECK, detail)
-        } else {
-            Finding::fine(CHECK, detail)
-        },
-    )
+    match health {
+        Ok(health) => Some(check_file_counts(health)),
+        Err(CommandError::Denied(_)) => None,
+        Err(error) => Some(Finding::unknown(CHECK, error.to_string())),
+    }
 }
 
-/// Whether the nodes can hold their erasure code. Without one, suggests a code that would free a
-/// quarter of the space.
-pub(super) fn code(placement: &PlacementResponse, stored: Storage) -> Option<Finding> {
+/// Returns the finding for the worst state that any file is in.
+fn check_file_counts(health: HealthResponse) -> Finding {
+    let detail = health.summary;
+    let Some(files) = health.files else {
+        let detail = format!("{detail} Try again later, or ask another node.");
+        return Finding::unknown(CHECK, detail);
+    };
+
+    // `ls --lost` also lists damaged and unavailable files, which may come back. So deleting the
+    // listed files is advised only if there are none of those.
+    if files.lost > 0 && files.damaged == 0 && files.unavailable == 0 {
+        let remedy = format!("`gossip-cdn ls --lost` lists the lost files; {REPLACE_LOST}");
+        Finding::fault(CHECK, detail, remedy)
+    } else if files.damaged > 0 {
+        let remedy = "`gossip-cdn ls --lost` lists the files. The nodes keep their damaged \
+                      copies, and keep trying to repair them. To repair one now, upload the \
+                      same content again, or restore a backup as an additional node";
+        Finding::fault(CHECK, detail, remedy)
+    } else if files.unavailable > 0 {
+        let remedy = "start the nodes that are down, because they may have the only copies, \
+                      and bring back any disk that is offline or fails reads; `gossip-cdn ls \
+                      --lost` lists the files. If these nodes are gone for good, run \
+                      `gossip-cdn member forget ID --yes`";
+        Finding::fault(CHECK, detail, remedy)
+    } else if files.under_replicated > 0 {
+        let remedy = "`gossip-cdn ls --at-risk` lists the files. If a node has just joined, \
+                      wait until it has its copies. Start any nodes that are down, or run \
+                      `gossip-cdn member forget ID` if they are gone for good, so that nodes \
+                      with free space rebuild their copies";
+        Finding::warning(CHECK, detail, remedy)
+    } else if health.counting {
+        Finding::unknown(CHECK, detail)
+    } else {
+        Finding::fine(CHECK, detail)
+    }
+}
+
+/// Checks that the nodes can hold the network's erasure code. If the network has none, may suggest
+/// one.
+pub(super) fn check_code(placement: &PlacementResponse, stored: Storage) -> Option<Finding> {
     if let Some(why) = &placement.code_error {
         let detail = "the nodes can no longer hold their erasure code, so new files get whole \
                       copies, and lost shards may stay lost";
         return Some(Finding::fault("code", detail, why));
     }
-    if let Some(code) = &placement.code {
-        let live = placement
-            .nodes
-            .iter()
-            .filter(|node| node.live && node.space > 0 && node.owner_uses.is_none())
-            .count();
-        if live < code.parse::<Code>().ok()?.width() {
-            let detail = format!(
-                "the {live} live nodes are too few for code={code}, so the missing shards cannot \
-                 be rebuilt"
-            );
-            return Some(Finding::warning(
-                "code",
-                detail,
-                "start the nodes that are down, replace them, or set a smaller code",
-            ));
-        }
+    let Some(code) = &placement.code else {
+        return suggest_code(placement, stored);
+    };
+
+    // Only the nodes of guests have `owner_uses`, and they do not count.
+    let live_nodes = placement
+        .nodes
+        .iter()
+        .filter(|node| node.live && node.space > 0 && node.owner_uses.is_none())
+        .count();
+    let shards = code.parse::<Code>().ok()?.width();
+    if live_nodes < shards {
         let detail = format!(
-            "code={code}; files take {} of {} of usable space",
-            bytes(stored.bytes),
-            bytes(placement.usable_space?)
+            "the {live_nodes} live nodes are too few for code={code}, so the missing shards cannot \
+             be rebuilt"
         );
-        return Some(Finding::fine("code", detail));
+        let remedy = "start the nodes that are down, replace them, or set a smaller code";
+        return Some(Finding::warning("code", detail, remedy));
     }
+
+    let detail = format!(
+        "code={code}; files take {} of {} of usable space",
+        bytes(stored.bytes),
+        bytes(placement.usable_space?)
+    );
+    Some(Finding::fine("code", detail))
+}
+
+/// Suggests the cheapest erasure code that the nodes can hold, if it would free more than a quarter
+/// of the used space.
+fn suggest_code(placement: &PlacementResponse, stored: Storage) -> Option<Finding> {
     let code: Code = placement.cheapest_code.as_ref()?.parse().ok()?;
     let copies: u64 = placement.copies.parse().ok()?;
-    let as_shards = code
+
+    let size_as_copies = stored.codable_bytes.saturating_mul(copies);
+    let size_as_shards = code
         .shard_size(stored.codable_bytes)
         .saturating_mul(code.width() as u64);
-    let freed = stored
-        .codable_bytes
-        .saturating_mul(copies)
-        .saturating_sub(as_shards);
+    let freed = size_as_copies.saturating_sub(size_as_shards);
+    let used = stored.bytes.saturating_mul(copies);
+    if freed <= used / 4 {
+        return None;
+    }
+
     let detail = format!(
         "`gossip-cdn data settings code={code}` would free about {}, and survive as many lost \
          nodes",
         bytes(freed)
     );
-    (freed > stored.bytes.saturating_mul(copies) / 4).then(|| Finding::fine("code", detail))
+    Some(Finding::fine("code", detail))
 }
 
 #[cfg(test)]
@@ -128,7 +134,7 @@ mod tests {
             ..PlacementResponse::default()
         };
         let is_suggested = |codable_bytes| {
-            code(
+            check_code(
                 &placement,
                 Storage {
                     bytes: 1000,

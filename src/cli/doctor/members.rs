@@ -7,60 +7,70 @@ use gossip_cdn_model::admission::NotAdmitted;
 use gossip_cdn_model::member::UPGRADE_ADVICE;
 use gossip_cdn_schema::members::MemberStatus::{Alive, Dead, Expelled, Left, Suspect};
 use gossip_cdn_schema::members::{MemberResponse, Members};
-use gossip_cdn_schema::status::Standing;
+use gossip_cdn_schema::status::{RefusalReason, Standing};
 
 use super::Finding;
 use crate::screen::printable;
 
 const CHECK: &str = "members";
-/// Most silent members that are named.
+/// The most silent members that one finding names.
 const MAX_NAMED: usize = 5;
-const ABSENT: &str = "run `gossip-cdn doctor` on these machines; check that the nodes are running \
-                      and reachable at the addresses they advertise (--advertise); use \
-                      `gossip-cdn member forget ID` for nodes that are permanently gone";
+const CHECK_ABSENT_NODES: &str = "run `gossip-cdn doctor` on these machines; check that the nodes \
+                                  are running and reachable at the addresses they advertise \
+                                  (--advertise); use `gossip-cdn member forget ID` for nodes that \
+                                  are permanently gone";
 const REINVITE: &str = "run `gossip-cdn invite` on a node with the network secret, and restart \
                         this node with --join and the new invitation";
-const EQUAL: &str = "run `gossip-cdn secret` on the machine of a node that has the network \
-                     secret, and restart all your nodes with the settings that it prints";
+const SHARE_SECRET: &str = "run `gossip-cdn secret` on the machine of a node that has the network \
+                            secret, and restart all your nodes with the settings that it prints";
 
-/// Why the node is outside the network that it should be in, if it is.
-pub(super) fn exclusion(standing: &Standing, known: &Members, has_files: bool) -> Option<Finding> {
-    second_network(standing, known)
-        .filter(|_| !has_files)
-        .or_else(|| rejected(standing, known))
-        .or_else(|| not_joined(standing, known))
+/// Reports why the node is outside the network that it should be in. Returns `None` if it is
+/// inside.
+pub(super) fn check_exclusion(
+    standing: &Standing,
+    known: &Members,
+    has_files: bool,
+) -> Option<Finding> {
+    // Anybody can pretend to call from another network, and the remedy sets the data folder aside.
+    // So it is suggested only to a node that has no files to lose.
+    if !has_files && let Some(finding) = check_second_network(standing, known) {
+        return Some(finding);
+    }
+    check_rejection(standing, known).or_else(|| check_not_joined(standing, known))
 }
 
-/// The findings about the other members, for a node that is inside its network.
+/// Runs the checks of the other members, for a node that is inside its network.
 pub(super) fn check(standing: &Standing, known: &Members) -> Vec<Finding> {
-    let others = refusing_addresses(standing, known)
-        .chain(foreign_callers(standing, known))
-        .chain(secret(standing, known));
-    let others = others
-        .chain(exposed_secret(known))
-        .chain(old_secret(standing, known))
-        .chain(set_aside(standing));
-    [states(standing, known)]
-        .into_iter()
-        .chain(silent(known))
-        .chain(shared_machine(known))
-        .chain(others)
-        .collect()
+    let mut findings = vec![check_member_states(standing, known)];
+    findings.extend(check_silent_members(known));
+    findings.extend(check_shared_machine(known));
+    for (address, reason) in &standing.refusals {
+        findings.extend(check_refusal(standing, known, address, reason));
+    }
+    findings.extend(check_foreign_callers(standing, known));
+    findings.extend(check_secret(standing, known));
+    findings.extend(check_exposed_secret(known));
+    findings.extend(check_old_secret(standing, known));
+    findings.extend(check_set_aside_database(standing));
+    findings
 }
 
 fn is_alone(known: &Members) -> bool {
     known.members.len() == 1
 }
 
-fn list(addresses: &[String]) -> Option<String> {
-    (!addresses.is_empty()).then(|| printable(&addresses.join(", ")))
+/// Joins untrusted texts with commas, for printing.
+fn comma_list(items: &[String]) -> String {
+    printable(&items.join(", "))
 }
 
-/// A founder that has lost its data folder creates a new network, while the members of the old one
-/// keep calling it. Anybody can make such a call, so it is a fault only at a node that has no files
-/// to lose by the advice.
-fn second_network(standing: &Standing, known: &Members) -> Option<Finding> {
-    let callers = list(&standing.foreign_callers).filter(|_| is_alone(known))?;
+/// Reports a node that is alone while members of another network call it. This happens when a
+/// founder loses its data folder and creates a new network, while the old members keep calling it.
+fn check_second_network(standing: &Standing, known: &Members) -> Option<Finding> {
+    if standing.foreign_callers.is_empty() || !is_alone(known) {
+        return None;
+    }
+    let callers = comma_list(&standing.foreign_callers);
     let detail = format!(
         "this node has created a new network, but members of another network expect one of theirs \
          here: {callers}"
@@ -72,9 +82,13 @@ fn second_network(standing: &Standing, known: &Members) -> Option<Finding> {
     Some(Finding::fault(CHECK, detail, remedy))
 }
 
-/// The same calls at a node that has files.
-fn foreign_callers(standing: &Standing, known: &Members) -> Option<Finding> {
-    let callers = list(&standing.foreign_callers).filter(|_| is_alone(known))?;
+/// Warns if members of another network call a node that is alone. The calls are not verified, so
+/// for a node that has files they are only a warning.
+fn check_foreign_callers(standing: &Standing, known: &Members) -> Option<Finding> {
+    if standing.foreign_callers.is_empty() || !is_alone(known) {
+        return None;
+    }
+    let callers = comma_list(&standing.foreign_callers);
     let detail =
         format!("nodes that claim to belong to another network have called this one: {callers}");
     let remedy = "nothing needs to be done if this node has all its files. If older files are \
@@ -82,32 +96,22 @@ fn foreign_callers(standing: &Standing, known: &Members) -> Option<Finding> {
     Some(Finding::warning(CHECK, detail, remedy))
 }
 
-/// The whole network rejects this node.
-fn rejected(standing: &Standing, known: &Members) -> Option<Finding> {
-    let why = standing.refused.as_ref()?;
-    let is = |reason| why.is(reason);
-    let is_expelled = is(NotAdmitted::Expelled);
-    let is_incompatible = why.0.contains(UPGRADE_ADVICE);
-    // A node with the owner key needs no invitation. It has only called the wrong address.
-    let needs_address = !is_incompatible
-        && is_alone(known)
-        && has_owner_key(known)
-        && ![NotAdmitted::Ended, NotAdmitted::Used].into_iter().any(is);
-    let accepts = |member: &MemberResponse| {
-        !member.is_self && member.state == Alive && !standing.refusals.contains_key(&member.address)
-    };
-    if !is_expelled && (needs_address || known.members.iter().any(accepts)) {
+/// Reports a node that the whole network rejects, with the remedy for the reason that it was given.
+fn check_rejection(standing: &Standing, known: &Members) -> Option<Finding> {
+    let reason = standing.refused.as_ref()?;
+    if !is_rejected_by_network(reason, standing, known) {
         return None;
     }
-    let remedy = if is_expelled {
+
+    let remedy = if reason.is(NotAdmitted::Expelled) {
         format!(
             "this node cannot rejoin with its data folder: move the folder aside. Unless the node \
              has the network secret, {REINVITE}"
         )
-    } else if is_incompatible {
+    } else if is_incompatible(reason) {
         "start this node with the release that `gossip-cdn member ls` shows at the other nodes"
             .to_owned()
-    } else if is(NotAdmitted::OldKey) {
+    } else if reason.is(NotAdmitted::OldKey) {
         format!(
             "this data folder is an old copy: stop this node, run `gossip-cdn restore --in-place \
              --data DIR`, then {REINVITE}"
@@ -121,23 +125,53 @@ fn rejected(standing: &Standing, known: &Members) -> Option<Finding> {
         "give all nodes the same --cluster; to enter a closed network, start this node with --join"
             .to_owned()
     };
-    Some(Finding::fault(
-        CHECK,
-        format!(
-            "other nodes reject this node, so its data is not replicated: {}",
-            why.0
-        ),
-        remedy,
-    ))
+    let detail = format!(
+        "other nodes reject this node, so its data is not replicated: {}",
+        reason.0
+    );
+    Some(Finding::fault(CHECK, detail, remedy))
+}
+
+/// Returns whether a refusal means that the whole network rejects this node, and not only one
+/// address.
+fn is_rejected_by_network(reason: &RefusalReason, standing: &Standing, known: &Members) -> bool {
+    if reason.is(NotAdmitted::Expelled) {
+        return true;
+    }
+
+    // A node with the owner key needs no invitation. If it is alone and the refusal names no
+    // specific cause, it has only called the wrong address.
+    let has_specific_cause =
+        is_incompatible(reason) || reason.is(NotAdmitted::Ended) || reason.is(NotAdmitted::Used);
+    if is_alone(known) && has_owner_key(known) && !has_specific_cause {
+        return false;
+    }
+
+    known
+        .members
+        .iter()
+        .filter(|member| !member.is_self && member.state == Alive)
+        .all(|member| standing.refusals.contains_key(&member.address))
+}
+
+/// Returns whether a refusal says that the two nodes run incompatible releases.
+fn is_incompatible(reason: &RefusalReason) -> bool {
+    reason.0.contains(UPGRADE_ADVICE)
 }
 
 fn has_owner_key(known: &Members) -> bool {
-    known.own_entry().is_some_and(|own| own.has_owner_key)
+    known.own_entry().is_some_and(|entry| entry.has_owner_key)
 }
 
-/// The node was invited, but has never met a member.
-fn not_joined(standing: &Standing, known: &Members) -> Option<Finding> {
-    let entrances = list(&standing.entrances).filter(|_| is_alone(known))?;
+/// Reports a node that has addresses at which to join a network, but has never met a member.
+fn check_not_joined(standing: &Standing, known: &Members) -> Option<Finding> {
+    if standing.entrances.is_empty() || !is_alone(known) {
+        return None;
+    }
+    let detail = format!(
+        "this node has not joined its network yet: no member has accepted it at {}",
+        comma_list(&standing.entrances)
+    );
     let otherwise = if has_owner_key(known) {
         "check --peers and the network secret"
     } else {
@@ -148,283 +182,269 @@ fn not_joined(standing: &Standing, known: &Members) -> Option<Finding> {
          {}` on its machine; otherwise {otherwise}",
         printable(&standing.address)
     );
-    let detail = format!(
-        "this node has not joined its network yet: no member has accepted it at {entrances}"
-    );
     Some(Finding::fault(CHECK, detail, remedy))
 }
 
-/// Single addresses that reject this node, which says nothing about the rest of the network.
-fn refusing_addresses<'a>(
-    standing: &'a Standing,
-    known: &'a Members,
-) -> impl Iterator<Item = Finding> + 'a {
-    standing.refusals.iter().filter_map(|(address, why)| {
-        // A node calls itself if it has taken over the address of a former member.
-        let at_address = known
-            .current()
-            .filter(|member| member.address == *address && standing.address != *address);
-        let id = printable(&at_address.min_by_key(|member| member.state != Alive)?.id);
-        let address = printable(address);
-        Some(if why.is(NotAdmitted::Uninvited) {
-            Finding::fault(
-                CHECK,
-                format!(
-                    "the node at {address} belongs to another network; the member {id} that was \
-                     there may have lost its data folder, or has a newer network secret than this \
-                     node"
-                ),
-                format!(
-                    "run `gossip-cdn doctor` on that machine. If the secret was replaced, give \
-                     this node the new one; if that member's data is gone for good, run \
-                     `gossip-cdn member forget {id}` here"
-                ),
-            )
-        } else {
-            Finding::fault(
-                CHECK,
-                format!("the node at {address} rejects this node: {}", why.0),
-                "run `gossip-cdn doctor` on that machine; if it was offline when this node \
-                 joined, run `gossip-cdn member introduce URL` there, with this node's URL",
-            )
-        })
-    })
-}
-
-/// Whether this node would come back after the loss of its disk, and whether any node could join.
-fn secret(standing: &Standing, known: &Members) -> Option<Finding> {
-    // An open network has no owners, and a single node has nothing to rejoin.
-    known
-        .own_entry()
-        .filter(|own| own.owner.is_some() && !is_alone(known))?;
-    if standing.founds_if_empty
-        && known
-            .current()
-            .any(|member| !member.is_self && known.is_own(member))
-    {
-        return Some(Finding::fault(
-            "peers",
-            "if this node lost its disk, it would start a second, empty network",
-            EQUAL,
-        ));
+/// Reports that the node at `address` rejects this node. Returns `None` unless a current member has
+/// that address.
+fn check_refusal(
+    standing: &Standing,
+    known: &Members,
+    address: &str,
+    reason: &RefusalReason,
+) -> Option<Finding> {
+    // A node calls itself if it has taken over the address of a former member.
+    if address == standing.address {
+        return None;
     }
-    let remedy = "start a node with GOSSIP_CDN_SECRET and --peers, or restore a backup of a node \
-                  that had the secret";
-    (known.key_holders() == 0).then(|| {
-        Finding::warning(
-            "secret",
-            "no member has the network secret, so nobody can add or expel nodes",
-            remedy,
-        )
-    })
+    let members_there: Vec<&MemberResponse> = known
+        .current()
+        .filter(|member| member.address == address)
+        .collect();
+    let alive_member = members_there.iter().find(|member| member.state == Alive);
+    let member = alive_member.or(members_there.first())?;
+    let id = printable(&member.id);
+    let address = printable(address);
+
+    if reason.is(NotAdmitted::Uninvited) {
+        let detail = format!(
+            "the node at {address} belongs to another network; the member {id} that was there may \
+             have lost its data folder, or has a newer network secret than this node"
+        );
+        let remedy = format!(
+            "run `gossip-cdn doctor` on that machine. If the secret was replaced, give this node \
+             the new one; if that member's data is gone for good, run `gossip-cdn member forget \
+             {id}` here"
+        );
+        return Some(Finding::fault(CHECK, detail, remedy));
+    }
+    let detail = format!("the node at {address} rejects this node: {}", reason.0);
+    let remedy = "run `gossip-cdn doctor` on that machine; if it was offline when this node \
+                  joined, run `gossip-cdn member introduce URL` there, with this node's URL";
+    Some(Finding::fault(CHECK, detail, remedy))
 }
 
-/// An expulsion does not take the secret from the machine.
-fn exposed_secret(known: &Members) -> Option<Finding> {
-    let knows_it = |member: &&MemberResponse| {
-        member.state == Expelled && member.has_owner_key && !member.outdated && known.is_own(member)
-    };
-    let nodes = list(&Vec::from_iter(
-        known
-            .members
-            .iter()
-            .filter(knows_it)
-            .map(|member| member.id.clone()),
-    ))?;
+/// Checks that this node would rejoin its network after the loss of its disk, and that some member
+/// has the network secret.
+fn check_secret(standing: &Standing, known: &Members) -> Option<Finding> {
+    // An open network has no owners, and a single node has nothing to rejoin.
+    if known.own_entry()?.owner.is_none() || is_alone(known) {
+        return None;
+    }
+
+    let has_own_peers = known
+        .current()
+        .any(|member| !member.is_self && known.is_own(member));
+    if standing.founds_if_empty && has_own_peers {
+        let detail = "if this node lost its disk, it would start a second, empty network";
+        return Some(Finding::fault("peers", detail, SHARE_SECRET));
+    }
+    if known.key_holders() == 0 {
+        let detail = "no member has the network secret, so nobody can add or expel nodes";
+        let remedy = "start a node with GOSSIP_CDN_SECRET and --peers, or restore a backup of a \
+                      node that had the secret";
+        return Some(Finding::warning("secret", detail, remedy));
+    }
+    None
+}
+
+/// Warns about expelled nodes that have the current network secret. An expulsion does not remove
+/// the secret from the machine.
+fn check_exposed_secret(known: &Members) -> Option<Finding> {
+    let ids: Vec<String> = known
+        .members
+        .iter()
+        .filter(|member| member.state == Expelled && known.is_own(member))
+        .filter(|member| member.has_owner_key && !member.outdated)
+        .map(|member| member.id.clone())
+        .collect();
+    if ids.is_empty() {
+        return None;
+    }
     let detail = format!(
-        "the machines of these expelled nodes have the network secret, and can add nodes: {nodes}"
+        "the machines of these expelled nodes have the network secret, and can add nodes: {}",
+        comma_list(&ids)
     );
-    Some(Finding::warning(
-        "secret",
-        detail,
-        "replace the secret: see \"If a machine is stolen\" in docs/failures.md",
-    ))
+    let remedy = "replace the secret: see \"If a machine is stolen\" in docs/failures.md";
+    Some(Finding::warning("secret", detail, remedy))
 }
 
-/// A change of the secret protects nothing until the old one is removed.
-fn old_secret(standing: &Standing, known: &Members) -> Option<Finding> {
-    let outdated = Vec::from_iter(
-        known
-            .current()
-            .filter(|member| member.outdated)
-            .map(|member| member.address.clone()),
+/// Warns while the old network secret is still accepted, because until then the new secret protects
+/// nothing.
+fn check_old_secret(standing: &Standing, known: &Members) -> Option<Finding> {
+    if !standing.has_old_secret {
+        return None;
+    }
+    let outdated_addresses: Vec<String> = known
+        .current()
+        .filter(|member| member.outdated)
+        .map(|member| member.address.clone())
+        .collect();
+    if outdated_addresses.is_empty() {
+        let detail = "the old network secret still counts; all members have the new one";
+        let remedy = "restart your nodes one at a time without GOSSIP_CDN_OLD_SECRET";
+        return Some(Finding::warning("secret", detail, remedy));
+    }
+    let detail = format!(
+        "the old network secret still counts; these lack the new one: {}",
+        comma_list(&outdated_addresses)
     );
-    let (waiting, remedy) = match list(&outdated) {
-        Some(nodes) => (
-            format!("these lack the new one: {nodes}"),
-            "restart these nodes with the new secret, or with a new invitation",
-        ),
-        None => (
-            "all members have the new one".to_owned(),
-            "restart your nodes one at a time without GOSSIP_CDN_OLD_SECRET",
-        ),
-    };
-    standing.has_old_secret.then(|| {
-        Finding::warning(
-            "secret",
-            format!("the old network secret still counts; {waiting}"),
-            remedy,
-        )
-    })
+    let remedy = "restart these nodes with the new secret, or with a new invitation";
+    Some(Finding::warning("secret", detail, remedy))
 }
 
-fn set_aside(standing: &Standing) -> Option<Finding> {
+/// Warns if the node has set a damaged database aside.
+fn check_set_aside_database(standing: &Standing) -> Option<Finding> {
+    if standing.set_aside.is_empty() {
+        return None;
+    }
     let detail = format!(
         "this node has repaired itself, and has set its damaged database aside in {}",
-        list(&standing.set_aside)?
+        comma_list(&standing.set_aside)
     );
-    Some(Finding::warning(
-        "repair",
-        detail,
-        "check the disk, and remove that folder when no file is lost or at risk",
-    ))
+    let remedy = "check the disk, and remove that folder when no file is lost or at risk";
+    Some(Finding::warning("repair", detail, remedy))
 }
 
-fn states(standing: &Standing, known: &Members) -> Finding {
-    let count = |state| {
-        known
-            .members
+/// Counts the members by their state. Warns about an overused invitation, about an address that
+/// several nodes share, or about a node without peers.
+fn check_member_states(standing: &Standing, known: &Members) -> Finding {
+    let members = &known.members;
+    let [alive, suspect, dead, left] = [Alive, Suspect, Dead, Left].map(|state| {
+        members
             .iter()
             .filter(|member| member.state == state)
             .count()
-    };
-    let detail = format!(
-        "{} alive, {} suspect, {} dead, {} left",
-        count(Alive),
-        count(Suspect),
-        count(Dead),
-        count(Left)
-    );
-    let overbooked = Vec::from_iter(
-        known
-            .members
-            .iter()
-            .filter(|member| member.overbooked)
-            .map(|member| member.id.as_str()),
-    );
-    if !overbooked.is_empty() {
+    });
+    let counts = format!("{alive} alive, {suspect} suspect, {dead} dead, {left} left");
+
+    let overbooked_ids: Vec<&str> = members
+        .iter()
+        .filter(|member| member.overbooked)
+        .map(|member| member.id.as_str())
+        .collect();
+    if !overbooked_ids.is_empty() {
         let detail = format!(
-            "{detail}; these nodes joined with an invitation that was used more often than \
+            "{counts}; these nodes joined with an invitation that was used more often than \
              allowed: {}",
-            overbooked.join(", ")
+            overbooked_ids.join(", ")
         );
-        Finding::warning(
-            CHECK,
-            detail,
-            "if you do not recognise one of these nodes, remove it with `gossip-cdn member expel \
-             ID`",
-        )
-    } else if let Some(address) = shared_address(known) {
+        let remedy = "if you do not recognise one of these nodes, remove it with `gossip-cdn \
+                      member expel ID`";
+        return Finding::warning(CHECK, detail, remedy);
+    }
+
+    if let Some(address) = shared_address(known) {
+        let detail = format!("{counts}: several nodes advertise {address}");
         let remedy = "give each node its own address with --advertise: only one node is reachable \
                       at a shared address";
-        Finding::warning(
-            CHECK,
-            format!("{detail}: several nodes advertise {address}"),
-            remedy,
-        )
-    } else if [Alive, Suspect, Dead, Left]
-        .map(count)
-        .iter()
-        .sum::<usize>()
-        < 2
-    {
+        return Finding::warning(CHECK, detail, remedy);
+    }
+
+    if alive + suspect + dead + left < 2 {
         let remedy = if standing.closed {
             "data is not replicated: to add nodes, run `gossip-cdn secret` with the names of their \
              machines"
         } else {
             "data is not replicated: start a second node with the same --bootstrap and --cluster"
         };
-        Finding::warning(CHECK, format!("{detail}: the node has no peers"), remedy)
-    } else {
-        Finding::fine(CHECK, detail)
+        return Finding::warning(CHECK, format!("{counts}: the node has no peers"), remedy);
     }
+    Finding::fine(CHECK, counts)
 }
 
-/// The members that have stopped answering without saying that they leave. A suspicion may still be
-/// refuted.
-fn silent(known: &Members) -> Option<Finding> {
-    let silent = Vec::from_iter(
-        known
-            .members
-            .iter()
-            .filter(|member| matches!(member.state, Suspect | Dead)),
-    );
-    let named =
-        list(&Vec::from_iter(silent.iter().take(MAX_NAMED).map(
-            |member| format!("{} at {}", member.id, member.address),
-        )))?;
+/// Reports the members that have stopped answering without announcing that they leave.
+fn check_silent_members(known: &Members) -> Option<Finding> {
+    let silent: Vec<&MemberResponse> = known
+        .members
+        .iter()
+        .filter(|member| matches!(member.state, Suspect | Dead))
+        .collect();
+    if silent.is_empty() {
+        return None;
+    }
+    let names: Vec<String> = silent
+        .iter()
+        .take(MAX_NAMED)
+        .map(|member| format!("{} at {}", member.id, member.address))
+        .collect();
+    let detail = format!("no answer from {}", comma_list(&names));
+
+    // A suspicion may still be refuted, so only a dead member can be a fault.
     let is_own_dead = silent
         .iter()
         .any(|member| member.state == Dead && known.is_own(member));
     Some(Finding::of_others(
         CHECK,
         is_own_dead,
-        format!("no answer from {named}"),
-        ABSENT,
+        detail,
+        CHECK_ABSENT_NODES,
     ))
 }
 
-/// An address that several living nodes advertise. A dead one may have had it before, and hidden
-/// ones may be in different homes.
+/// Returns an address that several running members advertise, if there is one.
 fn shared_address(known: &Members) -> Option<&str> {
-    let lives = |member: &&MemberResponse| {
-        matches!(member.state, Alive | Suspect) && member.relays.is_empty()
-    };
-    let mut seen = BTreeSet::new();
-    known
+    let mut addresses = BTreeSet::new();
+    for member in &known.members {
+        // A dead member may have had the address before, and members behind NAT may have the same
+        // address in different private networks.
+        let is_running = matches!(member.state, Alive | Suspect);
+        let is_behind_nat = !member.relays.is_empty();
+        if !is_running || is_behind_nat {
+            continue;
+        }
+        let is_duplicate = !addresses.insert(member.address.as_str());
+        if is_duplicate {
+            return Some(&member.address);
+        }
+    }
+    None
+}
+
+/// Warns about members that run on one machine but are not in one zone, in a network that has other
+/// machines too.
+fn check_shared_machine(known: &Members) -> Option<Finding> {
+    let live: Vec<&MemberResponse> = known
         .members
         .iter()
-        .filter(lives)
-        .map(|member| member.address.as_str())
-        .find(|address| !seen.insert(*address))
-}
-
-/// Live members that have the same host but not the same zone, in a network that has other machines
-/// too.
-fn shared_machine(known: &Members) -> Option<Finding> {
-    let live = Vec::from_iter(
-        known
-            .members
+        .filter(|member| member.state == Alive && member.relays.is_empty())
+        .collect();
+    for member in &live {
+        let host = host_of(member);
+        let has_other_machines = live.iter().any(|other| host_of(other) != host);
+        let has_neighbour_in_other_zone = live
             .iter()
-            .filter(|member| member.state == Alive && member.relays.is_empty()),
-    );
-    let (host, _) =
-        live.iter()
-            .map(|member| (host_of(member), member))
-            .find(|(host, member)| {
-                let is_apart = |other: &&MemberResponse| {
-                    other.id != member.id && (other.zone.is_none() || other.zone != member.zone)
-                };
-                let neighbours =
-                    Vec::from_iter(live.iter().copied().filter(|other| host_of(other) == *host));
-                neighbours.len() < live.len() && neighbours.iter().any(is_apart)
-            })?;
-    Some(Finding::warning(
-        "zones",
-        format!(
-            "several nodes run on {}, but are not in one zone, so that machine may have too many \
-             votes and copies",
-            printable(host)
-        ),
-        "restart these nodes with the same --zone",
-    ))
+            .filter(|other| other.id != member.id && host_of(other) == host)
+            .any(|neighbour| neighbour.zone.is_none() || neighbour.zone != member.zone);
+        if has_other_machines && has_neighbour_in_other_zone {
+            let detail = format!(
+                "several nodes run on {}, but are not in one zone, so that machine may have too \
+                 many votes and copies",
+                printable(host)
+            );
+            let remedy = "restart these nodes with the same --zone";
+            return Some(Finding::warning("zones", detail, remedy));
+        }
+    }
+    None
 }
 
+/// Returns the host in a member's address, without the scheme and the port.
 fn host_of(member: &MemberResponse) -> &str {
-    let authority = member
-        .address
-        .split_once("://")
-        .map_or(member.address.as_str(), |(_, authority)| authority);
-    authority
-        .rsplit_once(':')
-        .filter(|(_, port)| !port.ends_with(']'))
-        .map_or(authority, |(host, _)| host)
+    let authority = match member.address.split_once("://") {
+        Some((_scheme, authority)) => authority,
+        None => &member.address,
+    };
+    match authority.rsplit_once(':') {
+        // In `[::1]`, the last colon belongs to the IPv6 address and starts no port.
+        Some((host, port)) if !port.ends_with(']') => host,
+        Some(_) | None => authority,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use gossip_cdn_schema::members::MemberStatus::{self, Forgotten};
-    use gossip_cdn_schema::status::RefusalReason;
 
     use super::*;
     use crate::doctor::Verdict;
@@ -442,7 +462,7 @@ mod tests {
                 .map(member)
                 .collect(),
         };
-        let findings = exclusion(standing, &known, true)
+        let findings = check_exclusion(standing, &known, true)
             .map_or_else(|| check(standing, &known), |finding| vec![finding]);
         let problems = Vec::from_iter(
             findings
@@ -470,7 +490,7 @@ mod tests {
                 zone: zone.map(Into::into),
                 ..MemberResponse::default()
             };
-            shared_machine(&Members {
+            check_shared_machine(&Members {
                 members: nodes.iter().map(member).collect(),
             })
             .is_some()
@@ -505,7 +525,7 @@ mod tests {
                 owner_number: Some(owner.into()),
                 ..MemberResponse::default()
             };
-            silent(&Members {
+            check_silent_members(&Members {
                 members: vec![own, other],
             })
             .map(|finding| finding.verdict)
@@ -540,8 +560,8 @@ mod tests {
             ..Standing::default()
         };
         assert!(
-            exclusion(&standing, &known, false).is_some()
-                && exclusion(&standing, &known, true).is_none()
+            check_exclusion(&standing, &known, false).is_some()
+                && check_exclusion(&standing, &known, true).is_none()
         );
         assert!(
             check(&standing, &known)

@@ -6,67 +6,65 @@ use gossip_cdn_schema::plural::counted;
 
 use super::Finding;
 
-/// `None` if the node has no origin. A node learns about a server only from its requests to it.
+/// Reports the origin servers that the node's own requests have found to be down. Returns `None` if
+/// the node has no origin.
 pub(super) fn check(cache: &CacheResponse) -> Option<Finding> {
-    let affected = Vec::from_iter(
-        cache
-            .origins
-            .iter()
-            .filter(|(_, origin)| !origin.down.is_empty()),
-    );
-    if affected.is_empty() {
+    if cache.origins.is_empty() {
+        return None;
+    }
+    let mut down_servers = Vec::new();
+    let mut all_have_backup = true;
+    for (name, origin) in &cache.origins {
+        if !origin.down.is_empty() {
+            down_servers.push(format!("{} of {name}", origin.down.join(" and ")));
+            all_have_backup &= origin.down.len() < origin.urls.len();
+        }
+    }
+    if down_servers.is_empty() {
         let detail = format!(
             "none of the servers of {} is known to be down",
             counted(cache.origins.len(), "origin")
         );
-        return (!cache.origins.is_empty()).then(|| Finding::fine("origins", detail));
+        return Some(Finding::fine("origins", detail));
     }
-    let servers = Vec::from_iter(
-        affected
-            .iter()
-            .map(|(name, origin)| format!("{} of {name}", origin.down.join(" and "))),
-    );
-    let detail = format!("this node gets no answer from {}", servers.join(", "));
+
+    let problem = format!("this node gets no answer from {}", down_servers.join(", "));
     let remedy = "start that server, or correct its URL with `gossip-cdn site apply`; the node's \
                   log has the cause";
-    Some(
-        if affected
-            .iter()
-            .all(|(_, origin)| origin.down.len() < origin.urls.len())
-        {
-            Finding::warning(
-                "origins",
-                format!("{detail}; a backup gets the requests"),
-                remedy,
-            )
-        } else {
-            Finding::fault(
-                "origins",
-                format!("{detail}; visitors get only what is cached"),
-                remedy,
-            )
-        },
-    )
+    if all_have_backup {
+        let detail = format!("{problem}; a backup gets the requests");
+        Some(Finding::warning("origins", detail, remedy))
+    } else {
+        let detail = format!("{problem}; visitors get only what is cached");
+        Some(Finding::fault("origins", detail, remedy))
+    }
 }
 
-/// `None` unless the shield of an origin is a zone that no member announces.
-pub(super) fn empty_shields(cache: &CacheResponse, known: &Members) -> Option<Finding> {
-    let is_empty = |zone: &String| {
-        known
+/// Warns about origins whose shield, the zone that should fetch for all other nodes, has no
+/// members.
+pub(super) fn check_shields(cache: &CacheResponse, known: &Members) -> Option<Finding> {
+    let mut unshielded = Vec::new();
+    for (name, origin) in &cache.origins {
+        if origin.shield.is_none() {
+            continue;
+        }
+        let has_members = known
             .members
             .iter()
-            .all(|member| member.zone.as_ref() != Some(zone))
-    };
-    let affected = cache
-        .origins
-        .iter()
-        .filter(|(_, origin)| origin.shield.as_ref().is_some_and(is_empty));
-    let names = Vec::from_iter(affected.map(|(name, _)| name.as_str()));
+            .any(|member| member.zone == origin.shield);
+        if !has_members {
+            unshielded.push(name.as_str());
+        }
+    }
+    if unshielded.is_empty() {
+        return None;
+    }
+
     let detail = format!(
         "the shield of {} has no effect, because no node announces that zone",
-        names.join(" and ")
+        unshielded.join(" and ")
     );
     let remedy = "start a node with that --zone, or remove the shield; with copies=all, nodes do \
                   not announce their zones";
-    (!names.is_empty()).then(|| Finding::warning("origins", detail, remedy))
+    Some(Finding::warning("origins", detail, remedy))
 }

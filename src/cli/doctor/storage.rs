@@ -1,7 +1,7 @@
 //! The checks of what the node stores: whether it has room, and whether it has found damage.
 
 use gossip_cdn_schema::members::Members;
-use gossip_cdn_schema::placement::{CapacityResponse, ObjectStoreResponse, PlacementResponse};
+use gossip_cdn_schema::placement::{ObjectStoreResponse, PlacementResponse};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::status::disks::{DiskResponse, DiskState};
 use gossip_cdn_schema::status::{Damage, Disk, StatusResponse};
@@ -9,14 +9,16 @@ use gossip_cdn_schema::status::{Damage, Disk, StatusResponse};
 use super::Finding;
 use crate::screen::bytes;
 
-/// With less room than this, a node counts as full. It refuses an upload before the last byte is
-/// taken.
+/// A node with less free space than this counts as full, because it refuses uploads before its
+/// last byte is used.
 const LEAST_ROOM: u64 = 1 << 20;
 pub(super) const FREE_DISK: &str = "delete blobs, remove other files from the disk of the data \
                                     folder, or give that folder a larger disk";
 pub(super) const CHECK_DISK: &str = "check the node's disks: one may be failing";
 
-pub(super) fn damage(damage: &Damage) -> Finding {
+/// Reports the stored files that the node has found damaged. It is a fault while any of them has
+/// not been replaced.
+pub(super) fn check_damage(damage: &Damage) -> Finding {
     match (damage.missing, damage.found) {
         (0, 0) => Finding::fine("payloads", "no damaged files were found"),
         (0, found) => Finding::warning(
@@ -41,49 +43,55 @@ pub(super) fn damage(damage: &Damage) -> Finding {
     }
 }
 
-pub(super) fn rebuilt_indexes(damage: &Damage) -> Option<Finding> {
+/// Warns if the node has had to rebuild damaged indexes.
+pub(super) fn check_rebuilt_indexes(damage: &Damage) -> Option<Finding> {
+    if damage.indexes == 0 {
+        return None;
+    }
     let detail = "the indexes were damaged and have been rebuilt; until then, listings at this \
                   node may have been wrong";
-    (damage.indexes > 0).then(|| Finding::warning("indexes", detail, CHECK_DISK))
+    Some(Finding::warning("indexes", detail, CHECK_DISK))
 }
 
-pub(super) fn corrected_bits(damage: &Damage) -> Option<Finding> {
+/// Warns if the node has corrected flipped bits in its database.
+pub(super) fn check_corrected_bits(damage: &Damage) -> Option<Finding> {
+    if damage.corrected_bits == 0 {
+        return None;
+    }
     let detail = format!(
         "{} flipped bits were corrected in the database since the node started",
         damage.corrected_bits
     );
-    (damage.corrected_bits > 0).then(|| Finding::warning("database", detail, CHECK_DISK))
+    Some(Finding::warning("database", detail, CHECK_DISK))
 }
 
-/// Reports the records that the node removed at its start, because they were damaged.
-pub(super) fn damaged_records(status: &StatusResponse) -> Option<Finding> {
-    let count = Some(status.damage.records).filter(|count| *count > 0)?;
-    let detail = format!("{count} damaged records were removed when the node started");
-    Some(if status.live_members == 1 {
+/// Reports the damaged records that the node removed at its start. It is a fault if no other node
+/// is running to replace them.
+pub(super) fn check_damaged_records(status: &StatusResponse) -> Option<Finding> {
+    let count = status.damage.records;
+    if count == 0 {
+        return None;
+    }
+    let problem = format!("{count} damaged records were removed when the node started");
+    if status.live_members == 1 {
+        let detail = format!(
+            "{problem}, and no other node is running to replace them: blobs or objects are missing"
+        );
         let remedy = "start another node of the network, restore a backup with `gossip-cdn \
                       restore`, or upload the missing files again; also check the disk";
-        Finding::fault(
-            "records",
-            format!(
-                "{detail}, and no other node is running to replace them: blobs or objects are \
-                 missing"
-            ),
-            remedy,
-        )
-    } else {
-        let remedy = CHECK_DISK;
-        Finding::warning(
-            "records",
-            format!("{detail}; the other nodes replace them"),
-            remedy,
-        )
-    })
+        return Some(Finding::fault("records", detail, remedy));
+    }
+    let detail = format!("{problem}; the other nodes replace them");
+    Some(Finding::warning("records", detail, CHECK_DISK))
 }
 
-/// Counts the objects that the node has dropped because the others no longer had them. That is no
-/// fault.
-pub(super) fn dropped_objects(status: &StatusResponse) -> Option<Finding> {
-    let objects = counted(Some(status.dropped).filter(|count| *count > 0)?, "object");
+/// Mentions the objects that the node has dropped because the other nodes no longer had them. This
+/// is not a problem.
+pub(super) fn check_dropped_objects(status: &StatusResponse) -> Option<Finding> {
+    if status.dropped == 0 {
+        return None;
+    }
+    let objects = counted(status.dropped, "object");
     let detail = format!(
         "dropped {objects} that the network deleted while this node was away; `gossip-cdn data \
          salvage --dropped` lists them for a day"
@@ -91,109 +99,108 @@ pub(super) fn dropped_objects(status: &StatusResponse) -> Option<Finding> {
     Some(Finding::fine("records", detail))
 }
 
-/// How full this node is, and whether it is still moving copies.
-pub(super) fn copies(placement: Option<&PlacementResponse>) -> Finding {
+/// Reports how much of its capacity this node uses, and whether it is still moving copies.
+pub(super) fn check_capacity(placement: Option<&PlacementResponse>) -> Finding {
     let Some(placement) = placement else {
         return Finding::unknown("copies", "the node does not report its replication status");
     };
-    let &PlacementResponse {
-        ref copies,
-        space,
-        unfinished_bytes: unfinished,
-        open,
-        ..
-    } = placement;
+    let capacity = placement.space;
     let used = placement.kept_bytes;
-    let mut remedy = "delete blobs, raise --space, or add a node".to_owned();
     let mut detail = format!(
-        "copies={copies}; the node uses {} of its {} capacity",
+        "copies={}; the node uses {} of its {} capacity",
+        placement.copies,
         bytes(used),
-        bytes(space)
+        bytes(capacity)
     );
-    if unfinished > 0 {
+    let mut remedy = "delete blobs, raise --space, or add a node".to_owned();
+    if placement.unfinished_bytes > 0 {
         detail += &format!(
             "; the network has {} of unfinished multipart uploads",
-            bytes(unfinished)
+            bytes(placement.unfinished_bytes)
         );
         remedy +=
             "; or abort the uploads that `aws s3api list-multipart-uploads --bucket BUCKET` lists";
     }
-    // With an object store, the space is only a cache.
-    let is_full = lacks_room(space, space.saturating_sub(used)) && placement.object_store.is_none();
+
+    // With an object store, the capacity is only that of a cache.
+    let free = capacity.saturating_sub(used);
+    let is_full = lacks_room(capacity, free) && placement.object_store.is_none();
+    let is_nearly_full = used > capacity - capacity / 10;
+    let is_moving_copies = placement.open > 0 || placement.sweeping;
     if placement.draining {
+        let detail = format!("{detail}; the node is being drained");
         Finding::warning(
             "copies",
-            format!("{detail}; the node is being drained"),
+            detail,
             "`gossip-cdn member drain` shows the progress",
         )
     } else if is_full {
         Finding::fault("copies", format!("{detail}: uploads are refused"), remedy)
-    } else if used > space - space / 10 {
+    } else if is_nearly_full {
         Finding::warning("copies", format!("{detail}, so it is nearly full"), remedy)
-    } else if open > 0 || placement.sweeping {
-        Finding::unknown(
-            "copies",
-            format!("{detail}; replication checks or transfers are still in progress"),
-        )
+    } else if is_moving_copies {
+        let detail = format!("{detail}; replication checks or transfers are still in progress");
+        Finding::unknown("copies", detail)
     } else {
         Finding::fine("copies", detail)
     }
 }
 
-/// The other nodes that have no room for further copies.
-pub(super) fn full_members(placement: &PlacementResponse, known: &Members) -> Option<Finding> {
-    let other = |node: &CapacityResponse| {
-        known
-            .members
-            .iter()
-            .find(|member| !member.is_self && node.id == member.id)
-    };
-    let full = Vec::from_iter(
-        placement
-            .nodes
-            .iter()
-            .filter(|node| node.live && lacks_room(node.space, node.room))
-            .filter_map(other),
+/// Reports the other live nodes that have no room for more copies.
+pub(super) fn check_full_members(
+    placement: &PlacementResponse,
+    known: &Members,
+) -> Option<Finding> {
+    let mut addresses = Vec::new();
+    let mut any_is_own = false;
+    for node in &placement.nodes {
+        if !node.live || !lacks_room(node.space, node.room) {
+            continue;
+        }
+        let mut peers = known.members.iter().filter(|member| !member.is_self);
+        if let Some(member) = peers.find(|member| member.id == node.id) {
+            addresses.push(member.address.as_str());
+            any_is_own |= known.is_own(member);
+        }
+    }
+    if addresses.is_empty() {
+        return None;
+    }
+
+    let detail = format!(
+        "these nodes have no room for copies: {}",
+        addresses.join(", ")
     );
-    let addresses = Vec::from_iter(full.iter().map(|member| member.address.as_str())).join(", ");
-    let detail = format!("these nodes have no room for copies: {addresses}");
     let remedy = "delete blobs, give these nodes more space, or add a node; `gossip-cdn doctor \
                   --node URL` shows what fills one";
-    (!full.is_empty()).then(|| {
-        Finding::of_others(
-            "copies",
-            full.iter().any(|member| known.is_own(member)),
-            detail,
-            remedy,
-        )
-    })
+    Some(Finding::of_others("copies", any_is_own, detail, remedy))
 }
 
-fn lacks_room(space: u64, room: u64) -> bool {
-    room < LEAST_ROOM.min(space / 100)
+/// Returns whether a node counts as full: its free space is below both [`LEAST_ROOM`] and 1% of its
+/// capacity.
+fn lacks_room(capacity: u64, free: u64) -> bool {
+    free < LEAST_ROOM.min(capacity / 100)
 }
 
-pub(super) fn object_store(shown: &ObjectStoreResponse) -> Finding {
-    let [there, cached, unsent] = [shown.bytes, shown.cached_bytes, shown.unsent_bytes].map(bytes);
-    let detail = format!(
-        "holds {there}, of which {cached} are cached on the local disk; {unsent} are waiting to \
-         be uploaded"
+/// Reports what the external object store holds, and whether requests to it fail.
+pub(super) fn check_object_store(store: &ObjectStoreResponse) -> Finding {
+    let usage = format!(
+        "holds {}, of which {} are cached on the local disk; {} are waiting to be uploaded",
+        bytes(store.bytes),
+        bytes(store.cached_bytes),
+        bytes(store.unsent_bytes)
     );
-    let remedy = "see the node's log for the reason; the node keeps retrying, and accepts uploads \
-                  until its disk is full";
-    if shown.failing {
-        Finding::fault(
-            "payloads",
-            format!("the object store is failing; it {detail}"),
-            remedy,
-        )
-    } else {
-        Finding::fine("payloads", format!("the object store {detail}"))
+    if store.failing {
+        let detail = format!("the object store is failing; it {usage}");
+        let remedy = "see the node's log for the reason; the node keeps retrying, and accepts \
+                      uploads until its disk is full";
+        return Finding::fault("payloads", detail, remedy);
     }
+    Finding::fine("payloads", format!("the object store {usage}"))
 }
 
-/// A disk besides the data folder.
-pub(super) fn further_disk(path: &str, disk: &DiskResponse) -> Finding {
+/// Reports the state of one of the node's disks besides its data folder.
+pub(super) fn check_additional_disk(path: &str, disk: &DiskResponse) -> Finding {
     let usage = format!("{} used, {} free", bytes(disk.used), bytes(disk.free));
     let why = disk.reason.as_deref().unwrap_or_default();
     match disk.state {
@@ -261,7 +268,8 @@ pub(super) fn further_disk(path: &str, disk: &DiskResponse) -> Finding {
     }
 }
 
-pub(super) fn disk(disk: Option<&Disk>) -> Finding {
+/// Checks the free space on the disk that has the data folder.
+pub(super) fn check_free_space(disk: Option<&Disk>) -> Finding {
     let Some(&Disk {
         free,
         reserve,
@@ -277,6 +285,10 @@ pub(super) fn disk(disk: Option<&Disk>) -> Finding {
         bytes(reserve)
     );
     let remedy = format!("{FREE_DISK}; --reserve sets how much stays free");
+
+    // Uploads may use neither the reserve nor the headroom.
+    let refusal_threshold = reserve.saturating_add(headroom).saturating_add(LEAST_ROOM);
+    let warning_threshold = reserve.saturating_mul(2).saturating_add(headroom);
     if free <= reserve {
         Finding::fault(
             "disk",
@@ -285,9 +297,9 @@ pub(super) fn disk(disk: Option<&Disk>) -> Finding {
             ),
             remedy,
         )
-    } else if free <= reserve.saturating_add(headroom).saturating_add(LEAST_ROOM) {
+    } else if free <= refusal_threshold {
         Finding::fault("disk", format!("{detail}: uploads are refused"), remedy)
-    } else if free < reserve.saturating_mul(2).saturating_add(headroom) {
+    } else if free < warning_threshold {
         Finding::warning("disk", detail, remedy)
     } else {
         Finding::fine("disk", detail)
@@ -302,7 +314,7 @@ mod tests {
     #[test]
     fn unfinished_uploads_count_for_the_space_and_a_full_node_is_a_fault() {
         let judged = |kept: u64, unfinished: u64| {
-            copies(Some(&PlacementResponse {
+            check_capacity(Some(&PlacementResponse {
                 space: 1000,
                 kept_bytes: kept + unfinished,
                 unfinished_bytes: unfinished,
@@ -334,7 +346,7 @@ mod tests {
     #[test]
     fn a_full_disk_is_a_fault_and_an_unknown_one_is_not() {
         let verdict = |free: u64| {
-            disk(Some(&Disk {
+            check_free_space(Some(&Disk {
                 free: free << 20,
                 reserve: 100 << 20,
                 headroom: 0,
@@ -350,13 +362,13 @@ mod tests {
                 Verdict::Fine
             ]
         );
-        assert_eq!(disk(None).verdict, Verdict::Unknown);
+        assert_eq!(check_free_space(None).verdict, Verdict::Unknown);
     }
 
     #[test]
     fn damage_that_nobody_mended_is_a_fault() {
         let verdict = |missing: u64, found: u64| {
-            damage(&Damage {
+            check_damage(&Damage {
                 missing,
                 found,
                 ..Default::default()
@@ -380,7 +392,7 @@ mod tests {
                 live_members,
                 ..Default::default()
             };
-            damaged_records(&status).map(|finding| finding.verdict)
+            check_damaged_records(&status).map(|finding| finding.verdict)
         };
         assert_eq!(
             [verdict(0, 1), verdict(1, 2), verdict(1, 1)],

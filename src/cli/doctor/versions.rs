@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use gossip_cdn_model::member::UPGRADE_ADVICE;
-use gossip_cdn_schema::map::{Map, Report};
+use gossip_cdn_schema::map::Map;
 use gossip_cdn_schema::members::MemberStatus;
 use gossip_cdn_schema::status::StatusResponse;
 
@@ -11,14 +11,13 @@ use super::Finding;
 
 const CHECK: &str = "releases";
 
-/// Names the members that the node cannot talk to, or else the releases of a network that has
-/// several. `map` is the response of `/-/network`.
+/// Reports the members that the node cannot talk to. If there are none, warns about a network that
+/// runs several releases. `map` is the response of `/-/network`.
 pub(super) fn check(status: &StatusResponse, map: &Map) -> Option<Finding> {
-    incompatible(status, map).or_else(|| mixed(map))
+    check_incompatible_members(status, map).or_else(|| check_mixed_releases(map))
 }
 
-/// Whether a voter is incompatible. It seems to be lost then, but the advice to recover would do
-/// harm.
+/// Returns whether some voter uses a protocol version that this node cannot talk to.
 pub(super) fn has_incompatible_voter(status: &StatusResponse) -> bool {
     status
         .epoch
@@ -27,7 +26,11 @@ pub(super) fn has_incompatible_voter(status: &StatusResponse) -> bool {
         .any(|id| status.incompatible.contains_key(id))
 }
 
-fn incompatible(status: &StatusResponse, map: &Map) -> Option<Finding> {
+/// Reports the members whose protocol version this node cannot talk to.
+fn check_incompatible_members(status: &StatusResponse, map: &Map) -> Option<Finding> {
+    if status.incompatible.is_empty() {
+        return None;
+    }
     let mut members = Vec::new();
     for (id, version) in &status.incompatible {
         let address = map
@@ -44,43 +47,33 @@ fn incompatible(status: &StatusResponse, map: &Map) -> Option<Finding> {
         "a release was skipped: put the previous binary back, or upgrade the nodes that are \
          behind; {UPGRADE_ADVICE}"
     );
-    (!members.is_empty()).then(|| Finding::fault(CHECK, detail, remedy))
+    Some(Finding::fault(CHECK, detail, remedy))
 }
 
-fn mixed(map: &Map) -> Option<Finding> {
-    let mut counts = BTreeMap::<String, usize>::new();
-    for node in map
-        .nodes
-        .iter()
-        .filter(|node| node.member.state == MemberStatus::Alive)
-    {
-        if let Report {
-            version,
-            protocol: Some(protocol),
-            ..
-        } = &node.report
+/// Warns if the live members run different releases.
+fn check_mixed_releases(map: &Map) -> Option<Finding> {
+    let mut nodes_per_release = BTreeMap::<String, usize>::new();
+    for node in &map.nodes {
+        if node.member.state == MemberStatus::Alive
+            && let Some(protocol) = node.report.protocol
         {
-            *counts
-                .entry(format!(
-                    "{} (protocol {protocol})",
-                    version.as_deref().unwrap_or_default()
-                ))
-                .or_default() += 1;
+            let version = node.report.version.as_deref().unwrap_or_default();
+            let release = format!("{version} (protocol {protocol})");
+            *nodes_per_release.entry(release).or_default() += 1;
         }
     }
-    let releases: Vec<String> = counts
+    if nodes_per_release.len() <= 1 {
+        return None;
+    }
+
+    let releases: Vec<String> = nodes_per_release
         .iter()
         .map(|(release, count)| format!("{count} with {release}"))
         .collect();
+    let detail = format!("the nodes run different releases: {}", releases.join(", "));
     let remedy = "finish the upgrade before you begin the next one; `gossip-cdn member ls` shows \
                   the release of each node";
-    (releases.len() > 1).then(|| {
-        Finding::warning(
-            CHECK,
-            format!("the nodes run different releases: {}", releases.join(", ")),
-            remedy,
-        )
-    })
+    Some(Finding::warning(CHECK, detail, remedy))
 }
 
 #[cfg(test)]

@@ -6,26 +6,27 @@ use gossip_cdn_schema::setup::webhooks::{WebhookResponse, WebhooksResponse};
 use super::Finding;
 use crate::client::Client;
 
-/// Events that wait for more seconds are late.
-const LATE: u64 = 60;
+/// How long an event may wait in its queue before that causes a warning.
+const MAX_DELAY_SECONDS: u64 = 60;
 
+/// Returns a finding for the queue of each webhook.
 pub(super) async fn check(client: &Client) -> Vec<Finding> {
     match client.json("/-/webhooks").await {
-        Ok(WebhooksResponse { webhooks }) => webhooks.into_iter().map(of_queue).collect(),
+        Ok(WebhooksResponse { webhooks }) => webhooks.into_iter().map(check_queue).collect(),
         Err(error) => vec![Finding::unknown("events", error.to_string())],
     }
 }
 
-fn of_queue(
-    WebhookResponse {
+/// Checks whether a webhook's queue has overflowed, fails to deliver, or is slow.
+fn check_queue(webhook: WebhookResponse) -> Finding {
+    let WebhookResponse {
         name,
         waiting,
         max_waiting,
         delay_seconds,
         dropped,
         error,
-    }: WebhookResponse,
-) -> Finding {
+    } = webhook;
     let detail =
         format!("the queue of the webhook {name} has {waiting} of at most {max_waiting} events");
     if dropped > 0 {
@@ -47,7 +48,7 @@ fn of_queue(
             format!("{detail}: {error}"),
             "fix the receiver, and check that every node can reach it",
         )
-    } else if delay_seconds > LATE {
+    } else if delay_seconds > MAX_DELAY_SECONDS {
         Finding::warning(
             "events",
             format!("{detail}; the oldest is {delay_seconds} s old"),
