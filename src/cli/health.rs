@@ -18,8 +18,8 @@ use super::error::CommandError;
 use super::screen::blobs::rows;
 use super::screen::{Screen, printable};
 
-/// How long to wait for a count in silence, and for the end of one that has already found files
-/// without a copy.
+/// How long to wait for a count before saying so, or before accepting a partial count that has
+/// already found unreadable files.
 const BRIEF_WAIT: Duration = Duration::from_secs(10);
 /// How long to wait for any count.
 const MAX_WAIT: Duration = Duration::from_mins(10);
@@ -32,13 +32,13 @@ pub(crate) const REPLACE_LOST: &str = "upload the files again, restore a backup 
 /// Which files to list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Listing {
-    /// Those without a copy on any node that answers.
+    /// The files without a copy on any node that answers.
     Lost,
-    /// Also those with too few copies.
+    /// The lost files, and the files with too few copies.
     AtRisk,
 }
 
-/// The pages of a listing.
+/// A listing of files that lack copies, which is fetched page by page.
 struct FilePages<'a> {
     client: &'a Client,
     listing: Listing,
@@ -56,59 +56,65 @@ impl<'a> FilePages<'a> {
         }
     }
 
+    /// Fetches the next page. Returns `None` after the last page.
     async fn next_page(&mut self) -> Result<Option<AtRiskPage>, CommandError> {
         if self.has_ended {
             return Ok(None);
         }
+        let only_lost = self.listing == Listing::Lost;
         let query = [
-            (
-                "lost",
-                (self.listing == Listing::Lost).then(|| "true".to_owned()),
-            ),
+            ("lost", only_lost.then(|| "true".to_owned())),
             ("after", self.after.clone()),
         ];
-        let page: AtRiskPage = self
-            .client
-            .json(&with_query("/-/health/files", &query))
-            .await?;
+        let route = with_query("/-/health/files", &query);
+        let page: AtRiskPage = self.client.json(&route).await?;
+
         if page.next.is_some() && page.next == self.after {
             return Err(CommandError::Failed(format!(
                 "cannot continue the listing: {} returned the same page twice",
                 self.client.node
             )));
         }
-        (self.after, self.has_ended) = (page.next.clone(), page.next.is_none());
+        self.after = page.next.clone();
+        self.has_ended = page.next.is_none();
         Ok(Some(page))
     }
 }
 
-/// Asks for a fresh count. If the answer has `counting` set, the count has found files without a
-/// copy before its end, or has taken too long.
+/// Asks the node to count the copies of all files, and waits for the result.
+///
+/// Stops waiting, with `counting` still set in the response, if the count takes too long or has
+/// already found unreadable files.
 pub(crate) async fn ask(screen: &Screen, client: &Client) -> Result<HealthResponse, CommandError> {
     let began = Instant::now();
     let mut has_announced = false;
     let mut health: HealthResponse = client.json("/-/health?fresh").await?;
     while health.counting && began.elapsed() < MAX_WAIT {
         if began.elapsed() >= BRIEF_WAIT {
-            if health.partial && health.files.is_some_and(|files| files.unreadable() > 0) {
+            if health.partial && has_unreadable_files(&health) {
                 break;
             }
-            if !std::mem::replace(&mut has_announced, true) {
+            if !has_announced {
+                has_announced = true;
                 screen.note("waiting for the node to count the copies of all files");
             }
         }
-        // The node delays each answer while it counts.
+        // This loop needs no pause, because the node delays each answer while it counts.
         health = client.json("/-/health").await?;
     }
     Ok(health)
 }
 
-/// The ids of the files that have no intact copy. They are listed only if the node's last count has
-/// found any.
+fn has_unreadable_files(health: &HealthResponse) -> bool {
+    health.files.is_some_and(|files| files.unreadable() > 0)
+}
+
+/// Returns the ids of the files that have no intact copy. Skips the listing if the node's last
+/// count has found no such files.
 pub(crate) async fn unreadable_files(client: &Client) -> Result<BTreeSet<String>, CommandError> {
     let health: HealthResponse = client.json("/-/health").await?;
     let mut ids = BTreeSet::new();
-    if health.files.is_some_and(|files| files.unreadable() > 0) {
+    if has_unreadable_files(&health) {
         let mut pages = FilePages::new(client, Listing::Lost);
         while let Some(page) = pages.next_page().await? {
             ids.extend(page.blobs.into_iter().map(|blob| blob.id));
@@ -117,7 +123,8 @@ pub(crate) async fn unreadable_files(client: &Client) -> Result<BTreeSet<String>
     Ok(ids)
 }
 
-/// Prints the files: as rows, or as JSON with one page per line. Returns their number.
+/// Prints the files of a listing and advice about them, and returns their number. JSON output has
+/// one page on each line.
 pub(crate) async fn print(
     screen: &Screen,
     client: &Client,
@@ -132,27 +139,22 @@ pub(crate) async fn print(
             &json!({"blobs": page.blobs, "absent": page.absent}),
             &rows(&page.blobs),
         )?;
-        (count, absent, recoverable) = (
-            count + page.blobs.len(),
-            page.absent,
-            recoverable || page.recoverable,
-        );
+        count += page.blobs.len();
+        absent = page.absent;
+        recoverable |= page.recoverable;
     }
+
     if count > 0 {
-        screen.note(&advice(
-            listing,
-            count,
-            &printable(&absent.join(", ")),
-            recoverable,
-        ));
+        let absent_members = printable(&absent.join(", "));
+        screen.note(&advice(listing, count, &absent_members, recoverable));
     }
     Ok(count)
 }
 
-/// What to do about the listed files. `absent` names the members that are down, and `recoverable`
-/// says whether some file without a copy may still come back.
+/// Returns advice about the `count` listed files. `absent` names the members that are down, and
+/// `recoverable` says whether some file without a copy may still come back.
 fn advice(listing: Listing, count: usize, absent: &str, recoverable: bool) -> String {
-    let (lack, otherwise) = match listing {
+    let (condition, remedy) = match listing {
         Listing::Lost => ("without a copy on any live node", REPLACE_LOST),
         Listing::AtRisk => (
             "with too few copies",
@@ -161,18 +163,18 @@ fn advice(listing: Listing, count: usize, absent: &str, recoverable: bool) -> St
     };
     if absent.is_empty() && recoverable {
         return format!(
-            "files {lack}: {count}; but they are not known to be lost: a node did not answer, a \
-             disk is offline or fails reads, or damaged copies await their repair. `gossip-cdn \
-             doctor` at each node names the cause"
+            "files {condition}: {count}; but they are not known to be lost: a node did not \
+             answer, a disk is offline or fails reads, or damaged copies await their repair. \
+             `gossip-cdn doctor` at each node names the cause"
         );
     }
     if absent.is_empty() {
         return format!(
-            "files {lack}: {count}; no other node is left that could have a copy, so {otherwise}"
+            "files {condition}: {count}; no other node is left that could have a copy, so {remedy}"
         );
     }
     format!(
-        "files {lack}: {count}; start the nodes that are down, because they may have copies \
+        "files {condition}: {count}; start the nodes that are down, because they may have copies \
          ({absent}). If they are gone for good, run `gossip-cdn member forget ID`, and then this \
          command again"
     )

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use awc::http::Method;
 use clap::Args;
-use gossip_cdn_schema::members::{AbsentVoter, RecoveryResponse};
+use gossip_cdn_schema::members::RecoveryResponse;
 use gossip_cdn_schema::status::readiness::{ReadinessProblem, Unreadiness};
 
 use crate::client::{Client, collect, explain};
@@ -15,11 +15,11 @@ use crate::screen::{Screen, printable};
 use crate::{Connection, Outcome};
 
 /// How long a node may take to recover. It first fetches the records of every survivor.
-const RECOVERING: Duration = Duration::from_secs(3600);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How often to ask whether the new voters answer.
-const ASK: Duration = Duration::from_millis(250);
-/// How long to wait for them.
-const SETTLING: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long to wait for a majority of the new voters.
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Arguments of `recover`.
 #[derive(Debug, Args)]
@@ -32,14 +32,16 @@ pub struct RecoverArgs {
     connection: Connection,
 }
 
-pub(crate) async fn run(screen: &Screen, RecoverArgs { yes, connection }: RecoverArgs) -> Outcome {
+/// Prints what a recovery can cost. With `--yes`, performs it and lists the files that are lost.
+pub(crate) async fn run(screen: &Screen, arguments: RecoverArgs) -> Outcome {
+    let RecoverArgs { yes, connection } = arguments;
     let client = connection.owner().await?;
-    let mut patient = client.clone();
-    patient.time_limit = RECOVERING;
-    let answer: RecoveryResponse = patient
+    let mut slow_client = client.clone();
+    slow_client.time_limit = RECOVERY_TIMEOUT;
+    let answer: RecoveryResponse = slow_client
         .change(Method::POST, &format!("/-/recover?confirm={yes}"))
         .await?;
-    screen.note(&risk(&answer));
+    screen.note(&describe_risk(&answer));
     if !yes {
         return Err(CommandError::Usage(
             "nothing was changed. Start every node that still has its data, and make sure that \
@@ -48,48 +50,47 @@ pub(crate) async fn run(screen: &Screen, RecoverArgs { yes, connection }: Recove
                 .into(),
         ));
     }
+
     await_majority(&client).await?;
     screen.note(&format!(
         "recovered: the live nodes use the new history {}, and accept writes again",
         printable(&answer.history.unwrap_or_default())
     ));
-    if health::print(screen, &client, Listing::Lost).await? == 0 {
+    let lost_files = health::print(screen, &client, Listing::Lost).await?;
+    if lost_files == 0 {
         screen.note("every blob and object that the live nodes know has its content");
     }
     Ok(Tally::default())
 }
 
 /// Names the absent voters, and says what a recovery without them can cost.
-fn risk(answer: &RecoveryResponse) -> String {
+fn describe_risk(answer: &RecoveryResponse) -> String {
     if answer.voters == 0 {
         return "this node belongs to no history. A recovery creates one, with the live nodes as \
                 its voters"
             .into();
     }
-    let line = |voter: &AbsentVoter| {
-        format!(
-            "  {}  {}\n",
-            printable(&voter.id),
-            printable(voter.address.as_deref().unwrap_or_default())
-        )
-    };
+    let mut absent_lines = String::new();
+    for voter in &answer.absent {
+        let address = voter.address.as_deref().unwrap_or_default();
+        absent_lines += &format!("  {}  {}\n", printable(&voter.id), printable(address));
+    }
     format!(
         "a majority of the {} voting nodes does not answer. These voters are absent:\n{}Writes \
          that only they know may be lost, even if they were acknowledged. An absent voter that is \
          only cut off may go on answering requests until it hears of the recovery.",
-        answer.voters,
-        String::from_iter(answer.absent.iter().map(line))
+        answer.voters, absent_lines
     )
 }
 
 /// Waits until a majority of the new voters has joined the new history.
 async fn await_majority(client: &Client) -> Result<(), CommandError> {
-    let deadline = tokio::time::Instant::now() + SETTLING;
+    let deadline = tokio::time::Instant::now() + MAJORITY_TIMEOUT;
     loop {
         match check_majority(client).await {
             Ok(()) => return Ok(()),
             Err(CommandError::Failed(_)) if tokio::time::Instant::now() < deadline => {
-                tokio::time::sleep(ASK).await
+                tokio::time::sleep(POLL_INTERVAL).await
             }
             Err(error) => {
                 let text = format!(
@@ -102,11 +103,13 @@ async fn await_majority(client: &Client) -> Result<(), CommandError> {
     }
 }
 
-/// A drained node is never ready, but it says so only if a majority answers.
+/// Checks that the node can reach a majority of the voters, by asking whether it is ready for
+/// strong buckets.
 async fn check_majority(client: &Client) -> Result<(), CommandError> {
     let response = client.answer(client.read("/readyz?strong").send()).await?;
     let status = response.status();
     let body = collect(response).await?;
+    // A draining node is never ready, but it gives that reason only if a majority answers.
     let is_drained = client
         .parse::<ReadinessProblem>(&body)
         .is_ok_and(|problem| problem.state() == Unreadiness::Draining);

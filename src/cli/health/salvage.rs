@@ -17,7 +17,7 @@ use crate::screen::{Screen, printable};
 use crate::{Connection, Outcome};
 
 /// How long a node may take for one file, which it first fetches from another node.
-const COPYING: Duration = Duration::from_hours(6);
+const SALVAGE_TIMEOUT: Duration = Duration::from_hours(6);
 
 /// Arguments of `salvage`.
 #[derive(Debug, Args)]
@@ -40,112 +40,132 @@ pub struct SalvageArgs {
 /// One run of the command.
 struct Salvage<'a> {
     screen: &'a Screen,
-    client: Client,
+    /// A client with a time limit that is long enough for the node to copy a file.
+    slow_client: Client,
     is_confirmed: bool,
     takes_dropped: bool,
     /// How many files have an older version.
-    found: usize,
+    salvageable_files: usize,
     tally: Tally,
 }
 
 impl Salvage<'_> {
-    /// Prints the older version of a file, or the reason why there is none. Fails only if the next
-    /// file would fail too.
-    async fn file(&mut self, id: &str, name: &str) -> Result<(), CommandError> {
-        match self
-            .client
-            .change(
-                Method::POST,
-                &format!(
-                    "/-/salvage/{id}?confirm={}&dropped={}",
-                    self.is_confirmed, self.takes_dropped
-                ),
-            )
-            .await
-        {
-            Ok(older) => {
-                self.found += 1;
-                self.screen.show(&json!(older), &rows([&older]))?;
+    /// Asks the node to salvage one file, and prints the older version or the reason why there is
+    /// none. `name` is used only in that message, and may be empty.
+    ///
+    /// Returns an error only if the next file would fail too.
+    async fn salvage_file(&mut self, id: &str, name: &str) -> Result<(), CommandError> {
+        let route = format!(
+            "/-/salvage/{id}?confirm={}&dropped={}",
+            self.is_confirmed, self.takes_dropped
+        );
+        match self.slow_client.change(Method::POST, &route).await {
+            Ok(older_version) => {
+                self.salvageable_files += 1;
+                self.screen
+                    .show(&json!(older_version), &rows([&older_version]))?;
             }
             Err(error @ (CommandError::Unreachable(_) | CommandError::Denied(_))) => {
                 return Err(error);
             }
             Err(error) => {
-                self.screen
-                    .note(&format!("{}: {error}", [id, name].join(" ").trim_end()));
+                let label = format!("{id} {name}");
+                self.screen.note(&format!("{}: {error}", label.trim_end()));
                 self.tally.add(error);
             }
         }
         Ok(())
     }
+
+    /// Salvages every file that the node lists as lost.
+    async fn salvage_all_lost(&mut self, client: &Client) -> Result<(), CommandError> {
+        let mut pages = FilePages::new(client, Listing::Lost);
+        while let Some(page) = pages.next_page().await? {
+            for file in &page.blobs {
+                let name = name_of(&file.file_name, &file.bucket, &file.key);
+                self.salvage_file(&printable(&file.id), &printable(&name))
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Salvages every object that the node has dropped. `page` is the first page of their ids.
+    async fn salvage_all_dropped(
+        &mut self,
+        client: &Client,
+        mut page: Vec<BlobId>,
+    ) -> Result<(), CommandError> {
+        while let Some(&last_id) = page.last() {
+            for id in page {
+                self.salvage_file(&id.to_string(), "").await?;
+            }
+            page = client.json(&format!("/-/dropped?after={last_id}")).await?;
+        }
+        Ok(())
+    }
+
+    /// Prints how many files were salvaged. Fails if there are files to salvage, but the user has
+    /// not confirmed that.
+    fn finish(self) -> Outcome {
+        if !self.is_confirmed && self.salvageable_files > 0 {
+            let action = if self.takes_dropped {
+                "upload these objects again"
+            } else {
+                "replace the lost files with these older versions"
+            };
+            return Err(CommandError::Usage(format!(
+                "nothing was changed. To {action}, run this command again with --yes"
+            )));
+        }
+
+        let label = if self.takes_dropped {
+            "dropped objects that were uploaded again"
+        } else {
+            "lost files that were replaced with an older version"
+        };
+        self.screen
+            .note(&format!("{label}: {}", self.salvageable_files));
+        Ok(self.tally)
+    }
 }
 
-pub(crate) async fn run(
-    screen: &Screen,
-    SalvageArgs {
+/// Salvages the named files. If none are named, salvages all lost files, or all dropped objects.
+pub(crate) async fn run(screen: &Screen, arguments: SalvageArgs) -> Outcome {
+    let SalvageArgs {
         files,
         yes,
         dropped,
         connection,
-    }: SalvageArgs,
-) -> Outcome {
+    } = arguments;
     let client = connection.admin().await?;
+    let mut slow_client = client.clone();
+    slow_client.time_limit = SALVAGE_TIMEOUT;
     let mut salvage = Salvage {
         screen,
-        client: client.clone(),
+        slow_client,
         is_confirmed: yes,
         takes_dropped: dropped,
-        found: 0,
+        salvageable_files: 0,
         tally: Tally::default(),
     };
-    salvage.client.time_limit = COPYING;
-    for name in &files {
-        salvage
-            .file(&client.resolve(name).await?.id.to_string(), "")
-            .await?;
-    }
-    if files.is_empty() && dropped {
-        let mut ids: Vec<BlobId> = client.json("/-/dropped").await?;
-        if ids.is_empty() {
+
+    if !files.is_empty() {
+        for name in &files {
+            let blob = client.resolve(name).await?;
+            salvage.salvage_file(&blob.id.to_string(), "").await?;
+        }
+    } else if dropped {
+        let first_page: Vec<BlobId> = client.json("/-/dropped").await?;
+        if first_page.is_empty() {
             screen.note(
                 "this node keeps no dropped objects; run this command at the node that was away",
             );
-            return Ok(salvage.tally);
+            return Ok(Tally::default());
         }
-        while let Some(&last) = ids.last() {
-            for id in ids {
-                salvage.file(&id.to_string(), "").await?;
-            }
-            ids = client.json(&format!("/-/dropped?after={last}")).await?;
-        }
-    } else if files.is_empty() {
-        let mut pages = FilePages::new(&client, Listing::Lost);
-        while let Some(page) = pages.next_page().await? {
-            for file in &page.blobs {
-                salvage
-                    .file(
-                        &printable(&file.id),
-                        &printable(&name_of(&file.file_name, &file.bucket, &file.key)),
-                    )
-                    .await?;
-            }
-        }
+        salvage.salvage_all_dropped(&client, first_page).await?;
+    } else {
+        salvage.salvage_all_lost(&client).await?;
     }
-    let (to_do, done) = match dropped {
-        true => (
-            "upload these objects again",
-            "dropped objects that were uploaded again",
-        ),
-        false => (
-            "replace the lost files with these older versions",
-            "lost files that were replaced with an older version",
-        ),
-    };
-    if !yes && salvage.found > 0 {
-        return Err(CommandError::Usage(format!(
-            "nothing was changed. To {to_do}, run this command again with --yes"
-        )));
-    }
-    screen.note(&format!("{done}: {}", salvage.found));
-    Ok(salvage.tally)
+    salvage.finish()
 }

@@ -13,7 +13,7 @@ use crate::screen::{Screen, bytes, is_watched};
 use crate::{Connection, Outcome};
 
 /// How often to ask the node for its progress.
-const ASK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Seconds that damaged payloads may take to come from other nodes after the scrub.
 const REPLACED_WITHIN: u32 = 60;
 
@@ -24,13 +24,16 @@ pub struct ScrubArgs {
     connection: Connection,
 }
 
+/// Starts a scrub, and waits for its end and for repairs. Any damage that remains counts as an
+/// error.
 pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
     let ScrubArgs { connection } = arguments;
     let client = connection.admin().await?;
     client
         .success(client.write(Method::POST, "/-/scrub").send())
         .await?;
-    let mut status = ended(screen, &client).await?;
+    let mut status = wait_for_scrub(screen, &client).await?;
+
     if status.damage.missing > 0 {
         screen.note(&format!(
             "waiting up to {REPLACED_WITHIN} s for the repair of damaged payloads"
@@ -43,8 +46,10 @@ pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
         tokio::time::sleep(Duration::from_secs(1)).await;
         status = client.json("/-/status").await?;
     }
-    let shown = serde_json::json!({ "scrub": status.scrub, "damage": status.damage });
-    screen.show(&shown, &summary(&status.scrub))?;
+
+    let result = serde_json::json!({ "scrub": status.scrub, "damage": status.damage });
+    screen.show(&result, &summary(&status.scrub))?;
+
     let mut tally = Tally::default();
     let missing = status.damage.missing;
     let records = status.scrub.records_bad;
@@ -63,8 +68,9 @@ pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
     Ok(tally)
 }
 
-/// Waits for the end of the scrub.
-async fn ended(screen: &Screen, client: &Client) -> Result<StatusResponse, CommandError> {
+/// Polls the node until its scrub has ended, and returns the node's status. Shows the progress on a
+/// terminal.
+async fn wait_for_scrub(screen: &Screen, client: &Client) -> Result<StatusResponse, CommandError> {
     loop {
         let status: StatusResponse = client.json("/-/status").await?;
         if !status.scrub.running {
@@ -73,7 +79,7 @@ async fn ended(screen: &Screen, client: &Client) -> Result<StatusResponse, Comma
         if is_watched() {
             screen.note(&summary(&status.scrub));
         }
-        tokio::time::sleep(ASK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

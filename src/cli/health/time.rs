@@ -22,10 +22,9 @@ pub struct ConfirmTimeArgs {
     connection: Connection,
 }
 
-pub(crate) async fn confirm(
-    screen: &Screen,
-    ConfirmTimeArgs { yes, connection }: ConfirmTimeArgs,
-) -> Outcome {
+/// Shows this machine's time and, if the user agrees, confirms that time to the node.
+pub(crate) async fn confirm(screen: &Screen, arguments: ConfirmTimeArgs) -> Outcome {
+    let ConfirmTimeArgs { yes, connection } = arguments;
     let client = connection.owner().await?;
     let clock = Clock::new();
     let shown = clock.now();
@@ -39,14 +38,13 @@ pub(crate) async fn confirm(
             "nothing was changed. If that time is right, run this command again with --yes".into(),
         ));
     }
-    // The operator has agreed to the time that was shown, even if the clock has been set since.
+
+    // The operator has agreed to the time that was shown, and the wall clock may have been set
+    // since. So advance the shown time by the monotonic clock.
     let now = rfc3339(shown.wall_at(clock.now().instant));
-    let answer: TimeConfirmation = client
-        .change(
-            Method::POST,
-            &with_query("/-/confirm-time", &[("now", Some(now))]),
-        )
-        .await?;
+    let route = with_query("/-/confirm-time", &[("now", Some(now))]);
+    let answer: TimeConfirmation = client.change(Method::POST, &route).await?;
+
     let text = if answer.was_doubted {
         "the time is confirmed"
     } else {
