@@ -2,29 +2,24 @@
 
 mod versions;
 
-use std::fmt;
-use std::marker::PhantomData;
-use std::str::FromStr;
-
 use awc::http::{Method, Uri};
 use clap::{Args, Subcommand};
 use gossip_cdn_model::object::Object;
-use gossip_cdn_schema::buckets::{
-    BucketResponse, BucketUsageResponse, BucketsResponse, KeysResponse,
-};
-use gossip_cdn_schema::keys::{escaped, is_folder};
-use gossip_cdn_schema::members::{MemberResponse, MemberStatus, Members};
+use gossip_cdn_schema::buckets::{BucketResponse, KeysResponse};
+use gossip_cdn_schema::keys::escaped;
+use gossip_cdn_schema::members::{MemberStatus, Members};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::size::Size;
-use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::client::{Client, with_query};
 use super::credentials::Staleness;
 use super::error::{CommandError, Tally};
 use super::files::deletion::Consent;
-use super::files::{PAGE, remove};
-use super::screen::{Screen, Verbatim, bytes, printable, table};
+use super::files::key_ref::KeyRef;
+use super::files::pages::Pages;
+use super::files::remove::delete_folder;
+use super::screen::{Screen, bytes, printable, table};
 use super::{Connection, Outcome, webhooks};
 
 /// The consistency modes of a bucket.
@@ -126,7 +121,8 @@ enum BucketCommand {
     /// Name the receivers of bucket events, and show their queues
     #[command(
         subcommand,
-        after_help = "Example: gossip-cdn bucket webhook set thumbnails https://app.example.org/events"
+        after_help = "Example: gossip-cdn bucket webhook set thumbnails \
+                      https://app.example.org/events"
     )]
     Webhook(webhooks::WebhookCommand),
     /// Limit how much a bucket may hold; prints its usage and its quota
@@ -135,204 +131,40 @@ enum BucketCommand {
         #[arg(value_parser = name)]
         bucket: String,
         /// Maximum total size, such as 10GiB, or "none" to remove the limit
-        #[arg(long, value_name = "SIZE", value_parser = |text: &str| limit(text, text.parse().map(|Size(bytes)| bytes)))]
+        #[arg(long, value_name = "SIZE", value_parser = parse_byte_quota)]
         bytes: Option<String>,
         /// Maximum number of objects, or "none" to remove the limit
-        #[arg(long, value_name = "N", value_parser = |text: &str| limit(text, text.parse::<u64>()))]
+        #[arg(long, value_name = "N", value_parser = parse_object_quota)]
         objects: Option<String>,
         #[command(flatten)]
         connection: Connection,
     },
 }
 
-/// A bucket, and a key in it that may be empty.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct KeyRef {
-    pub(super) bucket: String,
-    pub(super) key: String,
-}
-
-impl FromStr for KeyRef {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (bucket, key) = text.split_once('/').unwrap_or((text, ""));
-        Object::new(bucket, key)
-            .validate()
-            .map_err(|bad| bad.to_string())?;
-        Ok(Self {
-            bucket: bucket.to_owned(),
-            key: key.to_owned(),
-        })
-    }
-}
-
-impl fmt::Display for KeyRef {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.bucket, self.key)
-    }
-}
-
-impl KeyRef {
-    /// The beginning of all keys in the folder of this name.
-    pub(super) fn prefix(&self) -> String {
-        if is_folder(&self.key) {
-            self.key.clone()
-        } else {
-            format!("{}/", self.key)
-        }
-    }
-
-    /// The list of that folder.
-    pub(super) fn pages(&self, recursive: bool) -> Pages<KeysResponse> {
-        Pages::of(
-            &format!("/-/buckets/{}", self.bucket),
-            self.prefix(),
-            recursive,
-        )
-    }
-
-    /// A list with only the file of this name.
-    pub(super) async fn file(&self, client: &Client) -> Result<KeysResponse, CommandError> {
-        let query = [
-            ("prefix", Some(self.key.clone())),
-            ("limit", Some("1".into())),
-        ];
-        let page: KeysResponse = client
-            .json(&with_query(&format!("/-/buckets/{}", self.bucket), &query))
-            .await?;
-        if page
-            .objects
-            .first()
-            .is_some_and(|first| first.key == self.key)
-        {
-            return Ok(KeysResponse { next: None, ..page });
-        }
-        Err(self.explain_absence(client).await)
-    }
-
-    /// Whether a folder has this name, and no file. False if the client may not list it.
-    pub(super) async fn is_only_folder(&self, client: &Client) -> bool {
-        self.has_files(client).await
-            && matches!(
-                self.file(client).await,
-                Err(CommandError::NotFound(_) | CommandError::Usage(_) | CommandError::Denied(_))
-            )
-    }
-
-    /// Fails if both a file and a folder have this name. A repeated command would take the file
-    /// after the folder.
-    pub(super) async fn refuse_ambiguity(&self, client: &Client) -> Result<(), CommandError> {
-        if self.key != self.prefix()
-            && self.file(client).await.is_ok()
-            && self.has_files(client).await
-        {
-            let advice = "add a slash for the folder, or leave out -r for the file";
-            return Err(CommandError::Usage(printable(&format!(
-                "{self} is both a file and a folder; {advice}"
-            ))));
-        }
-        Ok(())
-    }
-
-    async fn has_files(&self, client: &Client) -> bool {
-        matches!(self.pages(true).next(client).await, Ok(Some(page)) if !page.read.objects.is_empty())
-    }
-
-    /// The error for a name that no file has.
-    pub(super) async fn explain_absence(&self, client: &Client) -> CommandError {
-        match self.pages(true).next(client).await {
-            Ok(Some(page)) if self.key.is_empty() || !page.read.objects.is_empty() => {
-                CommandError::Usage(printable(&format!("{self} is a folder; add -r")))
-            }
-            Err(error @ CommandError::NotFound(_)) => error,
-            Ok(_) | Err(_) => {
-                CommandError::NotFound(printable(&format!("there is no file or folder {self}")))
-            }
-        }
-    }
-}
-
+/// Validates a bucket name on the command line.
 pub(super) fn name(text: &str) -> Result<String, String> {
-    Object::new(text, "")
-        .validate()
-        .map(|()| text.to_owned())
-        .map_err(|bad| bad.to_string())
+    match Object::new(text, "").validate() {
+        Ok(()) => Ok(text.to_owned()),
+        Err(error) => Err(error.to_string()),
+    }
 }
 
-/// A quota as the node expects it: a number or `none`.
-fn limit(text: &str, number: Result<u64, impl ToString>) -> Result<String, String> {
+/// Converts the value of `--bytes` to the form that the node expects: a plain number or `none`.
+fn parse_byte_quota(text: &str) -> Result<String, String> {
     if text == "none" {
-        Ok(text.to_owned())
-    } else {
-        number
-            .map(|number| number.to_string())
-            .map_err(|why| why.to_string())
+        return Ok(text.to_owned());
     }
+    let Size(bytes) = text.parse::<Size>().map_err(|error| error.to_string())?;
+    Ok(bytes.to_string())
 }
 
-/// A page of a list of buckets or keys.
-pub(super) trait Page: DeserializeOwned {
-    /// The cursor of the next page.
-    fn next(&self) -> Option<String>;
-}
-
-impl Page for BucketsResponse {
-    fn next(&self) -> Option<String> {
-        self.next.clone()
+/// Converts the value of `--objects` to the form that the node expects: a plain number or `none`.
+fn parse_object_quota(text: &str) -> Result<String, String> {
+    if text == "none" {
+        return Ok(text.to_owned());
     }
-}
-
-impl Page for KeysResponse {
-    fn next(&self) -> Option<String> {
-        self.next.clone()
-    }
-}
-
-/// A list of buckets or keys, page by page.
-pub(super) struct Pages<P> {
-    path: String,
-    prefix: String,
-    delimiter: Option<String>,
-    /// `None` after the last page.
-    after: Option<String>,
-    page: PhantomData<P>,
-}
-
-impl<P: Page> Pages<P> {
-    fn of(path: &str, prefix: String, recursive: bool) -> Self {
-        Self {
-            path: path.to_owned(),
-            prefix,
-            delimiter: (!recursive).then(|| "/".to_owned()),
-            after: Some(String::new()),
-            page: PhantomData,
-        }
-    }
-
-    pub(super) async fn next(
-        &mut self,
-        client: &Client,
-    ) -> Result<Option<Verbatim<P>>, CommandError> {
-        let Some(after) = self.after.take() else {
-            return Ok(None);
-        };
-        let query = [
-            ("prefix", Some(self.prefix.clone())),
-            ("delimiter", self.delimiter.clone()),
-            ("after", Some(after.clone())),
-            ("limit", Some(PAGE.to_string())),
-        ];
-        let page: Verbatim<P> = client.json(&with_query(&self.path, &query)).await?;
-        self.after = page.read.next();
-        if self.after == Some(after) {
-            return Err(CommandError::Failed(format!(
-                "cannot continue the listing: {} returned the same page twice",
-                client.node
-            )));
-        }
-        Ok(Some(page))
-    }
+    let objects = text.parse::<u64>().map_err(|error| error.to_string())?;
+    Ok(objects.to_string())
 }
 
 pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
@@ -340,22 +172,17 @@ pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
         BucketCommand::Ls {
             staleness,
             connection,
-        } => list(screen, &connection.client().await?.reading(staleness.stale)).await?,
+        } => {
+            let client = connection.client().await?.reading(staleness.stale);
+            list(screen, &client).await?;
+        }
         BucketCommand::Webhook(command) => return webhooks::run(screen, command).await,
         BucketCommand::Create {
-            bucket: name,
+            bucket,
             consistency,
             connection,
         } => {
-            let bucket = make(&connection.client().await?, &name, consistency.clone()).await?;
-            if let Some(wanted) = consistency.filter(|wanted| bucket.consistency.name() != wanted) {
-                let mode = bucket.consistency.name();
-                return Err(CommandError::Conflict(format!(
-                    "the bucket is {mode}; `gossip-cdn bucket consistency {name} {wanted}` \
-                     changes that"
-                )));
-            }
-            screen.show(&json!(bucket), &printable(&bucket.url))?;
+            create(screen, &connection.client().await?, &bucket, consistency).await?;
         }
         BucketCommand::Rm {
             bucket,
@@ -364,66 +191,34 @@ pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
             yes,
             connection,
         } => {
-            remove(
-                screen,
-                &connection.client().await?,
-                bucket,
-                recursive,
-                Consent::of_flags(dry_run, yes),
-            )
-            .await?
+            let client = connection.client().await?;
+            let consent = Consent::of_flags(dry_run, yes);
+            if recursive {
+                delete_all_files(screen, &client, &bucket, consent).await?;
+            }
+            if !dry_run {
+                client
+                    .perform(Method::DELETE, &format!("/-/buckets/{bucket}"))
+                    .await?;
+            }
         }
         BucketCommand::Public {
             target,
             list,
             connection,
-        } => {
-            let bucket = configure(
-                screen,
-                &connection.admin().await?,
-                &target,
-                Some(true),
-                list.then_some(true),
-            )
-            .await?;
-            screen.show(
-                &json!(bucket),
-                &(printable(&bucket.url) + &escaped(&target.prefix())),
-            )?;
-        }
+        } => make_public(screen, connection, &target, list).await?,
         BucketCommand::Private {
             target,
             list,
             connection,
-        } => {
-            if list && !target.key.is_empty() {
-                return Err(CommandError::Usage(
-                    "--list applies to a whole bucket: leave out the prefix".into(),
-                ));
-            }
-            let client = connection.admin().await?;
-            configure(
-                screen,
-                &client,
-                &target,
-                (!list).then_some(false),
-                list.then_some(false),
-            )
-            .await?;
-            if !client.is_locked().await? {
-                screen.note(
-                    "this node is open, so anyone who can reach it can still read and list the \
-                     bucket",
-                );
-            }
-        }
+        } => make_private(screen, connection, &target, list).await?,
         BucketCommand::Consistency {
             bucket,
             mode,
             connection,
         } => {
-            let bucket =
-                show_or_change(screen, connection, &bucket, &[("consistency", mode)]).await?;
+            let settings = [("consistency", mode)];
+            let bucket = read_or_change_settings(screen, connection, &bucket, &settings).await?;
             screen.show(&json!(bucket), bucket.consistency.name())?;
         }
         BucketCommand::Set(arguments) => versions::set(screen, arguments).await?,
@@ -434,101 +229,142 @@ pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
             objects,
             connection,
         } => {
-            let bucket = show_or_change(
-                screen,
-                connection,
-                &bucket,
-                &[("max_bytes", bytes), ("max_objects", objects)],
-            )
-            .await?;
-            screen.show(&json!(bucket), &usage(&bucket).join(", "))?;
+            let settings = [("max_bytes", bytes), ("max_objects", objects)];
+            let bucket = read_or_change_settings(screen, connection, &bucket, &settings).await?;
+            screen.show(&json!(bucket), &describe_usage(&bucket).join(", "))?;
         }
     }
     Ok(Tally::default())
 }
 
-/// Changes the settings that have a value, if there are any. Returns the bucket's description.
-async fn show_or_change(
+/// Creates a bucket unless it exists, and prints its link. Fails if an existing bucket does not
+/// have the requested consistency mode.
+async fn create(
+    screen: &Screen,
+    client: &Client,
+    name: &str,
+    requested_mode: Option<String>,
+) -> Result<(), CommandError> {
+    let bucket = make(client, name, requested_mode.clone()).await?;
+    let mode = bucket.consistency.name();
+    if let Some(requested) = requested_mode
+        && requested != mode
+    {
+        return Err(CommandError::Conflict(format!(
+            "the bucket is {mode}; `gossip-cdn bucket consistency {name} {requested}` changes that"
+        )));
+    }
+    screen.show(&json!(bucket), &printable(&bucket.url))
+}
+
+/// Lets anyone read the files under `target`, and prints their common link. With `allow_listing`,
+/// also lets anyone list the bucket's public files.
+async fn make_public(
+    screen: &Screen,
+    connection: Connection,
+    target: &KeyRef,
+    allow_listing: bool,
+) -> Result<(), CommandError> {
+    let client = connection.admin().await?;
+    let public = Some(true);
+    let listable = if allow_listing { Some(true) } else { None };
+    let bucket = configure(screen, &client, target, public, listable).await?;
+
+    let link = printable(&bucket.url) + &escaped(&target.prefix());
+    screen.show(&json!(bucket), &link)
+}
+
+/// Makes the files under `target` private. With `only_listing`, they stay readable, and only the
+/// public listing of the bucket is turned off.
+async fn make_private(
+    screen: &Screen,
+    connection: Connection,
+    target: &KeyRef,
+    only_listing: bool,
+) -> Result<(), CommandError> {
+    if only_listing && !target.key.is_empty() {
+        return Err(CommandError::Usage(
+            "--list applies to a whole bucket: leave out the prefix".into(),
+        ));
+    }
+    let client = connection.admin().await?;
+    let public = if only_listing { None } else { Some(false) };
+    let listable = if only_listing { Some(false) } else { None };
+    configure(screen, &client, target, public, listable).await?;
+
+    if !client.is_locked().await? {
+        screen.note(
+            "this node is open, so anyone who can reach it can still read and list the bucket",
+        );
+    }
+    Ok(())
+}
+
+/// Changes those of `settings` that have a value, and returns the bucket's description. If none has
+/// a value, only reads the description.
+async fn read_or_change_settings(
     screen: &Screen,
     connection: Connection,
     bucket: &str,
     settings: &[(&str, Option<String>)],
 ) -> Result<BucketResponse, CommandError> {
     if settings.iter().any(|(_, value)| value.is_some()) {
-        return change(screen, &connection.admin().await?, bucket, settings).await;
+        let client = connection.admin().await?;
+        return change_settings(screen, &client, bucket, settings).await;
     }
-    Ok(connection
-        .client()
-        .await?
-        .json::<KeysResponse>(&format!("/-/buckets/{bucket}?limit=1"))
-        .await?
-        .bucket)
+    // Every page of a bucket's listing has its description.
+    let client = connection.client().await?;
+    let page: KeysResponse = client.json(&format!("/-/buckets/{bucket}?limit=1")).await?;
+    Ok(page.bucket)
 }
 
-/// Changes settings, and names the members that do not know of that yet. Returns the bucket's
-/// description.
-async fn change(
+/// Changes those of `settings` that have a value, and returns the bucket's description. Warns about
+/// the members that are down, because they still use the old settings.
+async fn change_settings(
     screen: &Screen,
     client: &Client,
     bucket: &str,
     settings: &[(&str, Option<String>)],
 ) -> Result<BucketResponse, CommandError> {
-    let changed = client
-        .change(
-            Method::PATCH,
-            &with_query(&format!("/-/buckets/{bucket}"), settings),
-        )
-        .await?;
-    let known: Members = client.json("/-/members").await.unwrap_or_default();
-    let is_down = |member: &&MemberResponse| {
-        matches!(
-            member.state,
-            MemberStatus::Suspect | MemberStatus::Dead | MemberStatus::Left
-        )
-    };
-    let down = Vec::from_iter(
-        known
-            .members
-            .iter()
-            .filter(is_down)
-            .map(|member| printable(&member.address)),
-    );
-    if !down.is_empty() {
+    use MemberStatus::{Dead, Left, Suspect};
+
+    let route = with_query(&format!("/-/buckets/{bucket}"), settings);
+    let description = client.change(Method::PATCH, &route).await?;
+
+    let Members { members } = client.json("/-/members").await.unwrap_or_default();
+    let down_addresses: Vec<String> = members
+        .iter()
+        .filter(|member| matches!(member.state, Suspect | Dead | Left))
+        .map(|member| printable(&member.address))
+        .collect();
+    if !down_addresses.is_empty() {
         screen.note(&format!(
             "these nodes are down or cut off, and use the old settings until they are back: {}",
-            down.join(", ")
+            down_addresses.join(", ")
         ));
     }
-    Ok(changed)
+    Ok(description)
 }
 
-/// The size of a bucket and its number of objects, each with its quota. Both are empty if the node
-/// does not show them.
-fn usage(bucket: &BucketResponse) -> [String; 2] {
-    let Some(BucketUsageResponse {
-        objects,
-        bytes: size,
-        max_objects,
-        max_bytes,
-        ..
-    }) = bucket.usage
-    else {
-        return Default::default();
+/// Formats a bucket's size and its number of objects, each with its quota. Both texts are empty if
+/// the node does not report the usage to this client.
+fn describe_usage(bucket: &BucketResponse) -> [String; 2] {
+    let Some(usage) = &bucket.usage else {
+        return [String::new(), String::new()];
     };
-    [
-        max_bytes.map_or_else(
-            || bytes(size),
-            |most| format!("{} of {}", bytes(size), bytes(most)),
-        ),
-        max_objects.map_or_else(
-            || counted(objects, "object"),
-            |most| format!("{objects} of {}", counted(most, "object")),
-        ),
-    ]
+    let size = match usage.max_bytes {
+        Some(limit) => format!("{} of {}", bytes(usage.bytes), bytes(limit)),
+        None => bytes(usage.bytes),
+    };
+    let objects = match usage.max_objects {
+        Some(limit) => format!("{} of {}", usage.objects, counted(limit, "object")),
+        None => counted(usage.objects, "object"),
+    };
+    [size, objects]
 }
 
-/// Who may read a bucket, in words.
-fn readers(bucket: &BucketResponse, is_locked: bool) -> String {
+/// Describes who may read a bucket, for `bucket ls`.
+fn describe_access(bucket: &BucketResponse, is_node_locked: bool) -> String {
     let listable = if bucket.listable { ", listable" } else { "" };
     if bucket.public {
         format!("public{listable}")
@@ -539,64 +375,50 @@ fn readers(bucket: &BucketResponse, is_locked: bool) -> String {
         )
     } else if bucket.site {
         "site".to_owned()
+    } else if is_node_locked {
+        "private".to_owned()
     } else {
-        if is_locked { "private" } else { "open" }.to_owned()
+        "open".to_owned()
     }
 }
 
+/// Prints a row for each bucket that the client may see.
 async fn list(screen: &Screen, client: &Client) -> Result<(), CommandError> {
-    let mut pages = Pages::<BucketsResponse>::of("/-/buckets", String::new(), true);
+    let mut pages = Pages::of_buckets();
     while let Some(page) = pages.next(client).await? {
-        let is_locked = client.is_locked().await?;
-        let row = |bucket: BucketResponse| {
-            let [size, objects] = usage(&bucket);
-            let readers = readers(&bucket, is_locked);
-            vec![
+        let is_node_locked = client.is_locked().await?;
+        let mut rows = Vec::new();
+        for bucket in page.read.buckets {
+            let [size, objects] = describe_usage(&bucket);
+            let access = describe_access(&bucket, is_node_locked);
+            let mode = bucket.consistency.name().to_owned();
+            rows.push(vec![
                 bucket.created,
                 size,
                 objects,
-                bucket.consistency.name().to_owned(),
-                readers,
+                mode,
+                access,
                 bucket.name,
-            ]
-        };
-        screen.show(
-            &page.json,
-            &table(&Vec::from_iter(page.read.buckets.into_iter().map(row))),
-        )?;
+            ]);
+        }
+        screen.show(&page.json, &table(&rows))?;
     }
     Ok(())
 }
 
-/// All buckets that the client may see.
-pub(super) async fn all(client: &Client) -> Result<Vec<BucketResponse>, CommandError> {
-    let mut pages = Pages::<BucketsResponse>::of("/-/buckets", String::new(), true);
-    let mut buckets = Vec::new();
-    while let Some(page) = pages.next(client).await? {
-        buckets.extend(page.read.buckets);
-    }
-    Ok(buckets)
-}
-
-/// Makes a bucket unless it is there, and returns its description.
+/// Creates a bucket unless it exists, and returns its description.
 pub(super) async fn make(
     client: &Client,
     bucket: &str,
     consistency: Option<String>,
 ) -> Result<BucketResponse, CommandError> {
-    client
-        .change(
-            Method::PUT,
-            &with_query(
-                &format!("/-/buckets/{bucket}"),
-                &[("consistency", consistency)],
-            ),
-        )
-        .await
+    let query = [("consistency", consistency)];
+    let route = with_query(&format!("/-/buckets/{bucket}"), &query);
+    client.change(Method::PUT, &route).await
 }
 
-/// Changes who may read under the prefix `target.key`, and who may list the bucket. Returns the
-/// bucket's description.
+/// Sets whether anyone may read the files under `target`, and whether anyone may list the bucket's
+/// public files. `None` leaves a setting unchanged. Returns the bucket's description.
 pub(super) async fn configure(
     screen: &Screen,
     client: &Client,
@@ -604,87 +426,73 @@ pub(super) async fn configure(
     public: Option<bool>,
     listable: Option<bool>,
 ) -> Result<BucketResponse, CommandError> {
-    let [public, listable] = [public, listable].map(|value| value.map(|value| value.to_string()));
-    let query = [
+    let settings = [
         ("prefix", Some(target.prefix())),
-        ("public", public),
-        ("listable", listable),
+        ("public", public.map(|value| value.to_string())),
+        ("listable", listable.map(|value| value.to_string())),
     ];
-    change(screen, client, &target.bucket, &query).await
+    change_settings(screen, client, &target.bucket, &settings).await
 }
 
-/// The addresses of a bucket's site or of a preview, with the scheme and the port of the client's
-/// node.
+/// Returns the URLs of a bucket's site, or those of the named preview. They have the scheme and the
+/// port of the client's node.
 pub(crate) fn links(
     client: &Client,
     bucket: &BucketResponse,
     preview: Option<&str>,
 ) -> Vec<String> {
-    let node: Uri = bucket.url.parse().unwrap_or_default();
-    let scheme = node.scheme_str().unwrap_or(if client.node.is_https() {
+    let bucket_url: Uri = bucket.url.parse().unwrap_or_default();
+    let default_scheme = if client.node.is_https() {
         "https"
     } else {
         "http"
-    });
-    let port = node.port_u16();
-    let names =
-        bucket
-            .site_names
-            .iter()
-            .filter_map(|name| match (name.strip_prefix('*'), preview) {
-                (None, None) => Some(name.to_owned()),
-                (Some(parent), Some(preview)) => Some(format!("{preview}{parent}")),
-                (Some(_), None) | (None, Some(_)) => None,
-            });
-    let (scheme, port) = if port == Some(443) {
-        ("https", None)
-    } else {
-        (scheme, port)
     };
-    names
-        .map(|name| {
-            printable(&format!(
-                "{scheme}://{name}{}/",
-                port.map(|port| format!(":{port}")).unwrap_or_default()
-            ))
-        })
-        .collect()
+    let scheme = bucket_url.scheme_str().unwrap_or(default_scheme);
+
+    let mut urls = Vec::new();
+    for name in &bucket.site_names {
+        // Previews are served under wildcard names, and the site itself under the other names.
+        let host = match (name.strip_prefix('*'), preview) {
+            (None, None) => name.clone(),
+            (Some(suffix), Some(preview)) => format!("{preview}{suffix}"),
+            (Some(_), None) | (None, Some(_)) => continue,
+        };
+        let url = match bucket_url.port_u16() {
+            Some(443) => format!("https://{host}/"),
+            Some(port) => format!("{scheme}://{host}:{port}/"),
+            None => format!("{scheme}://{host}/"),
+        };
+        urls.push(printable(&url));
+    }
+    urls
 }
 
-async fn remove(
+/// Deletes all files of a bucket before its removal. Deletes nothing if the bucket could not be
+/// removed afterwards.
+async fn delete_all_files(
     screen: &Screen,
     client: &Client,
-    bucket: String,
-    recursive: bool,
+    bucket: &str,
     consent: Consent,
 ) -> Result<(), CommandError> {
-    let path = format!("/-/buckets/{bucket}");
-    if recursive {
-        // No file is deleted if the bucket would have to stay, for example because it has a site.
-        client
-            .perform(Method::DELETE, &format!("{path}?dry_run=true"))
-            .await?;
-        let page: KeysResponse = client.json(&format!("{path}?limit=1")).await?;
-        if page.bucket.keep_versions != "off" && !page.objects.is_empty() {
-            return Err(CommandError::Conflict(format!(
-                "nothing was deleted, because {bucket} keeps versions; run `gossip-cdn rm -r \
-                 {bucket}`, and remove the bucket when they have expired"
-            )));
-        }
-        remove::folder(
-            screen,
-            client,
-            &KeyRef {
-                bucket,
-                key: String::new(),
-            },
-            consent,
-        )
+    // The dry run fails if the bucket would have to stay, for example because it has a site.
+    let route = format!("/-/buckets/{bucket}");
+    client
+        .perform(Method::DELETE, &format!("{route}?dry_run=true"))
         .await?;
+
+    let page: KeysResponse = client.json(&format!("{route}?limit=1")).await?;
+    if page.bucket.keep_versions != "off" && !page.objects.is_empty() {
+        return Err(CommandError::Conflict(format!(
+            "nothing was deleted, because {bucket} keeps versions; run `gossip-cdn rm -r \
+             {bucket}`, and remove the bucket when they have expired"
+        )));
     }
-    if consent == Consent::DryRun {
-        Ok(())
-    } else {
-        client.perform(Method::DELETE, &path).await.map(drop)
-    }
+
+    let root = KeyRef {
+        bucket: bucket.to_owned(),
+        key: String::new(),
+    };
+    delete_folder(screen, client, &root, consent).await?;
+    Ok(())
 }

@@ -9,7 +9,9 @@
 pub(crate) mod copy;
 pub(crate) mod deletion;
 pub(crate) mod inspect;
+pub(crate) mod key_ref;
 pub(crate) mod list;
+pub(crate) mod pages;
 pub(crate) mod remove;
 pub(crate) mod space;
 
@@ -17,26 +19,25 @@ use std::fmt;
 use std::str::FromStr;
 
 use awc::http::Method;
+use gossip_cdn_model::BlobId;
 use gossip_cdn_schema::buckets::{ObjectVersionResponse, ObjectVersionsResponse};
 use gossip_cdn_schema::plural::counted;
 use serde::Serialize;
 use serde_json::Value;
 
+use self::key_ref::KeyRef;
+use self::pages::PAGE_SIZE;
 use crate::address::{BlobName, BlobRef};
-use crate::bucket::KeyRef;
 use crate::client::{Client, with_query};
 use crate::error::CommandError;
 use crate::remote::header;
 use crate::screen::{Screen, bytes, printable};
 
-/// Entries requested at a time: the most that a node gives.
-pub(crate) const PAGE: u32 = 1000;
-
 /// How many files are copied or deleted at once.
 const AT_ONCE: usize = 16;
 
-/// What people write for a stored file or folder. A bucket whose name looks like a GUID needs a
-/// slash after it.
+/// A stored file or folder, as the user names it on the command line. A bucket whose name looks
+/// like a GUID needs a slash after it.
 #[derive(Debug, Clone)]
 pub(crate) enum Operand {
     Blob(BlobName),
@@ -46,6 +47,7 @@ pub(crate) enum Operand {
 impl FromStr for Operand {
     type Err = String;
 
+    /// Parses a link, a blob id, or `BUCKET[/PATH]`.
     fn from_str(text: &str) -> Result<Self, String> {
         if text.starts_with(['.', '/', '~']) {
             return Err(
@@ -54,50 +56,65 @@ impl FromStr for Operand {
                     .into(),
             );
         }
-        let (first, _) = text.split_once('/').unwrap_or_default();
-        match text.parse() {
-            blob if first.ends_with(':') => blob.map(Self::Blob),
-            Ok(blob) if first.is_empty() => Ok(Self::Blob(blob)),
-            Ok(_) | Err(_) => text.parse().map(Self::Path),
+        match text.split_once('/') {
+            Some((scheme, _)) if scheme.ends_with(':') => text.parse().map(Self::Blob),
+            Some(_) => text.parse().map(Self::Path),
+            // A single word is a blob id if it has that form, and otherwise a bucket.
+            None => match text.parse() {
+                Ok(blob) => Ok(Self::Blob(blob)),
+                Err(_) => text.parse().map(Self::Path),
+            },
         }
     }
 }
 
-/// Finds a blob in the client's network. Paths, and the ids that follow from them, are the same in
-/// every network. So the node in such a link must have the same version there as the client's node.
-async fn resolve_here(client: &Client, name: &BlobName) -> Result<BlobRef, CommandError> {
+/// Resolves an id or a link to a blob in the client's own network.
+///
+/// A path, and the id that is derived from it, can name unrelated files in different networks. So
+/// if such a link names another node, both nodes must have the same version of the file.
+async fn resolve_in_own_network(client: &Client, name: &BlobName) -> Result<BlobRef, CommandError> {
     let blob = client.resolve(name).await?;
-    let linked = client.of(&blob);
-    let by_id = format!("/blobs/{}", blob.id);
-    let path = match name {
-        _ if linked.node == client.node => return Ok(blob),
-        BlobName::Id(_) if !blob.id.is_of_key() => return Ok(blob),
-        BlobName::Id(_) => &by_id,
-        BlobName::Key { path, .. } => path.split('?').next().unwrap_or(path),
-    };
-    let version_at = async |client: &Client| {
-        let answer = client
-            .answer(client.read(path).method(Method::HEAD).send())
-            .await?;
-        let is_that_blob = header(&answer, "blob") == Some(&blob.id.to_string());
-        Ok::<_, CommandError>(
-            header(&answer, "version")
-                .filter(|_| is_that_blob)
-                .map(str::to_owned),
-        )
-    };
-    match version_at(client).await? {
-        ours @ Some(_) if ours == version_at(&linked).await? => Ok(blob),
-        Some(_) | None => Err(CommandError::Usage(printable(&format!(
-            "{} does not show the same file as {}; name your own file as BUCKET/PATH, or download \
-             the link with `gossip-cdn get`",
-            linked.node, client.node
-        )))),
+    let linked_client = client.of(&blob);
+    if linked_client.node == client.node {
+        return Ok(blob);
     }
+    let route = match name {
+        BlobName::Id(_) if blob.id.is_of_key() => format!("/blobs/{}", blob.id),
+        // An id that is not derived from a path is unique across networks.
+        BlobName::Id(_) => return Ok(blob),
+        BlobName::Key { path, .. } => path.split('?').next().unwrap_or(path).to_owned(),
+    };
+
+    let own_version = current_version(client, &route, blob.id).await?;
+    if own_version.is_some()
+        && own_version == current_version(&linked_client, &route, blob.id).await?
+    {
+        return Ok(blob);
+    }
+    Err(CommandError::Usage(printable(&format!(
+        "{} does not show the same file as {}; name your own file as BUCKET/PATH, or download the \
+         link with `gossip-cdn get`",
+        linked_client.node, client.node
+    ))))
 }
 
-/// Prints what has happened to one file. A reader that has ended, such as `head`, must not stop a
-/// change halfway.
+/// Returns the version that the client's node serves at `route`, or `None` if it does not serve the
+/// blob `id` there.
+async fn current_version(
+    client: &Client,
+    route: &str,
+    id: BlobId,
+) -> Result<Option<String>, CommandError> {
+    let request = client.read(route).method(Method::HEAD);
+    let response = client.answer(request.send()).await?;
+    if header(&response, "blob") != Some(&id.to_string()) {
+        return Ok(None);
+    }
+    Ok(header(&response, "version").map(str::to_owned))
+}
+
+/// Prints what has happened to one file. Ignores a closed pipe, so that a reader such as `head`
+/// cannot stop a change halfway.
 pub(crate) fn announce(screen: &Screen, json: &Value, text: &str) -> Result<(), CommandError> {
     match screen.show(json, text) {
         Err(CommandError::ReaderGone) => Ok(()),
@@ -105,7 +122,7 @@ pub(crate) fn announce(screen: &Screen, json: &Value, text: &str) -> Result<(), 
     }
 }
 
-/// Visits the versions and the delete markers of all keys with a prefix.
+/// Calls `visit` for each version and delete marker of the keys that begin with `prefix`.
 async fn for_each_version(
     client: &Client,
     bucket: &str,
@@ -119,13 +136,16 @@ async fn for_each_version(
             ("prefix", Some(prefix.to_owned())),
             ("after", after),
             ("after_version", after_version),
-            ("limit", Some(PAGE.to_string())),
+            ("limit", Some(PAGE_SIZE.to_string())),
         ];
         let page: ObjectVersionsResponse = client
             .json(&with_query(&format!("/-/versions/{bucket}"), &query))
             .await?;
-        page.versions.into_iter().for_each(&mut visit);
-        (after, after_version) = (page.next, page.next_version);
+        for version in page.versions {
+            visit(version);
+        }
+        after = page.next;
+        after_version = page.next_version;
     }
     Ok(())
 }

@@ -23,7 +23,7 @@ use super::screen::{Screen, is_watched, printable};
 use super::{Connection, NodeUrl, Outcome};
 
 /// Most attempts, if the blob is replaced during each of them.
-const ROUNDS: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 /// Longest file name taken from a node, in bytes: file systems stop at 255, and `.part` and an id
 /// must fit too.
 const NAME_MAX: usize = 200;
@@ -61,6 +61,8 @@ enum Destination {
     Folder(PathBuf),
 }
 
+/// Runs `get`. Downloads the folders first, and then the single files. An error for one file is
+/// reported, and the other files are still downloaded.
 pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
     let GetArgs {
         sources,
@@ -79,42 +81,37 @@ pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
             Operand::Path(path) => files.push(path_of(&path.bucket, &path.key)),
         }
     }
-    let destination = destination(output, blobs.len() + files.len())?;
+    let destination = resolve_output(output, blobs.len() + files.len())?;
+
+    // Links may need no key, but a BUCKET/PATH is always looked up at the connection's node.
     let client = if folders.is_empty() && files.is_empty() {
         connection.reader(&blobs, &from).await?
     } else {
         connection.client().await?
     };
     let client = client.reading(staleness.stale);
+    let chosen_nodes = clients_at(&client, &from)?;
+    for path in files {
+        let node = client.node.clone();
+        blobs.push(BlobName::Key { node, path });
+    }
+
     let mut tally = Tally::default();
-    blobs.extend(files.into_iter().map(|path| BlobName::Key {
-        node: client.node.clone(),
-        path,
-    }));
-    let from = clients_at(&client, &from)?;
     for folder in &folders {
         let Destination::Folder(output) = &destination else {
             return Err(CommandError::Usage(
                 "downloading a folder requires an output folder: use -o DIR/".into(),
             ));
         };
-        let nodes = if from.is_empty() {
-            vec![client.clone()]
+        let nodes = if chosen_nodes.is_empty() {
+            std::slice::from_ref(&client)
         } else {
-            from.clone()
+            chosen_nodes.as_slice()
         };
-        folder::download(screen, &client, &nodes, folder, output, &mut tally).await?;
+        folder::download(screen, &client, nodes, folder, output, &mut tally).await?;
     }
-    let get = async |name| {
-        let blob = &client.resolve(name).await?;
-        let nodes: Vec<Client> = match from.as_slice() {
-            [] => vec![client.of(blob)],
-            from => from.iter().map(|node| node.clone().sharing(blob)).collect(),
-        };
-        one(screen, &nodes, blob, &destination).await
-    };
     for name in &blobs {
-        match get(name).await {
+        match download_blob(screen, &client, &chosen_nodes, name, &destination).await {
             Ok(()) => {}
             Err(CommandError::ReaderGone) => return Err(CommandError::ReaderGone),
             Err(error) => {
@@ -126,9 +123,9 @@ pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
     Ok(tally)
 }
 
-/// Finds out what `--output` means. Makes a folder whose name ends in a slash, if it does not
-/// exist.
-fn destination(output: Option<PathBuf>, blobs: usize) -> Result<Destination, CommandError> {
+/// Interprets the value of `--output` for a download of `blob_count` blobs. If the value ends in a
+/// slash, creates that folder.
+fn resolve_output(output: Option<PathBuf>, blob_count: usize) -> Result<Destination, CommandError> {
     match output {
         Some(path) if path.to_string_lossy().ends_with(is_separator) => {
             std::fs::create_dir_all(&path)
@@ -136,70 +133,39 @@ fn destination(output: Option<PathBuf>, blobs: usize) -> Result<Destination, Com
             Ok(Destination::Folder(path))
         }
         Some(path) if path.is_dir() => Ok(Destination::Folder(path)),
-        _ if blobs > 1 => Err(CommandError::Usage(
+        _ if blob_count > 1 => Err(CommandError::Usage(
             "downloading several blobs requires an output folder: use -o DIR/".into(),
         )),
         None => Ok(Destination::StandardOutput),
         Some(path) if path.as_os_str() == "-" => Ok(Destination::StandardOutput),
-        // A link is followed, so that the file behind it is replaced and not the link.
+        // A symbolic link is followed, so that its target is replaced and not the link itself.
         Some(path) if path.is_file() => Ok(Destination::File(path.canonicalize().unwrap_or(path))),
         Some(path) if path.exists() => Ok(Destination::Device(path)),
         Some(path) => Ok(Destination::File(path)),
     }
 }
 
-/// Fetches one blob, and starts over if it is replaced meanwhile.
-async fn one(
+/// Downloads one blob, and starts over if it is replaced meanwhile. Reads from `chosen_nodes`, or
+/// if there are none, from the node in the blob's link or from the node of `client`.
+async fn download_blob(
     screen: &Screen,
-    nodes: &[Client],
-    blob: &BlobRef,
+    client: &Client,
+    chosen_nodes: &[Client],
+    name: &BlobName,
     destination: &Destination,
 ) -> Result<(), CommandError> {
-    for _ in 0..ROUNDS {
-        let wanted = describe(nodes, blob).await?;
-        let done = match destination {
-            Destination::StandardOutput => {
-                if screen.is_json {
-                    return Err(CommandError::Usage(
-                        "--json needs -o, because standard output would carry the file".into(),
-                    ));
-                }
-                if is_watched() && !wanted.media_type.starts_with("text/") {
-                    return Err(CommandError::Usage(format!(
-                        "{} is not text and would garble the terminal: use -o FILE, or -o . to \
-                         save it under its own name",
-                        blob.id
-                    )));
-                }
-                through(screen, nodes, &wanted, Box::new(io::stdout())).await
-            }
-            Destination::Device(path) => {
-                let device = std::fs::OpenOptions::new()
-                    .write(true)
-                    .open(path)
-                    .map_err(|error| CommandError::of_file("write", path, &error))?;
-                through(screen, nodes, &wanted, Box::new(device)).await
-            }
-            Destination::File(path) => {
-                into_file(screen, nodes, &wanted, path)
-                    .await
-                    .and_then(|()| {
-                        Ok(screen.show(&json!({ "path": path.display().to_string() }), "")?)
-                    })
-            }
-            Destination::Folder(folder) => {
-                let path = place(folder, &wanted)?;
-                let done = into_file(screen, nodes, &wanted, &path).await;
-                if done.is_ok() {
-                    screen.show(
-                        &json!({ "path": path.display().to_string() }),
-                        &path.display().to_string(),
-                    )?;
-                }
-                done
-            }
-        };
-        match done {
+    let blob = client.resolve(name).await?;
+    let nodes: Vec<Client> = if chosen_nodes.is_empty() {
+        vec![client.of(&blob)]
+    } else {
+        chosen_nodes
+            .iter()
+            .map(|node| node.clone().sharing(&blob))
+            .collect()
+    };
+
+    for _ in 0..MAX_ATTEMPTS {
+        match try_download(screen, &nodes, &blob, destination).await {
             Ok(()) => return Ok(()),
             Err(Break::Failed(error)) => return Err(error),
             Err(Break::Changed) => screen.note(&format!(
@@ -215,13 +181,77 @@ async fn one(
     )))
 }
 
-/// Runs a download with a progress bar.
-async fn watched<T>(
+/// Makes one attempt to download a blob to `destination`.
+async fn try_download(
+    screen: &Screen,
+    nodes: &[Client],
+    blob: &BlobRef,
+    destination: &Destination,
+) -> Result<(), Break> {
+    let wanted = describe(nodes, blob).await?;
+    match destination {
+        Destination::StandardOutput => {
+            check_standard_output(screen, blob, &wanted.media_type)?;
+            download_to_writer(screen, nodes, &wanted, Box::new(io::stdout())).await?;
+        }
+        Destination::Device(path) => {
+            let device = std::fs::OpenOptions::new()
+                .write(true)
+                .open(path)
+                .map_err(|error| CommandError::of_file("write", path, &error))?;
+            download_to_writer(screen, nodes, &wanted, Box::new(device)).await?;
+        }
+        Destination::File(path) => {
+            download_to_file(screen, nodes, &wanted, path).await?;
+            screen.show(&json!({ "path": path.display().to_string() }), "")?;
+        }
+        Destination::Folder(folder) => {
+            let path = choose_path(folder, &wanted)?;
+            download_to_file(screen, nodes, &wanted, &path).await?;
+            print_path(screen, &path)?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a blob of this media type must not be written to standard output.
+fn check_standard_output(
+    screen: &Screen,
+    blob: &BlobRef,
+    media_type: &str,
+) -> Result<(), CommandError> {
+    if screen.is_json {
+        return Err(CommandError::Usage(
+            "--json needs -o, because standard output would carry the file".into(),
+        ));
+    }
+    if is_watched() && !media_type.starts_with("text/") {
+        return Err(CommandError::Usage(format!(
+            "{} is not text and would garble the terminal: use -o FILE, or -o . to save it under \
+             its own name",
+            blob.id
+        )));
+    }
+    Ok(())
+}
+
+/// Prints the path of a downloaded file.
+fn print_path(screen: &Screen, path: &Path) -> Result<(), CommandError> {
+    let text = path.display().to_string();
+    screen.show(&json!({ "path": text }), &text)
+}
+
+/// Runs `download`, and passes it a callback that shows its progress on the screen.
+async fn with_progress_bar<T>(
     screen: &Screen,
     wanted: &WantedBlob,
     download: impl AsyncFnOnce(&dyn Fn(Progress)) -> T,
 ) -> T {
-    let bar = screen.bar(&title(wanted), Some(wanted.extent.size));
+    let title = wanted
+        .file_name
+        .clone()
+        .unwrap_or_else(|| wanted.id.to_string());
+    let bar = screen.bar(&title, Some(wanted.extent.size));
     let outcome = download(&|progress| match progress {
         Progress::At(position) => bar.set_position(position),
         Progress::AlreadyComplete(path) => {
@@ -239,78 +269,78 @@ async fn watched<T>(
     outcome
 }
 
-async fn through(
+/// Streams a blob into `output`, with a progress bar.
+async fn download_to_writer(
     screen: &Screen,
     nodes: &[Client],
     wanted: &WantedBlob,
     output: Box<dyn io::Write>,
 ) -> Result<(), Break> {
-    watched(screen, wanted, async |progress| {
+    with_progress_bar(screen, wanted, async |progress| {
         get::through(nodes, wanted, output, progress).await
     })
     .await
 }
 
-async fn into_file(
+/// Downloads a blob into the file `target`, with a progress bar. Resumes an interrupted download.
+async fn download_to_file(
     screen: &Screen,
     nodes: &[Client],
     wanted: &WantedBlob,
     target: &Path,
 ) -> Result<(), Break> {
-    watched(screen, wanted, async |progress| {
+    with_progress_bar(screen, wanted, async |progress| {
         get::into_file(nodes, wanted, target, progress).await
     })
     .await
 }
 
-/// The path for the blob in `folder`: its own name; if another file has that name, with its id in
-/// front; and if an earlier version of the blob has that one, with its hash too.
-fn place(folder: &Path, wanted: &WantedBlob) -> Result<PathBuf, CommandError> {
-    let name = wanted.file_name.as_deref().and_then(safe_name);
-    let behind = name
-        .as_ref()
-        .map(|name| format!("-{name}"))
-        .unwrap_or_default();
-    for path in name
-        .map(|name| folder.join(name))
-        .into_iter()
-        .chain([folder.join(format!("{}{behind}", wanted.id))])
-    {
+/// Chooses a path in `folder` for a blob, so that no different file is overwritten.
+///
+/// Uses `NAME`, or else `ID-NAME`, if that path is free or has the blob already. Otherwise uses
+/// `ID-HASH-NAME`. A blob without a safe name gets `ID` or `ID-HASH`.
+fn choose_path(folder: &Path, wanted: &WantedBlob) -> Result<PathBuf, CommandError> {
+    let mut candidates = Vec::new();
+    let mut suffix = String::new();
+    if let Some(name) = wanted.file_name.as_deref().and_then(safe_name) {
+        candidates.push(folder.join(&name));
+        suffix = format!("-{name}");
+    }
+    candidates.push(folder.join(format!("{}{suffix}", wanted.id)));
+
+    for path in candidates {
         if !path.exists() || holds(&path, wanted)? {
             return Ok(path);
         }
     }
-    let hash: String = wanted.extent.hash.to_string().chars().take(16).collect();
-    Ok(folder.join(format!("{}-{hash}{behind}", wanted.id)))
+    let short_hash: String = wanted.extent.hash.to_string().chars().take(16).collect();
+    Ok(folder.join(format!("{}-{short_hash}{suffix}", wanted.id)))
 }
 
-/// The last part of a name, if it can be the name of a file here. A long one is cut before its
-/// extension. One that programs would take for an option gets an underscore in front.
+/// Turns an untrusted name into a safe file name, using only its last path segment. Returns `None`
+/// if that segment is empty, begins with a dot, or has spaces around it.
 fn safe_name(name: &str) -> Option<String> {
-    let last = name.rsplit(['/', '\\']).next().unwrap_or_default();
-    let mut clean = printable(last).replace(char::REPLACEMENT_CHARACTER, "_");
+    let last_segment = name.rsplit(['/', '\\']).next().unwrap_or_default();
+    let mut clean = printable(last_segment).replace(char::REPLACEMENT_CHARACTER, "_");
+    // Programs would take such a name for an option.
     if clean.starts_with('-') {
         clean.insert(0, '_');
     }
-    let usable =
-        !clean.is_empty() && clean.trim_start_matches('.') == clean && clean.trim() == clean;
-    usable.then(|| shortened(&clean))
+    if clean.is_empty() || clean.starts_with('.') || clean.trim() != clean {
+        return None;
+    }
+    Some(shorten(&clean))
 }
 
-fn shortened(name: &str) -> String {
+/// Cuts a file name to [`NAME_MAX`] bytes. Keeps its extension, unless that is too long.
+fn shorten(name: &str) -> String {
     let (stem, extension) = match name.rfind('.') {
-        Some(at) if name.len() - at <= EXTENSION_MAX => name.split_at(at),
+        Some(dot) if name.len() - dot <= EXTENSION_MAX => name.split_at(dot),
         Some(_) | None => (name, ""),
     };
-    let (kept, _) = stem.split_at(stem.floor_char_boundary(NAME_MAX - extension.len()));
-    [kept, extension].concat()
-}
-
-fn title(wanted: &WantedBlob) -> String {
-    wanted
-        .file_name
-        .clone()
-        .unwrap_or_else(|| wanted.id.to_string())
+    let stem_length = stem.floor_char_boundary(NAME_MAX - extension.len());
+    let (short_stem, _) = stem.split_at(stem_length);
+    format!("{short_stem}{extension}")
 }
 
 #[cfg(test)]
@@ -339,19 +369,22 @@ mod tests {
     #[test]
     fn several_blobs_need_a_folder() {
         let folder = tempfile::tempdir().unwrap();
-        assert!(destination(Some(folder.path().into()), 2).is_ok());
-        assert!(matches!(destination(None, 2), Err(CommandError::Usage(_))));
+        assert!(resolve_output(Some(folder.path().into()), 2).is_ok());
         assert!(matches!(
-            destination(Some(folder.path().join("new")), 2),
+            resolve_output(None, 2),
+            Err(CommandError::Usage(_))
+        ));
+        assert!(matches!(
+            resolve_output(Some(folder.path().join("new")), 2),
             Err(CommandError::Usage(_))
         ));
         assert!(
-            destination(Some(folder.path().join("new/")), 2).is_ok()
+            resolve_output(Some(folder.path().join("new/")), 2).is_ok()
                 && folder.path().join("new").is_dir()
         );
-        assert_eq!(destination(None, 1), Ok(Destination::StandardOutput));
+        assert_eq!(resolve_output(None, 1), Ok(Destination::StandardOutput));
         assert_eq!(
-            destination(Some("-".into()), 1),
+            resolve_output(Some("-".into()), 1),
             Ok(Destination::StandardOutput)
         );
     }
@@ -360,7 +393,7 @@ mod tests {
     #[test]
     fn a_device_is_written_through_and_a_link_followed() {
         assert_eq!(
-            destination(Some("/dev/null".into()), 1),
+            resolve_output(Some("/dev/null".into()), 1),
             Ok(Destination::Device("/dev/null".into()))
         );
         let folder = tempfile::tempdir().unwrap();
@@ -368,7 +401,7 @@ mod tests {
         std::fs::write(root.join("file"), "x").unwrap();
         std::os::unix::fs::symlink(root.join("file"), root.join("link")).unwrap();
         assert_eq!(
-            destination(Some(root.join("link")), 1),
+            resolve_output(Some(root.join("link")), 1),
             Ok(Destination::File(root.join("file")))
         );
     }
@@ -397,19 +430,19 @@ mod tests {
             ..wanted()
         };
         let path = folder.path().join("x");
-        assert_eq!(place(folder.path(), &wanted), Ok(path.clone()));
+        assert_eq!(choose_path(folder.path(), &wanted), Ok(path.clone()));
         std::fs::write(&path, "abc").unwrap();
         assert_eq!(
-            place(folder.path(), &wanted),
+            choose_path(folder.path(), &wanted),
             Ok(path.clone()),
             "the same bytes are no other file"
         );
         std::fs::write(&path, "abd").unwrap();
         let second = folder.path().join(format!("{ID}-x"));
-        assert_eq!(place(folder.path(), &wanted), Ok(second.clone()));
+        assert_eq!(choose_path(folder.path(), &wanted), Ok(second.clone()));
         std::fs::write(second, "abe").unwrap();
         assert_eq!(
-            place(folder.path(), &wanted),
+            choose_path(folder.path(), &wanted),
             Ok(folder.path().join(format!("{ID}-6437b3ac38465133-x")))
         );
     }

@@ -34,10 +34,10 @@ use serde_json::Value;
 use walkdir::{DirEntry, WalkDir};
 
 use self::folder::FolderUpload;
-use super::bucket::KeyRef;
 use super::client::{Client, with_query};
 use super::error::{CommandError, Tally};
 use super::files::deletion::Consent;
+use super::files::key_ref::KeyRef;
 use super::screen::{Screen, is_watched, printable};
 use super::{Connection, Outcome};
 

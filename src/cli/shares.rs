@@ -18,10 +18,10 @@ use percent_encoding::percent_decode_str;
 use serde_json::json;
 
 use super::address::{BlobName, share_token, split_link};
-use super::bucket::KeyRef;
 use super::client::{Client, collect, with_query};
 use super::error::{CommandError, Tally};
 use super::files::Operand;
+use super::files::key_ref::KeyRef;
 use super::screen::{Screen, bytes, printable, table};
 use super::{Connection, Outcome};
 

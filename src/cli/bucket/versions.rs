@@ -10,10 +10,11 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use serde_json::json;
 
-use super::{KeyRef, name, show_or_change};
+use super::{name, read_or_change_settings};
 use crate::Connection;
 use crate::client::with_query;
 use crate::error::CommandError;
+use crate::files::key_ref::KeyRef;
 use crate::screen::{Screen, printable};
 
 /// Arguments of `bucket set`.
@@ -51,7 +52,7 @@ pub(super) struct RestoreArgs {
     folder: KeyRef,
     /// The time to go back to: "2026-12-24 18:00" in local time, or with an offset such as
     /// 2026-12-24T17:00Z
-    #[arg(long, value_name = "TIME", value_parser = time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
     at: Timestamp,
     /// Only say how many files would change
     #[arg(long)]
@@ -60,80 +61,76 @@ pub(super) struct RestoreArgs {
     connection: Connection,
 }
 
-fn time(text: &str) -> Result<Timestamp, jiff::Error> {
-    text.parse()
-        .or_else(|_| TimeZone::system().to_timestamp(text.parse::<DateTime>()?))
+/// Parses a time with an offset, or else a local time.
+fn parse_time(text: &str) -> Result<Timestamp, jiff::Error> {
+    if let Ok(timestamp) = text.parse() {
+        return Ok(timestamp);
+    }
+    TimeZone::system().to_timestamp(text.parse::<DateTime>()?)
 }
 
+/// Changes the settings that the user has given, if any, and prints all of them.
 pub(super) async fn set(screen: &Screen, arguments: SetArgs) -> Result<(), CommandError> {
+    let to_text = |flag: Option<bool>| flag.map(|value| value.to_string());
     let settings = [
         ("keep_versions", arguments.keep_versions),
         ("max_retention", arguments.max_retention),
-        (
-            "public_uploads",
-            arguments.public_uploads.map(|allowed| allowed.to_string()),
-        ),
-        (
-            "ignore_acls",
-            arguments.ignore_acls.map(|ignores| ignores.to_string()),
-        ),
-        (
-            "compression",
-            arguments.compression.map(|is_on| is_on.to_string()),
-        ),
+        ("public_uploads", to_text(arguments.public_uploads)),
+        ("ignore_acls", to_text(arguments.ignore_acls)),
+        ("compression", to_text(arguments.compression)),
     ];
-    let bucket = show_or_change(screen, arguments.connection, &arguments.bucket, &settings).await?;
-    screen.show(
-        &json!(bucket),
-        &format!(
-            "keep-versions={} max-retention={} public-uploads={} ignore-acls={} compression={}",
-            printable(&bucket.keep_versions),
-            printable(&bucket.max_retention),
-            bucket.public_uploads,
-            bucket.ignore_acls,
-            bucket.compression
-        ),
-    )
+    let bucket =
+        read_or_change_settings(screen, arguments.connection, &arguments.bucket, &settings).await?;
+
+    let text = format!(
+        "keep-versions={} max-retention={} public-uploads={} ignore-acls={} compression={}",
+        printable(&bucket.keep_versions),
+        printable(&bucket.max_retention),
+        bucket.public_uploads,
+        bucket.ignore_acls,
+        bucket.compression
+    );
+    screen.show(&json!(bucket), &text)
 }
 
-pub(super) async fn restore(
-    screen: &Screen,
-    RestoreArgs {
+/// Puts a folder back to an earlier time, and prints how many files were restored and deleted.
+pub(super) async fn restore(screen: &Screen, arguments: RestoreArgs) -> Result<(), CommandError> {
+    let RestoreArgs {
         folder,
         at,
         dry_run,
         connection,
-    }: RestoreArgs,
-) -> Result<(), CommandError> {
+    } = arguments;
     let client = connection.client().await?;
     let path = format!("/-/buckets/{}/restore", folder.bucket);
-    let mut after = Some(String::new());
+
+    // Each request restores one page of keys, and returns the cursor of the next page.
+    let mut cursor = Some(String::new());
     let mut restored = 0;
     let mut deleted = 0;
-    while after.is_some() {
+    while cursor.is_some() {
         let query = [
             ("prefix", Some(folder.prefix())),
             ("at", Some(at.to_string())),
-            ("after", after),
+            ("after", cursor),
             ("dry_run", Some(dry_run.to_string())),
         ];
-        let step: RestoreResponse = client
+        let page: RestoreResponse = client
             .change(Method::POST, &with_query(&path, &query))
             .await?;
-        restored += step.restored;
-        deleted += step.deleted;
-        after = step.next;
+        restored += page.restored;
+        deleted += page.deleted;
+        cursor = page.next;
     }
-    let [restore, delete] = if dry_run {
-        ["would restore", "delete"]
+
+    let files = counted(restored, "file");
+    let changes = if dry_run {
+        format!("would restore {files}, and delete {deleted}")
     } else {
-        ["restored", "deleted"]
+        format!("restored {files}, and deleted {deleted}")
     };
     screen.show(
         &json!({ "at": at.to_string(), "restored": restored, "deleted": deleted }),
-        &format!(
-            "back to {at}: {restore} {}, and {delete} {deleted} that did not exist then",
-            counted(restored, "file")
-        ),
+        &format!("back to {at}: {changes} that did not exist then"),
     )
 }

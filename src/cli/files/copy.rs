@@ -1,15 +1,15 @@
 //! The commands `cp` and `mv`. Between buckets they use S3's CopyObject, so no bytes pass through
 //! the client.
 //!
-//! 1. A file is replaced only with `--force`. One with the same content counts as the copy, so that
-//!    a command that was interrupted can be repeated.
+//! 1. A file is replaced only with `--force`. A file with the same content counts as the copy, so
+//!    that a command that was interrupted can be repeated.
 //! 2. A move deletes a file only after its copy was acknowledged, and only if its content has not
 //!    changed since. An equal file counts as its copy only if that is newer. Otherwise `mv a b` and
 //!    `mv b a` could delete both.
 //! 3. No copy lands among the files that are being copied.
 //! 4. A copy keeps the ACL `private`. Only a move within a bucket also keeps `public-read`.
 //! 5. A folder goes into another folder under its own name, as a file does. Only `--merge` mixes
-//!    the files of two.
+//!    the files of two folders.
 
 use awc::http::{Method, StatusCode, header};
 use awc::{ClientRequest, ClientResponse};
@@ -17,14 +17,14 @@ use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_model::BlobId;
 use gossip_cdn_schema::blobs::Versions;
-use gossip_cdn_schema::buckets::KeysResponse;
+use gossip_cdn_schema::buckets::ObjectResponse;
 use gossip_cdn_schema::headers::OWN_ACL;
 use gossip_cdn_schema::keys::{base_name, is_folder, path_of};
 use serde_json::json;
 
-use super::{AT_ONCE, Amount, Operand, announce, resolve_here};
+use super::key_ref::KeyRef;
+use super::{AT_ONCE, Amount, Operand, announce, resolve_in_own_network};
 use crate::address::BlobName;
-use crate::bucket::KeyRef;
 use crate::client::{Client, collect};
 use crate::error::{CommandError, Tally};
 use crate::remote::{self, S3Error, escaped_path, parse_xml, text_of, with_retries};
@@ -68,8 +68,8 @@ enum Source {
     Object(KeyRef),
 }
 
-/// One file, and where it goes.
-struct Step {
+/// One file to copy, and its destination.
+struct PlannedCopy {
     source: Source,
     etag: String,
     size: u64,
@@ -87,6 +87,7 @@ struct Copier<'a> {
     dry_run: bool,
 }
 
+/// Runs `cp` or `mv`. Lists all files first, and then copies several at a time.
 pub(crate) async fn run(screen: &Screen, arguments: CopyArgs, originals: Originals) -> Outcome {
     let CopyArgs {
         source,
@@ -97,91 +98,60 @@ pub(crate) async fn run(screen: &Screen, arguments: CopyArgs, originals: Origina
         dry_run,
         connection,
     } = arguments;
+    let client = connection.client().await?;
+
+    // If an existing folder were mistaken for a new name, `--force` would replace its files.
+    let must_be_certain = recursive && force && !merge;
+    let destination = resolve_destination(&client, destination, must_be_certain).await?;
+    let plan = match &source {
+        Operand::Blob(name) => plan_blob(&client, name, &destination).await?,
+        Operand::Path(path) if recursive => {
+            plan_recursively(screen, &client, path, &destination, merge).await?
+        }
+        Operand::Path(path) => plan_file(&client, path, &destination).await?,
+    };
+
     let copier = Copier {
         screen,
-        client: connection.client().await?,
+        client,
         originals,
         force,
         dry_run,
     };
-    let destination = look_up(&copier.client, destination, recursive && force && !merge).await?;
-    let steps = match &source {
-        Operand::Blob(name) => plan_blob(&copier.client, name, &destination).await?,
-        Operand::Path(path) if recursive => {
-            let target = if merge {
-                destination.clone()
-            } else {
-                place_folder(&destination, path)
-            };
-            let steps = plan_folder(&copier.client, path, &target).await?;
-            if steps.is_empty() && !path.key.is_empty() {
-                plan_file(&copier.client, path, &destination).await?
-            } else {
-                // The first copy makes a new destination a folder, so the same command would then
-                // go inside it.
-                let is_new = !merge && !is_folder(&destination.key);
-                let advice = if is_new {
-                    "; if this is interrupted, run it again with --merge"
-                } else {
-                    ""
-                };
-                screen.note(&printable(&format!(
-                    "the files go to {}/{}{advice}",
-                    target.bucket,
-                    target.prefix()
-                )));
-                steps
-            }
-        }
-        Operand::Path(path) => plan_file(&copier.client, path, &destination).await?,
-    };
-    let mut results = stream::iter(&steps)
-        .map(|step| copier.perform(step))
-        .buffer_unordered(AT_ONCE);
-    let mut tally = Tally::default();
-    let mut done = Amount::default();
-    let mut end = Ok(());
-    while end.is_ok()
-        && let Some(result) = results.next().await
-    {
-        end = tally.go_on(screen, result.map(|size| done.add(size)));
-    }
-    let [planned, past] = if originals == Originals::Keep {
-        ["would copy", "copied"]
-    } else {
-        ["would move", "moved"]
-    };
-    screen.note(&format!("{} {done}", if dry_run { planned } else { past }));
-    end.map(|()| tally)
+    copier.perform_all(&plan).await
 }
 
-/// Adds the slash to a destination that is a folder already. Fails if its bucket does not exist, or
-/// if the command `must_know` whether it is a folder, and may not list it.
-async fn look_up(
+/// Adds a final slash to the destination if it is an existing folder. Fails if its bucket does not
+/// exist.
+///
+/// If the client may not list the destination, returns it unchanged. With `must_be_certain`, that
+/// is an error instead, unless the destination has a final slash already.
+async fn resolve_destination(
     client: &Client,
     destination: KeyRef,
-    must_know: bool,
+    must_be_certain: bool,
 ) -> Result<KeyRef, CommandError> {
-    match destination.pages(true).next(client).await {
-        Ok(Some(page)) if !page.read.objects.is_empty() => Ok(KeyRef {
+    match destination.contains_files(client).await {
+        Ok(true) => Ok(KeyRef {
             key: destination.prefix(),
             ..destination
         }),
-        Err(CommandError::Denied(_)) if must_know && !is_folder(&destination.key) => {
+        Err(CommandError::Denied(_)) if must_be_certain && !is_folder(&destination.key) => {
             Err(CommandError::Usage(printable(&format!(
                 "this key cannot see whether {destination} is a folder whose files --force would \
                  replace; add a slash to go inside it, or --merge"
             ))))
         }
-        Ok(_) | Err(CommandError::Denied(_)) => Ok(destination),
+        Ok(false) | Err(CommandError::Denied(_)) => Ok(destination),
         Err(error) => Err(error.about(&destination.bucket)),
     }
 }
 
-/// Where a single file of that name goes.
-fn place(destination: &KeyRef, name: &str) -> Result<KeyRef, CommandError> {
+/// Returns the path for the copy of a single file: `file_name` inside `destination` if that is a
+/// folder, and otherwise `destination` itself.
+fn target_file(destination: &KeyRef, file_name: &str) -> Result<KeyRef, CommandError> {
     let key = if is_folder(&destination.key) {
-        format!("{}{name}", destination.key)
+        format!("{}{file_name}", destination.key)
     } else {
         destination.key.clone()
     };
@@ -196,9 +166,11 @@ fn place(destination: &KeyRef, name: &str) -> Result<KeyRef, CommandError> {
     })
 }
 
-/// The folder that gets the files of `source`. A whole bucket keeps its keys if it goes to another
-/// bucket.
-fn place_folder(destination: &KeyRef, source: &KeyRef) -> KeyRef {
+/// Returns the folder that receives the files of the folder `source`.
+///
+/// If `destination` is a folder, `source` goes inside it under its own name. The exception is a
+/// whole bucket, whose keys stay the same in another bucket.
+fn target_folder(destination: &KeyRef, source: &KeyRef) -> KeyRef {
     let are_buckets = source.key.is_empty() && destination.key.is_empty();
     if are_buckets || !is_folder(&destination.key) {
         return destination.clone();
@@ -211,205 +183,287 @@ fn place_folder(destination: &KeyRef, source: &KeyRef) -> KeyRef {
     }
 }
 
-/// The steps for the files of a list. `to` says where each key goes.
-fn steps_of(
-    KeysResponse {
-        bucket, objects, ..
-    }: KeysResponse,
-    to: impl Fn(&str) -> KeyRef,
-) -> impl Iterator<Item = Step> {
-    objects.into_iter().map(move |object| {
-        let to = to(&object.key);
-        let path = KeyRef {
-            bucket: bucket.name.clone(),
-            key: object.key,
-        };
-        Step {
-            source: Source::Object(path),
+impl PlannedCopy {
+    /// Plans to copy a listed object of `bucket` to the path `to`.
+    fn of_object(bucket: &str, object: ObjectResponse, to: KeyRef) -> Self {
+        Self {
+            source: Source::Object(KeyRef {
+                bucket: bucket.to_owned(),
+                key: object.key,
+            }),
             etag: object.etag,
             size: object.size,
             created: object.created,
             to,
         }
-    })
+    }
 }
 
+/// Plans the copies for `-r`, and prints where the files will go. If `source` is not a folder,
+/// plans to copy the file of that name.
+async fn plan_recursively(
+    screen: &Screen,
+    client: &Client,
+    source: &KeyRef,
+    destination: &KeyRef,
+    merge: bool,
+) -> Result<Vec<PlannedCopy>, CommandError> {
+    let target = if merge {
+        destination.clone()
+    } else {
+        target_folder(destination, source)
+    };
+    let plan = plan_folder(client, source, &target).await?;
+    if plan.is_empty() && !source.key.is_empty() {
+        return plan_file(client, source, destination).await;
+    }
+
+    // The first copy turns a new name into a folder, so a repeated command would copy into it.
+    let is_new_name = !merge && !is_folder(&destination.key);
+    let advice = if is_new_name {
+        "; if this is interrupted, run it again with --merge"
+    } else {
+        ""
+    };
+    screen.note(&printable(&format!(
+        "the files go to {}/{}{advice}",
+        target.bucket,
+        target.prefix()
+    )));
+    Ok(plan)
+}
+
+/// Plans the copy of a single file in a bucket.
 async fn plan_file(
     client: &Client,
     file: &KeyRef,
     destination: &KeyRef,
-) -> Result<Vec<Step>, CommandError> {
+) -> Result<Vec<PlannedCopy>, CommandError> {
     if is_folder(&file.key) {
         return Err(file.explain_absence(client).await);
     }
-    let to = place(destination, base_name(&file.key))?;
-    if to == *file {
+    let target = target_file(destination, base_name(&file.key))?;
+    if target == *file {
         return Err(CommandError::Usage(
             "the source and the destination are the same file".into(),
         ));
     }
-    Ok(steps_of(file.file(client).await?, |_| to.clone()).collect())
+
+    let page = file.file(client).await?;
+    let plan = page
+        .objects
+        .into_iter()
+        .map(|object| PlannedCopy::of_object(&page.bucket.name, object, target.clone()))
+        .collect();
+    Ok(plan)
 }
 
+/// Plans to copy each file below `folder` to the same relative path below `target`. Fails if a copy
+/// would be inside `folder`.
 async fn plan_folder(
     client: &Client,
     folder: &KeyRef,
-    destination: &KeyRef,
-) -> Result<Vec<Step>, CommandError> {
+    target: &KeyRef,
+) -> Result<Vec<PlannedCopy>, CommandError> {
     folder.refuse_ambiguity(client).await?;
-    let mut pages = folder.pages(true);
+
     let prefix = folder.prefix();
-    let mut steps = Vec::new();
-    let to = |key: &str| KeyRef {
-        bucket: destination.bucket.clone(),
-        key: destination.prefix() + key.strip_prefix(&prefix).unwrap_or(key),
-    };
+    let mut pages = folder.recursive_pages();
+    let mut plan = Vec::new();
     while let Some(page) = pages.next(client).await? {
-        steps.extend(steps_of(page.read, to));
+        for object in page.read.objects {
+            let relative_path = object.key.strip_prefix(&prefix).unwrap_or(&object.key);
+            let to = KeyRef {
+                bucket: target.bucket.clone(),
+                key: target.prefix() + relative_path,
+            };
+            plan.push(PlannedCopy::of_object(&page.read.bucket.name, object, to));
+        }
     }
-    if let Some(step) = steps
-        .iter()
-        .find(|step| step.to.bucket == folder.bucket && step.to.key.starts_with(&prefix))
-    {
-        return Err(CommandError::Usage(printable(&format!(
-            "{} would be inside {folder} again; choose another destination",
-            step.to
-        ))));
+
+    for PlannedCopy { to, .. } in &plan {
+        if to.bucket == folder.bucket && to.key.starts_with(&prefix) {
+            return Err(CommandError::Usage(printable(&format!(
+                "{to} would be inside {folder} again; choose another destination"
+            ))));
+        }
     }
-    Ok(steps)
+    Ok(plan)
 }
 
+/// Plans the copy of a file that is named by an id or a link. Only its current version can be
+/// copied.
 async fn plan_blob(
     client: &Client,
     name: &BlobName,
     destination: &KeyRef,
-) -> Result<Vec<Step>, CommandError> {
-    let blob = resolve_here(client, name).await?;
+) -> Result<Vec<PlannedCopy>, CommandError> {
+    let blob = resolve_in_own_network(client, name).await?;
     let Versions {
         winner, versions, ..
     } = client.json(&format!("/blobs/{}/versions", blob.id)).await?;
-    let version = versions
+    // A version without a size is a deletion.
+    let current = versions
         .into_iter()
-        .find(|version| version.version == winner && version.size.is_some());
-    let version =
-        version.ok_or_else(|| CommandError::NotFound(format!("{} is deleted", blob.id)))?;
-    let not_current = || {
-        CommandError::Usage(
-            "this is not the current version of one of your files; use `get` and `put`".into(),
-        )
-    };
+        .find(|version| version.version == winner && version.size.is_some())
+        .ok_or_else(|| CommandError::NotFound(format!("{} is deleted", blob.id)))?;
+
+    let not_current = CommandError::Usage(
+        "this is not the current version of one of your files; use `get` and `put`".into(),
+    );
     if blob.version.is_some() {
-        return Err(not_current());
+        return Err(not_current);
     }
-    if let Some((bucket, key)) = version.bucket.zip(version.key) {
-        let file = KeyRef { bucket, key };
-        let is_current = file
-            .file(client)
-            .await?
-            .objects
-            .iter()
-            .any(|object| object.id == blob.id.to_string());
-        return if is_current {
-            plan_file(client, &file, destination).await
-        } else {
-            Err(not_current())
-        };
+
+    // An object is copied by its path, which must still lead to this id.
+    if let (Some(bucket), Some(key)) = (current.bucket, current.key) {
+        let path = KeyRef { bucket, key };
+        let page = path.file(client).await?;
+        let id = blob.id.to_string();
+        if !page.objects.iter().any(|object| object.id == id) {
+            return Err(not_current);
+        }
+        return plan_file(client, &path, destination).await;
     }
+
     let head = client
         .perform(Method::HEAD, &format!("/blobs/{}", blob.id))
         .await?;
-    let etag = remote::header(&head, "etag").unwrap_or_default().to_owned();
-    let to = place(destination, &version.file_name.unwrap_or_default())?;
-    Ok(vec![Step {
+    Ok(vec![PlannedCopy {
         source: Source::Blob(blob.id),
-        etag,
-        size: version.size.unwrap_or_default(),
+        etag: remote::header(&head, "etag").unwrap_or_default().to_owned(),
+        size: current.size.unwrap_or_default(),
         created: String::new(),
-        to,
+        to: target_file(destination, &current.file_name.unwrap_or_default())?,
     }])
 }
 
 impl Copier<'_> {
-    /// Copies or moves one file, and returns its size.
-    async fn perform(&self, step: &Step) -> Result<u64, CommandError> {
-        let (from, route) = match &step.source {
-            Source::Blob(id) => (id.to_string(), format!("/blobs/{id}")),
-            Source::Object(path) => (path.to_string(), path_of(&path.bucket, &path.key)),
+    /// Copies or moves all planned files, several at a time. Prints the total even if an error ends
+    /// the command early.
+    async fn perform_all(&self, plan: &[PlannedCopy]) -> Outcome {
+        let mut results = stream::iter(plan)
+            .map(|copy| self.perform(copy))
+            .buffer_unordered(AT_ONCE);
+        let mut tally = Tally::default();
+        let mut total = Amount::default();
+        let mut fatal_error = None;
+        while let Some(result) = results.next().await {
+            match result {
+                Ok(size) => total.add(size),
+                Err(error) => fatal_error = tally.go_on(self.screen, Err(error)).err(),
+            }
+            if fatal_error.is_some() {
+                break;
+            }
+        }
+
+        let verb = match self.originals {
+            Originals::Keep if self.dry_run => "would copy",
+            Originals::Keep => "copied",
+            Originals::Delete if self.dry_run => "would move",
+            Originals::Delete => "moved",
         };
-        self.copy(step)
+        self.screen.note(&format!("{verb} {total}"));
+        match fatal_error {
+            Some(error) => Err(error),
+            None => Ok(tally),
+        }
+    }
+
+    /// Copies or moves one file, and returns its size.
+    async fn perform(&self, copy: &PlannedCopy) -> Result<u64, CommandError> {
+        let from = match &copy.source {
+            Source::Blob(id) => id.to_string(),
+            Source::Object(path) => path.to_string(),
+        };
+        self.ensure_copied(copy)
             .await
             .map_err(|error| error.about(&printable(&from)))?;
         if !self.dry_run && self.originals == Originals::Delete {
-            let delete = || {
-                self.client
-                    .write(Method::DELETE, &route)
-                    .insert_header((header::IF_MATCH, step.etag.as_str()))
-                    .send()
-            };
-            self.client.persist(delete).await.map_err(|error| {
+            self.delete_source(copy).await.map_err(|error| {
                 error.about(&printable(&format!("{from} was copied, but not deleted")))
             })?;
         }
+
         let text = if self.dry_run {
-            printable(&format!("{from} -> {}", step.to))
+            printable(&format!("{from} -> {}", copy.to))
         } else {
             String::new()
         };
-        announce(
-            self.screen,
-            &json!({ "from": from, "to": step.to.to_string(), "size": step.size }),
-            &text,
-        )
-        .map(|()| step.size)
+        let result = json!({ "from": from, "to": copy.to.to_string(), "size": copy.size });
+        announce(self.screen, &result, &text)?;
+        Ok(copy.size)
     }
 
-    async fn copy(&self, step: &Step) -> Result<(), CommandError> {
+    /// Deletes the source of a move, if it still has the content that was copied.
+    async fn delete_source(&self, copy: &PlannedCopy) -> Result<(), CommandError> {
+        let route = match &copy.source {
+            Source::Blob(id) => format!("/blobs/{id}"),
+            Source::Object(path) => path_of(&path.bucket, &path.key),
+        };
+        let send_delete = || {
+            self.client
+                .write(Method::DELETE, &route)
+                .insert_header((header::IF_MATCH, copy.etag.as_str()))
+                .send()
+        };
+        self.client.persist(send_delete).await?;
+        Ok(())
+    }
+
+    /// Writes the copy, or accepts an equal file that is at the destination already. A dry run only
+    /// checks that no other file is in the way.
+    async fn ensure_copied(&self, copy: &PlannedCopy) -> Result<(), CommandError> {
         // Some S3 clients mark a folder with an empty object of its name. A bucket needs no such
         // marker.
-        if step.to.key.is_empty() {
-            return if step.size == 0 {
-                Ok(())
-            } else {
-                Err(CommandError::Usage("this file would have no name".into()))
-            };
+        if copy.to.key.is_empty() {
+            if copy.size > 0 {
+                return Err(CommandError::Usage("this file would have no name".into()));
+            }
+            return Ok(());
         }
         if self.dry_run {
-            return self.is_copied(step).await.map(drop);
-        } else if self.force && self.originals == Originals::Delete {
-            // This fails for the source of an opposite move.
-            self.is_copied(step).await?;
+            self.check_destination(copy).await?;
+            return Ok(());
         }
-        match self.write(step).await {
-            Err(CommandError::Conflict(_)) if !self.force && self.is_copied(step).await? => Ok(()),
-            result => result,
+        if self.force && self.originals == Originals::Delete {
+            // A forced write has no condition, so check that the destination is not the source of
+            // a move in the opposite direction. The two moves could delete both files.
+            self.check_destination(copy).await?;
         }
+
+        let result = match &copy.source {
+            Source::Object(path) => self.copy_object(path, copy).await,
+            Source::Blob(id) => self.copy_blob(*id, copy).await,
+        };
+        // The file in the way may be the copy that an interrupted run has made.
+        let is_in_the_way = !self.force && matches!(result, Err(CommandError::Conflict(_)));
+        if is_in_the_way && self.check_destination(copy).await? {
+            return Ok(());
+        }
+        result
     }
 
-    /// Whether the destination has the copy already. Fails if another file is in the way.
-    async fn is_copied(
-        &self,
-        Step {
-            etag,
-            size,
-            created,
-            to,
-            ..
-        }: &Step,
-    ) -> Result<bool, CommandError> {
-        let page = match to.file(&self.client).await {
+    /// Looks at the file at the destination. Returns `true` if it counts as the copy, and `false`
+    /// if there is none to be seen or it may be replaced. Fails if it is in the way.
+    async fn check_destination(&self, copy: &PlannedCopy) -> Result<bool, CommandError> {
+        let page = match copy.to.file(&self.client).await {
+            Ok(page) => page,
             Err(CommandError::NotFound(_) | CommandError::Usage(_) | CommandError::Denied(_)) => {
                 return Ok(false);
             }
-            page => page?,
+            Err(error) => return Err(error),
         };
-        let why = match page
+        let equal_file = page
             .objects
             .iter()
-            .find(|there| there.etag == *etag && there.size == *size)
-        {
-            Some(equal) if self.originals == Originals::Keep || equal.created > *created => {
-                return Ok(true);
-            }
+            .find(|object| object.etag == copy.etag && object.size == copy.size);
+
+        let problem = match equal_file {
+            Some(_) if self.originals == Originals::Keep => return Ok(true),
+            // A move accepts only a newer file, or else `mv a b` and `mv b a` could delete both.
+            Some(file) if file.created > copy.created => return Ok(true),
             Some(_) => {
                 "is an older file with the same content; keep it, and remove the source with \
                  `gossip-cdn rm`"
@@ -417,87 +471,79 @@ impl Copier<'_> {
             None if self.force => return Ok(false),
             None => "exists already; --force replaces it",
         };
-        Err(CommandError::Conflict(printable(&format!("{to} {why}"))))
+        let message = format!("{} {problem}", copy.to);
+        Err(CommandError::Conflict(printable(&message)))
     }
 
-    async fn write(
-        &self,
-        Step {
-            source,
-            etag,
-            size,
-            to,
-            ..
-        }: &Step,
-    ) -> Result<(), CommandError> {
+    /// Copies an object with S3's CopyObject, so that no bytes pass through the client.
+    async fn copy_object(&self, source: &KeyRef, copy: &PlannedCopy) -> Result<(), CommandError> {
+        let acl = self.acl_to_keep(source, &copy.to).await?;
+        let escaped_source = escaped_path(&source.to_string());
+        let response = with_retries(async || {
+            let mut request = self
+                .s3_request(Method::PUT, &copy.to, "")
+                .insert_header(("x-amz-copy-source", escaped_source.as_str()))
+                .insert_header(("x-amz-copy-source-if-match", copy.etag.as_str()));
+            if let Some(acl) = acl {
+                request = request.insert_header((OWN_ACL, acl));
+            }
+            if !self.force {
+                request = request.insert_header((header::IF_NONE_MATCH, "*"));
+            }
+            remote::success("the node", copy.size, request.send_body("")).await
+        })
+        .await
+        .map_err(command_error)?;
+        confirm_copy(response).await
+    }
+
+    /// Copies a blob that is in no bucket, by streaming its download into an upload.
+    async fn copy_blob(&self, id: BlobId, copy: &PlannedCopy) -> Result<(), CommandError> {
         let client = &self.client;
-        let condition = (!self.force).then_some(("if-none-match", "*"));
-        match source {
-            Source::Object(path) => {
-                let acl = self.acl_to_keep(path, to).await?.map(|acl| (OWN_ACL, acl));
-                let source = escaped_path(&path.to_string());
-                let headers = [
-                    ("x-amz-copy-source", source.as_str()),
-                    ("x-amz-copy-source-if-match", etag.as_str()),
-                ];
-                let request = || {
-                    headers
-                        .into_iter()
-                        .chain(acl)
-                        .chain(condition)
-                        .fold(self.s3(Method::PUT, to, ""), ClientRequest::insert_header)
-                };
-                confirm_copy(
-                    with_retries(async || {
-                        remote::success("the node", *size, request().send_body("")).await
-                    })
-                    .await
-                    .map_err(of_s3)?,
-                )
-                .await
+        let request = client
+            .read(&format!("/blobs/{id}"))
+            .insert_header((header::IF_MATCH, copy.etag.as_str()));
+        let download = client.success(request.send()).await?;
+
+        let mut upload = client.write(Method::PUT, &path_of(&copy.to.bucket, &copy.to.key));
+        for name in ["content-type", "repr-digest"] {
+            if let Some(value) = remote::header(&download, name) {
+                upload = upload.insert_header((name, value));
             }
-            Source::Blob(id) => {
-                let download = client
-                    .read(&format!("/blobs/{id}"))
-                    .insert_header((header::IF_MATCH, etag.as_str()));
-                let download = client.success(download.send()).await?;
-                let headers = ["content-type", "repr-digest"]
-                    .into_iter()
-                    .filter_map(|name| Some((name, remote::header(&download, name)?)));
-                let request = headers.chain(condition).fold(
-                    client.write(Method::PUT, &path_of(&to.bucket, &to.key)),
-                    ClientRequest::insert_header,
-                );
-                let response = request
-                    .send_stream(download)
-                    .await
-                    .map_err(|error| CommandError::of_send(&client.node, &error))?;
-                if response.status().is_success() {
-                    Ok(())
-                } else {
-                    Err(client.refusal(response).await)
-                }
-            }
+        }
+        if !self.force {
+            upload = upload.insert_header((header::IF_NONE_MATCH, "*"));
+        }
+
+        let response = upload
+            .send_stream(download)
+            .await
+            .map_err(|error| CommandError::of_send(&client.node, &error))?;
+        if response.status().is_success() {
+            Ok(())
+        } else {
+            Err(client.refusal(response).await)
         }
     }
 
+    /// Reads the ACL of the object `from`, and returns the ACL that its copy gets, if any.
+    /// `private` is always kept, and `public-read` only by a move within one bucket.
     async fn acl_to_keep(
         &self,
         from: &KeyRef,
         to: &KeyRef,
     ) -> Result<Option<&'static str>, CommandError> {
         let response = with_retries(async || {
-            remote::success("the node", 0, self.s3(Method::GET, from, "?acl").send()).await
+            let request = self.s3_request(Method::GET, from, "?acl");
+            remote::success("the node", 0, request.send()).await
         })
         .await
-        .map_err(of_s3)?;
+        .map_err(command_error)?;
+
+        let is_rename = self.originals == Originals::Delete && from.bucket == to.bucket;
         let acl = match remote::header(&response, OWN_ACL) {
             Some("private") => Some("private"),
-            Some("public-read")
-                if self.originals == Originals::Delete && from.bucket == to.bucket =>
-            {
-                Some("public-read")
-            }
+            Some("public-read") if is_rename => Some("public-read"),
             Some("public-read" | "none") => None,
             _ => {
                 return Err(CommandError::Failed(format!(
@@ -506,21 +552,22 @@ impl Copier<'_> {
             }
         };
         // The connection is reused only if the body was read.
-        collect(response).await.map(|_| acl)
+        collect(response).await?;
+        Ok(acl)
     }
 
-    fn s3(&self, method: Method, file: &KeyRef, query: &str) -> ClientRequest {
-        // This header is one of those by which a node knows an S3 client.
+    /// Starts a request to the node's S3 API for `file`. `query` is empty or begins with `?`.
+    fn s3_request(&self, method: Method, file: &KeyRef, query: &str) -> ClientRequest {
+        let route = format!("/{}{query}", escaped_path(&file.to_string()));
+        // This is one of the headers by which a node recognizes an S3 request.
         self.client
-            .write(
-                method,
-                &format!("/{}{query}", escaped_path(&file.to_string())),
-            )
+            .write(method, &route)
             .insert_header(("x-amz-user-agent", "cp"))
     }
 }
 
-/// A long copy may fail after its status was sent, so only the body confirms it.
+/// Checks the body of a response to CopyObject. The status is not enough, because a long copy may
+/// fail after the status was sent.
 async fn confirm_copy(response: ClientResponse) -> Result<(), CommandError> {
     let body = collect(response).await?;
     let document = parse_xml(&body)?;
@@ -528,12 +575,12 @@ async fn confirm_copy(response: ClientResponse) -> Result<(), CommandError> {
     if root.has_tag_name("CopyObjectResult") {
         return Ok(());
     }
-    Err(CommandError::Failed(printable(
-        text_of(root, "Message").unwrap_or("the node has not confirmed the copy"),
-    )))
+    let message = text_of(root, "Message").unwrap_or("the node has not confirmed the copy");
+    Err(CommandError::Failed(printable(message)))
 }
 
-fn of_s3(S3Error { status, text }: S3Error) -> CommandError {
+/// Converts an error of the node's S3 API, so that it gets the right exit code.
+fn command_error(S3Error { status, text }: S3Error) -> CommandError {
     match status {
         None => CommandError::Unreachable(text),
         Some(StatusCode::GATEWAY_TIMEOUT) => CommandError::Undecided(text),

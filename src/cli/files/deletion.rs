@@ -9,13 +9,13 @@ use std::io::{self, IsTerminal as _};
 
 use awc::http::{Method, header};
 use futures_util::future::join_all;
-use gossip_cdn_schema::buckets::{Consistency, ObjectResponse};
+use gossip_cdn_schema::buckets::{Consistency, KeysResponse, ObjectResponse};
 use gossip_cdn_schema::keys::path_of;
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::site::Series;
 
+use super::key_ref::KeyRef;
 use super::{AT_ONCE, Amount};
-use crate::bucket::KeyRef;
 use crate::client::Client;
 use crate::error::CommandError;
 use crate::screen::{Screen, printable};
@@ -33,10 +33,12 @@ pub(crate) enum Consent {
 
 impl Consent {
     pub(crate) fn of_flags(dry_run: bool, yes: bool) -> Self {
-        match (dry_run, yes) {
-            (true, _) => Self::DryRun,
-            (false, false) => Self::Ask,
-            (false, true) => Self::Given,
+        if dry_run {
+            Self::DryRun
+        } else if yes {
+            Self::Given
+        } else {
+            Self::Ask
         }
     }
 }
@@ -50,60 +52,79 @@ pub(crate) struct Deletion {
     is_dry_run: bool,
 }
 
+/// The state of a listed file after the attempt to delete it.
+enum FileState {
+    /// The file no longer exists.
+    Gone,
+    /// The file was kept, because its content has changed since it was listed.
+    Changed,
+}
+
 impl Deletion {
-    /// Lists the files of a folder whose keys are `selected`, and asks the user. Fails if the user
-    /// declines.
+    /// Lists the files of a folder whose keys are selected, and asks the user if `consent` requires
+    /// that. Fails if the user declines, or if the folder has the live release of a site.
     pub(crate) async fn prepare(
         screen: &Screen,
         client: &Client,
         folder: &KeyRef,
         consent: Consent,
-        selected: impl Fn(&str) -> bool,
+        is_selected: impl Fn(&str) -> bool,
     ) -> Result<Self, CommandError> {
-        let is_dry_run = consent == Consent::DryRun;
         let mut deletion = Self {
             folder: folder.clone(),
             files: Vec::new(),
             is_strong: true,
             keeps_versions: false,
-            is_dry_run,
+            is_dry_run: consent == Consent::DryRun,
         };
-        let head = Series::Releases.head();
-        let mut pages = folder.pages(true);
+        let head_key = Series::Releases.head();
+        let mut pages = folder.recursive_pages();
         while let Some(page) = pages.next(client).await? {
-            // The node would refuse only the head, after the files of the live release are gone.
-            if page.read.bucket.site && page.read.objects.iter().any(|file| file.key == head) {
+            let KeysResponse {
+                bucket, objects, ..
+            } = page.read;
+            // The node protects only the object that names the live release. By the time that it
+            // refuses to delete that object, the release's files would be gone.
+            if bucket.site && objects.iter().any(|file| file.key == head_key) {
                 let why = format!(
                     "nothing was deleted: {folder} has the live release of a site; run \
                      `gossip-cdn site rm` first"
                 );
                 return Err(CommandError::Conflict(printable(&why)));
             }
-            deletion.is_strong = page.read.bucket.consistency == Consistency::Strong;
-            deletion.keeps_versions = page.read.bucket.keep_versions != "off";
-            deletion.files.extend(
-                page.read
-                    .objects
-                    .into_iter()
-                    .filter(|file| selected(&file.key)),
-            );
+            deletion.is_strong = bucket.consistency == Consistency::Strong;
+            deletion.keeps_versions = bucket.keep_versions != "off";
+            let selected = objects.into_iter().filter(|file| is_selected(&file.key));
+            deletion.files.extend(selected);
         }
-        let mut amount = Amount::default();
-        for file in &deletion.files {
-            amount.add(file.size);
-        }
-        let asks = consent == Consent::Ask && amount.files > 0 && io::stdin().is_terminal();
-        if asks && !screen.confirm(&printable(&format!("Delete {amount} in {folder}?"))) {
-            let advice = "--dry-run lists the files, and --yes skips the question";
-            return Err(CommandError::Usage(printable(&format!(
-                "nothing was changed in {folder}; {advice}"
-            ))));
+
+        if consent == Consent::Ask && !deletion.files.is_empty() && io::stdin().is_terminal() {
+            deletion.ask_user(screen)?;
         }
         Ok(deletion)
     }
 
-    /// Deletes the files, reports each one, and returns their number. The first error stops it.
-    /// Files that have changed make it fail only at the end.
+    /// Asks whether the listed files may be deleted. Fails if the user declines.
+    fn ask_user(&self, screen: &Screen) -> Result<(), CommandError> {
+        let folder = &self.folder;
+        let mut amount = Amount::default();
+        for file in &self.files {
+            amount.add(file.size);
+        }
+        if screen.confirm(&printable(&format!("Delete {amount} in {folder}?"))) {
+            return Ok(());
+        }
+        let advice = "--dry-run lists the files, and --yes skips the question";
+        Err(CommandError::Usage(printable(&format!(
+            "nothing was changed in {folder}; {advice}"
+        ))))
+    }
+
+    /// Deletes the files in batches, calls `report` for each deleted file, and returns their
+    /// number.
+    ///
+    /// An error stops the deletion after the current batch. A file that has changed since it was
+    /// listed is kept, and causes an error only after all other files are deleted.
     pub(crate) async fn perform(
         &self,
         screen: &Screen,
@@ -111,99 +132,103 @@ impl Deletion {
         report: impl Fn(&KeyRef) -> Result<(), CommandError>,
     ) -> Result<u64, CommandError> {
         let mut deleted = Amount::default();
-        let mut changed = 0_u64;
-        let mut outcome = Ok(());
-        for files in self.files.chunks(AT_ONCE) {
-            let results = join_all(
-                files
-                    .iter()
-                    .map(|file| self.delete_if_unchanged(client, file)),
-            )
-            .await;
-            for (file, result) in files.iter().zip(results) {
+        let mut changed_files = 0_u64;
+        let mut first_error = None;
+        for batch in self.files.chunks(AT_ONCE) {
+            let requests = batch
+                .iter()
+                .map(|file| self.delete_if_unchanged(client, file));
+            for (file, result) in batch.iter().zip(join_all(requests).await) {
                 let path = self.path(file);
                 match result {
-                    Ok(true) => {
+                    Ok(FileState::Gone) => {
                         deleted.add(file.size);
-                        outcome = outcome.and(report(&path));
+                        if let Err(error) = report(&path) {
+                            first_error.get_or_insert(error);
+                        }
                     }
-                    Ok(false) => {
-                        changed += 1;
+                    Ok(FileState::Changed) => {
+                        changed_files += 1;
                         screen.note(&printable(&format!(
                             "kept {path}, which has changed since it was listed"
                         )));
                     }
                     Err(error) => {
-                        outcome = outcome.and(Err(error.about(&printable(&path.to_string()))))
+                        first_error.get_or_insert(error.about(&printable(&path.to_string())));
                     }
                 }
             }
-            if outcome.is_err() {
+            if first_error.is_some() {
                 break;
             }
         }
+
         if deleted.files > 0 {
-            let verb = if self.is_dry_run {
-                "would delete"
-            } else {
-                "deleted"
-            };
-            let ending = if self.keeps_versions {
-                "; the bucket keeps their versions, so this frees no space yet"
-            } else {
-                ""
-            };
-            screen.note(&printable(&format!(
-                "{verb} {deleted} in {}{ending}",
-                self.folder
-            )));
+            screen.note(&self.summary(deleted));
         }
-        outcome?;
-        if changed > 0 {
+        if let Some(error) = first_error {
+            return Err(error);
+        }
+        if changed_files > 0 {
             return Err(CommandError::Conflict(format!(
                 "kept {}; to delete the new content too, run the command again",
-                counted(changed, "file")
+                counted(changed_files, "file")
             )));
         }
         Ok(deleted.files)
     }
 
-    /// Returns whether the file is gone.
+    /// Returns the message that says how much was deleted.
+    fn summary(&self, deleted: Amount) -> String {
+        let verb = if self.is_dry_run {
+            "would delete"
+        } else {
+            "deleted"
+        };
+        let ending = if self.keeps_versions {
+            "; the bucket keeps their versions, so this frees no space yet"
+        } else {
+            ""
+        };
+        printable(&format!("{verb} {deleted} in {}{ending}", self.folder))
+    }
+
+    /// Deletes a listed file, unless its content has changed since it was listed.
     async fn delete_if_unchanged(
         &self,
         client: &Client,
         file: &ObjectResponse,
-    ) -> Result<bool, CommandError> {
+    ) -> Result<FileState, CommandError> {
         if self.is_dry_run {
-            return Ok(true);
+            return Ok(FileState::Gone);
         }
         let route = path_of(&self.folder.bucket, &file.key);
-        // A condition needs a majority, and an eventual bucket must work without one. So there the
-        // client compares.
         let result = if self.is_strong {
-            client
-                .persist(|| {
-                    client
-                        .write(Method::DELETE, &route)
-                        .insert_header((header::IF_MATCH, file.etag.as_str()))
-                        .send()
-                })
-                .await
-        } else if self
-            .current_etag(client, file)
-            .await?
-            .is_some_and(|etag| etag != file.etag)
-        {
-            return Ok(false);
+            let send_delete = || {
+                client
+                    .write(Method::DELETE, &route)
+                    .insert_header((header::IF_MATCH, file.etag.as_str()))
+                    .send()
+            };
+            client.persist(send_delete).await
         } else {
+            // A conditional request needs a majority, and an eventual bucket must work without one.
+            // So the client compares the entity tags itself.
+            if let Some(etag) = self.current_etag(client, file).await?
+                && etag != file.etag
+            {
+                return Ok(FileState::Changed);
+            }
             client.perform(Method::DELETE, &route).await
         };
+
         match result {
-            Ok(_) | Err(CommandError::NotFound(_)) => Ok(true),
+            Ok(_) | Err(CommandError::NotFound(_)) => Ok(FileState::Gone),
+            // A conflict does not say whether the file was deleted, changed or neither.
             Err(conflict @ CommandError::Conflict(_)) => {
                 match self.current_etag(client, file).await? {
-                    None => Ok(true),
-                    Some(etag) if etag != file.etag => Ok(false),
+                    None => Ok(FileState::Gone),
+                    Some(etag) if etag != file.etag => Ok(FileState::Changed),
                     Some(_) => Err(conflict),
                 }
             }
@@ -211,7 +236,7 @@ impl Deletion {
         }
     }
 
-    /// The entity tag that the key of a listed file has now; `None` if the file is gone.
+    /// Returns the entity tag that the key of a listed file has now, or `None` if the file is gone.
     async fn current_etag(
         &self,
         client: &Client,

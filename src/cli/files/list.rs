@@ -2,12 +2,13 @@
 
 use clap::Args;
 use gossip_cdn_schema::blobs::BlobResponse;
-use gossip_cdn_schema::buckets::{BucketResponse, KeysResponse, ObjectVersionResponse};
+use gossip_cdn_schema::buckets::{KeysResponse, ObjectVersionResponse};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{PAGE, for_each_version};
-use crate::bucket::{self, KeyRef};
+use super::for_each_version;
+use super::key_ref::KeyRef;
+use super::pages::{PAGE_SIZE, all_buckets};
 use crate::client::{Client, with_query};
 use crate::credentials::Staleness;
 use crate::error::{CommandError, Tally};
@@ -75,241 +76,246 @@ struct BlobPage {
     next: Option<String>,
 }
 
-pub(crate) async fn run(
-    screen: &Screen,
-    LsArgs {
+/// Runs `ls`, whose arguments choose among several kinds of listing.
+pub(crate) async fn run(screen: &Screen, arguments: LsArgs) -> Outcome {
+    let LsArgs {
         path,
         recursive,
         versions,
         staleness,
         selection,
         connection,
-    }: LsArgs,
-) -> Outcome {
-    if selection.name.is_some()
-        && selection
-            .order
-            .as_ref()
-            .is_some_and(|order| order != "name")
-    {
+    } = arguments;
+    let has_other_order = selection
+        .order
+        .as_ref()
+        .is_some_and(|order| order != "name");
+    if selection.name.is_some() && has_other_order {
         return Err(CommandError::Usage(
             "--name always sorts by name: omit --order".into(),
         ));
     }
+
     let client = connection.client().await?;
-    if let Some(path) = path.as_ref().filter(|_| versions) {
-        list_versions(screen, &client.reading(staleness.stale), path).await?;
-    } else if let Some(path) = path {
-        list_path(screen, &client.reading(staleness.stale), &path, recursive).await?;
-    } else if selection.lost || selection.at_risk {
-        health::print(
-            screen,
-            &client,
-            if selection.lost {
-                Listing::Lost
-            } else {
-                Listing::AtRisk
-            },
-        )
-        .await?;
+    if let Some(path) = path {
+        let client = client.reading(staleness.stale);
+        if versions {
+            list_versions(screen, &client, &path).await?;
+        } else {
+            list_path(screen, &client, &path, recursive).await?;
+        }
+    } else if selection.lost {
+        health::print(screen, &client, Listing::Lost).await?;
+    } else if selection.at_risk {
+        health::print(screen, &client, Listing::AtRisk).await?;
     } else if selection == Selection::default() {
-        list_top(screen, &client).await?;
+        list_buckets_and_blobs(screen, &client).await?;
     } else {
         list_blobs(screen, &client, selection).await?;
     }
     Ok(Tally::default())
 }
 
+/// Prints all versions of the file at `path`, and of the files below the folder at `path`.
 async fn list_versions(
     screen: &Screen,
     client: &Client,
     path: &KeyRef,
 ) -> Result<(), CommandError> {
+    let folder_prefix = path.prefix();
     let mut versions = Vec::new();
-    match for_each_version(client, &path.bucket, &path.key, |version| {
-        versions.push(version)
-    })
-    .await
-    {
-        // The key may be limited to that folder.
+    let mut add_if_at_path = |version: ObjectVersionResponse| {
+        if version.key == path.key || version.key.starts_with(&folder_prefix) {
+            versions.push(version);
+        }
+    };
+    match for_each_version(client, &path.bucket, &path.key, &mut add_if_at_path).await {
+        // The access key may be limited to the folder, so try again with the final slash.
         Err(CommandError::Denied(_)) => {
-            for_each_version(client, &path.bucket, &path.prefix(), |version| {
-                versions.push(version)
-            })
-            .await?
+            for_each_version(client, &path.bucket, &folder_prefix, &mut add_if_at_path).await?
         }
         result => result?,
     }
-    versions.retain(|version| version.key == path.key || version.key.starts_with(&path.prefix()));
+
     if versions.is_empty() && !path.key.is_empty() {
         return Err(path.explain_absence(client).await);
     }
-    let mut rows = vec![
-        ["WRITTEN", "SIZE", "STATE", "ID", "NAME"]
-            .map(String::from)
-            .to_vec(),
-    ];
-    for ObjectVersionResponse {
-        id,
-        key,
-        latest,
-        size,
-        created,
-        ..
-    } in &versions
-    {
-        let state = if id.is_none() {
+    screen.show(&json!({ "versions": versions }), &version_table(&versions))
+}
+
+/// Formats versions as the table that `ls --versions` prints.
+fn version_table(versions: &[ObjectVersionResponse]) -> String {
+    let heading = ["WRITTEN", "SIZE", "STATE", "ID", "NAME"];
+    let mut rows = vec![heading.map(String::from).to_vec()];
+    for version in versions {
+        // Only a delete marker has no id.
+        let state = if version.id.is_none() {
             "deleted"
-        } else if *latest {
+        } else if version.latest {
             "current"
         } else {
             "earlier"
         };
         rows.push(vec![
-            created.clone(),
-            bytes(*size),
+            version.created.clone(),
+            bytes(version.size),
             state.into(),
-            id.clone().unwrap_or_else(|| "-".into()),
-            key.clone(),
+            version.id.clone().unwrap_or_else(|| "-".into()),
+            version.key.clone(),
         ]);
     }
-    screen.show(&json!({ "versions": versions }), &table(&rows))
+    table(&rows)
 }
 
+/// Prints the contents of the folder at `path`, or else the file at `path`.
 async fn list_path(
     screen: &Screen,
     client: &Client,
     path: &KeyRef,
     recursive: bool,
 ) -> Result<(), CommandError> {
-    let mut pages = path.pages(recursive);
+    // A whole bucket is a folder even if it is empty. Any other folder exists only if it has
+    // entries.
     let mut is_folder = path.key.is_empty();
+    let mut pages = path.pages(recursive);
     while let Some(page) = pages.next(client).await? {
-        is_folder |= !page.read.objects.is_empty() || !page.read.folders.is_empty();
+        let has_entries = !page.read.objects.is_empty() || !page.read.folders.is_empty();
+        is_folder |= has_entries;
         if is_folder {
-            screen.show(&page.json, &rows_of_keys(page.read))?;
+            screen.show(&page.json, &key_table(page.read))?;
         }
     }
     if is_folder {
         return Ok(());
     }
+
     let page = path.file(client).await?;
-    screen.show(&json!(page), &rows_of_keys(page))
+    screen.show(&json!(page), &key_table(page))
 }
 
-fn rows_of_keys(page: KeysResponse) -> String {
-    let folders = page
-        .folders
-        .into_iter()
-        .map(|folder| vec![String::new(), "folder".into(), folder]);
-    let objects = page
-        .objects
-        .into_iter()
-        .map(|object| vec![object.created, bytes(object.size), object.key]);
-    table(&Vec::from_iter(folders.chain(objects)))
+/// Formats a page of keys as a table, with the subfolders first.
+fn key_table(page: KeysResponse) -> String {
+    let mut rows = Vec::new();
+    for folder in page.folders {
+        rows.push(vec![String::new(), "folder".into(), folder]);
+    }
+    for object in page.objects {
+        rows.push(vec![object.created, bytes(object.size), object.key]);
+    }
+    table(&rows)
 }
 
-/// Lists the buckets and the newest blobs, both as the node knows them, so that this works without
-/// a majority.
-async fn list_top(screen: &Screen, client: &Client) -> Result<(), CommandError> {
-    let buckets = bucket::all(&client.clone().reading(true)).await?;
+/// Prints the buckets, and the newest blobs outside them.
+async fn list_buckets_and_blobs(screen: &Screen, client: &Client) -> Result<(), CommandError> {
+    // An outdated list is accepted, so that a plain `ls` works without a majority.
+    let stale_client = client.clone().reading(true);
+    let buckets = all_buckets(&stale_client).await?;
     let BlobPage { blobs, next } = match client.json("/blobs?copies=true").await {
-        // The key is limited to these buckets.
+        Ok(page) => page,
+        // The access key is limited to these buckets.
         Err(CommandError::Denied(_)) if !buckets.is_empty() => BlobPage {
             blobs: Vec::new(),
             next: None,
         },
-        page => page?,
+        Err(error) => return Err(error),
     };
-    let row = |bucket: &BucketResponse| {
-        vec![
-            bucket.created.clone(),
-            "bucket".into(),
-            format!("{}/", bucket.name),
-        ]
-    };
-    let text = table(&Vec::from_iter(buckets.iter().map(row)))
-        + &rows(blobs.iter().map(|blob| &blob.read));
-    screen.show(&json!({ "buckets": buckets, "blobs": Vec::from_iter(blobs.iter().map(|blob| &blob.json)), "next": next }), &text)?;
-    note_more(screen, next.as_deref());
+
+    let mut bucket_rows = Vec::new();
+    for bucket in &buckets {
+        let name = format!("{}/", bucket.name);
+        bucket_rows.push(vec![bucket.created.clone(), "bucket".into(), name]);
+    }
+    let text = table(&bucket_rows) + &rows(blobs.iter().map(|blob| &blob.read));
+    let json_blobs: Vec<&Value> = blobs.iter().map(|blob| &blob.json).collect();
+    let result = json!({ "buckets": buckets, "blobs": json_blobs, "next": next });
+    screen.show(&result, &text)?;
+    note_more_blobs(screen, next.as_deref());
     Ok(())
 }
 
-fn note_more(screen: &Screen, next: Option<&str>) {
-    if let Some(next) = next.filter(|_| !screen.is_json) {
+/// Says how to continue a listing that has a next page. JSON output has the cursor already.
+fn note_more_blobs(screen: &Screen, next_cursor: Option<&str>) {
+    if let Some(cursor) = next_cursor
+        && !screen.is_json
+    {
         screen.note(&format!(
             "there are more blobs: use --all, or --after {}",
-            printable(next)
+            printable(cursor)
         ));
     }
 }
 
+/// Prints the selected blobs outside buckets: one page, or every page with `--all`. In JSON, all
+/// pages form one object, which is printed as they arrive.
 async fn list_blobs(
     screen: &Screen,
     client: &Client,
     selection: Selection,
 ) -> Result<(), CommandError> {
-    let Selection {
-        order,
-        name,
-        deleted,
-        limit,
-        mut after,
-        all,
-        ..
-    } = selection;
-    let json = screen.is_json;
-    let order = order.unwrap_or_else(|| if name.is_some() { "name" } else { "newest" }.into());
-    let limit = if all { Some(PAGE) } else { limit };
-    let mut printed = 0;
-    if json {
+    let default_order = if selection.name.is_some() {
+        "name"
+    } else {
+        "newest"
+    };
+    let order = selection.order.as_deref().unwrap_or(default_order);
+    let limit = if selection.all {
+        Some(PAGE_SIZE)
+    } else {
+        selection.limit
+    };
+
+    if screen.is_json {
         screen.raw("{\"blobs\":[")?;
     }
+    let mut cursor = selection.after;
+    let mut printed = 0;
     loop {
         let query = [
-            ("order", Some(order.clone())),
-            ("name", name.clone()),
-            ("deleted", deleted.then(|| "true".into())),
+            ("order", Some(order.to_owned())),
+            ("name", selection.name.clone()),
+            ("deleted", selection.deleted.then(|| "true".into())),
             ("limit", limit.map(|limit| limit.to_string())),
-            ("after", after.clone()),
-            ("copies", (!json).then(|| "true".into())),
+            ("after", cursor.clone()),
+            ("copies", (!screen.is_json).then(|| "true".into())),
         ];
         let page: BlobPage = client.json(&with_query("/blobs", &query)).await?;
-        screen.raw(&if json {
+        let text = if screen.is_json {
             json_entries(&page, printed > 0)
         } else {
             rows(page.blobs.iter().map(|blob| &blob.read))
-        })?;
+        };
+        screen.raw(&text)?;
         printed += page.blobs.len();
-        // If the cursor does not move, this loop would never end.
-        let moved = page.next != after;
-        after = page.next;
-        if after.is_none() || !all {
+
+        let is_same_cursor = page.next == cursor;
+        cursor = page.next;
+        if cursor.is_none() || !selection.all {
             break;
         }
-        if !moved {
+        if is_same_cursor {
             return Err(CommandError::Failed(format!(
                 "cannot continue the listing: {} returned the same page twice",
                 client.node
             )));
         }
     }
-    note_more(screen, after.as_deref());
-    if json {
-        screen.raw(&format!("],\"next\":{}}}\n", Value::from(after)))
-    } else {
-        Ok(())
+
+    note_more_blobs(screen, cursor.as_deref());
+    if screen.is_json {
+        screen.raw(&format!("],\"next\":{}}}\n", Value::from(cursor)))?;
     }
+    Ok(())
 }
 
-/// The entries of a page, as a piece of one long JSON list.
-fn json_entries(page: &BlobPage, continued: bool) -> String {
+/// Formats the blobs of a page as elements of a JSON array, without its brackets. If the array
+/// `has_elements` already, the text begins with a comma.
+fn json_entries(page: &BlobPage, has_elements: bool) -> String {
     let entries: Vec<String> = page
         .blobs
         .iter()
         .map(|blob| blob.json.to_string())
         .collect();
-    let comma = if continued && !entries.is_empty() {
+    let comma = if has_elements && !entries.is_empty() {
         ","
     } else {
         ""
@@ -323,7 +329,15 @@ mod tests {
 
     /// A page of deleted blobs with these ids.
     fn page(ids: &[&str]) -> BlobPage {
-        let blob = |id: &&str| serde_json::json!({"id": id, "url": "", "version": "", "created": "today", "deleted": true});
+        let blob = |id: &&str| {
+            serde_json::json!({
+                "id": id,
+                "url": "",
+                "version": "",
+                "created": "today",
+                "deleted": true,
+            })
+        };
         serde_json::from_value(serde_json::json!({"blobs": Vec::from_iter(ids.iter().map(blob))}))
             .unwrap()
     }

@@ -8,9 +8,9 @@ use gossip_cdn_schema::keys::{is_folder, path_of};
 use serde_json::json;
 
 use super::deletion::{Consent, Deletion};
-use super::{Operand, announce, resolve_here};
-use crate::address::BlobRef;
-use crate::bucket::KeyRef;
+use super::key_ref::KeyRef;
+use super::{Operand, announce, resolve_in_own_network};
+use crate::address::BlobName;
 use crate::client::Client;
 use crate::error::{CommandError, Tally};
 use crate::screen::{Screen, printable};
@@ -36,75 +36,81 @@ pub struct RmArgs {
     connection: Connection,
 }
 
-pub(crate) async fn run(
-    screen: &Screen,
-    RmArgs {
+/// Runs `rm`. An error for one operand is reported, and the other operands are still deleted.
+pub(crate) async fn run(screen: &Screen, arguments: RmArgs) -> Outcome {
+    let RmArgs {
         operands,
         recursive,
         dry_run,
         yes,
         connection,
-    }: RmArgs,
-) -> Outcome {
+    } = arguments;
     let client = connection.client().await?;
+    let consent = Consent::of_flags(dry_run, yes);
+
     let mut tally = Tally::default();
     for operand in &operands {
-        tally.go_on(
-            screen,
-            remove(
-                screen,
-                &client,
-                operand,
-                recursive,
-                Consent::of_flags(dry_run, yes),
-            )
-            .await,
-        )?;
+        let result = match operand {
+            Operand::Blob(name) => delete_blob(screen, &client, name, dry_run).await,
+            Operand::Path(path) if recursive => {
+                delete_recursively(screen, &client, path, consent).await
+            }
+            Operand::Path(path) => delete_file(screen, &client, path, dry_run).await,
+        };
+        tally.go_on(screen, result)?;
     }
     Ok(tally)
 }
 
-async fn remove(
+/// Deletes a file that is named by an id or a link. A dry run only checks that it exists.
+async fn delete_blob(
     screen: &Screen,
     client: &Client,
-    operand: &Operand,
-    recursive: bool,
+    name: &BlobName,
+    dry_run: bool,
+) -> Result<(), CommandError> {
+    let blob = resolve_in_own_network(client, name).await?;
+    if blob.version.is_some() {
+        return Err(CommandError::Usage(
+            "this link names one version, but `rm` deletes the whole file; remove ?version=".into(),
+        ));
+    }
+
+    let method = if dry_run {
+        Method::HEAD
+    } else {
+        Method::DELETE
+    };
+    client
+        .perform(method, &format!("/blobs/{}", blob.id))
+        .await
+        .map_err(|error| error.about(&blob.id.to_string()))?;
+    report(screen, &blob.id, dry_run)
+}
+
+/// Deletes the files of the folder at `path`, or else the file at `path`.
+async fn delete_recursively(
+    screen: &Screen,
+    client: &Client,
+    path: &KeyRef,
     consent: Consent,
 ) -> Result<(), CommandError> {
-    let dry_run = consent == Consent::DryRun;
-    let path = match operand {
-        Operand::Path(path) => path,
-        Operand::Blob(name) => {
-            let BlobRef {
-                id, version: None, ..
-            } = resolve_here(client, name).await?
-            else {
-                return Err(CommandError::Usage(
-                    "this link names one version, but `rm` deletes the whole file; remove \
-                     ?version="
-                        .into(),
-                ));
-            };
-            let result = client
-                .perform(
-                    if dry_run {
-                        Method::HEAD
-                    } else {
-                        Method::DELETE
-                    },
-                    &format!("/blobs/{id}"),
-                )
-                .await;
-            result.map_err(|error| error.about(&id.to_string()))?;
-            return report(screen, &id, dry_run);
-        }
-    };
-    if recursive {
-        path.refuse_ambiguity(client).await?;
-        if folder(screen, client, path, consent).await? > 0 || path.key.is_empty() {
-            return Ok(());
-        }
+    path.refuse_ambiguity(client).await?;
+    let deleted_files = delete_folder(screen, client, path, consent).await?;
+    let is_whole_bucket = path.key.is_empty();
+    if deleted_files > 0 || is_whole_bucket {
+        return Ok(());
     }
+    delete_file(screen, client, path, consent == Consent::DryRun).await
+}
+
+/// Deletes the file at `path`. A dry run only checks that it exists.
+async fn delete_file(
+    screen: &Screen,
+    client: &Client,
+    path: &KeyRef,
+    dry_run: bool,
+) -> Result<(), CommandError> {
     if is_folder(&path.key) {
         return Err(path.explain_absence(client).await);
     }
@@ -121,39 +127,40 @@ async fn remove(
 }
 
 async fn delete_key(client: &Client, path: &KeyRef) -> Result<(), CommandError> {
-    let result = client
+    client
         .perform(Method::DELETE, &path_of(&path.bucket, &path.key))
-        .await;
-    result
-        .map(drop)
-        .map_err(|error| error.about(&printable(&path.to_string())))
+        .await
+        .map_err(|error| error.about(&printable(&path.to_string())))?;
+    Ok(())
 }
 
+/// Reports a deleted file in JSON. As text, only a dry run prints the file's name.
 fn report(screen: &Screen, file: &impl Display, dry_run: bool) -> Result<(), CommandError> {
-    let file = file.to_string();
-    announce(
-        screen,
-        &json!({ "file": file, "deleted": !dry_run }),
-        &printable(if dry_run { &file } else { "" }),
-    )
+    let name = file.to_string();
+    let text = if dry_run {
+        printable(&name)
+    } else {
+        String::new()
+    };
+    announce(screen, &json!({ "file": name, "deleted": !dry_run }), &text)
 }
 
-/// Deletes the files in a folder, and returns their number. The first error stops it.
-pub(crate) async fn folder(
+/// Deletes all files in and below a folder, and returns their number. Stops at the first error.
+pub(crate) async fn delete_folder(
     screen: &Screen,
     client: &Client,
     folder: &KeyRef,
     consent: Consent,
 ) -> Result<u64, CommandError> {
+    let dry_run = consent == Consent::DryRun;
     let deletion = Deletion::prepare(screen, client, folder, consent, |_| true).await?;
     deletion
-        .perform(screen, client, |file| {
-            report(screen, file, consent == Consent::DryRun)
-        })
+        .perform(screen, client, |file| report(screen, file, dry_run))
         .await
 }
 
-/// Deletes these ids below a path of the API.
+/// Sends `DELETE {path}/{id}` for each of `ids`. An error for one id is reported, and the others
+/// are still deleted.
 pub(crate) async fn delete(
     screen: &Screen,
     client: &Client,
@@ -162,15 +169,10 @@ pub(crate) async fn delete(
 ) -> Outcome {
     let mut tally = Tally::default();
     for id in ids {
-        let result = client
-            .perform(Method::DELETE, &format!("{path}/{id}"))
-            .await;
-        tally.go_on(
-            screen,
-            result
-                .map(drop)
-                .map_err(|error| error.about(&id.to_string())),
-        )?;
+        let route = format!("{path}/{id}");
+        if let Err(error) = client.perform(Method::DELETE, &route).await {
+            tally.go_on(screen, Err(error.about(&id.to_string())))?;
+        }
     }
     Ok(tally)
 }

@@ -12,20 +12,19 @@ use std::path::{Component, Path, PathBuf};
 
 use gossip_cdn_client::get::{Break, describe, holds};
 use gossip_cdn_schema::keys::is_folder;
-use serde_json::json;
 
-use super::into_file;
+use super::{download_to_file, print_path};
 use crate::address::BlobRef;
-use crate::bucket::KeyRef;
 use crate::client::Client;
 use crate::error::{CommandError, Tally};
+use crate::files::key_ref::KeyRef;
 use crate::screen::{Screen, printable};
 
 /// How the temporary names begin.
-const TEMPORARY: &str = ".gossip-cdn-";
+const TEMPORARY_PREFIX: &str = ".gossip-cdn-";
 
-/// Lists the folder at `client`, and downloads its files from `nodes`. Reports the files that fail,
-/// and continues.
+/// Lists `folder` with `client`, and downloads its files from `nodes` into `output`. An error for
+/// one file is reported and added to `tally`, and the other files are still downloaded.
 pub(super) async fn download(
     screen: &Screen,
     client: &Client,
@@ -34,10 +33,11 @@ pub(super) async fn download(
     output: &Path,
     tally: &mut Tally,
 ) -> Result<(), CommandError> {
-    let mut pages = folder.pages(true);
+    let mut pages = folder.recursive_pages();
     let prefix = folder.prefix();
     let mut is_empty = true;
     while let Some(page) = pages.next(client).await? {
+        // The client library's type for a page has the ids in parsed form.
         let page: gossip_cdn_client::Page<gossip_cdn_client::Object> =
             client.parse(page.json.to_string().as_bytes())?;
         for object in page.items {
@@ -52,19 +52,9 @@ pub(super) async fn download(
                 version: None,
                 share: None,
             };
-            match file(
-                screen,
-                nodes,
-                &blob,
-                output,
-                object.key.strip_prefix(&prefix).unwrap_or_default(),
-            )
-            .await
-            {
-                Ok(path) => screen.show(
-                    &json!({ "path": path.display().to_string() }),
-                    &path.display().to_string(),
-                )?,
+            let relative_path = object.key.strip_prefix(&prefix).unwrap_or_default();
+            match download_file(screen, nodes, &blob, output, relative_path).await {
+                Ok(path) => print_path(screen, &path)?,
                 Err(error @ CommandError::Unreachable(_)) => return Err(error),
                 Err(error) => {
                     screen.note(&format!("{}: {error}", printable(&object.key)));
@@ -73,25 +63,27 @@ pub(super) async fn download(
             }
         }
     }
+
     if is_empty {
-        Err(CommandError::NotFound(format!(
+        return Err(CommandError::NotFound(format!(
             "{}/{} has no files",
             folder.bucket,
             printable(&prefix)
-        )))
-    } else {
-        Ok(())
+        )));
     }
+    Ok(())
 }
 
-async fn file(
+/// Downloads one file to `relative_path` below `output`, unless it is there already. Returns its
+/// full path. Fails if a different file has that path.
+async fn download_file(
     screen: &Screen,
     nodes: &[Client],
     blob: &BlobRef,
     output: &Path,
-    relative: &str,
+    relative_path: &str,
 ) -> Result<PathBuf, CommandError> {
-    let path = place(output, relative)?;
+    let path = safe_path(output, relative_path)?;
     let wanted = describe(nodes, blob).await?;
     if holds(&path, &wanted)? {
         return Ok(path);
@@ -102,30 +94,35 @@ async fn file(
             path.display()
         )));
     }
-    let temporary = output.join(format!("{TEMPORARY}{}", blob.id));
-    into_file(screen, nodes, &wanted, &temporary)
-        .await
-        .map_err(|why| match why {
-            Break::Changed => CommandError::Conflict(
+
+    let temporary = output.join(format!("{TEMPORARY_PREFIX}{}", blob.id));
+    match download_to_file(screen, nodes, &wanted, &temporary).await {
+        Ok(()) => {}
+        Err(Break::Changed) => {
+            return Err(CommandError::Conflict(
                 "it was replaced during the download; run the command again".into(),
-            ),
-            Break::Failed(error) => error,
-        })?;
-    let moved = fs::create_dir_all(path.parent().unwrap_or(output))
-        .and_then(|()| fs::rename(&temporary, &path));
-    moved
-        .map_err(|error| CommandError::of_file("write", &path, &error))
-        .map(|()| path)
+            ));
+        }
+        Err(Break::Failed(error)) => return Err(error),
+    }
+
+    let write_error = |error| CommandError::of_file("write", &path, &error);
+    fs::create_dir_all(path.parent().unwrap_or(output)).map_err(write_error)?;
+    fs::rename(&temporary, &path).map_err(write_error)?;
+    Ok(path)
 }
 
-/// The path of a file below `output`, if it is safe to write there.
-fn place(output: &Path, relative: &str) -> Result<PathBuf, CommandError> {
+/// Joins an untrusted relative path to `output`. Fails if the result could be outside `output`, or
+/// could collide with a temporary file.
+fn safe_path(output: &Path, relative: &str) -> Result<PathBuf, CommandError> {
     let mut path = output.to_owned();
     for name in relative.split('/') {
+        // A plain name is one normal component: not empty, `.` or `..`.
         let is_plain = Path::new(name)
             .components()
             .eq([Component::Normal(name.as_ref())]);
-        if !is_plain || printable(name) != name || name.starts_with(TEMPORARY) {
+        let has_control_characters = printable(name) != name;
+        if !is_plain || has_control_characters || name.starts_with(TEMPORARY_PREFIX) {
             return Err(CommandError::Failed(
                 "skipped, because the key is not a safe file name".into(),
             ));
@@ -151,7 +148,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("/", folder.path().join("link")).unwrap();
         assert_eq!(
-            place(folder.path(), "a/.b/c d"),
+            safe_path(folder.path(), "a/.b/c d"),
             Ok(folder.path().join("a/.b/c d"))
         );
         for key in [
@@ -167,7 +164,7 @@ mod tests {
             "link/x",
             ".gossip-cdn-1.part",
         ] {
-            assert!(place(folder.path(), key).is_err(), "{key:?}");
+            assert!(safe_path(folder.path(), key).is_err(), "{key:?}");
         }
     }
 }

@@ -24,11 +24,12 @@ use tokio::task::spawn_blocking;
 
 use super::{AT_ONCE, UploadOrder, UploadSource, upload_one};
 use crate::Outcome;
-use crate::bucket::{self, KeyRef};
+use crate::bucket;
 use crate::client::Client;
 use crate::error::{CommandError, Tally};
 use crate::files::announce;
 use crate::files::deletion::{Consent, Deletion};
+use crate::files::key_ref::KeyRef;
 use crate::health::unreadable_files;
 use crate::screen::{Screen, printable};
 

@@ -16,9 +16,10 @@ use gossip_cdn_schema::time::rfc3339;
 use serde_json::json;
 
 use super::{ShowArgs, report_rollout};
-use crate::bucket::{KeyRef, links, make, name};
+use crate::bucket::{links, make, name};
 use crate::client::{Client, with_query};
 use crate::error::{CommandError, Tally};
+use crate::files::key_ref::KeyRef;
 use crate::screen::{Screen, bytes, printable, table};
 use crate::{Connection, Outcome};
 
