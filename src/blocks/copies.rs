@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::future::BoxFuture;
 use gossip_cdn_protocol::io::Counting;
 use gossip_cdn_protocol::model::blocks::Extent;
 use gossip_cdn_protocol::model::layout::{Redundancy, SuspectCause};
@@ -53,7 +54,15 @@ impl Blocks {
 
     /// Asks the other nodes for their copies of these files, each of which comes with a record that
     /// names it.
-    pub async fn count(
+    pub fn count<'a>(
+        &'a self,
+        files: &'a [(BlobId, Extent)],
+        counting: Counting,
+    ) -> BoxFuture<'a, Result<CopiesOfFiles, Error>> {
+        Box::pin(self.count_unboxed(files, counting))
+    }
+
+    async fn count_unboxed(
         &self,
         files: &[(BlobId, Extent)],
         counting: Counting,

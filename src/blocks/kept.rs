@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use gossip_cdn_protocol::model::blocks::Extent;
 use gossip_cdn_protocol::model::item::KeyHash;
 use gossip_cdn_protocol::model::version::PayloadKind;
@@ -105,11 +106,17 @@ impl Blocks {
     /// Keeps the bytes of an existing file for another write, whatever happens to that file. They
     /// pass through this node block by block, like an upload, but blocks that are here are not
     /// read.
-    pub async fn keep(&self, extent: &Extent, target: Target) -> Result<Kept, Error> {
-        if let Some(segment) = extent.only_segment() {
-            return Ok(Kept::here(extent.clone(), self.fetch(segment.block).await?));
-        }
-        self.keep_in_parts(extent, target).await
+    pub fn keep<'a>(
+        &'a self,
+        extent: &'a Extent,
+        target: Target,
+    ) -> BoxFuture<'a, Result<Kept, Error>> {
+        Box::pin(async move {
+            if let Some(segment) = extent.only_segment() {
+                return Ok(Kept::here(extent.clone(), self.fetch(segment.block).await?));
+            }
+            self.keep_in_parts(extent, target).await
+        })
     }
 
     /// The same, but even a single block gets a part. So the write has sources, and can name

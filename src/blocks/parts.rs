@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::io::{Write, WriteError};
@@ -91,7 +92,11 @@ impl Blocks {
     /// Removes the parts of an upload that this node's store has. While the node where a plain
     /// upload began is a member, only it may do so, and only when no write that takes them over is
     /// under way.
-    pub async fn remove_parts(&self, upload: UploadId) -> Result<(), Error> {
+    pub fn remove_parts(&self, upload: UploadId) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.remove_parts_unboxed(upload))
+    }
+
+    async fn remove_parts_unboxed(&self, upload: UploadId) -> Result<(), Error> {
         let generation = self.store.generation();
         let mut removals = Vec::new();
         for (blob, part) in

@@ -35,6 +35,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_protocol::model::blocks::{Extent, Segment};
 use gossip_cdn_protocol::model::item::RecordKey;
@@ -102,7 +103,16 @@ impl Reader {
 
     /// Opens a file, to read `range` first. `view` is the store as of the commit that had its
     /// record.
-    pub async fn open(
+    pub fn open<'a>(
+        &'a self,
+        file: File,
+        view: Option<ReadView>,
+        range: &'a Range<u64>,
+    ) -> LocalBoxFuture<'a, Result<Opened, Error>> {
+        Box::pin(self.open_unboxed(file, view, range))
+    }
+
+    async fn open_unboxed(
         &self,
         file: File,
         view: Option<ReadView>,
@@ -122,14 +132,16 @@ impl Reader {
 
     /// The same, but its first block is passed on from one of these nodes. They may have it
     /// although no record names it.
-    pub async fn open_at(
-        &self,
+    pub fn open_at<'a>(
+        &'a self,
         file: File,
         holders: Vec<Member>,
-        range: &Range<u64>,
-    ) -> Result<Opened, Error> {
-        let (sequence, segment, range) = Sequence::begin(self, &file, range);
-        Opened::with(self.pass_on(segment, holders, &range).await?, sequence)
+        range: &'a Range<u64>,
+    ) -> LocalBoxFuture<'a, Result<Opened, Error>> {
+        Box::pin(async move {
+            let (sequence, segment, range) = Sequence::begin(self, &file, range);
+            Opened::with(self.pass_on(segment, holders, &range).await?, sequence)
+        })
     }
 
     async fn open_block(
@@ -172,7 +184,11 @@ impl Reader {
     }
 
     /// A block that any live member may hold. Its likely holders are asked first.
-    pub async fn at_any_member(&self, block: Block) -> Result<RemotePayload, Error> {
+    pub fn at_any_member(&self, block: Block) -> LocalBoxFuture<'_, Result<RemotePayload, Error>> {
+        Box::pin(self.at_any_member_unboxed(block))
+    }
+
+    async fn at_any_member_unboxed(&self, block: Block) -> Result<RemotePayload, Error> {
         let Blocks { store, driver, .. } = self.blocks();
         let me = store.identity().id;
         let mut members = driver

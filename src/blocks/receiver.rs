@@ -10,6 +10,7 @@ mod block_writer;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use gossip_cdn_protocol::model::blocks::{Cutting, Extent};
 use gossip_cdn_protocol::{ContentHash, Sha256Digest, StoreError};
 use gossip_cdn_store::Observer;
@@ -73,14 +74,18 @@ fn observer(hashers: Arc<Mutex<Hashers>>) -> Observer {
     })
 }
 
-impl Receiver<'_> {
+impl<'a> Receiver<'a> {
     /// Waits for the client's next bytes. Frees most memory of the upload if they come late.
     pub async fn wait_for<T>(&mut self, next: impl Future<Output = T>) -> Result<T, Error> {
         self.last.wait_for(next).await
     }
 
     /// Takes the next bytes. After an error the upload can only be dropped.
-    pub async fn write(&mut self, mut bytes: Bytes) -> Result<(), Error> {
+    pub fn write(&mut self, bytes: Bytes) -> LocalBoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.write_unboxed(bytes))
+    }
+
+    async fn write_unboxed(&mut self, mut bytes: Bytes) -> Result<(), Error> {
         while !bytes.is_empty() {
             let index = self.parts.as_ref().map_or(0, |parts| parts.count());
             match usize::try_from(self.cutting.block_size(index) - self.last.plain_size())
@@ -111,7 +116,11 @@ impl Receiver<'_> {
     }
 
     /// Ends the upload, and waits until its parts have their copies.
-    pub async fn finish(self) -> Result<Kept, Error> {
+    pub fn finish(self) -> LocalBoxFuture<'a, Result<Kept, Error>> {
+        Box::pin(self.finish_unboxed())
+    }
+
+    async fn finish_unboxed(self) -> Result<Kept, Error> {
         let (segment, stored) = self.last.finish().await?;
         let mut kept = match self.parts {
             None => Kept::here(Extent::join([segment])?, stored),

@@ -19,6 +19,7 @@ use actix_web::http::header::{HeaderMap, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse};
+use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::{MemberState, NodeId};
@@ -255,14 +256,25 @@ fn while_alive(worker: &Data<Worker>, home: NodeId, body: Chunks) -> Chunks {
     watched.fuse().boxed_local()
 }
 
+/// Finds an origin by the name of its site and its own name.
+type FindOrigin<'a> = &'a dyn Fn(&str, &str) -> Option<Arc<Origin>>;
+
 /// Handles an [`OwnerCall::Cache`] from the authenticated node `caller`: looks up a URL for which
-/// this node is the home, or invalidates it. `origin_of` finds an origin by the name of its site
-/// and its own name.
-pub async fn answer_as_home(
+/// this node is the home, or invalidates it.
+pub fn answer_as_home<'a>(
+    worker: Data<Worker>,
+    call: &'a HttpRequest,
+    caller: Target,
+    origin_of: FindOrigin<'a>,
+) -> LocalBoxFuture<'a, Result<HttpResponse, Problem>> {
+    Box::pin(answer_as_home_unboxed(worker, call, caller, origin_of))
+}
+
+async fn answer_as_home_unboxed(
     worker: Data<Worker>,
     call: &HttpRequest,
     caller: Target,
-    origin_of: impl Fn(&str, &str) -> Option<Arc<Origin>>,
+    origin_of: FindOrigin<'_>,
 ) -> Result<HttpResponse, Problem> {
     let Some((request, fingerprint)) = parse_call(worker, call, origin_of) else {
         return Err(refusal("This node has no such origin."));
@@ -318,7 +330,7 @@ fn refusal(why: &str) -> Problem {
 fn parse_call(
     worker: Data<Worker>,
     http: &HttpRequest,
-    origin_of: impl Fn(&str, &str) -> Option<Arc<Origin>>,
+    origin_of: FindOrigin<'_>,
 ) -> Option<(Rc<Request>, u64)> {
     let json = http.headers().get(BETWEEN_NODES)?;
     let call: Call = serde_json::from_slice(json.as_bytes()).ok()?;

@@ -14,6 +14,7 @@ use std::time::Duration;
 use actix_web::HttpResponse;
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::Payload;
+use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::calls::Target;
@@ -40,7 +41,11 @@ const MAX_CONCURRENT_CALLS: usize = 64;
 impl Worker {
     /// Purges the targets at all nodes of the owner, and reports which nodes have confirmed that.
     /// Accepts at most [`gossip_cdn_protocol::model::purge::WINDOW`] targets.
-    pub async fn purge(&self, targets: Vec<PurgeTarget>) -> PurgeResponse {
+    pub fn purge(&self, targets: Vec<PurgeTarget>) -> LocalBoxFuture<'_, PurgeResponse> {
+        Box::pin(self.purge_unboxed(targets))
+    }
+
+    async fn purge_unboxed(&self, targets: Vec<PurgeTarget>) -> PurgeResponse {
         let (stamp, is_saved) = self.purge_locally(targets).await;
 
         let members = self.service.own_members().await.unwrap_or_default();

@@ -790,7 +790,7 @@ async fn run_driver(
         };
         // The receiver is gone only if the start was given up.
         drop(ready.send(Ok(())));
-        Box::pin(driver.run()).await;
+        driver.run().await;
         drop(vital);
         // The receiver may be gone, because the node is stopping.
         end.send(()).ok();

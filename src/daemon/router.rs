@@ -107,7 +107,7 @@ async fn serve_api(
         // The native API takes no writes from other origins, so this is an unsigned request of an
         // S3 client.
         _ if !request.method().is_safe() && guards.origins.check(request.head()).is_err() => {
-            Box::pin(s3::serve(request)).await?
+            s3::serve(request).await?
         }
         _ => Box::pin(dispatch(guards, request, next)).await?,
     };
@@ -163,7 +163,7 @@ async fn serve_own_node(
     let answer = match peers.admit(call, &request) {
         Ok(caller) => match call {
             OwnerCall::Cache => {
-                cache::answer_as_home(worker, &request, caller, |site, name| {
+                cache::answer_as_home(worker, &request, caller, &|site, name| {
                     sites.origin(site, name)
                 })
                 .await
@@ -227,9 +227,8 @@ async fn dispatch(
     request: ServiceRequest,
     next: Next<BoxBody>,
 ) -> actix_web::Result<ServiceResponse> {
-    // The boxes keep the future of all other requests small.
     if s3::is_s3(request.request()) {
-        return Box::pin(s3::serve(request)).await;
+        return s3::serve(request).await;
     }
     http::note_kind(request.request());
     // DNS rebinding gains nothing at a locked node, because the attacker's page has no key.

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join_all};
 use gossip_cdn_service::Service;
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
 use tokio::io::Interest;
@@ -87,7 +87,11 @@ impl NameServer {
 
     /// Probes the nodes, and answers queries. `http` is where the node's HTTP server listens. Never
     /// returns. Call it on an arbiter of its own, while [`Dns::follow_settings`] runs on another.
-    pub async fn run(self, service: Service, mut http: SocketAddr) {
+    pub fn run(self, service: Service, http: SocketAddr) -> LocalBoxFuture<'static, ()> {
+        Box::pin(self.run_unboxed(service, http))
+    }
+
+    async fn run_unboxed(self, service: Service, mut http: SocketAddr) {
         // A server that listens on all addresses is probed through loopback.
         if http.ip().is_unspecified() {
             let loopback = match http {

@@ -121,7 +121,11 @@ impl Driver {
     }
 
     /// Runs until the core has left the network, or every [`Handle`] is gone.
-    pub async fn run(mut self) {
+    pub fn run(self) -> LocalBoxFuture<'static, ()> {
+        Box::pin(self.run_unboxed())
+    }
+
+    async fn run_unboxed(mut self) {
         let mut until: Option<Instant> = None;
         let mut degradation = self.store.watch_degraded();
         let mut reopening: Option<LocalBoxFuture<Backoff>> = None;

@@ -13,6 +13,7 @@ use std::sync::{Arc, LazyLock};
 use actix_web::HttpResponse;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::{Method, header};
+use futures_util::future::LocalBoxFuture;
 use gossip_cdn_runtime::gossip::caller_of;
 use gossip_cdn_schema::site::traffic::Subject;
 use gossip_cdn_server::body::GivenUp;
@@ -49,7 +50,13 @@ enum Response {
 }
 
 /// Answers the request of an S3 client.
-pub async fn serve(mut received: ServiceRequest) -> actix_web::Result<ServiceResponse> {
+pub fn serve(
+    received: ServiceRequest,
+) -> LocalBoxFuture<'static, actix_web::Result<ServiceResponse>> {
+    Box::pin(serve_unboxed(received))
+}
+
+async fn serve_unboxed(mut received: ServiceRequest) -> actix_web::Result<ServiceResponse> {
     note(received.request(), |details| {
         details.kind = RequestKind::other("s3");
     });

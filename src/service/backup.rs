@@ -11,6 +11,7 @@ use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use futures_util::{Stream, StreamExt as _, stream};
 use gossip_cdn_protocol::io::Barrier;
 use gossip_cdn_protocol::{Block, ContentHash};
@@ -70,7 +71,8 @@ impl Service {
     ) -> impl Stream<Item = Frame> {
         let (frames, mut queue) = mpsc::channel(QUEUE);
         let produce = async move {
-            let last = Box::pin(self.send_pieces(request, &frames))
+            let last = self
+                .send_pieces(request, &frames)
                 .await
                 .map_or_else(failed, |manifest| Frame::End(Box::new(manifest)));
             drop(turn);
@@ -83,7 +85,15 @@ impl Service {
         )
     }
 
-    async fn send_pieces(
+    fn send_pieces<'a>(
+        &'a self,
+        request: BackupRequest,
+        frames: &'a mpsc::Sender<Frame>,
+    ) -> LocalBoxFuture<'a, Result<Manifest, Error>> {
+        Box::pin(self.send_pieces_unboxed(request, frames))
+    }
+
+    async fn send_pieces_unboxed(
         &self,
         request: BackupRequest,
         frames: &mpsc::Sender<Frame>,

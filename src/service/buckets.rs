@@ -22,6 +22,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use gossip_cdn_platform::clock;
 pub use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::bucket::{BucketSettings, Incarnation, MAX_CONFIG, MAX_LIFECYCLE};
@@ -338,11 +339,17 @@ impl Buckets {
     }
 
     /// Creates a private, strong bucket if this node does not know one of that name.
-    pub async fn make_if_unknown(&self, author: &Principal, name: &str) -> Result<(), Error> {
-        if self.bucket(name)?.is_none() {
-            Box::pin(self.make(author, name, |_| ())).await?;
-        }
-        Ok(())
+    pub fn make_if_unknown<'a>(
+        &'a self,
+        author: &'a Principal,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            if self.bucket(name)?.is_none() {
+                Box::pin(self.make(author, name, |_| ())).await?;
+            }
+            Ok(())
+        })
     }
 
     /// Creates a bucket, unless it exists. It is private and strong, unless `change` alters its
@@ -606,7 +613,7 @@ impl Buckets {
                 ..WriteOptions::default()
             }
             .write(Some(blob), change);
-            match Box::pin(self.blobs.write(&Principal::Admin, write, None)).await {
+            match self.blobs.write(&Principal::Admin, write, None).await {
                 Ok(_) => {
                     self.blobs.make_visible(blob).await;
                     return Ok(true);

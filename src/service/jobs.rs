@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_schema::status::JobState;
 use gossip_cdn_store::Store;
@@ -58,6 +59,6 @@ pub async fn expire_covered_payloads(store: Store) {
 }
 
 /// Deletes the blobs that have expired, and the versions that lifecycle rules cover.
-pub async fn expire(service: Service) {
-    expiry::run(&service).await;
+pub fn expire(service: Service) -> LocalBoxFuture<'static, ()> {
+    Box::pin(async move { expiry::run(&service).await })
 }

@@ -3,6 +3,7 @@
 
 mod recovery;
 
+use futures_util::future::LocalBoxFuture;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::{Counting, MemberView};
 use gossip_cdn_protocol::model::layout::rendezvous::{Candidate, suffice};
@@ -30,6 +31,9 @@ pub enum Home {
     /// It belongs to another owner, or this node has not heard of it yet.
     Unknown,
 }
+
+/// Another node of this node's owner: its id, its state, and how to call it.
+type OwnMember = (NodeId, MemberState, Target);
 
 impl Service {
     /// Whether this node knows no other live member. This does not wait for the core.
@@ -102,7 +106,11 @@ impl Service {
     }
 
     /// The other nodes of this node's owner that are not forgotten, each with its state.
-    pub async fn own_members(&self) -> Result<Vec<(NodeId, MemberState, Target)>, Error> {
+    pub fn own_members(&self) -> LocalBoxFuture<'_, Result<Vec<OwnMember>, Error>> {
+        Box::pin(self.own_members_unboxed())
+    }
+
+    async fn own_members_unboxed(&self) -> Result<Vec<OwnMember>, Error> {
         let members = self.driver.look(|node, _| {
             let members = node.membership();
             let own = members

@@ -17,6 +17,7 @@ use std::cell::Cell;
 use std::ops::Range;
 
 use futures_util::TryStreamExt as _;
+use futures_util::future::LocalBoxFuture;
 use gossip_cdn_blocks::File;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Payload, Record, Stamp, VersionId, WallTime};
@@ -171,8 +172,8 @@ impl Service {
     }
 
     /// Checks and rebuilds the suspect pieces of this node. Runs until its runtime ends.
-    pub async fn repair_suspects(&self) {
-        self.reader.repair_suspects().await;
+    pub fn repair_suspects(&self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(self.reader.repair_suspects())
     }
 
     /// Opens the winner of a blob from its first byte; `None` if the blob is unknown here or

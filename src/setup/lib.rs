@@ -18,6 +18,7 @@ mod sites;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::future::LocalBoxFuture;
 use gossip_cdn_platform::password;
 use gossip_cdn_protocol::model::object::check_place;
 use gossip_cdn_protocol::model::owner::hosts::ApiHosts;
@@ -195,7 +196,19 @@ async fn fingerprint_of(setup: &Setup) -> Result<u64, Error> {
 impl<'a> Plan<'a> {
     /// Validates `setup` and compares the network with it, without changing anything. If `prunes`
     /// is true, the plan also removes what the setup leaves out.
-    pub async fn new(
+    pub fn new<'b>(
+        service: &'a Service,
+        author: &'b Principal,
+        setup: Setup,
+        prunes: bool,
+    ) -> LocalBoxFuture<'b, Result<Self, Error>>
+    where
+        'a: 'b,
+    {
+        Box::pin(Self::new_unboxed(service, author, setup, prunes))
+    }
+
+    async fn new_unboxed(
         service: &'a Service,
         author: &Principal,
         setup: Setup,
@@ -228,7 +241,11 @@ impl<'a> Plan<'a> {
     }
 
     /// Makes the changes, and returns the lines that describe them.
-    pub async fn apply(mut self) -> Result<Vec<String>, Error> {
+    pub fn apply(self) -> LocalBoxFuture<'a, Result<Vec<String>, Error>> {
+        Box::pin(self.apply_unboxed())
+    }
+
+    async fn apply_unboxed(mut self) -> Result<Vec<String>, Error> {
         let service = self.service;
         service
             .change_owner_settings(|settings| self.change_settings(settings))

@@ -15,6 +15,7 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use futures_util::{Stream, stream};
 use gossip_cdn_runtime::peers::{Combiner, RemoteReader};
 use gossip_cdn_store::{Arriving, FileReader, ReadError};
@@ -105,7 +106,11 @@ pub(super) fn read(
 
 impl Reader {
     /// The next chunk. It is a small one if `budget` has no room for a larger one.
-    async fn next_within(&mut self, budget: &'static Semaphore) -> io::Result<Bytes> {
+    fn next_within(&mut self, budget: &'static Semaphore) -> LocalBoxFuture<'_, io::Result<Bytes>> {
+        Box::pin(self.next_within_unboxed(budget))
+    }
+
+    async fn next_within_unboxed(&mut self, budget: &'static Semaphore) -> io::Result<Bytes> {
         let length = self.chunk.min(self.end - self.offset);
         if length <= SMALL_CHUNK || !self.source.is_on_disk() {
             return self.next().await;
@@ -136,7 +141,7 @@ impl Reader {
                 }
                 Source::Elsewhere(remote) => break remote.next(self.offset..self.end).await?,
                 Source::Combined(combiner) => {
-                    break Box::pin(combiner.next(self.offset..self.end)).await?;
+                    break combiner.next(self.offset..self.end).await?;
                 }
                 Source::File(file, _) => (file.clone(), self.end.min(file.size())),
                 Source::Arriving(arriving, wanted) => {

@@ -51,17 +51,17 @@ pub(crate) async fn apply(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     super::hosts::note_own_host(&request, &service).await;
-    let plan = Box::pin(Plan::new(
+    let plan = Plan::new(
         &service,
         &crate::auth::principal(&request),
         setup,
         query.prune,
-    ))
+    )
     .await?;
     let changes = if query.dry_run {
         plan.changes()
     } else {
-        Box::pin(plan.apply()).await?
+        plan.apply().await?
     };
     note(&request, |details| {
         details.change = (!query.dry_run).then(|| changes.join("; "))

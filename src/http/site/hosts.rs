@@ -12,6 +12,7 @@ use actix_web::http::header;
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::{Data, Payload};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
+use futures_util::future::LocalBoxFuture;
 use gossip_cdn_cache::Worker;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::site::redirects::Route;
@@ -32,7 +33,17 @@ use crate::key_path::KeyPath;
 use crate::{auth, errors, operations, page};
 
 /// Answers a request under the name of a site.
-pub async fn serve_visitor(
+pub fn serve_visitor<'a>(
+    request: &'a HttpRequest,
+    body: Payload,
+    name: &'a SiteName,
+    sites: &'a Sites,
+    worker: &'a Data<Worker>,
+) -> LocalBoxFuture<'a, HttpResponse> {
+    Box::pin(serve_visitor_unboxed(request, body, name, sites, worker))
+}
+
+async fn serve_visitor_unboxed(
     request: &HttpRequest,
     body: Payload,
     name: &SiteName,

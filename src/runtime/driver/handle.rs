@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use gossip_cdn_platform::clock::Clock;
 use gossip_cdn_protocol::io::{
     AdoptError, Barrier, CallError, ConfirmTimeError, Counting, ForgetError, Holders, MemberView,
@@ -126,9 +127,8 @@ impl Handle {
         receiver.await.map_err(|_| Stopped)
     }
 
-    async fn command(&self, command: Command) -> Result<Reply, Stopped> {
-        self.ask(|reply| Message::Command(Box::new(command), None, reply))
-            .await
+    fn command(&self, command: Command) -> BoxFuture<'_, Result<Reply, Stopped>> {
+        Box::pin(self.ask(|reply| Message::Command(Box::new(command), None, reply)))
     }
 
     /// Whether the core knows no other live member.
@@ -446,8 +446,8 @@ impl Handle {
     }
 
     /// The status of this node.
-    pub async fn status(&self) -> Result<Status, Stopped> {
-        self.look(Node::status).await?.map_err(|_| Stopped)
+    pub fn status(&self) -> BoxFuture<'_, Result<Status, Stopped>> {
+        Box::pin(async move { self.look(Node::status).await?.map_err(|_| Stopped) })
     }
 
     /// The state of placement at this node.

@@ -10,6 +10,7 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use futures_util::{Stream, StreamExt as _, stream};
 use gossip_cdn_protocol::model::layout::code::Piece;
 use gossip_cdn_protocol::model::layout::holdings::Holdings;
@@ -43,7 +44,11 @@ impl Combiner {
     }
 
     /// Looks for the pieces. Returns those that are not suspect.
-    pub async fn search(&self) -> Holdings {
+    pub fn search(&self) -> LocalBoxFuture<'_, Holdings> {
+        Box::pin(self.search_unboxed())
+    }
+
+    async fn search_unboxed(&self) -> Holdings {
         let mut pieces = Vec::new();
         let mut intact = Holdings::default();
         let mut inventories = self.nodes.inventories();
@@ -60,15 +65,21 @@ impl Combiner {
 
     /// The verified stripe with that number. Fails if a group of it is right in no copy, and in too
     /// few shards.
-    pub async fn stripe(&self, number: u64) -> io::Result<Stripe> {
-        let block = self.nodes.block;
-        self.combine(number, move |parts| Stripe::combine(block, number, parts))
-            .await
+    pub fn stripe(&self, number: u64) -> LocalBoxFuture<'_, io::Result<Stripe>> {
+        Box::pin(async move {
+            let block = self.nodes.block;
+            self.combine(number, move |parts| Stripe::combine(block, number, parts))
+                .await
+        })
     }
 
     /// The verified bytes from the start of a range, to its end or to that of their stripe. The
     /// range is not empty.
-    pub async fn next(&self, range: Range<u64>) -> io::Result<Bytes> {
+    pub fn next(&self, range: Range<u64>) -> LocalBoxFuture<'_, io::Result<Bytes>> {
+        Box::pin(self.next_unboxed(range))
+    }
+
+    async fn next_unboxed(&self, range: Range<u64>) -> io::Result<Bytes> {
         let block = self.nodes.block;
         let number = Stripe::covering(&range).start;
         let end = range.end.min(Stripe::start_of(number + 1));

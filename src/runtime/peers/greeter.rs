@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use awc::http::Method;
+use futures_util::future::LocalBoxFuture;
 use gossip_cdn_platform::clock;
 use gossip_cdn_platform::tls::OwnKey;
 use gossip_cdn_protocol::calls::Target;
@@ -44,7 +45,15 @@ impl Greeter {
     }
 
     /// Greets the node at that address.
-    pub async fn greet(
+    pub fn greet<'a>(
+        &'a self,
+        address: SocketAddr,
+        credential: &'a Credential,
+    ) -> LocalBoxFuture<'a, Result<Standing, CallError>> {
+        Box::pin(self.greet_unboxed(address, credential))
+    }
+
+    async fn greet_unboxed(
         &self,
         address: SocketAddr,
         credential: &Credential,

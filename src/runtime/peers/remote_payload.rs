@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use awc::http::{Method, StatusCode};
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use gossip_cdn_protocol::io::CallError;
 use gossip_cdn_protocol::wire::{Envelope, MAX_BODY, PayloadRequest};
 use gossip_cdn_protocol::{Block, Member};
@@ -79,7 +80,11 @@ impl RemotePayload {
     }
 
     /// Reads a range of at most a mebibyte from the first holder that sends it.
-    pub async fn read(&self, range: Range<u64>) -> io::Result<Bytes> {
+    pub fn read(&self, range: Range<u64>) -> LocalBoxFuture<'_, io::Result<Bytes>> {
+        Box::pin(self.read_unboxed(range))
+    }
+
+    async fn read_unboxed(&self, range: Range<u64>) -> io::Result<Bytes> {
         let groups = groups(&range, self.block.size);
         let place = |at: u64| usize::try_from(at - groups.start).map_err(io::Error::other);
         let wanted = place(range.start)?..place(range.end)?;

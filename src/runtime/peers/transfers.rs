@@ -186,7 +186,11 @@ impl TransferWorker {
     }
 
     /// Runs until its [`Transfers`] is gone. Must run on a thread with a local task set.
-    pub async fn run(mut self) {
+    pub fn run(self) -> LocalBoxFuture<'static, ()> {
+        Box::pin(self.run_unboxed())
+    }
+
+    async fn run_unboxed(mut self) {
         let clients = Clients::new(&own_key(&self.store), self.routes.clone(), MOST);
         let mut said = None;
         let bucket = LeakyBucket::new();

@@ -7,6 +7,7 @@
 //! 3. Storing a file is no request, so it is neither counted nor logged.
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use futures_util::stream;
 use gossip_cdn_protocol::model::object::{Acl, Object, check_place};
 use gossip_cdn_protocol::model::owner::access_log::{AccessLog, RULE_PREFIX};
@@ -86,7 +87,21 @@ impl Service {
     }
 
     /// Stores a file of a log. After an error, it may have been stored.
-    pub async fn store_log_file(&self, bucket: &str, key: &str, lines: Bytes) -> Result<(), Error> {
+    pub fn store_log_file<'a>(
+        &'a self,
+        bucket: &'a str,
+        key: &'a str,
+        lines: Bytes,
+    ) -> LocalBoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.store_log_file_unboxed(bucket, key, lines))
+    }
+
+    async fn store_log_file_unboxed(
+        &self,
+        bucket: &str,
+        key: &str,
+        lines: Bytes,
+    ) -> Result<(), Error> {
         check_target(
             bucket,
             &self

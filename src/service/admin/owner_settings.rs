@@ -39,7 +39,7 @@ impl Service {
                 Some(blob),
                 Change::System(SystemRecord::Settings(settings).into()),
             );
-            match Box::pin(self.blobs.write(&Principal::Admin, write, None)).await {
+            match self.blobs.write(&Principal::Admin, write, None).await {
                 Err(Error::Precondition(_)) => {}
                 written => return written.map(|_| result),
             }

@@ -17,6 +17,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::io::{Barrier, Unavailable, Write, WriteError, Written};
 use gossip_cdn_protocol::model::condition::Change;
@@ -86,7 +87,16 @@ impl UndecidedRequests {
 impl Blobs {
     /// Submits a write, whose name is the client's own if it has one. See
     /// [`gossip_cdn_runtime::driver::Handle::write`] for `generation`.
-    pub(crate) async fn write(
+    pub(crate) fn write<'a>(
+        &'a self,
+        author: &'a Principal,
+        write: Write,
+        generation: Option<Generation>,
+    ) -> BoxFuture<'a, Result<Written, Error>> {
+        Box::pin(self.write_unboxed(author, write, generation))
+    }
+
+    async fn write_unboxed(
         &self,
         author: &Principal,
         mut write: Write,

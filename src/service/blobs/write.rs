@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use gossip_cdn_protocol::io::{Write, Written};
 use gossip_cdn_protocol::model::blocks::Extent;
 use gossip_cdn_protocol::model::condition::{Cause, Change, Condition, Precondition};
@@ -68,7 +69,11 @@ impl WriteOptions {
 impl Blobs {
     /// Refuses a write at a node that its network does not accept or cannot call, because the write
     /// would reach no other node. Waits a moment if that is not known yet.
-    pub async fn check_accepted(&self) -> Result<(), Error> {
+    pub fn check_accepted(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.check_accepted_unboxed())
+    }
+
+    async fn check_accepted_unboxed(&self) -> Result<(), Error> {
         let mut refusal = Error::NotAdmitted;
         for _ in 0..ADMISSION_WAIT.as_millis() / ADMISSION_POLL.as_millis() {
             refusal = match (
@@ -90,10 +95,16 @@ impl Blobs {
 
     /// Waits until the live members serve this node's record of the blob, also in lists, but for a
     /// second at most. Call it after a write or a delete.
-    pub async fn make_visible(&self, blob: BlobId) {
-        if !self.driver.make_visible(blob).await {
-            tracing::debug!(%blob, "some live nodes have not yet confirmed that the write is visible to their clients");
-        }
+    pub fn make_visible(&self, blob: BlobId) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if !self.driver.make_visible(blob).await {
+                tracing::debug!(
+                    %blob,
+                    "some live nodes have not yet confirmed that the write is visible to their \
+                     clients"
+                );
+            }
+        })
     }
 
     /// Waits until a version is durable on a second node, if a live node would keep it. Returns on

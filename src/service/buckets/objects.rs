@@ -5,7 +5,7 @@
 //! 2. In an eventual bucket this node writes alone. An upload is then acknowledged when it is
 //!    durable on a second node, provided that another live node can store it.
 
-use futures_util::future::join;
+use futures_util::future::{BoxFuture, LocalBoxFuture, join};
 use gossip_cdn_protocol::io::{Write, Written};
 use gossip_cdn_protocol::model::bucket::Incarnation;
 use gossip_cdn_protocol::model::condition::{Change, Precondition};
@@ -38,7 +38,16 @@ pub enum RequiredBucket {
 
 impl Buckets {
     /// Publishes a payload under the key that it names, even if the client disconnects.
-    pub async fn put(
+    pub fn put(
+        &self,
+        arrived: Arrived,
+        options: WriteOptions,
+        required: RequiredBucket,
+    ) -> BoxFuture<'_, Result<Written, Error>> {
+        Box::pin(self.put_unboxed(arrived, options, required))
+    }
+
+    async fn put_unboxed(
         &self,
         mut arrived: Arrived,
         options: WriteOptions,
@@ -112,7 +121,17 @@ impl Buckets {
     }
 
     /// Deletes the object with that GUID.
-    pub async fn delete(
+    pub fn delete<'a>(
+        &'a self,
+        author: &'a Principal,
+        bucket: &'a str,
+        blob: BlobId,
+        options: &'a WriteOptions,
+    ) -> LocalBoxFuture<'a, Result<Written, Error>> {
+        Box::pin(self.delete_unboxed(author, bucket, blob, options))
+    }
+
+    async fn delete_unboxed(
         &self,
         author: &Principal,
         bucket: &str,

@@ -4,6 +4,7 @@
 //! The coordinator makes the versions and enforces the locks. This module checks the rights, and
 //! gets the time that a majority agrees on.
 
+use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::io::{Barrier, Write, Written};
 use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
@@ -206,7 +207,22 @@ impl Service {
     /// Edits the versions of a key. The caller has checked the right to delete or to replace it,
     /// and this checks the further rights that the action needs. `bypasses_governance` counts only
     /// with the admin right.
-    pub async fn edit(
+    pub fn edit<'a>(
+        &'a self,
+        author: &'a Principal,
+        (bucket, key): (&'a Bucket, &'a str),
+        (action, bypasses_governance): (Action, bool),
+        options: &'a WriteOptions,
+    ) -> LocalBoxFuture<'a, Result<Written, Error>> {
+        Box::pin(self.edit_unboxed(
+            author,
+            (bucket, key),
+            (action, bypasses_governance),
+            options,
+        ))
+    }
+
+    async fn edit_unboxed(
         &self,
         author: &Principal,
         (bucket, key): (&Bucket, &str),

@@ -9,6 +9,7 @@
 //! 4. Some parts cannot be taken over where they are: an earlier log has written them, or they are
 //!    plain and the write has a condition. Their blocks are then kept anew, as for a copy.
 
+use futures_util::future::LocalBoxFuture;
 use gossip_cdn_blocks::File;
 use gossip_cdn_protocol::io::{Counting, Written};
 use gossip_cdn_protocol::model::blocks::Extent;
@@ -53,7 +54,14 @@ pub enum Progress {
 
 impl MultipartUploads {
     /// Begins the completion of an upload, or repeats the answer of an earlier one.
-    pub async fn begin_completion(&self, named: NamedUpload<'_>) -> Result<Progress, Error> {
+    pub fn begin_completion<'a>(
+        &'a self,
+        named: NamedUpload<'a>,
+    ) -> LocalBoxFuture<'a, Result<Progress, Error>> {
+        Box::pin(self.begin_completion_unboxed(named))
+    }
+
+    async fn begin_completion_unboxed(&self, named: NamedUpload<'_>) -> Result<Progress, Error> {
         let id = parse_id(named.id)?;
         let _lock = self.lock(id).write_owned().await;
         self.refresh(named).await?;
@@ -109,7 +117,17 @@ impl MultipartUploads {
     }
 
     /// Publishes `object` with the bytes of `completion.parts`, and removes the upload.
-    pub async fn complete(
+    pub fn complete(
+        &self,
+        author: Principal,
+        completion: Box<Completion>,
+        object: Object,
+        options: WriteOptions,
+    ) -> LocalBoxFuture<'_, Result<Completed, Error>> {
+        Box::pin(self.complete_unboxed(author, completion, object, options))
+    }
+
+    async fn complete_unboxed(
         &self,
         author: Principal,
         completion: Box<Completion>,

@@ -13,7 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join_all};
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::CallError;
 use gossip_cdn_runtime::peers;
@@ -64,7 +64,11 @@ impl Links {
 
 impl Service {
     /// Runs the job that tests the links, until the node stops.
-    pub async fn watch_links(&self) {
+    pub fn watch_links(&self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(self.watch_links_unboxed())
+    }
+
+    async fn watch_links_unboxed(&self) {
         let mut tested = None;
         loop {
             tokio::time::sleep(INTERVAL).await;

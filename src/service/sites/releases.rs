@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, ContentHash, StoreError};
@@ -131,20 +132,35 @@ impl Service {
 
     /// The head of a series, as this node knows it; `None` if there is none. Fails if the node has
     /// had no room for a newer head, which may have a password.
-    pub async fn site_head(
-        &self,
-        bucket: &str,
+    pub fn site_head<'a>(
+        &'a self,
+        bucket: &'a str,
         series: Series,
-    ) -> Result<Option<Arc<SiteHead>>, Error> {
-        self.require_current_access(Resource::Object(self.buckets.owner, bucket, &series.head()))?;
-        let parse =
-            |json: Vec<u8>| serde_json::from_slice(&json).map_err(|error| error.to_string());
-        self.load(&self.sites.parsed.heads, bucket, &series.head(), parse)
-            .await
+    ) -> LocalBoxFuture<'a, Result<Option<Arc<SiteHead>>, Error>> {
+        Box::pin(async move {
+            self.require_current_access(Resource::Object(
+                self.buckets.owner,
+                bucket,
+                &series.head(),
+            ))?;
+            let parse =
+                |json: Vec<u8>| serde_json::from_slice(&json).map_err(|error| error.to_string());
+            self.load(&self.sites.parsed.heads, bucket, &series.head(), parse)
+                .await
+        })
     }
 
     /// The index of a release; `None` if this node does not know its object.
-    pub async fn release(
+    pub fn release<'a>(
+        &'a self,
+        bucket: &'a str,
+        series: Series,
+        release: &'a Release,
+    ) -> LocalBoxFuture<'a, Result<Option<Arc<LoadedRelease>>, Error>> {
+        Box::pin(self.release_unboxed(bucket, series, release))
+    }
+
+    async fn release_unboxed(
         &self,
         bucket: &str,
         series: Series,
@@ -287,7 +303,11 @@ impl Service {
 
     /// The bytes of exactly that version. Fails with [`Error::UnknownVersion`] if it was replaced,
     /// and they are gone.
-    async fn read_whole(&self, found: Found) -> Result<Vec<u8>, Error> {
+    fn read_whole(&self, found: Found) -> LocalBoxFuture<'_, Result<Vec<u8>, Error>> {
+        Box::pin(self.read_whole_unboxed(found))
+    }
+
+    async fn read_whole_unboxed(&self, found: Found) -> Result<Vec<u8>, Error> {
         let size = found.payload.size;
         if size > MAX_INDEX {
             return Err(Error::internal(format_args!(

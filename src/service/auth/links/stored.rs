@@ -8,7 +8,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join_all};
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
@@ -165,7 +165,14 @@ impl Service {
     }
 
     /// Fails if giving a bucket a site would stop a link that takes uploads into it.
-    pub async fn check_no_upload_link(&self, bucket: &str) -> Result<(), Error> {
+    pub fn check_no_upload_link<'a>(
+        &'a self,
+        bucket: &'a str,
+    ) -> LocalBoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.check_no_upload_link_unboxed(bucket))
+    }
+
+    async fn check_no_upload_link_unboxed(&self, bucket: &str) -> Result<(), Error> {
         if self
             .buckets
             .bucket(bucket)?
@@ -273,7 +280,8 @@ impl Service {
             Some(link.id().blob(self.buckets.owner)),
             Change::System(SystemRecord::Link(link).into()),
         );
-        Box::pin(self.blobs.write(&Principal::Admin, write, None))
+        self.blobs
+            .write(&Principal::Admin, write, None)
             .await
             .map(drop)
     }
