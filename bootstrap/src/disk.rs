@@ -185,7 +185,7 @@ impl Disk {
         };
         let mut members = Vec::new();
         for row in self.database.begin_read()?.open_table(MEMBERS)?.iter()? {
-            members.push(serde_json::from_str(row?.1.value())?);
+            members.push(serde_json::from_slice(row?.1.value().as_bytes())?);
         }
         Ok(Found {
             key: self.meta("key")?.as_slice().try_into()?,

@@ -119,7 +119,8 @@ pub(crate) struct Verbatim<T> {
 impl<'de, T: DeserializeOwned> Deserialize<'de> for Verbatim<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let json = Value::deserialize(deserializer)?;
-        let read = T::deserialize(&json).map_err(D::Error::custom)?;
+        // Reading from the `Value` would compile serde's code for `T` a second time.
+        let read = serde_json::from_slice(json.to_string().as_bytes()).map_err(D::Error::custom)?;
         Ok(Self { read, json })
     }
 }

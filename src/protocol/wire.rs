@@ -30,6 +30,7 @@ mod calls;
 mod compatibility;
 mod grants;
 mod heartbeat;
+mod json;
 mod members;
 mod packed;
 mod payloads;
@@ -45,6 +46,7 @@ pub use calls::{Answer, Kind, Request};
 pub use compatibility::{Incompatible, VERSION, check_version};
 pub use grants::Grants;
 pub use heartbeat::{Heartbeat, HeartbeatError, MAX_DATAGRAM};
+pub use json::{Decode, Encode};
 pub use members::{
     Introduction, JOIN_PERIOD, Join, MemberList, MembersRequest, Probe, Probed, Program,
 };

@@ -40,7 +40,7 @@ use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::{Misbehaviour, Refusal};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES};
 use gossip_cdn_protocol::wire::{
-    Envelope, EnvelopeHead, Kind, PayloadRequest, PayloadsRequest, check_version,
+    Encode, Envelope, EnvelopeHead, Kind, PayloadRequest, PayloadsRequest, check_version,
 };
 use gossip_cdn_protocol::{BlobId, ContentHash, NetworkId, NodeId, Store as _};
 use gossip_cdn_schema::headers::essence;
@@ -378,6 +378,12 @@ fn malformed(
     errors::no_message(fault)
 }
 
+fn json_response(value: &impl Encode) -> HttpResponse {
+    HttpResponse::Ok()
+        .content_type("application/json")
+        .body(value.encode())
+}
+
 /// A call of the protocol.
 async fn on_call(
     kind: Kind,
@@ -404,7 +410,7 @@ async fn on_call(
                 context.handshakes.on_member(from.ip());
                 identify(request, (Client::Node(caller.0), None));
             }
-            Ok(HttpResponse::Ok().json(answer))
+            Ok(json_response(&answer))
         }
         Err(refusal) => Err(errors::refused(&refusal)),
     }
@@ -452,12 +458,11 @@ async fn on_surviving(
     context: Data<PeerContext>,
 ) -> Result<HttpResponse, Problem> {
     let (blob, _permit) = ask::<BlobId>(&request, body, &context, |_| 0).await?;
-    Ok(HttpResponse::Ok().json(
-        context
-            .store
-            .surviving_version(blob)
-            .map_err(|error| errors::unable(&error))?,
-    ))
+    let version = context
+        .store
+        .surviving_version(blob)
+        .map_err(|error| errors::unable(&error))?;
+    Ok(json_response(&version))
 }
 
 /// Keeps the blocks that a peer's reader has yet to read, if their file was overwritten.

@@ -148,7 +148,7 @@ impl SignedStanding {
     /// The standing, if the right key has signed it. Whether a member was admitted is left to the
     /// caller.
     pub(crate) fn open(&self, nonce: ContentHash, network_key: PublicKey) -> Option<Standing> {
-        let standing = serde_json::from_str(&self.json).ok()?;
+        let standing = serde_json::from_slice(self.json.as_bytes()).ok()?;
         let key = if let Standing::Member(presence, _) = &standing {
             presence.claim.present_key()
         } else {

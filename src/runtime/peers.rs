@@ -48,8 +48,8 @@ use gossip_cdn_platform::tls::OwnKey;
 use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::CallError;
 use gossip_cdn_protocol::wire::{
-    Answer, Envelope, Incompatible, Introduction, Join, Kind, MAX_BODY, Request, SMALL_CALL,
-    VERSION, check_version,
+    Answer, Decode as _, Encode as _, Envelope, Incompatible, Introduction, Join, Kind, MAX_BODY,
+    Request, SMALL_CALL, VERSION, check_version,
 };
 use gossip_cdn_protocol::{BlobId, Member, NodeId, Version};
 use gossip_cdn_schema::status::readiness::{ReadinessProblem, Unreadiness};
@@ -139,7 +139,7 @@ impl Peers {
         );
         let routes = clients.routes.clone();
         let begun = Instant::now();
-        let json = json(&request.unnamed());
+        let json = Bytes::from(request.unnamed().encode());
         async move {
             let body = post(
                 if kind == Kind::Callback {
@@ -147,7 +147,7 @@ impl Peers {
                 } else {
                     http
                 },
-                json?,
+                json,
                 kind.timeout(),
             )
             .await;
@@ -270,7 +270,7 @@ impl Peers {
             "/gossip/surviving",
         );
         let body = post(request, json(&question.unnamed())?, SMALL_CALL).await?;
-        let version: Option<Version> = serde_json::from_slice(&body)
+        let version = Option::<Version>::decode(&body)
             .map_err(|error| CallError::Malformed(error.to_string()))?;
         version
             .iter()

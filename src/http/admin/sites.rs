@@ -372,7 +372,7 @@ async fn read_site(request: &HttpRequest, body: Payload) -> Result<SiteSettings,
     let mut settings: SiteSettings = if content_type(request.headers())?
         .is_some_and(|text| essence(text) == "application/json")
     {
-        serde_json::from_str(text).map_err(wrong_site)?
+        serde_json::from_slice(&bytes).map_err(wrong_site)?
     } else {
         gossip_cdn_sites::from_toml(text).map_err(wrong_site)?
     };

@@ -34,7 +34,7 @@ pub(super) async fn on_greeting(
         head,
         &context,
         caller,
-        with_head(&json, serde_json::from_slice(&json)),
+        with_head(&json, decode_greeting(&json)),
     )?;
     let credentials = context
         .store
@@ -93,8 +93,7 @@ pub async fn on_greeting_while_waiting(
     let json = json
         .map_err(|_| errors::message_too_large(bodies::SMALL))?
         .map_err(|error| errors::no_message(&error))?;
-    let envelope: Envelope<Greeting> =
-        serde_json::from_slice(&json).map_err(|error| errors::no_message(&error))?;
+    let envelope = decode_greeting(&json).map_err(|error| errors::no_message(&error))?;
     check_version(envelope.version)
         .map_err(|error| errors::refused(&Refusal::Incompatible(error)))?;
     if envelope.cluster != cluster {
@@ -109,6 +108,11 @@ pub async fn on_greeting_while_waiting(
     let standing =
         standing().ok_or_else(|| errors::busy("this node has data that it cannot read yet"))?;
     respond(&envelope.body, &standing, secret.key())
+}
+
+/// Decodes a greeting. This function is not generic, so only this crate compiles serde's code.
+fn decode_greeting(json: &[u8]) -> Result<Envelope<Greeting>, serde_json::Error> {
+    serde_json::from_slice(json)
 }
 
 fn respond(

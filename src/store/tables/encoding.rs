@@ -33,17 +33,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use gossip_cdn_protocol::model::blocks::BlockList;
-use gossip_cdn_protocol::model::record::json;
 use gossip_cdn_protocol::model::signing::Signature;
 use gossip_cdn_protocol::model::version::{Blob, PayloadKind};
+use gossip_cdn_protocol::wire::{Decode, Encode};
 use gossip_cdn_protocol::{
     Content, ContentHash, NodeId, Payload, Record, Sha256Digest, Stamp, VectorClock, Version,
     WallTime,
 };
 use parking_lot::Mutex;
 use redb::Error;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 // The flags of a version. The lowest three bits are the kind of its content.
@@ -262,8 +260,8 @@ fn write_payload(bytes: &mut Vec<u8>, payload: &Payload) {
     }
 }
 
-fn write_json(bytes: &mut Vec<u8>, value: &impl Serialize) {
-    write_counted(bytes, &json::to_bytes(value));
+fn write_json(bytes: &mut Vec<u8>, value: &impl Encode) {
+    write_counted(bytes, &value.encode());
 }
 
 fn write_counted(bytes: &mut Vec<u8>, field: &[u8]) {
@@ -331,8 +329,8 @@ impl<'row> Rest<'row> {
         self.take(length)
     }
 
-    fn json<T: DeserializeOwned>(&mut self) -> Result<T, Error> {
-        serde_json::from_slice(self.counted()?)
+    fn json<T: Decode>(&mut self) -> Result<T, Error> {
+        T::decode(self.counted()?)
             .map_err(|error| damaged(&format!("has a field that cannot be read: {error}")))
     }
 
