@@ -554,7 +554,7 @@ mod tests {
     }
 
     /// Serves an application as the node with the seed `[2; 32]`. Returns its base URL.
-    pub(super) fn serve<T, B>(app: impl Fn() -> App<T> + Clone + Send + 'static) -> String
+    pub(super) fn serve<T, B>(app: impl Fn() -> App<T> + Send + Sync + 'static) -> String
     where
         T: ServiceFactory<
                 ServiceRequest,
@@ -563,7 +563,7 @@ mod tests {
                 Error = actix_web::Error,
                 InitError = (),
             > + 'static,
-        B: MessageBody + Unpin + 'static,
+        B: MessageBody<Error = Box<dyn std::error::Error>> + 'static,
     {
         let listener = serve::listen(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());

@@ -21,7 +21,7 @@ mod pipeline;
 mod read_ahead;
 mod tunnels;
 
-use std::fmt::Debug;
+use std::error::Error;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::num::NonZero;
@@ -35,11 +35,12 @@ use actix_http::error::DispatchError;
 use actix_http::{Extensions, HttpService, Protocol, Request, Response};
 use actix_rt::net::TcpStream;
 use actix_server::{GracefulShutdownSignal, Server};
+use actix_service::boxed::{self, BoxServiceFactory};
 use actix_service::{
     IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt as _, apply_fn_factory,
     fn_factory, fn_service, map_config,
 };
-use actix_web::body::MessageBody;
+use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::AppConfig;
 use gossip_cdn_platform::stream::Stream;
 use rustls::ServerConfig;
@@ -136,19 +137,48 @@ pub fn serve<F, I, S, B>(
     listener: TcpListener,
     settings: Settings,
     app: F,
-    greet: impl Fn(&Stream, &mut Extensions) + Clone + Send + 'static,
+    greet: impl Fn(&Stream, &mut Extensions) + Send + Sync + 'static,
 ) -> io::Result<Server>
 where
-    F: Fn() -> I + Clone + Send + 'static,
+    F: Fn() -> I + Send + Sync + 'static,
     I: IntoServiceFactory<S, Request>,
-    S: ServiceFactory<Request, Config = AppConfig> + 'static,
+    S: ServiceFactory<Request, Config = AppConfig, InitError = ()> + 'static,
     S::Error: Into<actix_web::Error> + 'static,
-    S::InitError: Debug,
     S::Response: Into<Response<B>> + 'static,
     S::Service: 'static,
     <S::Service as Service<Request>>::Future: 'static,
-    B: MessageBody + Unpin + 'static,
+    B: MessageBody<Error = Box<dyn Error>> + 'static,
 {
+    let make_app = move || -> BoxedApp {
+        let app = app()
+            .into_factory()
+            .map(|response| {
+                let response: Response<B> = response.into();
+                response.map_body(|_, body| -> BoxedBody { Box::pin(body) })
+            })
+            .map_err(|error| Response::from(error.into().error_response()));
+        boxed::factory(app)
+    };
+    serve_boxed(listener, settings, Arc::new(make_app), Arc::new(greet))
+}
+
+/// An application whose type is erased, so that actix's HTTP server is compiled once for all
+/// applications.
+type BoxedApp = BoxServiceFactory<AppConfig, Request, Response<BoxedBody>, Response<BoxBody>, ()>;
+
+/// A response body whose type is erased. [`BoxBody`] would drop an absent body at once, and so end
+/// its request before the server has the response: see [`ResponseBody`].
+type BoxedBody = Pin<Box<dyn MessageBody<Error = Box<dyn Error>>>>;
+
+/// Sees a connection before its first request.
+type Greet = Arc<dyn Fn(&Stream, &mut Extensions) + Send + Sync>;
+
+fn serve_boxed(
+    listener: TcpListener,
+    settings: Settings,
+    make_app: Arc<dyn Fn() -> BoxedApp + Send + Sync>,
+    greet: Greet,
+) -> io::Result<Server> {
     let Settings {
         workers,
         drain,
@@ -168,7 +198,7 @@ where
     let make = move || {
         let stopping = stopping.clone();
         let tls = tls.clone();
-        let greet = greet.clone();
+        let greet = Arc::clone(&greet);
         let tunnels = tunnels.clone();
         let http = HttpService::build()
             .keep_alive(KEEP_ALIVE)
@@ -187,10 +217,7 @@ where
                 }
                 greet(&accepted.stream, data);
             });
-        let app = app()
-            .into_factory()
-            .map_err(|error| Response::from(error.into().error_response()));
-        let app = apply_fn_factory(app, pipeline::call);
+        let app = apply_fn_factory(make_app(), pipeline::call);
         let http = Rc::new(http.finish(map_config(app, |()| AppConfig::default())));
         let connections = max_waiting.map(|most| Connections::new(most / workers));
         fn_factory(move || {

@@ -275,7 +275,7 @@ pub struct ResponseBody<B> {
 }
 
 impl<B: MessageBody + Unpin> MessageBody for ResponseBody<B> {
-    type Error = B::Error;
+    type Error = Box<dyn std::error::Error>;
 
     fn size(&self) -> BodySize {
         self.body.size()
@@ -304,7 +304,7 @@ impl<B: MessageBody + Unpin> MessageBody for ResponseBody<B> {
         request
             .iter_mut()
             .for_each(|request| request.on_poll(length > 0));
-        next
+        next.map_err(Into::into)
     }
 }
 

@@ -189,7 +189,7 @@ where
     let answering = if long_targets::is_too_long(request.uri()) {
         None
     } else {
-        Some(Box::pin(app.call(request)))
+        Some(app.call(request))
     };
     async move {
         let answer = match answering {

@@ -145,7 +145,7 @@ fn only_a_bounded_number_of_bytes_is_held_back() {
 /// Connects to a new server that has one handler.
 async fn connect<F, Arguments>(handler: F) -> TcpStream
 where
-    F: actix_web::Handler<Arguments, Output = HttpResponse> + Send,
+    F: actix_web::Handler<Arguments, Output = HttpResponse> + Send + Sync,
     Arguments: actix_web::FromRequest + 'static,
 {
     let listener = listen(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
