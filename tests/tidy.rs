@@ -317,9 +317,9 @@ fn files_are_short(files: &Files) -> Vec<String> {
     .collect()
 }
 
-/// Only `removal.rs` unlinks the file of a payload. The other listed files remove temporary files
+/// Only `removal.rs` unlinks the file of a block. The other listed files remove temporary files
 /// and markers.
-fn payloads_are_removed_in_one_place(files: &Files) -> Vec<String> {
+fn blocks_are_removed_in_one_place(files: &Files) -> Vec<String> {
     const ALLOWED: [&str; 6] = [
         "disks/removal.rs",
         "disks/shelves.rs",
@@ -504,7 +504,7 @@ fn the_repository_follows_every_rule() {
         no_retired_words_in_any_name,
         folders_are_small,
         files_are_short,
-        payloads_are_removed_in_one_place,
+        blocks_are_removed_in_one_place,
         first_tier_runs_only_basic_programs,
     ];
     let violations: Vec<String> = rules.iter().flat_map(|rule| rule(&files)).collect();
@@ -608,7 +608,7 @@ mod tests {
         ] {
             assert_eq!(
                 count(
-                    payloads_are_removed_in_one_place,
+                    blocks_are_removed_in_one_place,
                     &[
                         ("src/store/scrub.rs", code),
                         ("src/store/disks/removal.rs", code)

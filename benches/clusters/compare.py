@@ -151,7 +151,7 @@ def repair(turn):
             victim.destroy()
             wait_until("the node is dead", lambda: newcomer.state_of(gone) == "dead")
             fetched = lambda: sum(
-                node.status()["transfers"]["payload_bytes_kept"]
+                node.status()["transfers"]["block_bytes_kept"]
                 for node in cluster.cluster.running()
             )
             before, began = fetched(), now()

@@ -35,15 +35,15 @@ def time_to_write(nodes, successes, since):
     return max(map(first, nodes)) - since
 
 
-def measure(cluster, network, successes, is_coordinator, host_dies):
+def measure(cluster, network, successes, is_leader, host_dies):
     wait_until("all nodes vote", cluster.is_whole)
     time_to_write(cluster.nodes, successes, now())
     time.sleep(random.uniform(2, 3))
-    coordinator = wait_until("a node coordinates", cluster.coordinator)
+    leader = wait_until("a node leads", cluster.leader)
     victim = (
-        coordinator
-        if is_coordinator
-        else random.choice([node for node in cluster.nodes if node is not coordinator])
+        leader
+        if is_leader
+        else random.choice([node for node in cluster.nodes if node is not leader])
     )
     survivors = [node for node in cluster.nodes if node is not victim]
     heal = network.impair([(victim.host, node.host) for node in survivors if host_dies], CUT)
@@ -63,14 +63,14 @@ def main():
         successes = {node: [] for node in cluster.nodes}
         for node in cluster.nodes:
             threading.Thread(target=write, args=(node, successes[node]), daemon=True).start()
-        for is_coordinator, host_dies in itertools.product([True, False], [False, True]):
+        for is_leader, host_dies in itertools.product([True, False], [False, True]):
             times = [
-                measure(cluster, network, successes, is_coordinator, host_dies)
+                measure(cluster, network, successes, is_leader, host_dies)
                 for _ in range(arguments.kills)
             ]
             who = (
                 f"the {'host' if host_dies else 'process'} "
-                f"of {'the coordinator' if is_coordinator else 'another node'}"
+                f"of {'the leader' if is_leader else 'another node'}"
             )
             print(f"{who} dies: median {median(times):.2f} s, longest {max(times):.2f} s")
 

@@ -42,7 +42,7 @@ def transfer_rate(scenario, is_relayed):
     suspicions = lambda: sum(
         machine.status()["counters"]["suspicions"] for machine in (relay, *ends)
     )
-    received = lambda: ends[1].metric("payload_bytes_received_total")
+    received = lambda: ends[1].metric("block_bytes_received_total")
     size, before = 256 * MIB, suspicions()
     with ThreadPoolExecutor(1) as thread:
         upload = thread.submit(scenario.s3, ends[0], "PUT", "large", os.urandom(size), timeout=120)

@@ -93,7 +93,7 @@ fn row(node: &NodeView) -> String {
          class=\"number\">{}</td><td>{}</td><td><code>{}</code></td></tr>\n",
         Text(node.report.version.as_deref().unwrap_or("–")),
         number(node.report.blobs),
-        number(node.report.payload_bytes),
+        number(node.report.block_bytes),
         member.incarnation,
         member.last_seen.as_deref().unwrap_or("never"),
         member.id,

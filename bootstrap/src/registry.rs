@@ -187,7 +187,7 @@ impl Registry {
         let Join {
             member,
             records,
-            payload_bytes,
+            block_bytes,
             root,
             wanted,
             messages,
@@ -206,7 +206,7 @@ impl Registry {
             version,
             blobs,
             records: Some(records),
-            payload_bytes: Some(payload_bytes),
+            block_bytes: Some(block_bytes),
             wanted: Some(wanted),
             messages: Some(messages),
             history: log,
@@ -454,7 +454,7 @@ mod tests {
         Join {
             member,
             records: 1,
-            payload_bytes: 2,
+            block_bytes: 2,
             root,
             wanted: 0,
             messages: 0,

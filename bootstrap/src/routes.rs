@@ -215,14 +215,14 @@ fn check(claim: &Join, horizon: Horizon) -> Result<(), String> {
         .map_err(|why| why.to_string())?;
     let Join {
         records,
-        payload_bytes,
+        block_bytes,
         root,
         wanted,
         messages,
         ..
     } = claim;
     horizon
-        .counts([*records, *payload_bytes, root.count, *wanted, *messages])
+        .counts([*records, *block_bytes, root.count, *wanted, *messages])
         .map_err(|why| why.to_string())?;
     match claim.member.state {
         MemberState::Alive | MemberState::Left => {}

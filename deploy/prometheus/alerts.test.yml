@@ -187,7 +187,7 @@ tests:
         values: 0+50x20
       - series: 'gossip_cdn_requests_total{job="gossip-cdn", instance="b", api="http", operation="monitoring", status="503"}'
         values: 0+50x20
-      - series: 'gossip_cdn_requests_total{job="gossip-cdn", instance="b", api="peer", operation="payload", status="503"}'
+      - series: 'gossip_cdn_requests_total{job="gossip-cdn", instance="b", api="peer", operation="block", status="503"}'
         values: 0+50x20
     promql_expr_test:
       - {expr: *firing, eval_time: 9m, exp_samples: []}
@@ -218,8 +218,8 @@ tests:
   - name: a further disk that stays unusable fires
     interval: 1m
     input_series:
-      - {series: 'gossip_cdn_payload_disks_unusable{job="gossip-cdn", instance="a"}', values: 1x5}
-      - {series: 'gossip_cdn_payload_disks_unusable{job="gossip-cdn", instance="b"}', values: 1 1 0 0 0 0}
+      - {series: 'gossip_cdn_block_disks_unusable{job="gossip-cdn", instance="a"}', values: 1x5}
+      - {series: 'gossip_cdn_block_disks_unusable{job="gossip-cdn", instance="b"}', values: 1 1 0 0 0 0}
     promql_expr_test:
       - expr: *firing
         eval_time: 5m
@@ -250,13 +250,13 @@ tests:
     interval: 1m
     input_series:
       - {series: 'gossip_cdn_space_bytes{job="gossip-cdn", instance="a"}', values: 100x15}
-      - {series: 'gossip_cdn_payload_bytes{job="gossip-cdn", instance="a"}', values: 95x15}
+      - {series: 'gossip_cdn_block_bytes{job="gossip-cdn", instance="a"}', values: 95x15}
       - {series: 'gossip_cdn_cache_bytes{job="gossip-cdn", instance="a"}', values: 0x15}
       - {series: 'gossip_cdn_space_bytes{job="gossip-cdn", instance="b"}', values: 100x15}
-      - {series: 'gossip_cdn_payload_bytes{job="gossip-cdn", instance="b"}', values: 95x15}
+      - {series: 'gossip_cdn_block_bytes{job="gossip-cdn", instance="b"}', values: 95x15}
       - {series: 'gossip_cdn_cache_bytes{job="gossip-cdn", instance="b"}', values: 50x15}
       - {series: 'gossip_cdn_space_bytes{job="gossip-cdn", instance="c"}', values: 0x15}
-      - {series: 'gossip_cdn_payload_bytes{job="gossip-cdn", instance="c"}', values: 95x15}
+      - {series: 'gossip_cdn_block_bytes{job="gossip-cdn", instance="c"}', values: 95x15}
       - {series: 'gossip_cdn_cache_bytes{job="gossip-cdn", instance="c"}', values: 0x15}
     promql_expr_test:
       - {expr: *firing, eval_time: 14m, exp_samples: []}
@@ -268,9 +268,9 @@ tests:
   - name: damage fires for an hour after it was found, and for as long as it is not repaired
     interval: 1m
     input_series:
-      - {series: 'gossip_cdn_payloads_found_damaged_total{job="gossip-cdn", instance="a"}', values: 0 0 1x70}
-      - {series: 'gossip_cdn_payloads_found_damaged_total{job="gossip-cdn", instance="b"}', values: 1x72}
-      - {series: 'gossip_cdn_payloads_damaged{job="gossip-cdn", instance="b"}', values: 0 0 1x70}
+      - {series: 'gossip_cdn_blocks_found_damaged_total{job="gossip-cdn", instance="a"}', values: 0 0 1x70}
+      - {series: 'gossip_cdn_blocks_found_damaged_total{job="gossip-cdn", instance="b"}', values: 1x72}
+      - {series: 'gossip_cdn_blocks_damaged{job="gossip-cdn", instance="b"}', values: 0 0 1x70}
     promql_expr_test:
       - {expr: *firing, eval_time: 1m, exp_samples: []}
       - expr: *firing

@@ -138,7 +138,7 @@ groups:
           description: The log of the node shows the error. Writes resume by themselves when the disk works again.
 
       - alert: GossipCdnDiskOffline
-        expr: gossip_cdn_payload_disks_unusable > 0
+        expr: gossip_cdn_block_disks_unusable > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -151,7 +151,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.instance }} cannot use its object store'
-          description: The log of the node shows the error. Check the credentials and the endpoint of --payloads.
+          description: The log of the node shows the error. Check the credentials and the endpoint of --remote-tier.
 
       # The cache may fill the disk, but it is evicted when the space is needed.
       - alert: GossipCdnDiskAlmostFull
@@ -167,7 +167,7 @@ groups:
           description: Delete files, enlarge the disk, or add a node.
 
       - alert: GossipCdnSpaceAlmostFull
-        expr: (gossip_cdn_payload_bytes - gossip_cdn_cache_bytes) / (gossip_cdn_space_bytes > 0) > 0.9
+        expr: (gossip_cdn_block_bytes - gossip_cdn_cache_bytes) / (gossip_cdn_space_bytes > 0) > 0.9
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -175,7 +175,7 @@ groups:
           description: Delete files, raise --space, or add a node.
 
       - alert: GossipCdnDamageFound
-        expr: increase(gossip_cdn_payloads_found_damaged_total[1h]) > 0 or gossip_cdn_payloads_damaged > 0
+        expr: increase(gossip_cdn_blocks_found_damaged_total[1h]) > 0 or gossip_cdn_blocks_damaged > 0
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} has found damaged or missing copies'

@@ -77,7 +77,7 @@ impl Blocks {
         };
         let blocks: Vec<Vec<Missing>> = files.iter().map(missing).collect();
         let counts = self.driver.count(&blocks.concat(), counting).await?;
-        let mut counted = counts.payloads.into_iter();
+        let mut counted = counts.blocks.into_iter();
         let mut files = Vec::new();
         for blocks in blocks {
             let mut file = FileCopies {

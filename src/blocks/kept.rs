@@ -22,10 +22,10 @@ pub struct Kept {
     pub sha256: Option<Sha256Digest>,
     /// The write of these bytes cannot have more copies than this.
     pub most_copies: usize,
-    keeper: Keeper,
+    guard: Guard,
 }
 
-enum Keeper {
+enum Guard {
     /// They are one block at this node.
     Here(Stored),
     /// Each block has a part, which goes with this value.
@@ -40,7 +40,7 @@ impl Kept {
             extent,
             sha256: None,
             most_copies: usize::MAX,
-            keeper: Keeper::Here(stored),
+            guard: Guard::Here(stored),
         }
     }
 
@@ -49,7 +49,7 @@ impl Kept {
             extent,
             sha256: None,
             most_copies,
-            keeper: Keeper::Parts(parts),
+            guard: Guard::Parts(parts),
         }
     }
 
@@ -59,7 +59,7 @@ impl Kept {
             extent,
             sha256: None,
             most_copies: usize::MAX,
-            keeper: Keeper::Records(records),
+            guard: Guard::Records(records),
         }
     }
 
@@ -73,19 +73,19 @@ impl Kept {
 
     /// The [`gossip_cdn_protocol::io::Write::sources`] of its write.
     pub fn sources(&self) -> Vec<BlobId> {
-        match &self.keeper {
-            Keeper::Here(_) => Vec::new(),
-            Keeper::Parts(parts) => (1..=u16::MAX)
+        match &self.guard {
+            Guard::Here(_) => Vec::new(),
+            Guard::Parts(parts) => (1..=u16::MAX)
                 .zip(self.extent.blocks())
                 .map(|(number, _)| parts.id.part(parts.owner, number))
                 .collect(),
-            Keeper::Records(records) => records.clone(),
+            Guard::Records(records) => records.clone(),
         }
     }
 
     /// The generation of the store in which its write must happen, if it matters.
     pub fn generation(&self) -> Option<Generation> {
-        if let Keeper::Here(stored) = &self.keeper {
+        if let Guard::Here(stored) = &self.guard {
             Some(stored.generation)
         } else {
             None
@@ -94,7 +94,7 @@ impl Kept {
 
     /// The GUID that its write must have, if its parts name one.
     pub fn target(&self) -> Option<BlobId> {
-        if let Keeper::Parts(parts) = &self.keeper {
+        if let Guard::Parts(parts) = &self.guard {
             Some(parts.target)
         } else {
             None

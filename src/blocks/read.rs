@@ -41,8 +41,8 @@ use gossip_cdn_protocol::model::blocks::{Extent, Segment};
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{Block, Member, NodeId};
-use gossip_cdn_runtime::peers::{self, Peers, RemotePayload, RemoteReader};
-use gossip_cdn_store::{PayloadReader, ReadView};
+use gossip_cdn_runtime::peers::{self, Peers, RemoteBlock, RemoteReader};
+use gossip_cdn_store::{BlockReader, ReadView};
 
 pub use self::demand::ALWAYS_FETCHED;
 pub(crate) use self::demand::ReadDemand;
@@ -50,7 +50,7 @@ use self::sequence::Sequence;
 use self::stream::Source;
 use crate::{Blocks, Error};
 
-/// How long a reader waits for the cache before its bytes are passed on from a keeper. The fetch
+/// How long a reader waits for the cache before its bytes are passed on from a replica. The fetch
 /// may wait behind others, or be far from the range. A guess: a round trip between continents.
 const CACHE_TIMEOUT: Duration = Duration::from_millis(250);
 /// How many members are asked for a block, besides its likely holders.
@@ -73,7 +73,7 @@ pub struct File {
     pub extent: Extent,
     /// A record that names them.
     pub key: RecordKey,
-    /// The writer of its version, which may have blocks that their keepers lack yet.
+    /// The writer of its version, which may have blocks that their replicas lack yet.
     pub writer: NodeId,
 }
 
@@ -121,8 +121,8 @@ impl Reader {
         let (sequence, segment @ Segment { block, .. }, range) =
             Sequence::begin(self, &file, range);
         let here = view.map_or_else(
-            || self.blocks().store.payload(block.hash),
-            |view| view.payload(block.hash),
+            || self.blocks().store.block(block.hash),
+            |view| view.block(block.hash),
         )?;
         Opened::with(
             self.open_block(&file, segment, here, &range).await?,
@@ -148,7 +148,7 @@ impl Reader {
         &self,
         file: &File,
         segment: Segment,
-        here: Option<PayloadReader>,
+        here: Option<BlockReader>,
         range: &Range<u64>,
     ) -> Result<Opened, Error> {
         match self.open_intact(file, segment, here, range).await {
@@ -184,11 +184,11 @@ impl Reader {
     }
 
     /// A block that any live member may hold. Its likely holders are asked first.
-    pub fn at_any_member(&self, block: Block) -> LocalBoxFuture<'_, Result<RemotePayload, Error>> {
+    pub fn at_any_member(&self, block: Block) -> LocalBoxFuture<'_, Result<RemoteBlock, Error>> {
         Box::pin(self.at_any_member_unboxed(block))
     }
 
-    async fn at_any_member_unboxed(&self, block: Block) -> Result<RemotePayload, Error> {
+    async fn at_any_member_unboxed(&self, block: Block) -> Result<RemoteBlock, Error> {
         let Blocks { store, driver, .. } = self.blocks();
         let me = store.identity().id;
         let mut members = driver
@@ -205,14 +205,14 @@ impl Reader {
         &self,
         file: &File,
         segment: Segment,
-        here: Option<PayloadReader>,
+        here: Option<BlockReader>,
         range: &Range<u64>,
     ) -> Result<Opened, Error> {
         let blocks = self.blocks();
         let missing = Missing::new(segment.block, file.key);
         let start = plain::first_needed(segment, range).start;
         if here.is_none()
-            && let Some(keepers) = blocks
+            && let Some(replicas) = blocks
                 .driver
                 .likely_holders(missing.hash, missing.size, file.writer)
                 .await?
@@ -226,7 +226,7 @@ impl Reader {
             {
                 return Ok(opened);
             }
-            if let Ok(opened) = self.pass_on(segment, keepers, range).await {
+            if let Ok(opened) = self.pass_on(segment, replicas, range).await {
                 return Ok(opened);
             }
         }
@@ -268,13 +268,13 @@ impl Reader {
     }
 
     /// A block that those nodes may hold.
-    pub fn remote(&self, block: Block, holders: Vec<Member>) -> RemotePayload {
+    pub fn remote(&self, block: Block, holders: Vec<Member>) -> RemoteBlock {
         let Connections {
             blocks,
             peers,
             cluster,
         } = &*self.0;
-        RemotePayload::new(
+        RemoteBlock::new(
             peers.clone(),
             peers::head(&blocks.store, cluster),
             blocks.store.clone(),

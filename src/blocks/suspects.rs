@@ -102,7 +102,7 @@ impl Reader {
         suspect
             .rebuild(async |number| combiner.stripe(number).await)
             .await?;
-        tracing::info!(hash = %suspect.hash, "rebuilt a damaged payload from the good parts of all its copies and shards");
+        tracing::info!(hash = %suspect.hash, "rebuilt a damaged block from the good parts of all its copies and shards");
         Ok(())
     }
 }

@@ -39,7 +39,7 @@ const BRIEF: [&str; 14] = [
     "live_members",
     "blobs",
     "conflicts",
-    "payload_bytes",
+    "block_bytes",
     "wanted",
     "epoch.history",
     "epoch.role",

@@ -32,7 +32,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 /// For how many seconds a request is valid. That is also how far the clocks may differ.
 const VALIDITY: u64 = 900;
 /// The pauses between the attempts at a request, in milliseconds. They outlast the election of a
-/// coordinator.
+/// leader.
 const PAUSES: [u64; 5] = [100, 500, 2000, 4000, 8000];
 /// The least rate of a body, in bytes a second.
 const LEAST_RATE: u64 = 8 << 10;

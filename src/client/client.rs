@@ -40,7 +40,7 @@ use super::error::Error;
 /// How long connecting may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the headers of a response may take. A node may ask other nodes first, or wait for a
-/// payload that is on its way.
+/// block that is on its way.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a body may stall: twice as long as a node allows.
 pub const IDLE: Duration = Duration::from_secs(60);
@@ -55,7 +55,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(200);
 /// The longest wait that a node may ask for with `Retry-After`.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of attempts at a change while the node is unavailable. They outlast the
-/// election of a new coordinator.
+/// election of a new leader.
 const CHANGE_ATTEMPTS: usize = 4;
 
 /// An access key of any kind.

@@ -179,7 +179,7 @@ pub struct NodeConfig {
     pub client_timeout: ClientTimeout,
     /// Disk space kept free.
     pub reserve: Reserve,
-    /// Most bytes of payloads; if `None`, only the disk limits them.
+    /// Most bytes of blocks; if `None`, only the disk limits them.
     pub space: Option<u64>,
     /// The disks that take the large files from the data folder.
     pub disks: Vec<gossip_cdn_store::DiskSetting>,
@@ -226,9 +226,9 @@ impl NodeConfig {
             .unwrap_or_default();
         let closed = flags.closed || file.closed;
         let remote_tier = flags
-            .payloads
+            .remote_tier
             .as_deref()
-            .or(file.payloads.as_deref())
+            .or(file.remote_tier.as_deref())
             .map(RemoteTierConfig::new)
             .transpose()?;
         let key = root_key::find(&flags.key_variables, &file, remote_tier.is_some())?;
@@ -706,7 +706,7 @@ fn warnings(
             .filter(|_| !has_key)
             .map(|names| {
                 format!(
-                    "with --payloads, the node takes no root key from {names}; to set one, use \
+                    "with --remote-tier, the node takes no root key from {names}; to set one, use \
                      GOSSIP_CDN_ROOT_KEY and GOSSIP_CDN_ROOT_SECRET"
                 )
             }),

@@ -12,7 +12,7 @@ use futures_util::future::LocalBoxFuture;
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_schema::status::JobState;
 use gossip_cdn_service::admin::disks::release_inherited_files;
-use gossip_cdn_service::jobs::{JobStates, expire_covered_payloads};
+use gossip_cdn_service::jobs::{JobStates, expire_covered_blocks};
 use gossip_cdn_store::{Scrub, Scrubber, Store, Trimmer};
 
 use crate::config::NodeConfig;
@@ -99,15 +99,15 @@ pub(crate) fn spawn_store_jobs(
         dropping.watch_dropped(move || timekeeper.reached_time())
     });
     let watched = store.clone();
-    jobs.spawn("payload-files", move || watched.watch_disks());
+    jobs.spawn("block-files", move || watched.watch_disks());
     let inheriting = store.clone();
     let driver = driver.clone();
     jobs.spawn("inherited-files", move || {
         release_inherited_files(inheriting, driver)
     });
     let expiring = store.clone();
-    jobs.spawn("overwritten-payloads", move || {
-        expire_covered_payloads(expiring)
+    jobs.spawn("overwritten-blocks", move || {
+        expire_covered_blocks(expiring)
     });
     Ok(scrub)
 }

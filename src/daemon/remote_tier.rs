@@ -1,5 +1,5 @@
-//! Connects the node's local store to the external object store (the remote tier) that `--payloads`
-//! specifies.
+//! Connects the node's local store to the external object store (the remote tier) that
+//! `--remote-tier` specifies.
 
 #[cfg(feature = "object-store")]
 mod client;
@@ -13,7 +13,7 @@ use crate::jobs::Jobs;
 /// Attaches the remote tier, and runs its calls and its offloader as jobs.
 #[cfg_attr(
     not(feature = "object-store"),
-    expect(unused_variables, reason = "this build refuses --payloads")
+    expect(unused_variables, reason = "this build refuses --remote-tier")
 )]
 pub(super) async fn attach(
     config: Option<&RemoteTierConfig>,
@@ -34,7 +34,7 @@ pub(super) async fn attach(
             } else {
                 ""
             };
-            StartError::Config(format!("--payloads: {fault}{hint}"))
+            StartError::Config(format!("--remote-tier: {fault}{hint}"))
         };
         let (remote_tier, calls) = client::BucketTier::new(config)
             .map_err(|error| refused(RemoteTierError::Failed(error.to_string())))?;
@@ -49,7 +49,7 @@ pub(super) async fn attach(
     if store.usage().remote.is_some() {
         return Err(StartError::Config(
             "this node's blobs are kept in an external object store: specify its URL with \
-             --payloads"
+             --remote-tier"
                 .into(),
         ));
     }

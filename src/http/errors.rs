@@ -3,7 +3,7 @@
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_schema::headers::entity_tag;
-use gossip_cdn_schema::links::is_payload;
+use gossip_cdn_schema::links::is_content_path;
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_service::{Error, ErrorKind};
@@ -91,7 +91,7 @@ pub(crate) fn shared(error: Error) -> HttpError {
 /// The response for an error before the route runs. Scripts of other origins may read it if the
 /// path names a payload.
 pub(crate) fn of_request(request: &HttpRequest, error: Error) -> HttpError {
-    if is_payload(request.path()) {
+    if is_content_path(request.path()) {
         shared(error)
     } else {
         error.into()

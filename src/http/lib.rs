@@ -47,7 +47,7 @@ use gossip_cdn_platform::stream::Stream;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_runtime::gossip::{self, Strangers};
 use gossip_cdn_runtime::relays::Relay;
-use gossip_cdn_schema::links::{blob_in, is_payload};
+use gossip_cdn_schema::links::{blob_in, is_content_path};
 use gossip_cdn_server::body::{Body, GivenUp};
 use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::preconditions::preconditions_of;
@@ -336,7 +336,7 @@ pub async fn admit(
         .await
         .and_then(|()| body::content_md5::guard(&mut request));
     let mut answer = match examined {
-        Ok(()) if is_payload(request.path()) || request.extensions().contains::<KeyPath>() => {
+        Ok(()) if is_content_path(request.path()) || request.extensions().contains::<KeyPath>() => {
             next.call(request).await?
         }
         Ok(()) => request::head_as_get(request, next).await?,

@@ -8,7 +8,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpMessage as _, HttpRequest};
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::keys::split;
-use gossip_cdn_schema::links::{blob_in, is_payload};
+use gossip_cdn_schema::links::{blob_in, is_content_path};
 use gossip_cdn_schema::site::traffic::Subject;
 use gossip_cdn_server::request::metrics::{self, RequestKind};
 use gossip_cdn_server::request::note;
@@ -58,7 +58,7 @@ fn kind_of(request: &HttpRequest) -> RequestKind {
 /// Whether a request reads, writes or deletes a file or a folder.
 pub(crate) fn is_for_file(request: &HttpRequest) -> bool {
     let path = request.match_info().as_str();
-    let names_file = is_payload(path) || split(path).is_some();
+    let names_file = is_content_path(path) || split(path).is_some();
     match *request.method() {
         Method::GET | Method::HEAD | Method::DELETE | Method::OPTIONS => names_file,
         Method::PUT => names_file || path.rfind('/') == Some(0),

@@ -146,7 +146,7 @@ fn head(status: &Status, live: u64) -> String {
     let Status {
         id,
         cluster,
-        payload_bytes,
+        block_bytes,
         live_members,
         wanted,
         ..
@@ -155,7 +155,7 @@ fn head(status: &Status, live: u64) -> String {
         |name: &str, value: &dyn Display| format!("<div><dt>{name}</dt><dd>{value}</dd></div>");
     let figures = [
         figure("Files", &live),
-        figure("Data on this node", &Rounded(*payload_bytes)),
+        figure("Data on this node", &Rounded(*block_bytes)),
         figure("Waiting to be fetched", wanted),
         figure("Live members", live_members),
     ];

@@ -2,7 +2,7 @@
 //!
 //! Changes of the settings are ordered. They can still be concurrent, after two logs have met or
 //! among the nodes of a guest. [`BucketSettings::of`] then decides, for the
-//! coordinator and the APIs alike:
+//! leader and the APIs alike:
 //!
 //! 1. A bucket whose winner is a tombstone has no settings, whatever other versions say.
 //! 2. Otherwise the stricter value of each setting applies.

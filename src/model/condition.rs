@@ -1,7 +1,7 @@
 //! Describes a write: the change to a blob, its preconditions such as `If-Match`, and the one
 //! function that judges it.
 //!
-//! Preconditions are data, so that they can travel to the coordinator, which judges ordered writes.
+//! Preconditions are data, so that they can travel to the leader, which judges ordered writes.
 
 use std::fmt;
 use std::sync::Arc;
@@ -116,7 +116,7 @@ pub enum Precondition {
     /// The bucket of that name has no objects.
     BucketIsEmpty(String),
     /// The blob's bucket has this incarnation, so it is not a later one of the same name. The
-    /// coordinator checks this in strong buckets, and answers [`Rejection::NoBucket`].
+    /// leader checks this in strong buckets, and answers [`Rejection::NoBucket`].
     Incarnation(Incarnation),
     /// The winner has this stamp.
     Unchanged(Stamp),
@@ -435,7 +435,7 @@ mod tests {
         };
         Content::Payload(Payload {
             kind: object.into(),
-            ..payload(1).payload().unwrap().clone()
+            ..block(1).payload().unwrap().clone()
         })
     }
 
@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_exists_although_it_has_no_payload() {
+    fn a_bucket_exists_although_it_has_no_block() {
         let bucket =
             Content::Bucket(BucketSettings::new("app", Incarnation(1), Default::default()).into());
         let live = over(&Record::default(), bucket.clone());
@@ -534,7 +534,7 @@ mod tests {
             1,
             Content::Payload(Payload {
                 kind,
-                ..payload(1).payload().unwrap().clone()
+                ..block(1).payload().unwrap().clone()
             }),
         );
         let tombstone = write(&Record::default(), node(2), 2, Content::Tombstone);
@@ -607,7 +607,7 @@ mod tests {
             });
             Content::Payload(Payload {
                 kind,
-                ..payload(1).payload().unwrap().clone()
+                ..block(1).payload().unwrap().clone()
             })
         };
         let repeats = |(held, new)| {

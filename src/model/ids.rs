@@ -1,4 +1,4 @@
-//! Identifier types for nodes, blobs and payloads (file contents). Version ids are in
+//! Identifier types for nodes, blobs and blocks (file contents). Version ids are in
 //! [`crate::version`].
 //!
 //! Every id has one canonical text form, so that two nodes never store the same thing under
@@ -145,12 +145,12 @@ macro_rules! digest {
 }
 
 digest! {
-    /// The BLAKE3 hash of a payload: its name.
+    /// The BLAKE3 hash of a block: its name.
     ContentHash, "a BLAKE3 hash of 64 lower-case hexadecimal digits"
 }
 
 digest! {
-    /// The SHA-256 digest of a payload, which clients can check (RFC 9530).
+    /// The SHA-256 digest of a block, which clients can check (RFC 9530).
     Sha256Digest, "a SHA-256 digest of 64 lower-case hexadecimal digits"
 }
 

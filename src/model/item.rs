@@ -148,7 +148,7 @@ pub(crate) fn hash_version(hasher: &mut blake3::Hasher, version: &Version) {
         shares_second,
         archive,
         heir,
-        coordinator,
+        leader,
         signature,
         more,
     } = version;
@@ -185,7 +185,7 @@ pub(crate) fn hash_version(hasher: &mut blake3::Hasher, version: &Version) {
     }
     hash_field(hasher, archive.as_ref().map(json::to_bytes));
     hash_field(hasher, heir.as_ref().map(json::to_bytes));
-    hash_field(hasher, coordinator.map(|node| node.0));
+    hash_field(hasher, leader.map(|node| node.0));
     hash_field(hasher, signature.as_ref().map(|signature| signature.0));
     hash_field(hasher, (!more.is_empty()).then(|| json::to_bytes(more)));
     // Most versions have no list. Their hashes leave the field out, which saves time for small

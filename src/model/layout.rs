@@ -1,4 +1,4 @@
-//! The layout: the cluster map from which every node computes where payloads (file contents) are
+//! The layout: the cluster map from which every node computes where blocks (file contents) are
 //! stored. It consists of the network's settings, such as the replication factor, and each node's
 //! offer, which states its capacity and its zone (failure domain).
 //!
@@ -29,7 +29,7 @@ use crate::text_serde;
 /// Longest name of a zone, in bytes.
 pub const MAX_ZONE: usize = 64;
 
-/// How many nodes keep each payload.
+/// How many nodes keep each block.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CopyCount {
     /// So many.
@@ -84,7 +84,7 @@ pub struct NetworkSettings {
     /// 0 at the founding. A change takes the milliseconds since 1970, or the next number if that is
     /// greater.
     pub serial: u64,
-    /// How many nodes keep each payload.
+    /// How many nodes keep each block.
     pub copies: CopyCount,
     /// After so many seconds other nodes take over from one that is dead or has left.
     pub away: u32,
@@ -111,7 +111,7 @@ pub struct Offer {
     pub serial: u64,
     /// Another node found it away for too long. The node refutes that with its next offer.
     pub away: bool,
-    /// Bytes for payloads.
+    /// Bytes for blocks.
     pub space: u64,
     /// It can keep at least so many more bytes: 0 or a power of two, so that the offer rarely
     /// changes.
@@ -123,12 +123,12 @@ pub struct Offer {
 }
 
 impl Offer {
-    /// Whether the node keeps payloads at all.
+    /// Whether the node keeps blocks at all.
     pub fn gives(&self) -> bool {
         self.space > 0 && !self.draining
     }
 
-    /// Whether the node has room for a payload of that size.
+    /// Whether the node has room for a block of that size.
     pub fn fits(&self, size: u64) -> bool {
         self.room >= size.max(1)
     }
@@ -229,12 +229,12 @@ pub struct PlacementStatus {
     pub settings: NetworkSettings,
     /// The nodes that have made an offer and are not away for too long.
     pub candidates: Vec<Candidate>,
-    /// Payloads that concern this node and have too few copies on live nodes, as far as the repair
+    /// Blocks that concern this node and have too few copies on live nodes, as far as the repair
     /// queue lists them.
     pub short: usize,
-    /// Payloads in the repair queue: it will fetch them, hand them off or count them again.
+    /// Blocks in the repair queue: it will fetch them, hand them off or count them again.
     pub open: usize,
-    /// Whether it is going through all payloads, or is about to.
+    /// Whether it is going through all blocks, or is about to.
     pub is_sweeping: bool,
 }
 
@@ -250,7 +250,7 @@ impl PlacementStatus {
     }
 }
 
-/// How well one payload is kept.
+/// How well one block is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Redundancy {
     /// Its copies. Shards count as the copies that would survive as many losses.
@@ -279,12 +279,12 @@ pub enum SuspectCause {
     Mismatch,
 }
 
-/// On how many nodes some payloads are kept.
+/// On how many nodes some blocks are kept.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CopyCounts {
-    /// The copies of each payload at this node and at those that have answered, in the order of the
+    /// The copies of each block at this node and at those that have answered, in the order of the
     /// question.
-    pub payloads: Vec<Redundancy>,
+    pub blocks: Vec<Redundancy>,
     /// Whether every member that is not forgotten has answered, so that there are no other copies.
     pub is_complete: bool,
 }

@@ -49,8 +49,8 @@ bugs! {
     LostUpdate = "core-lost-update",
     /// A version of this node's own leaves before the disk has it.
     LeavesEarly = "leaves-early",
-    /// A node sends an ack for a version whose payload it does not have yet.
-    AckWithoutPayload = "ack-without-payload",
+    /// A node sends an ack for a version whose block it does not have yet.
+    AckWithoutBlock = "ack-without-block",
     /// When a record is replaced, the sketch keeps the old item.
     SketchNotUpdated = "sketch-not-updated",
     /// A node takes two sets for equal if they have the same number of items.
@@ -77,13 +77,13 @@ bugs! {
     UnsealedEpoch = "unsealed-epoch",
     /// Acknowledgements of one epoch count for a majority of another.
     OldEpochCounted = "old-epoch-counted",
-    /// A coordinator goes on in a new epoch without a Start.
+    /// A leader goes on in a new epoch without a Start.
     StartSkipped = "start-skipped",
     /// A node applies a Commit to whatever batch it accepted for the slot, under any ballot.
     CommitOfAnyBatch = "commit-of-any-batch",
     /// A message that stands in the order is proposed again, and delivered again.
     DeliveredTwice = "delivered-twice",
-    /// A coordinator takes one vote for a batch as the votes of a majority.
+    /// A leader takes one vote for a batch as the votes of a majority.
     VoteTakenForMajority = "vote-taken-for-majority",
     /// A node that starts again reuses names that it may have sent and forgotten.
     NameGivenTwice = "name-given-twice",
@@ -95,7 +95,7 @@ bugs! {
     StaleAnswerCounted = "stale-answer-counted",
     /// A node says "here" of cache.
     CacheCounted = "cache-counted",
-    /// A node says "here" although other records name the payload on its disk.
+    /// A node says "here" although other records name the block on its disk.
     NamesUnchecked = "names-unchecked",
     /// A node relies on a piece of its own that it has marked.
     OwnMarkedPiece = "own-marked-piece",
@@ -121,7 +121,7 @@ bugs! {
     ReaderBelieved = "reader-believed",
     /// The ack of each node of a guest counts.
     GuestCountedTwice = "guest-counted-twice",
-    /// A node asks for a payload only with the sizes that it remembers.
+    /// A node asks for a block only with the sizes that it remembers.
     FirstSizeKept = "first-size-kept",
     /// Stamps decide between an ordered write and a concurrent plain one.
     LogOutranked = "log-outranked",
@@ -133,17 +133,17 @@ bugs! {
     PinByTimer = "pin-by-timer",
     /// A node says that it holds a pin before its disk has it.
     PinNotDurable = "pin-not-durable",
-    /// The coordinator judges requests of any period.
+    /// The leader judges requests of any period.
     NoExpiry = "no-expiry",
     /// Each attempt of a request is judged again.
     NoNames = "no-names",
-    /// The coordinator judges a request without the earlier outcomes of the same slot.
+    /// The leader judges a request without the earlier outcomes of the same slot.
     BatchUnseen = "batch-unseen",
-    /// The coordinator rejects a request because of a plain write that is not durable.
+    /// The leader rejects a request because of a plain write that is not durable.
     RejectedEarly = "rejected-early",
-    /// The stamp of an ordered write depends on the coordinator's time alone.
+    /// The stamp of an ordered write depends on the leader's time alone.
     StampOfClock = "stamp-of-clock",
-    /// The coordinator refuses its own clients' requests without a slot.
+    /// The leader refuses its own clients' requests without a slot.
     RefusalUnlogged = "refusal-unlogged",
     /// A voter merges the versions of a batch that it has only accepted.
     MergeAtAccept = "merge-at-accept",
@@ -185,7 +185,7 @@ bugs! {
     GuidBypassesMode = "guid-bypasses-mode",
     /// A node says that it serves a record before its store has it.
     VisibleEarly = "visible-early",
-    /// A client can write any payload under the GUID of a key.
+    /// A client can write any block under the GUID of a key.
     KeyUnchecked = "key-unchecked",
     /// An import looks only at the record of its key, and not at the archived record of its
     /// version.
@@ -202,24 +202,24 @@ bugs! {
     VersionNotArchived = "version-not-archived",
     /// A store releases the bytes of a replaced version before it has the archived record.
     ArchiveNotAwaited = "archive-not-awaited",
-    /// A node collects a payload that has lost its claim, even if its records are not those of one
+    /// A node collects a block that has lost its claim, even if its records are not those of one
     /// slot.
     CollectedUnsettled = "collected-unsettled",
-    /// The same for a payload that has lost its pin.
+    /// The same for a block that has lost its pin.
     UnpinnedUnsettled = "unpinned-unsettled",
-    /// The same for a payload whose record changes twice in one commit.
+    /// The same for a block whose record changes twice in one commit.
     FirstRemovalMissed = "first-removal-missed",
     /// A node stays settled although gossip brings it an ordered version.
     StaysSettled = "stays-settled",
-    /// A node calls payloads garbage without passing a barrier first.
+    /// A node calls blocks garbage without passing a barrier first.
     GarbageWithoutBarrier = "garbage-without-barrier",
     /// A copy succeeds although its source is no longer live.
     SourceUnchecked = "source-unchecked",
     /// A recovery keeps an accepted version only if its bytes are pinned.
     CopyNotRecovered = "copy-not-recovered",
-    /// The coordinator checks only the first block of a write that takes blocks over.
+    /// The leader checks only the first block of a write that takes blocks over.
     FirstBlockChecked = "first-block-checked",
-    /// The coordinator completes an upload that was aborted.
+    /// The leader completes an upload that was aborted.
     AbortedCompleted = "aborted-completed",
     /// The slot of a completion does not close its upload.
     UploadLeftOpen = "upload-left-open",
@@ -233,7 +233,7 @@ bugs! {
     LoserSuperseded = "loser-superseded",
     /// The locks of a loser do not count.
     LoserLockDropped = "loser-lock-dropped",
-    /// The coordinator ignores retentions and legal holds.
+    /// The leader ignores retentions and legal holds.
     LockIgnored = "lock-ignored",
     /// The latest clock among the voters gives the network's time.
     LatestClockTrusted = "latest-clock-trusted",

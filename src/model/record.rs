@@ -248,7 +248,7 @@ pub fn version_size(version: &Version) -> usize {
     let optional = [
         (version.shares_second, 24),
         (version.archive.is_some(), 96),
-        (version.coordinator.is_some(), 56),
+        (version.leader.is_some(), 56),
         (version.signature.is_some(), 104),
     ];
     let optional: usize = optional

@@ -94,7 +94,7 @@ pub struct Version {
     pub heir: Option<Box<Heir>>,
     /// The node that has made and signed it, if the write was ordered in a closed network.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub coordinator: Option<NodeId>,
+    pub leader: Option<NodeId>,
     /// In a closed network, the signature of the GUID and all other fields.
     #[serde(default, skip_serializing_if = "is_default")]
     pub signature: Option<Box<Signature>>,
@@ -156,7 +156,7 @@ impl Version {
             shares_second: false,
             archive: None,
             heir: None,
-            coordinator: None,
+            leader: None,
             signature: None,
             more,
         }

@@ -19,7 +19,7 @@ pub struct OwnCall(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct PersistId(pub u64);
 
-/// A transfer of payloads from one holder, numbered by the core.
+/// A transfer of blocks from one holder, numbered by the core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransferId(pub u64);
 

@@ -58,7 +58,7 @@ pub enum Input {
     Joined(OwnCall, Result<Introduction, CallError>),
     /// A persist is durable, or has failed.
     Persisted(PersistId, Result<(), StoreError>),
-    /// A transfer ended: for each payload, whether it is here durably now.
+    /// A transfer ended: for each block, whether it is here durably now.
     Fetched(TransferId, Vec<(ContentHash, Result<(), FetchError>)>),
     /// Of the copies that were read for a handoff, these are whole.
     Inspected(Inquirer, Vec<ContentHash>),
@@ -79,7 +79,7 @@ pub enum Output {
     Reply(ClientCall, Reply),
     /// Make this durable; report with [`Input::Persisted`].
     Persist(Persist),
-    /// Fetch payloads from a holder, verify them, make them durable; report with
+    /// Fetch blocks from a holder, verify them, make them durable; report with
     /// [`Input::Fetched`].
     Fetch(Fetch),
     /// Get a shard by a [`crate::placement::recipe::Recipe`]; report with [`Input::Fetched`], under
@@ -204,14 +204,14 @@ pub struct RecordChange {
     pub state: StateHash,
 }
 
-/// Payloads to fetch from one holder.
+/// Blocks to fetch from one holder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetch {
     /// Its number.
     pub transfer: TransferId,
     /// The holder.
     pub from: Target,
-    /// What to fetch: one payload of any size, or several small ones.
+    /// What to fetch: one block of any size, or several small ones.
     pub wants: Vec<Missing>,
     /// Those of them that become cache, because only readers want them.
     pub cache: Vec<ContentHash>,
@@ -247,7 +247,7 @@ pub enum Inquirer {
     Own(u64),
 }
 
-/// Why a fetch of a payload failed.
+/// Why a fetch of a block failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FetchError {
     /// The holder does not have it.
@@ -261,7 +261,7 @@ pub enum FetchError {
     /// The bytes ended early. This is misbehaviour, though a holder that is killed midway looks the
     /// same.
     ShortBody,
-    /// This node could not store the payload.
+    /// This node could not store the block.
     Local,
 }
 
@@ -271,7 +271,7 @@ pub enum Counting {
     /// It waits for every member that was asked.
     #[default]
     All,
-    /// It asks only the nodes that could hold a pin, and ends as soon as every payload has two
+    /// It asks only the nodes that could hold a pin, and ends as soon as every block has two
     /// copies.
     UntilSecondCopy,
 }
@@ -297,11 +297,11 @@ pub enum Command {
     /// Wait until this version, which is durable here, is durable on a second node too, if a live
     /// node would keep it.
     Replicate(Ack),
-    /// Fetch this payload now, because a reader waits for it.
+    /// Fetch this block now, because a reader waits for it.
     Want(Missing),
-    /// List the nodes that hold the winner's payload durably.
+    /// List the nodes that hold the winner's block durably.
     Holders(BlobId),
-    /// Count the kept copies of at most [`crate::wire::MAX_COUNTED`] payloads.
+    /// Count the kept copies of at most [`crate::wire::MAX_COUNTED`] blocks.
     Count(Vec<Missing>, Counting),
     /// Change the settings of the network, or drain this node.
     Layout(LayoutChange),
@@ -407,9 +407,9 @@ pub enum Reply {
     /// To [`Command::Replicate`]: on how many nodes the version is known to be durable; `None` if a
     /// live node would keep it, but none has confirmed a copy in time.
     Replicated(Option<usize>),
-    /// To [`Command::Want`]: the payload is here durably, or no holder could be reached.
+    /// To [`Command::Want`]: the block is here durably, or no holder could be reached.
     Want(Result<(), NoHolder>),
-    /// To [`Command::Holders`]; `None` if the blob has no payload.
+    /// To [`Command::Holders`]; `None` if the blob has no block.
     Holders(Option<Holders>),
     /// To [`Command::Count`]; `None` if the node stops.
     Count(Option<CopyCounts>),
@@ -435,7 +435,7 @@ pub enum Reply {
     Left,
 }
 
-/// No holder of a payload could be reached for now; the search goes on.
+/// No holder of a block could be reached for now; the search goes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NoHolder;
 
@@ -465,7 +465,7 @@ pub enum ForgetError {
     Store(StoreError),
 }
 
-/// The holders of a payload.
+/// The holders of a block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Holders {
     /// The winner.
@@ -489,9 +489,9 @@ pub struct Status {
     pub incarnation: u64,
     /// Root of the record set; the count includes tombstones.
     pub root: Root,
-    /// Bytes of all payloads here.
-    pub payload_bytes: u64,
-    /// Missing payloads that this node has queued; the store may name more.
+    /// Bytes of all blocks here.
+    pub block_bytes: u64,
+    /// Missing blocks that this node has queued; the store may name more.
     pub wanted: usize,
     /// Live members that have answered this node, and this node itself.
     pub live_members: usize,
@@ -544,7 +544,7 @@ pub struct LogStatus {
     /// The voters.
     pub epoch: Epoch,
     /// The node whose ballot this node follows.
-    pub coordinator: Option<NodeId>,
+    pub leader: Option<NodeId>,
     /// The last slot decided here.
     pub slot: u64,
     /// Messages delivered here.
@@ -570,7 +570,7 @@ pub struct LogStatus {
     pub period: u64,
     /// About how many bytes of the log of writes this node keeps.
     pub tail_bytes: u64,
-    /// How many payloads this node keeps for writes that are not decided.
+    /// How many blocks this node keeps for writes that are not decided.
     pub pins: usize,
     /// The transaction under way.
     pub transaction: Transaction,
@@ -594,9 +594,9 @@ pub struct MemberView {
 pub enum Misbehaviour {
     /// A message that breaks a rule.
     Malformed,
-    /// Payload bytes that do not match their hash.
+    /// Block bytes that do not match their hash.
     WrongBytes,
-    /// Payload bytes that ended early.
+    /// Block bytes that ended early.
     ShortBody,
     /// A message of another cluster or protocol version.
     Foreign,
@@ -637,7 +637,7 @@ pub enum Event {
     RelaysChanged(Vec<NodeId>),
     /// This node has become unreachable, or is no longer unreachable.
     Reachability(Reachability),
-    /// No holder could provide the payload so far.
+    /// No holder could provide the block so far.
     NoHolder(ContentHash),
     /// The node at that address refuses to exchange members, for that reason.
     NotTaken(String, String),

@@ -12,7 +12,7 @@
 //!   peer's request -----\      +------------+    /----> Answer     to the peer
 //!   peer's answer ------->---->|    Node    |---+-----> Call       another node
 //!   persisted ----------/      +------------+    \----> Persist    records, members, incarnation
-//!   fetched -----------/             |            \---> Fetch      payloads from a holder
+//!   fetched -----------/             |            \---> Fetch      blocks from a holder
 //!   tick --------------             reads          \--> Event      for logs and metrics
 //!                                    v
 //!                              trait Store (redb, or the simulator's map)
@@ -31,8 +31,8 @@
 //!    from the store.
 //! 4. If another node uses this node's key, the core stops ([`Output::IdentityTaken`]) and the
 //!    runtime builds a new core with a new key.
-//! 5. Payloads (the contents of files) never pass through the core. The core only says which
-//!    payload to fetch from which node.
+//! 5. Blocks (the contents of files) never pass through the core. The core only says which
+//!    block to fetch from which node.
 //!
 //! # The layers
 //!
@@ -42,7 +42,7 @@
 //! |---|---|
 //! | [`node`] | dispatches inputs and connects the state machines |
 //! | [`writes`] | strong consistency: ordered writes, their pins, and read barriers |
-//! | [`placement`] | replication of payloads: transfers, acks, repair, handoff, quotas |
+//! | [`placement`] | replication of blocks: transfers, acks, repair, handoff, quotas |
 //! | [`sync`] | anti-entropy for records: rumors, set reconciliation, snapshots, catch-up, read-after-write |
 //! | [`membership`] | the SWIM failure detector with Lifeguard, LAN heartbeats, duplicate keys, the network's time |
 //! | [`io`], [`wire`], [`store`] | the contract with the runtime and with other nodes |

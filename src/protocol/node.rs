@@ -2,7 +2,7 @@
 //! point.
 //!
 //! [`Node::handle`] dispatches an input to the state machine that it concerns, and then does the
-//! work that has become due: calls, payload transfers, push gossip (rumors) and write
+//! work that has become due: calls, block transfers, push gossip (rumors) and write
 //! acknowledgements (acks). The crate documentation describes the contract with the runtime.
 //!
 //! A crash must not make a node forget something that it has told others. These rules say what the
@@ -11,7 +11,7 @@
 //! 1. A version that this node has written is sent (in rumors, reconciliation or replies) only
 //!    after [`Input::Persisted`] reports that the version is durable.
 //! 2. The node announces a new incarnation number only after the number is durable.
-//! 3. The node sends an ack only when both the record and its payload are durable.
+//! 3. The node sends an ack only when both the record and its block are durable.
 //! 4. Data from other nodes may be forwarded immediately.
 //! 5. The node's ordered messages are sent while the disk is still writing them. If a crash loses
 //!    these messages, their ids are not reused.
@@ -665,7 +665,7 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Ends the core. Clients that wait for the disk, a payload or copies get an answer.
+    /// Ends the core. Clients that wait for the disk, a block or copies get an answer.
     fn end(&mut self, error: StoreError, last_output: Output, out: &mut Outbox) {
         let is_key_taken = matches!(last_output, Output::IdentityTaken(_));
         self.log_clients.stop(&error, is_key_taken, out);
@@ -704,7 +704,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Stops all fetches, probes and pushes. Clients that wait for copies get the number reached;
-    /// clients that wait for a payload learn that there is no holder.
+    /// clients that wait for a block learn that there is no holder.
     fn end_waits(&mut self, out: &mut Outbox) {
         self.end_vouches(Instant(u64::MAX), out);
         self.stop_writes(&WriteError::Unavailable(Unavailable::Stopping), out);
@@ -805,7 +805,7 @@ impl<S: Store> Node<S> {
     }
 }
 
-/// Tells the clients that waited for a payload that no holder could be reached.
+/// Tells the clients that waited for a block that no holder could be reached.
 fn reply_no_holder(waiters: Vec<ClientCall>, out: &mut Outbox) {
     out.extend(
         waiters

@@ -1,25 +1,25 @@
-//! Replica placement: decides which nodes store each payload (file content), and maintains the
+//! Replica placement: decides which nodes store each block (file content), and maintains the
 //! replication factor.
 //!
-//! Each block of a file is a payload of its own, with keepers of its own.
+//! Each block of a file is a block of its own, with replicas of its own.
 //!
-//! Every node stores all metadata records, but the bytes of a payload are stored only by its
-//! **keepers**. The replication factor (the `copies` setting) says how many keepers there are, and
-//! [rendezvous hashing](crate::model::layout::rendezvous) selects them. With an erasure code, the
-//! keepers of a large block have a **shard** each instead (`coding`). A **piece** is a whole copy
-//! or a shard.
+//! Every node stores all metadata records, but the bytes of a block are stored only by its
+//! **replicas**. The replication factor (the `copies` setting) says how many replicas there are,
+//! and [rendezvous hashing](crate::model::layout::rendezvous) selects them. With an erasure code,
+//! the replicas of a large block have a **shard** each instead (`coding`). A **piece** is a whole
+//! copy or a shard.
 //!
 //! `Placement` is the state machine that repairs missing copies, hands off surplus ones, tracks the
 //! capacity of nodes and enforces quotas. Beside it, [`transfer`] schedules downloads from peers
 //! and [`acks`] counts the copies of a write.
 //!
 //! 1. The layout consists of the replication settings and each node's capacity. Nodes with the same
-//!    layout compute the same keepers. Nodes whose layouts differ may move more data than
+//!    layout compute the same replicas. Nodes whose layouts differ may move more data than
 //!    necessary, but lose none: a node gives up a replica only in a handoff, after enough other
 //!    nodes have confirmed their replicas.
-//! 2. If every node has to store every payload, for example because there are no more nodes than
+//! 2. If every node has to store every block, for example because there are no more nodes than
 //!    `copies`, `Placement::copies` is `None`. No repair is needed then: each node simply fetches
-//!    every payload that it lacks.
+//!    every block that it lacks.
 
 pub mod acks;
 mod coding;
@@ -64,7 +64,8 @@ use crate::store::{Missing, Store};
 use crate::sync::records::Records;
 use crate::wire::{Ack, Answer, Request};
 
-/// So many nodes behind the keepers are likely holders too: they were keepers before others joined.
+/// So many nodes behind the replicas are likely holders too: they were replicas before others
+/// joined.
 const FORMER: usize = 2;
 
 /// What [`Placement`] borrows from its node for one step.
@@ -113,7 +114,7 @@ struct Pending {
     arranged: Option<ClientCall>,
     /// The persist hands off copies, so their marks end with it.
     unmarks: bool,
-    /// The payloads whose keeping it changes. A repair round meanwhile has seen their old state, so
+    /// The blocks whose keeping it changes. A repair round meanwhile has seen their old state, so
     /// they get another.
     changed: Vec<ContentHash>,
 }
@@ -149,20 +150,20 @@ impl PlacementPurpose {
     }
 
     /// Whether a timeout says that the peer may be down. A layout spreads news about members, so
-    /// its failures would feed on each other, and a keeper may still be reading a large payload.
+    /// its failures would feed on each other, and a replica may still be reading a large block.
     pub(crate) fn detects_failures(self) -> bool {
         matches!(self, Self::ReplicaCount(_))
     }
 }
 
-/// The state machine that keeps the right payloads on this node.
+/// The state machine that keeps the right blocks on this node.
 #[derive(Debug, Default)]
 pub(crate) struct Placement {
     config: PlacementConfig,
     layout: Layout,
     /// The fingerprint of the layout.
     fingerprint: Option<u32>,
-    /// How many nodes keep a payload; `None` if this node keeps everything.
+    /// How many nodes keep a block; `None` if this node keeps everything.
     copies: Option<usize>,
     /// The code of the settings from which the candidates were derived.
     code: Option<Code>,
@@ -173,7 +174,7 @@ pub(crate) struct Placement {
     overdrawn: BTreeSet<OwnerId>,
     /// Since when this node has missed each candidate that is not live.
     absent: BTreeMap<NodeId, Instant>,
-    /// Only other nodes can repair a payload, for example because this one has no room. Its next
+    /// Only other nodes can repair a block, for example because this one has no room. Its next
     /// offer makes them look.
     needs_relief: bool,
     /// Whether the store had shards at the last look. They need repair rounds even if this node
@@ -228,12 +229,12 @@ impl Placement {
         .min()
     }
 
-    /// Whether changes of payloads need repair rounds.
+    /// Whether changes of blocks need repair rounds.
     fn needs_repair(&self) -> bool {
         self.copies.is_some() || self.has_shards
     }
 
-    /// How many nodes keep a payload; `None` if this node keeps everything.
+    /// How many nodes keep a block; `None` if this node keeps everything.
     pub(crate) fn copies(&self) -> Option<usize> {
         self.copies
     }
@@ -269,7 +270,7 @@ impl Placement {
         }
     }
 
-    /// The other live nodes at which placement may have put a payload, the likeliest first; `None`
+    /// The other live nodes at which placement may have put a block, the likeliest first; `None`
     /// if this node is to keep everything.
     pub(crate) fn likely_holders(
         &self,
@@ -279,8 +280,8 @@ impl Placement {
     ) -> Option<Vec<NodeId>> {
         let copies = self.copies?;
         let ranking = Ranking::new(hash, &self.candidates);
-        let mut holders = self.possible_keepers(&ranking, copies, size);
-        let former = ranking.keepers(FORMER, |candidate| !holders.contains(&candidate.id));
+        let mut holders = self.possible_replicas(&ranking, copies, size);
+        let former = ranking.replicas(FORMER, |candidate| !holders.contains(&candidate.id));
         holders.extend(
             self.candidates
                 .iter()
@@ -292,33 +293,33 @@ impl Placement {
         Some(holders)
     }
 
-    /// The nodes that may have to keep a piece of a payload, whether it is coded or not.
-    fn possible_keepers(&self, ranking: &Ranking<'_>, copies: usize, size: u64) -> Vec<NodeId> {
-        let mut keepers = ranking.possible_keepers(copies, size);
+    /// The nodes that may have to keep a piece of a block, whether it is coded or not.
+    fn possible_replicas(&self, ranking: &Ranking<'_>, copies: usize, size: u64) -> Vec<NodeId> {
+        let mut replicas = ranking.possible_replicas(copies, size);
         for id in self
             .code_for_size(size)
             .into_iter()
-            .flat_map(|code| self.possible_keepers_with(code, ranking, size))
+            .flat_map(|code| self.possible_replicas_with(code, ranking, size))
         {
-            if !keepers.contains(&id) {
-                keepers.push(id);
+            if !replicas.contains(&id) {
+                replicas.push(id);
             }
         }
-        keepers
+        replicas
     }
 
-    /// Whether this node has to keep a payload that no full node keeps already. If one does, a
+    /// Whether this node has to keep a block that no full node keeps already. If one does, a
     /// repair round ends the extra copy.
-    pub(crate) fn is_keeper(&self, me: NodeId, hash: ContentHash, size: u64) -> bool {
+    pub(crate) fn is_replica(&self, me: NodeId, hash: ContentHash, size: u64) -> bool {
         let is_able = |candidate: &Candidate| candidate.offer.fits(size);
         self.copies.is_none_or(|copies| {
             Ranking::new(hash, &self.candidates)
-                .keepers(copies, is_able)
+                .replicas(copies, is_able)
                 .contains(&me)
         })
     }
 
-    /// The peers to ask for acks of a version: its keepers, if only the nodes that answer count.
+    /// The peers to ask for acks of a version: its replicas, if only the nodes that answer count.
     /// `None` if any peer will do.
     pub(crate) fn receivers(
         &self,
@@ -332,15 +333,15 @@ impl Placement {
         let Some(Missing { hash, size, .. }) = records.promised_block(ack)? else {
             return Ok(None);
         };
-        Ok(self.other_keepers(members, hash, |candidate| {
+        Ok(self.other_replicas(members, hash, |candidate| {
             candidate.offer.fits(size) && members.is_probed(candidate.id)
         }))
     }
 
-    /// The peers that keep a payload, if only this node and the able peers count. `None` if every
+    /// The peers that keep a block, if only this node and the able peers count. `None` if every
     /// node keeps everything. A write sends its further copies to these peers, so that no copy has
     /// to move afterwards.
-    fn other_keepers(
+    fn other_replicas(
         &self,
         members: &Membership,
         hash: ContentHash,
@@ -348,13 +349,13 @@ impl Placement {
     ) -> Option<Vec<NodeId>> {
         let copies = self.copies?;
         let me = members.me().id;
-        let mut keepers = Ranking::new(hash, &self.candidates)
-            .keepers(copies, |candidate| candidate.id == me || is_able(candidate));
-        keepers.retain(|id| *id != me);
-        Some(keepers)
+        let mut replicas = Ranking::new(hash, &self.candidates)
+            .replicas(copies, |candidate| candidate.id == me || is_able(candidate));
+        replicas.retain(|id| *id != me);
+        Some(replicas)
     }
 
-    /// A peer wants an ack. This node keeps the payload even if it is no keeper, until the keepers
+    /// A peer wants an ack. This node keeps the block even if it is no replica, until the replicas
     /// have it.
     pub(crate) fn keep_for_ack(
         &mut self,
@@ -398,20 +399,20 @@ impl Placement {
         Ok(())
     }
 
-    /// A transfer has brought a payload.
+    /// A transfer has brought a block.
     pub(crate) fn on_fetched(
         &mut self,
         now: Instant,
         records: &Records<impl Store>,
         hash: ContentHash,
     ) {
-        // The settings may have changed while a payload came as cache.
+        // The settings may have changed while a block came as cache.
         if self.needs_repair() || self.fingerprint.is_some() && records.keeps(hash) == Ok(false) {
             self.repair_queue.note(hash, now);
         }
     }
 
-    /// No node could provide a payload. A repair round wants it again if this node still has to
+    /// No node could provide a block. A repair round wants it again if this node still has to
     /// keep it.
     pub(crate) fn on_no_holder(&mut self, now: Instant, hash: ContentHash) {
         self.repair_queue.include(hash, now);
@@ -460,7 +461,7 @@ impl Placement {
         ));
     }
 
-    /// Any persist of the node is on disk. The payloads of its records, `keys`, go in the repair
+    /// Any persist of the node is on disk. The blocks of its records, `keys`, go in the repair
     /// queue.
     pub(crate) fn on_persisted(
         &mut self,

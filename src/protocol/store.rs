@@ -27,7 +27,7 @@ use crate::model::summary::Summary;
 use crate::model::summary::sketch::SketchHasher;
 use crate::model::time::TimeMemory;
 
-/// A payload that a record names and this node does not have.
+/// A block that a record names and this node does not have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Missing {
     /// Its hash.
@@ -106,15 +106,15 @@ pub trait Store {
         true
     }
 
-    /// Whether the payload is here durably.
+    /// Whether the block is here durably.
     fn holds(&self, hash: ContentHash) -> Result<bool, StoreError>;
 
-    /// At most `limit` payloads that committed records name and this node lacks, after `after` in
+    /// At most `limit` blocks that committed records name and this node lacks, after `after` in
     /// the order of hashes.
     fn missing(&self, after: Option<ContentHash>, limit: usize)
     -> Result<Vec<Missing>, StoreError>;
 
-    /// At most `limit` committed records that name a payload, from `from` on.
+    /// At most `limit` committed records that name a block, from `from` on.
     fn claimants(
         &self,
         hash: ContentHash,
@@ -122,7 +122,7 @@ pub trait Store {
         limit: usize,
     ) -> Result<Vec<RecordKey>, StoreError>;
 
-    /// The copy of a payload, if it is here durably.
+    /// The copy of a block, if it is here durably.
     fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreError>;
 
     /// The shards of a block that are here durably.
@@ -133,13 +133,13 @@ pub trait Store {
         Ok(BTreeMap::new())
     }
 
-    /// Whether a payload is the file of a shard. A client may have uploaded the same bytes.
+    /// Whether a block is the file of a shard. A client may have uploaded the same bytes.
     fn is_shard(&self, hash: ContentHash) -> Result<bool, StoreError>;
 
-    /// The committed names of a payload; `None` if no live version names it.
+    /// The committed names of a block; `None` if no live version names it.
     fn names(&self, hash: ContentHash) -> Result<Option<Names>, StoreError>;
 
-    /// At most `limit` payloads that committed records claim, here or not, after `after` in the
+    /// At most `limit` blocks that committed records claim, here or not, after `after` in the
     /// order of hashes.
     fn claimed(
         &self,
@@ -147,31 +147,32 @@ pub trait Store {
         limit: usize,
     ) -> Result<Vec<ContentHash>, StoreError>;
 
-    /// At most `limit` missing payloads whose kept copy or shard was damaged.
+    /// At most `limit` missing blocks whose kept copy or shard was damaged.
     fn damaged(&self, limit: usize) -> Result<Vec<ContentHash>, StoreError>;
 
-    /// At most `limit` payloads whose collection is deferred, after `after` in the order of hashes.
+    /// At most `limit` blocks whose garbage collection is deferred, after `after` in the order of
+    /// hashes.
     fn deferred(
         &self,
         after: Option<ContentHash>,
         limit: usize,
     ) -> Result<Vec<ContentHash>, StoreError>;
 
-    /// Whether the store waits for a payload: its copy was damaged, a part of it has come, or the
+    /// Whether the store waits for a block: its copy was damaged, a part of it has come, or the
     /// bytes of a covered version stay until it comes.
     fn awaits(&self, hash: ContentHash) -> Result<bool, StoreError>;
 
     /// Bytes of the live versions whose GUIDs name a guest.
     fn published(&self, guest: OwnerId) -> u64;
 
-    /// The space for payloads.
+    /// The space for blocks.
     fn space(&self) -> Space;
 
     /// The layout that was persisted last.
     fn layout(&self) -> Result<Layout, StoreError>;
 
-    /// Bytes of all payloads here.
-    fn payload_bytes(&self) -> Result<u64, StoreError>;
+    /// Bytes of all blocks here.
+    fn block_bytes(&self) -> Result<u64, StoreError>;
 
     /// Whether the disk still has its reserve free after writing so many records. If not, the node
     /// accepts only deletions from others.

@@ -26,6 +26,7 @@
 //! Every list has a maximum length, and every number must lie within the [`Horizon`]. The receiver
 //! rejects a message that exceeds these limits as malformed.
 
+mod blocks;
 mod calls;
 mod compatibility;
 mod grants;
@@ -33,7 +34,6 @@ mod heartbeat;
 mod json;
 mod members;
 mod packed;
-mod payloads;
 mod placement;
 mod records;
 mod shards;
@@ -42,6 +42,7 @@ mod writes;
 
 use std::time::Duration;
 
+pub use blocks::{Ack, Acks, BlockRequest, BlocksRequest, Holds, HoldsAnswer};
 pub use calls::{Answer, Kind, Request};
 pub use compatibility::{Incompatible, VERSION, check_version};
 pub use grants::Grants;
@@ -50,7 +51,6 @@ pub use json::{Decode, Encode};
 pub use members::{
     Introduction, JOIN_PERIOD, Join, MemberList, MembersRequest, Probe, Probed, Program,
 };
-pub use payloads::{Ack, Acks, Holds, HoldsAnswer, PayloadRequest, PayloadsRequest};
 pub use placement::{HandoffRequest, Keeps, MAX_COUNTED, MAX_REPORTED_SHARDS};
 pub use records::{
     CellsAnswer, CellsRequest, Compared, Completeness, Digest, ItemsAnswer, ItemsRequest,

@@ -1,14 +1,14 @@
 //! Strong consistency: linearizable writes and reads on top of the Paxos log (proposal 0036).
 //!
 //! ```text
-//!  requester         second node          coordinator            every node
+//!  requester         second node          leader            every node
 //!  pin the bytes ──> fetch and pin ──┐
 //!  submit the request <──────────────┘──> judge, propose ──────> merge the version, end the pins
 //!  answer the client <───────────────────────────────────────────┘
 //! ```
 //!
 //! The **requester** is the node that has the client. Only metadata goes through the log: the
-//! coordinator (the Paxos leader) judges each request by its own records, and logs the finished
+//! leader (the Paxos leader) judges each request by its own records, and logs the finished
 //! version. Other nodes only merge it.
 //!
 //! | module | responsibility |
@@ -16,11 +16,11 @@
 //! | [`consistency`] | which blobs are in strong buckets |
 //! | `requester` | takes a client's write through its stages |
 //! | `pins` | keeps the bytes on two disks until the write is decided |
-//! | `queue` | holds the requests, and forwards them to the coordinator |
+//! | `queue` | holds the requests, and forwards them to the leader |
 //! | `judge` | turns requests into the outcomes of one slot |
 //! | `floor` | raises the floor, below which tombstones are collected |
 //! | `barrier` | makes a read wait for all writes that were acknowledged before it |
-//! | `collection` | keeps bytes that a version which is not here yet may have taken over |
+//! | `gc` | keeps bytes that a version which is not here yet may have taken over |
 //!
 //! 1. A write is acknowledged only when a majority has its version, and two disks have its bytes.
 //! 2. A request takes effect at most once, however often it is repeated.
@@ -28,9 +28,9 @@
 //!    [`crate::io::WriteError::Undecided`].
 
 mod barrier;
-mod collection;
 pub mod consistency;
 mod floor;
+mod gc;
 mod judge;
 mod pins;
 mod queue;
@@ -43,8 +43,8 @@ use std::time::Duration;
 use rand::rngs::ChaCha8Rng;
 
 use self::barrier::Barriers;
-use self::collection::{Collection, Transition};
 use self::floor::NextFloor;
+use self::gc::{GarbageCollector, Transition};
 use self::pins::Pins;
 use self::queue::Queue;
 use self::requester::Requester;
@@ -76,7 +76,7 @@ pub(crate) struct Writes {
     pins: Pins,
     queue: Queue,
     barriers: Barriers,
-    collection: Collection,
+    gc: GarbageCollector,
     floor: NextFloor,
     /// Since when and until when an open slot waits for more writes.
     lingering: Option<(Instant, Instant)>,
@@ -109,7 +109,7 @@ pub(crate) enum Effect {
     Answer(PeerCall, Answer),
     /// Fetch decided slots from that node.
     FetchSlots(NodeId),
-    /// End the deferrals of these payloads, and report the persist with [`Writes::on_collecting`].
+    /// End the deferrals of these blocks, and report the persist with [`Writes::on_collecting`].
     Collect(Vec<ContentHash>),
     /// A client's write is durable here. Answer when it has so many copies, or after the timeout.
     Written(ClientCall, Written, usize, Duration),
@@ -208,13 +208,13 @@ pub(crate) fn may_write(member: &Member, blob: BlobId) -> bool {
 impl Writes {
     /// Begins with the pins that the disk has.
     pub(crate) fn new(pins: Vec<Pin>, me: NodeId, now: Instant) -> Self {
-        let (requester, queue, barriers, collection, floor) = Default::default();
+        let (requester, queue, barriers, gc, floor) = Default::default();
         Self {
             requester,
             pins: Pins::new(pins, me, now),
             queue,
             barriers,
-            collection,
+            gc,
             floor,
             lingering: None,
             full_voters: BTreeSet::new(),
@@ -227,7 +227,7 @@ impl Writes {
             self.pins.deadline(),
             self.queue.deadline(),
             self.barriers.deadline(),
-            self.collection.deadline(),
+            self.gc.deadline(),
         ]
         .into_iter()
         .flatten()
@@ -246,7 +246,7 @@ impl Writes {
         self.requester
             .advance(cx, &mut self.pins, &mut self.queue)?;
         self.barriers.advance(cx, &mut self.queue);
-        if self.collection.advance(cx, &self.barriers)? {
+        if self.gc.advance(cx, &self.barriers)? {
             self.barriers.on_own_read(cx, &mut self.queue);
         }
         self.floor.advance(cx, &mut self.queue)?;
@@ -341,7 +341,7 @@ impl Writes {
                 );
             }
             WritePurpose::Garbage => {
-                self.collection.on_answer(
+                self.gc.on_answer(
                     cx,
                     if let Some(Answer::Garbage(garbage)) = answer {
                         Some(garbage)
@@ -367,7 +367,7 @@ impl Writes {
         self.queue = Queue::default();
         self.requester.on_joined(now);
         self.barriers.begin_again();
-        self.collection.on_joined(&self.barriers);
+        self.gc.on_joined(&self.barriers);
     }
 
     /// Answers everybody who waits. A client whose write cannot have taken effect gets that error.
@@ -376,7 +376,7 @@ impl Writes {
         self.requester.stop(error, out);
         self.barriers.stop(out);
         self.pins.stop(out);
-        self.collection.stop(out);
+        self.gc.stop(out);
     }
 }
 
@@ -424,7 +424,7 @@ impl Writes {
     }
 }
 
-/// Requests on their way to the coordinator.
+/// Requests on their way to the leader.
 impl Writes {
     pub(crate) fn on_submission(
         &mut self,
@@ -487,7 +487,7 @@ impl Writes {
 
     pub(crate) fn on_persisted(&mut self, persist: PersistId) {
         self.pins.on_persisted(persist);
-        self.collection.on_persisted(persist);
+        self.gc.on_persisted(persist);
     }
 
     pub(crate) fn pin_count(&self) -> usize {
@@ -499,7 +499,7 @@ impl Writes {
     }
 }
 
-/// The collection of payloads.
+/// The garbage collection of blocks.
 impl Writes {
     /// A record changes by gossip or by a plain write. Call this before
     /// [`Self::on_record_changed`].
@@ -508,7 +508,7 @@ impl Writes {
         records: &Records<impl Store>,
         transition: Transition<'_>,
     ) {
-        self.collection
+        self.gc
             .on_change_outside_log(records, &self.barriers, transition);
     }
 
@@ -519,8 +519,8 @@ impl Writes {
         transition: Transition<'_>,
         persist: &mut Persist,
     ) {
-        if !self.collection.is_settled(log, &self.barriers) {
-            self.collection.defer_removed(transition, persist);
+        if !self.gc.is_settled(log, &self.barriers) {
+            self.gc.defer_removed(transition, persist);
         }
     }
 
@@ -532,15 +532,15 @@ impl Writes {
         pin: (BlobId, ContentHash),
         persist: &mut Persist,
     ) -> Result<(), StoreError> {
-        if self.collection.is_settled(log, &self.barriers) {
+        if self.gc.is_settled(log, &self.barriers) {
             Ok(())
         } else {
-            self.collection.defer_unpinned(records, pin, persist)
+            self.gc.defer_unpinned(records, pin, persist)
         }
     }
 
     pub(crate) fn on_collecting(&mut self, persist: PersistId) {
-        self.collection.on_saving(persist);
+        self.gc.on_saving(persist);
     }
 
     pub(crate) fn on_garbage(
@@ -550,7 +550,6 @@ impl Writes {
         call: PeerCall,
         asked: Garbage,
     ) {
-        self.collection
-            .on_question(cx, &self.barriers, (from, call), asked);
+        self.gc.on_question(cx, &self.barriers, (from, call), asked);
     }
 }

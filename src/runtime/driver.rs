@@ -14,7 +14,7 @@
 //!    calls get an error, and the disk writes that the old core had queued are dropped. The new
 //!    core refuses to publish an upload whose bytes were stored before the failure, because these
 //!    bytes may have been lost.
-//! 6. Payload transfers run on another thread ([`crate::peers::Transfers`]), so that bulk data
+//! 6. Block transfers run on another thread ([`crate::peers::Transfers`]), so that bulk data
 //!    never delays the response to a probe of the failure detector.
 //! 7. After each input, the driver publishes what handles read without a message, and only then
 //!    sends the replies. So a client that has revoked a key finds the revocation in
@@ -41,7 +41,7 @@ use futures_util::{FutureExt, StreamExt};
 use gossip_cdn_platform::clock::{self, Clock};
 use gossip_cdn_protocol::wire::{Program, Request};
 use gossip_cdn_protocol::{Input, Node, StoreError};
-use gossip_cdn_store::{PayloadReader, Room, Store};
+use gossip_cdn_store::{BlockReader, Room, Store};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 
@@ -268,9 +268,9 @@ impl Driver {
         match task {
             Task::Call(call, target, mut request) => {
                 if let Request::Pin(pins) = &mut request.body {
-                    pins.enclose(|hash| match self.store.payload(hash).ok()?? {
-                        PayloadReader::Inline(bytes) => Some(bytes.into()),
-                        PayloadReader::File(_) => None,
+                    pins.enclose(|hash| match self.store.block(hash).ok()?? {
+                        BlockReader::Inline(bytes) => Some(bytes.into()),
+                        BlockReader::File(_) => None,
                     });
                 }
                 let note_exchange = changes.on_call(target.id, &request.body);

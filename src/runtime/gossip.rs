@@ -8,7 +8,7 @@
 //! 2. A message that is malformed, is for another cluster or has an incompatible version changes
 //!    nothing. It is counted as misbehavior of its sender.
 //! 3. Request bodies share a memory budget, which is enforced while they arrive (see `bodies`).
-//! 4. Payload bytes go from the store to the network without passing through the protocol core. A
+//! 4. Block bytes go from the store to the network without passing through the protocol core. A
 //!    thread of the blocking pool reads them, at most `PIECES` chunks ahead of the receiver
 //!    (backpressure). A receiver that falls below the minimum rate ([`Pace`]) is disconnected,
 //!    which frees the thread and the buffers for other transfers.
@@ -40,7 +40,7 @@ use gossip_cdn_protocol::calls::Target;
 use gossip_cdn_protocol::io::{Misbehaviour, Refusal};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES};
 use gossip_cdn_protocol::wire::{
-    Encode, Envelope, EnvelopeHead, Kind, PayloadRequest, PayloadsRequest, check_version,
+    BlockRequest, BlocksRequest, Encode, Envelope, EnvelopeHead, Kind, check_version,
 };
 use gossip_cdn_protocol::{BlobId, ContentHash, NetworkId, NodeId, Store as _};
 use gossip_cdn_schema::headers::essence;
@@ -49,7 +49,7 @@ use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request::metrics::RequestKind;
 use gossip_cdn_server::request::{identify, note};
 use gossip_cdn_server::tasks::Tasks;
-use gossip_cdn_store::{PayloadReader, Store};
+use gossip_cdn_store::{BlockReader, Store};
 use handshakes::Handshakes;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -63,7 +63,7 @@ use crate::greeting::ROUTE as GREETING;
 use crate::owner_calls::{OwnerCall, version_in};
 use crate::peers::{MAX_ANNOUNCED, ONLY_SHARDS, Pace, frame_head};
 
-/// How much of an encoded payload goes to the network at once.
+/// How much of an encoded block goes to the network at once.
 const PIECE: usize = 256 << 10;
 /// Most pieces that wait between the disk and a slow reader.
 const PIECES: usize = 4;
@@ -75,7 +75,7 @@ const MAX_SENDING: usize = 32 * PIECES;
 
 /// What the peer routes need.
 pub struct PeerContext {
-    /// The payloads.
+    /// The blocks.
     store: Store,
     /// The core.
     driver: Handle,
@@ -213,8 +213,8 @@ pub fn configure(config: &mut ServiceConfig, context: Data<PeerContext>) {
     // With a scope, other requests pass all these routes by one comparison.
     let mut scope = web::scope("/gossip").guard(actix_web::guard::Post());
     scope = scope
-        .route("/payload", web::post().to(on_payload))
-        .route("/payloads", web::post().to(on_payloads));
+        .route("/block", web::post().to(on_block))
+        .route("/blocks", web::post().to(on_blocks));
     scope = scope
         .route("/surviving", web::post().to(on_surviving))
         .route("/echo", web::post().to(on_echo));
@@ -248,8 +248,8 @@ pub fn routes() -> Vec<(String, Vec<Method>)> {
 /// The paths of the peer routes below `/gossip/`.
 pub fn route_names() -> impl Iterator<Item = &'static str> {
     Kind::ALL.iter().map(|kind| kind.name()).chain([
-        "payload",
-        "payloads",
+        "block",
+        "blocks",
         "surviving",
         "inventory",
         "stripes",
@@ -416,7 +416,7 @@ async fn on_call(
     }
 }
 
-/// Reads a request for payloads, and takes a permit for each piece that an answer of `length` bytes
+/// Reads a request for blocks, and takes a permit for each piece that an answer of `length` bytes
 /// can buffer.
 async fn ask<T: DeserializeOwned>(
     request: &HttpRequest,
@@ -446,7 +446,7 @@ async fn ask<T: DeserializeOwned>(
     let permit = Arc::clone(sending)
         .try_acquire_many_owned(pieces)
         .map_err(|_| {
-            errors::busy("this node has reached its limit of concurrent payload transfers")
+            errors::busy("this node has reached its limit of concurrent block transfers")
         })?;
     Ok((envelope.body, permit))
 }
@@ -502,18 +502,18 @@ async fn on_echo(
     Ok(HttpResponse::Ok().json(text))
 }
 
-async fn on_payloads(
+async fn on_blocks(
     request: HttpRequest,
     body: Payload,
     context: Data<PeerContext>,
 ) -> Result<HttpResponse, Problem> {
-    let (PayloadsRequest { hashes }, _permit) =
+    let (BlocksRequest { hashes }, _permit) =
         ask(&request, body, &context, |_| MAX_BATCH_BYTES).await?;
     if hashes.len() > MAX_BATCH {
         return Err(malformed(
             request.head(),
             &context,
-            &format!("the request asks for more than {MAX_BATCH} payloads"),
+            &format!("the request asks for more than {MAX_BATCH} blocks"),
         ));
     }
     let mut pieces = Vec::with_capacity(2 * hashes.len());
@@ -522,14 +522,14 @@ async fn on_payloads(
         context.store.on_peer_request(hash);
         let found = match context
             .store
-            .payload(hash)
+            .block(hash)
             .map_err(|fault| errors::unable(&fault))?
         {
-            Some(PayloadReader::Inline(bytes)) => Some(bytes),
+            Some(BlockReader::Inline(bytes)) => Some(bytes),
             // It is not small, so a correct node does not ask for it here.
-            Some(PayloadReader::File(_)) | None => None,
+            Some(BlockReader::File(_)) | None => None,
         };
-        // The reader limits the answer's size. Payloads beyond the limit are marked as absent, and
+        // The reader limits the answer's size. Blocks beyond the limit are marked as absent, and
         // the reader asks again.
         let found = found.filter(|bytes| total + bytes.len() as u64 <= MAX_BATCH_BYTES);
         total += found.as_ref().map_or(0, |bytes| bytes.len() as u64);
@@ -542,13 +542,13 @@ async fn on_payloads(
         .streaming(body))
 }
 
-async fn on_payload(
+async fn on_block(
     request: HttpRequest,
     body: Payload,
     context: Data<PeerContext>,
 ) -> Result<HttpResponse, Problem> {
-    let length = |asked: &PayloadRequest| asked.end.saturating_sub(asked.offset);
-    let (PayloadRequest { hash, offset, end }, permit) =
+    let length = |asked: &BlockRequest| asked.end.saturating_sub(asked.offset);
+    let (BlockRequest { hash, offset, end }, permit) =
         ask(&request, body, &context, length).await?;
     context.store.on_peer_request(hash);
     let Some(encoder) = context
@@ -561,7 +561,7 @@ async fn on_payload(
             .shards(hash)
             .map_err(|fault| errors::unable(&fault))?;
         return if shards.is_empty() {
-            Err(errors::no_payload(hash))
+            Err(errors::no_block(hash))
         } else {
             Ok(HttpResponse::new(ONLY_SHARDS))
         };
@@ -639,7 +639,7 @@ fn body_of(passed: mpsc::Receiver<Passed>) -> impl Stream<Item = io::Result<Byte
             None => Some((
                 Err(io::Error::new(
                     io::ErrorKind::TimedOut,
-                    "the peer is receiving the payload too slowly",
+                    "the peer is receiving the block too slowly",
                 )),
                 None,
             )),

@@ -1,11 +1,11 @@
 //! The client side of the peer API. It handles outgoing traffic to other nodes: protocol messages,
-//! payload transfers, and heartbeats on the local network ([`lan`]).
+//! block transfers, and heartbeats on the local network ([`lan`]).
 //!
-//! 1. Payload transfers have their own thread, so that bulk data never delays the response to a
+//! 1. Block transfers have their own thread, so that bulk data never delays the response to a
 //!    probe of the failure detector.
 //! 2. Every wait has a timeout: for the connection, for the response, and for each chunk of a body.
 //! 3. Nothing from a peer is trusted: bodies are limited in size, the core validates JSON, and
-//!    payload bytes are verified against their hash.
+//!    block bytes are verified against their hash.
 //! 4. A peer counts as alive only if the peer itself responds. A response from a proxy, or from
 //!    another server at the peer's address, does not count.
 //! 5. Nodes connect over mutual TLS with their own keys (`connector`). A bootstrap node is called
@@ -23,7 +23,7 @@ mod connector;
 mod greeter;
 pub mod lan;
 pub mod names;
-mod remote_payload;
+mod remote_block;
 mod remote_reader;
 pub mod reports;
 mod shard_fetch;
@@ -64,7 +64,7 @@ pub use self::combiner::Combiner;
 pub(crate) use self::connector::Dialer;
 use self::connector::{AnotherNode, url};
 pub use self::greeter::Greeter;
-pub use self::remote_payload::RemotePayload;
+pub use self::remote_block::RemoteBlock;
 pub use self::remote_reader::RemoteReader;
 pub use self::transfers::{Pace, TransferWorker, Transfers, frame_head};
 use crate::owner_calls::OwnerCall;
@@ -308,7 +308,7 @@ impl Peers {
     }
 }
 
-/// The status with which a node says that it has only shards of a payload.
+/// The status with which a node says that it has only shards of a block.
 pub(crate) const ONLY_SHARDS: StatusCode = StatusCode::NO_CONTENT;
 
 /// Posts a message and returns the body of a 200. See [`send`] for the time limit.

@@ -104,7 +104,7 @@ impl RelayRequest {
 
 /// Prepares a socket that sends requests to a hidden node. It fails soon if they are not
 /// acknowledged, because some calls would wait half a minute for their answer. The other direction
-/// carries payloads, whose reader may pause for longer.
+/// carries blocks, whose reader may pause for longer.
 fn towards_target(tcp: TcpStream) -> io::Result<TcpStream> {
     #[cfg(target_os = "linux")]
     sockopt::set_tcp_user_timeout(&tcp, UNACKNOWLEDGED_MILLIS)?;

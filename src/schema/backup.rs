@@ -1,7 +1,7 @@
 //! The format of a backup: the stream that a node sends, and the folder in which the command line
 //! stores it.
 //!
-//! A backup consists of *pieces*, which are named by their hashes, and a manifest. Each payload is
+//! A backup consists of *pieces*, which are named by their hashes, and a manifest. Each block is
 //! a piece, and so is the dump of the node's database.
 //!
 //! ```text
@@ -58,9 +58,9 @@ pub struct Manifest {
     pub database: ContentHash,
     /// The number of blobs, objects and bucket settings.
     pub files: u64,
-    /// The number of payloads that were not asked for, because only other nodes have them.
+    /// The number of blocks that were not asked for, because only other nodes have them.
     pub skipped: u64,
-    /// The number of payloads that could not be read.
+    /// The number of blocks that could not be read.
     pub unreadable: u64,
     /// The file that tells which shared links belong to the admin key and the root key.
     pub link_aliases: String,

@@ -39,7 +39,7 @@ pub enum EventData {
         /// The id of the node that received the request.
         to: String,
         /// The purpose of the request: `exchange` (check whether the nodes' records differ),
-        /// `records` (find the differences), `rumor` (push an update), `payload`, `members`,
+        /// `records` (find the differences), `rumor` (push an update), `block`, `members`,
         /// `probe` or `messages`.
         kind: &'static str,
     },

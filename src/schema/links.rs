@@ -48,7 +48,7 @@ pub fn blob_in(path: &str) -> Result<Option<BlobId>, NameError> {
 }
 
 /// Whether a path is that of a payload, with or without a name.
-pub fn is_payload(path: &str) -> bool {
+pub fn is_content_path(path: &str) -> bool {
     let Some(rest) = path.strip_prefix("/blobs/") else {
         return false;
     };
@@ -71,7 +71,11 @@ mod tests {
             (end(None), end(Some("versions"))),
             (String::new(), String::new())
         );
-        assert!(is_payload("/blobs/x") && is_payload("/blobs/x/a.txt"));
-        assert!(!is_payload("/blobs/x/") && !is_payload("/blobs/x/qr") && !is_payload("/blobs"));
+        assert!(is_content_path("/blobs/x") && is_content_path("/blobs/x/a.txt"));
+        assert!(
+            !is_content_path("/blobs/x/")
+                && !is_content_path("/blobs/x/qr")
+                && !is_content_path("/blobs")
+        );
     }
 }

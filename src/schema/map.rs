@@ -72,8 +72,8 @@ pub struct Report {
     /// The number of blob records, including those of deleted blobs.
     pub records: Option<u64>,
     /// The total size of the blob content that the member stores, in bytes.
-    pub payload_bytes: Option<u64>,
-    /// The number of payloads (blob contents) that the member still needs to fetch.
+    pub block_bytes: Option<u64>,
+    /// The number of blocks (blob contents) that the member still needs to fetch.
     pub wanted: Option<u64>,
     /// The number of messages that the member has delivered.
     pub messages: Option<u64>,

@@ -3,11 +3,11 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The replication settings and storage usage, as seen by this node. A payload is the content of a
+/// The replication settings and storage usage, as seen by this node. A block is the content of a
 /// blob.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct PlacementResponse {
-    /// The replication factor: the number of nodes that store each payload, or `all`.
+    /// The replication factor: the number of nodes that store each block, or `all`.
     pub copies: String,
     /// How long a node may be offline, in seconds, before its data is replicated to other nodes.
     pub away: u32,
@@ -23,7 +23,7 @@ pub struct PlacementResponse {
     pub usable_space: Option<u64>,
     /// This node's storage capacity, in bytes.
     pub space: u64,
-    /// The number of payloads that this node stores as replicas, excluding its cache.
+    /// The number of blocks that this node stores as replicas, excluding its cache.
     pub kept: u64,
     /// How many of those are shards.
     pub shards: u64,
@@ -36,16 +36,16 @@ pub struct PlacementResponse {
     pub unfinished_uploads: usize,
     /// The size of all unfinished multipart uploads in the network, in bytes.
     pub unfinished_bytes: u64,
-    /// During a drain: the number of payloads that were found damaged on this node, and that no
+    /// During a drain: the number of blocks that were found damaged on this node, and that no
     /// live node has.
     pub damaged: usize,
-    /// The number of under-replicated payloads that this node stores or should store. At most
+    /// The number of under-replicated blocks that this node stores or should store. At most
     /// 16,384 are counted.
     pub short: usize,
-    /// The number of payloads in the repair queue, waiting for a transfer or a replica check. At
+    /// The number of blocks in the repair queue, waiting for a transfer or a replica check. At
     /// most 16,384 are counted.
     pub open: usize,
-    /// Whether this node is still scanning its payloads. If so, `short` and `open` may increase.
+    /// Whether this node is still scanning its blocks. If so, `short` and `open` may increase.
     pub sweeping: bool,
     /// Whether this node is being drained, which moves its data to other nodes.
     pub draining: bool,
@@ -60,7 +60,7 @@ pub struct PlacementResponse {
 /// A node's usage of its external object store.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct ObjectStoreResponse {
-    /// The total size of the payloads in the object store, in bytes.
+    /// The total size of the blocks in the object store, in bytes.
     pub bytes: u64,
     /// The bytes in the object store that are also cached on the local disk.
     pub cached_bytes: u64,

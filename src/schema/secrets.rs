@@ -63,7 +63,7 @@ pub const SECRETS: [NodeSecret; 9] = [
         remedy: Some("revoke them at the authority, and replace the files of --tls-key"),
     },
     NodeSecret {
-        name: "the credentials of its remote tier (--payloads)",
+        name: "the credentials of its remote tier (--remote-tier)",
         files: &[],
         remedy: Some("replace them at that object store"),
     },

@@ -72,13 +72,13 @@ pub struct StatusResponse {
     pub dropped: u64,
     /// The number of blobs with concurrent versions, including deleted blobs.
     pub conflicts: u64,
-    /// The number of payloads (blob contents) stored on this node.
-    pub payloads: u64,
-    /// The total size of the payloads stored on this node, in bytes.
-    pub payload_bytes: u64,
+    /// The number of blocks (blob contents) stored on this node.
+    pub blocks: u64,
+    /// The total size of the blocks stored on this node, in bytes.
+    pub block_bytes: u64,
     /// A fingerprint of the node's records. Nodes with the same records have the same fingerprint.
     pub root: String,
-    /// The number of payloads that this node still needs to fetch.
+    /// The number of blocks that this node still needs to fetch.
     pub wanted: usize,
     /// The number of live members that have responded to this node, plus the node itself.
     pub live_members: usize,
@@ -102,7 +102,7 @@ pub struct StatusResponse {
     pub history: HistoryResponse,
     /// Protocol counters since the node started.
     pub counters: BTreeMap<String, u64>,
-    /// Counters for payload transfers from other nodes since the node started.
+    /// Counters for block transfers from other nodes since the node started.
     pub transfers: BTreeMap<String, u64>,
     /// What this node knows of the network's time, and of the members' clocks.
     #[serde(default)]
@@ -210,13 +210,13 @@ impl RefusalReason {
 /// role is in the state `Connected` while it is idle.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct TransactionResponse {
-    /// The overall state: the first of `coordinator`, `participant`, `asker` and `sender` that is
+    /// The overall state: the first of `leader`, `participant`, `asker` and `sender` that is
     /// not `Connected`.
     pub state: String,
     /// When the node entered the overall state (RFC 3339).
     pub since: String,
-    /// The node's state as the coordinator (Paxos proposer).
-    pub coordinator: String,
+    /// The node's state as the leader (Paxos proposer).
+    pub leader: String,
     /// The node's state as a participant (Paxos acceptor).
     pub participant: String,
     /// The node's state as a receiver of messages that it missed.
@@ -236,8 +236,8 @@ pub struct EpochResponse {
     pub history: Option<String>,
     /// The ids of the voting nodes.
     pub voters: Vec<String>,
-    /// The id of the node that this node regards as the coordinator (Paxos leader).
-    pub coordinator: Option<String>,
+    /// The id of the node that this node regards as the leader (Paxos leader).
+    pub leader: Option<String>,
     /// This node's role: `voter`, `learner` (receives messages but does not vote) or `none`.
     pub role: String,
 }
@@ -271,7 +271,7 @@ pub struct HistoryResponse {
     pub period: u64,
     /// The approximate size of the recent writes that this node keeps in its log, in bytes.
     pub tail_bytes: u64,
-    /// The number of payloads that this node keeps for writes that are not decided yet.
+    /// The number of blocks that this node keeps for writes that are not decided yet.
     pub pins: usize,
     /// The ids of other message histories, used by nodes that were in contact with this node in the
     /// last two minutes.
@@ -294,7 +294,7 @@ pub struct ForkResponse {
     /// it did not vote.
     pub ballot: Option<u64>,
     /// The id of the node that led that ballot.
-    pub coordinator: Option<String>,
+    pub leader: Option<String>,
 }
 
 /// Free space on the disk that contains the data folder.
@@ -309,19 +309,19 @@ pub struct Disk {
     pub headroom: u64,
 }
 
-/// Counts of corrupted data. A payload that does not match its hash is treated as missing and is
+/// Counts of corrupted data. A block that does not match its hash is treated as missing and is
 /// fetched again.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Damage {
-    /// The number of damaged payloads that have not been replaced yet.
+    /// The number of damaged blocks that have not been replaced yet.
     pub missing: u64,
     /// The number of copies and shards that are kept, but do not count: they have failed a read or
     /// a check, or their disk is offline.
     #[serde(default)]
     pub suspect: u64,
-    /// The number of damaged payloads found since the node started.
+    /// The number of damaged blocks found since the node started.
     pub found: u64,
-    /// The number of damaged payloads replaced with an intact copy since the node started.
+    /// The number of damaged blocks replaced with an intact copy since the node started.
     pub replaced: u64,
     /// The number of damaged blob records found at startup. They are restored from other nodes.
     pub records: u64,
@@ -391,11 +391,11 @@ pub struct Misbehaved {
 pub struct ScrubResponse {
     /// Whether a scrub is running.
     pub running: bool,
-    /// The number of payloads checked.
-    pub payloads: u64,
+    /// The number of blocks checked.
+    pub blocks: u64,
     /// The number of bytes checked.
     pub bytes: u64,
-    /// The number of damaged payloads found.
+    /// The number of damaged blocks found.
     pub bad: u64,
     /// The number of damaged blob records found. They are repaired when the node restarts.
     pub records_bad: u64,

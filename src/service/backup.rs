@@ -1,8 +1,8 @@
 //! Sends a backup of this node to a client, as the frames of [`gossip_cdn_schema::backup`].
 //!
 //! 1. The backup shows one moment, which follows a read barrier if a majority answers.
-//! 2. A payload that the client has already is not sent.
-//! 3. A payload that this node lacks is passed on from another node, without being stored here.
+//! 2. A block that the client has already is not sent.
+//! 3. A block that this node lacks is passed on from another node, without being stored here.
 //!    Those come before the node's own files, because only the latter are protected from an
 //!    overwrite.
 //! 4. A node sends one backup at a time, and buffers only a few frames for it.
@@ -15,10 +15,10 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::{Stream, StreamExt as _, stream};
 use gossip_cdn_protocol::io::Barrier;
 use gossip_cdn_protocol::{Block, ContentHash};
-use gossip_cdn_runtime::peers::{Combiner, RemotePayload};
+use gossip_cdn_runtime::peers::{Combiner, RemoteBlock};
 use gossip_cdn_schema::backup::{Frame, MAX_DATA, MAX_KEPT, Manifest};
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_store::{Needed, PayloadReader, Snapshot};
+use gossip_cdn_store::{BlockReader, Needed, Snapshot};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::spawn_blocking;
 
@@ -37,14 +37,14 @@ pub struct BackupTurn(
 pub struct BackupRequest {
     /// The pieces that the client has.
     pub saved: Vec<ContentHash>,
-    /// Whether to leave out the payloads that only other nodes have.
+    /// Whether to leave out the blocks that only other nodes have.
     pub is_local: bool,
 }
 
-/// Where the bytes of a payload come from.
+/// Where the bytes of a block come from.
 enum Source {
-    Local(PayloadReader),
-    Peers(RemotePayload),
+    Local(BlockReader),
+    Peers(RemoteBlock),
     Combined(Combiner),
 }
 
@@ -100,18 +100,18 @@ impl Service {
     ) -> Result<Manifest, Error> {
         let is_local = request.is_local;
         let (mut manifest, mut rest) = self.send_database(request.saved, frames.clone()).await?;
-        rest.sort_by_key(|payload| payload.is_here);
-        for payload in rest {
-            if is_local && !payload.is_here {
+        rest.sort_by_key(|block| block.is_here);
+        for block in rest {
+            if is_local && !block.is_here {
                 manifest.skipped += 1;
-            } else if !self.send_payload(&payload, frames).await? {
+            } else if !self.send_block(&block, frames).await? {
                 manifest.unreadable += 1;
             }
         }
         Ok(manifest)
     }
 
-    /// Takes a snapshot, and sends all that it reads from the database. Returns the payloads that
+    /// Takes a snapshot, and sends all that it reads from the database. Returns the blocks that
     /// remain to be sent.
     async fn send_database(
         &self,
@@ -129,10 +129,9 @@ impl Service {
             saved.sort_unstable();
             let is_saved = |hash| saved.binary_search(&hash).is_ok();
             let time = rfc3339(driver.now());
-            let (snapshot, payloads) = store.snapshot(owner, is_saved)?;
-            let (kept, new): (Vec<_>, Vec<_>) = payloads
-                .into_iter()
-                .partition(|payload| is_saved(payload.hash));
+            let (snapshot, blocks) = store.snapshot(owner, is_saved)?;
+            let (kept, new): (Vec<_>, Vec<_>) =
+                blocks.into_iter().partition(|block| is_saved(block.hash));
             let manifest = Manifest {
                 format: Snapshot::FORMAT,
                 release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -149,9 +148,7 @@ impl Service {
             };
             for kept in kept.chunks(MAX_KEPT) {
                 frames
-                    .blocking_send(Frame::Keep(
-                        kept.iter().map(|payload| payload.hash).collect(),
-                    ))
+                    .blocking_send(Frame::Keep(kept.iter().map(|block| block.hash).collect()))
                     .map_err(client_gone)?;
             }
             Ok((manifest, send_small(&snapshot, new, &frames)?))
@@ -159,15 +156,15 @@ impl Service {
         spawn_blocking(send).await.map_err(Error::internal)?
     }
 
-    /// Sends a payload from this node's store, from another node, or from suspect pieces. Returns
+    /// Sends a block from this node's store, from another node, or from suspect pieces. Returns
     /// false if none works.
-    async fn send_payload(
+    async fn send_block(
         &self,
         &Needed { hash, size, .. }: &Needed,
         frames: &mpsc::Sender<Frame>,
     ) -> Result<bool, Error> {
         let store = self.store.clone();
-        if let Ok(Some(reader)) = spawn_blocking(move || store.payload(hash))
+        if let Ok(Some(reader)) = spawn_blocking(move || store.block(hash))
             .await
             .map_err(Error::internal)?
             && send_from(hash, reader.size(), Source::Local(reader), frames).await?
@@ -198,27 +195,27 @@ fn send_dump(snapshot: &Snapshot, frames: &mpsc::Sender<Frame>) -> Result<Conten
     Ok(hash)
 }
 
-/// Sends the payloads that the snapshot has in its database, and returns the others. Blocks.
+/// Sends the blocks that the snapshot has in its database, and returns the others. Blocks.
 fn send_small(
     snapshot: &Snapshot,
-    payloads: Vec<Needed>,
+    blocks: Vec<Needed>,
     frames: &mpsc::Sender<Frame>,
 ) -> Result<Vec<Needed>, Error> {
     let mut rest = Vec::new();
-    for payload in payloads {
-        match snapshot.small_payload(payload.hash)? {
+    for block in blocks {
+        match snapshot.small_block(block.hash)? {
             Some(bytes) => {
-                [Frame::Data(bytes), Frame::Piece(payload.hash)]
+                [Frame::Data(bytes), Frame::Piece(block.hash)]
                     .into_iter()
                     .try_for_each(|frame| frames.blocking_send(frame).map_err(client_gone))?;
             }
-            None => rest.push(payload),
+            None => rest.push(block),
         }
     }
     Ok(rest)
 }
 
-/// Sends a payload as a piece. Returns false if it cannot be read to its end.
+/// Sends a block as a piece. Returns false if it cannot be read to its end.
 async fn send_from(
     hash: ContentHash,
     size: u64,
@@ -232,7 +229,7 @@ async fn send_from(
         match source.read(offset, length).await {
             Ok(bytes) => frames.send(Frame::Data(bytes)).await.map_err(client_gone)?,
             Err(error) => {
-                tracing::debug!(%hash, %error, "cannot read a payload for a backup");
+                tracing::debug!(%hash, %error, "cannot read a block for a backup");
                 last = Frame::Discard;
                 break;
             }
@@ -251,9 +248,9 @@ impl Source {
             Self::Local(reader) => reader.clone(),
         };
         let read = move || match reader {
-            // A small payload fits into one frame.
-            PayloadReader::Inline(bytes) => Ok(bytes),
-            PayloadReader::File(file) => file.read(offset, length).map_err(io::Error::other),
+            // A small block fits into one frame.
+            BlockReader::Inline(bytes) => Ok(bytes),
+            BlockReader::File(file) => file.read(offset, length).map_err(io::Error::other),
         };
         spawn_blocking(read).await?
     }

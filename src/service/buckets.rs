@@ -601,7 +601,7 @@ impl Buckets {
             let (change, condition) = match decide(&record)? {
                 Edit::Keep => return Ok(false),
                 Edit::Write(settings) => (Change::Configure(settings.into()), unchanged),
-                // The coordinator may not have heard yet of this node's objects in an eventual
+                // The leader may not have heard yet of this node's objects in an eventual
                 // bucket.
                 Edit::WriteIfEmpty(settings) => self
                     .check_empty(name)

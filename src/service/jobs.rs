@@ -50,8 +50,8 @@ impl Service {
     }
 }
 
-/// Every second, removes the overwritten payloads that readers at other nodes no longer ask for.
-pub async fn expire_covered_payloads(store: Store) {
+/// Every second, removes the overwritten blocks that readers at other nodes no longer ask for.
+pub async fn expire_covered_blocks(store: Store) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         store.expire_covered(tokio::time::Instant::now());

@@ -77,7 +77,7 @@ use self::sites::SiteRecords;
 /// The operations of a node. Each HTTP worker has its own instance; all instances share everything
 /// but `peers` and `reader`.
 pub struct Service {
-    /// The records and payloads of this node.
+    /// The records and blocks of this node.
     store: Store,
     /// The protocol core.
     driver: Handle,

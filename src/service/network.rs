@@ -13,10 +13,10 @@ use gossip_cdn_protocol::{BlobId, MemberState, Node, NodeId, Store as _};
 use gossip_cdn_schema::placement::{CapacityResponse, ObjectStoreResponse, PlacementResponse};
 use gossip_cdn_store::Store;
 
-use crate::shutdown::describe_payload;
+use crate::shutdown::describe_block;
 use crate::{Error, Service};
 
-/// Most damaged payloads whose other copies are counted.
+/// Most damaged blocks whose other copies are counted.
 const MAX_DAMAGED: usize = 4096;
 
 /// The state of the node where a multipart upload into an eventual bucket began.
@@ -161,7 +161,7 @@ impl Service {
         Ok(home.await?)
     }
 
-    /// How many nodes keep each payload; `None` if all do.
+    /// How many nodes keep each block; `None` if all do.
     pub async fn replication_factor(&self) -> Result<Option<usize>, Error> {
         Ok(self
             .driver
@@ -203,17 +203,17 @@ impl Service {
         })
     }
 
-    /// How many payloads were found damaged here, and are kept by no live node.
+    /// How many blocks were found damaged here, and are kept by no live node.
     async fn damaged_without_copy(&self) -> Result<usize, Error> {
-        let mut payloads = Vec::new();
+        let mut blocks = Vec::new();
         for hash in self.store.damaged(MAX_DAMAGED)? {
-            payloads.extend(describe_payload(&self.store, hash)?.map(|(payload, _)| payload));
+            blocks.extend(describe_block(&self.store, hash)?.map(|(block, _)| block));
         }
         Ok(self
             .driver
-            .count(&payloads, Counting::All)
+            .count(&blocks, Counting::All)
             .await?
-            .payloads
+            .blocks
             .iter()
             .filter(|counted| counted.copies == 0)
             .count())
@@ -254,8 +254,8 @@ fn shown(node: &Node<Store>) -> PlacementResponse {
         usable_space: capacity::usable_space(settings, &candidates),
         shards: usage.shards,
         space: store.space().given,
-        kept: usage.payloads.saturating_sub(usage.cached),
-        kept_bytes: usage.payload_bytes.saturating_sub(usage.cached_bytes),
+        kept: usage.blocks.saturating_sub(usage.cached),
+        kept_bytes: usage.block_bytes.saturating_sub(usage.cached_bytes),
         cached_bytes: usage.cached_bytes,
         unfinished_uploads: 0,
         unfinished_bytes: 0,

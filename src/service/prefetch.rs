@@ -5,7 +5,7 @@
 //!    prefetch of another.
 //! 2. Nothing is fetched for a client that may not read the object according to the present
 //!    records.
-//! 3. A prefetch has at most 1 MiB: a small payload for the cache, or a short range that the read
+//! 3. A prefetch has at most 1 MiB: a small block for the cache, or a short range that the read
 //!    would pass on. A file of several blocks has none, and neither has a range of a compressed
 //!    block.
 
@@ -32,7 +32,7 @@ const DELAY: Duration = Duration::from_millis(5);
 /// Bytes that are on their way. Give it to [`crate::read::Found::with`].
 pub struct Prefetch {
     pub(crate) block: Block,
-    /// The range and its reader; `None` if the whole payload goes to the cache.
+    /// The range and its reader; `None` if the whole block goes to the cache.
     range: Option<(
         Range<u64>,
         LocalBoxFuture<'static, io::Result<RemoteReader>>,
@@ -52,7 +52,7 @@ impl Prefetch {
 
 impl Service {
     /// Like [`Self::authorize_fresh`], for a download. `range_of` gives the one range that the
-    /// client asks for, if it does, in a payload of that size.
+    /// client asks for, if it does, in a block of that size.
     pub async fn authorize_download(
         &self,
         principal: &Principal,

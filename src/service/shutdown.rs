@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::balancers::Balancers;
 use self::sole_copies::SoleCopies;
-pub(crate) use self::sole_copies::describe_payload;
+pub(crate) use self::sole_copies::describe_block;
 use crate::blobs::{Blobs, RecentUploads};
 use crate::pools::Pools;
 

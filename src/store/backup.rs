@@ -1,7 +1,7 @@
 //! The store's part of backup and restore: a consistent [`Snapshot`] of a running store, and a
 //! [`Restoration`] that turns a snapshot or a copied folder into the folder of a new node.
 //!
-//! A snapshot consists of payloads and a *dump*, which has all other rows. A row of the dump is the
+//! A snapshot consists of blocks and a *dump*, which has all other rows. A row of the dump is the
 //! number of its table (1 byte), and then its key and its value, each after its length (4 bytes,
 //! big-endian).
 //!
@@ -9,7 +9,7 @@
 //!    backup.
 //! 2. In a closed network, the old identity stays as a forgotten member. So the shared links that
 //!    it has signed remain valid, and it can still be expelled.
-//! 3. A dump does not refer to the remote tier. The payloads that were there belong to the snapshot
+//! 3. A dump does not refer to the remote tier. The blocks that were there belong to the snapshot
 //!    like all others.
 
 mod restoration;
@@ -52,14 +52,14 @@ fn predecessor(view: &View, identity: &Identity) -> Result<Option<Member>, Error
     Ok(credentials.map(|credentials| credentials.sign_claim(entry)))
 }
 
-/// The payloads that are here, with their sizes.
+/// The blocks that are here, with their sizes.
 fn present(view: &View) -> Result<impl Iterator<Item = Result<(ContentHash, u64), Error>>, Error> {
     Ok(view
-        .range(tables::PAYLOADS, ..)?
+        .range(tables::BLOCKS, ..)?
         .map(|row| row.map(|(hash, size)| (ContentHash(*hash.value()), size.value()))))
 }
 
-/// The payloads that live versions name and that are not here, with their sizes.
+/// The blocks that live versions name and that are not here, with their sizes.
 fn missing(view: &View) -> Result<impl Iterator<Item = Result<(ContentHash, u64), Error>>, Error> {
     Ok(view
         .range(tables::MISSING, ..)?

@@ -1,4 +1,4 @@
-//! The disks that hold a node's payload files, and the choice among them (proposal 0060).
+//! The disks that hold a node's block files, and the choice among them (proposal 0060).
 //!
 //! The data folder is always one of them. If the node has further disks, only those get new files,
 //! and the files in the data folder move there. The database says on which disk each file is: its
@@ -15,7 +15,7 @@
 //! | [`disk`], `threads` | one disk: its state, and the threads that alone touch it |
 //! | [`file`](mod@file), `direct` | open files, and files without their final name |
 //! | [`shelves`] | where a disk keeps what |
-//! | [`removal`] | the one function that unlinks payload files |
+//! | [`removal`] | the one function that unlinks block files |
 //! | `marker`, `probe` | how a disk is recognised, and when it counts as offline or read-only |
 //! | `setup` | the list of disks: the start, adding and removing |
 //! | `upkeep` | the background work: noticing files that are gone, deleting strays, emptying a disk |
@@ -46,7 +46,7 @@ use serde::{Deserialize, Serialize};
 use self::disk::Disk;
 pub use self::marker::{Owner, owner_of_disks};
 pub use self::setup::{DiskError, DiskSetting};
-use crate::payloads::damage::Evidence;
+use crate::blocks::damage::Evidence;
 use crate::{Shared, Store};
 
 /// The random number that names a disk.
@@ -58,11 +58,11 @@ impl DiskId {
     pub(crate) const FOLDER: Self = Self(0);
 }
 
-/// Where the file of a payload is. A payload from a backup has the default.
+/// Where the file of a block is. A block from a backup has the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Location {
     pub(crate) disk: DiskId,
-    /// Distinguishes the file from earlier ones of the same payload, so that a late report of
+    /// Distinguishes the file from earlier ones of the same block, so that a late report of
     /// damage spares it.
     pub(crate) serial: u64,
 }
@@ -70,7 +70,7 @@ pub(crate) struct Location {
 /// What the database lists on a further disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskUsage {
-    /// Payloads.
+    /// Blocks.
     pub files: u64,
     /// Their bytes.
     pub bytes: u64,
@@ -109,7 +109,7 @@ pub struct DiskReport {
     pub room: u64,
     /// Whether it has the files of an earlier node, which are not deleted yet.
     pub is_inherited: bool,
-    /// The most bytes of payloads, if the operator has chosen a number.
+    /// The most bytes of blocks, if the operator has chosen a number.
     pub limit: Option<u64>,
     /// Whether it is on the root file system, and outside the data folder.
     pub is_on_root: bool,
@@ -274,7 +274,7 @@ impl Shared {
 }
 
 impl Store {
-    /// The further disks, in the order of their paths. The data folder's `payloads` is among them
+    /// The further disks, in the order of their paths. The data folder's `blocks` is among them
     /// if its files cannot be moved to these.
     pub fn disks(&self) -> Vec<DiskReport> {
         let Shared { disks, folder, .. } = &*self.shared;
@@ -304,7 +304,7 @@ impl Store {
             .stuck
             .clone()
             .filter(|_| !reports.is_empty());
-        reports.extend(stuck.map(|why| unused(folder.disk.payloads(), DiskState::Emptying, why)));
+        reports.extend(stuck.map(|why| unused(folder.disk.blocks(), DiskState::Emptying, why)));
         reports.extend(
             disks
                 .unmarked

@@ -147,11 +147,11 @@ impl Store {
     }
 }
 
-/// A payload, if it is here and whole.
+/// A block, if it is here and whole.
 pub(super) fn bytes(store: &Store, hash: ContentHash) -> Option<Vec<u8>> {
-    match store.payload(hash).unwrap()? {
-        super::PayloadReader::Inline(bytes) => Some(bytes.to_vec()),
-        super::PayloadReader::File(file) => {
+    match store.block(hash).unwrap()? {
+        super::BlockReader::Inline(bytes) => Some(bytes.to_vec()),
+        super::BlockReader::File(file) => {
             match file.read(0, usize::try_from(file.size()).unwrap()) {
                 Ok(bytes) => Some(bytes.to_vec()),
                 Err(super::ReadError::Damaged) => None,

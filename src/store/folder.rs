@@ -4,18 +4,18 @@
 //! ```text
 //! DIR/store.json     the format file; it is checked before anything else is touched
 //! DIR/lock           locked while the store is open
-//! DIR/store.redb     the database: records, small payloads, members, messages, the node's private key
+//! DIR/store.redb     the database: records, small blocks, members, messages, the node's private key
 //! DIR/store.sums     a checksum for each block of the database
 //! DIR/store.unchecked  present from a repair of the checksums until all records were checked
 //! DIR/journal        the write-ahead log: commits that are not yet durable in store.redb
-//! DIR/payloads/      large payloads, unless the node has further disks: see [`crate::disks::shelves`]
-//! DIR/partial/       partly transferred payloads
+//! DIR/blocks/      large blocks, unless the node has further disks: see [`crate::disks::shelves`]
+//! DIR/partial/       partly transferred blocks
 //! DIR/disks.json     the further disks, if the node ever had any
 //! DIR/acme/          TLS certificates obtained by ACME, with their keys; not managed by the store
 //! DIR/cache/         the HTTP cache in front of origins, and its purges; not managed by the store
 //! DIR/messages-*     the messages of logs that the node has left; not managed by the store
 //! DIR/join-state.json  how far the node has joined, until it is a member; not managed by the store
-//! DIR/damaged-*/     a damaged database, and the payload files that were not needed again
+//! DIR/damaged-*/     a damaged database, and the block files that were not needed again
 //! DIR/tmp/           uploads in progress; emptied at startup
 //! ```
 //!
@@ -160,7 +160,7 @@ struct FormatFile {
 /// A data folder, locked until this value is dropped.
 pub(super) struct Folder {
     pub(super) dir: PathBuf,
-    /// The folder as a place for payload files.
+    /// The folder as a place for block files.
     pub(super) disk: Arc<Disk>,
     pub(super) faults: Faults,
     /// Closing this file releases the lock.
@@ -237,7 +237,7 @@ impl Folder {
         remove(&self.database()).and_then(|()| remove(&self.journal()))
     }
 
-    /// Removes the payload files for which `known` returns false.
+    /// Removes the block files for which `known` returns false.
     pub(super) fn sweep<E: From<io::Error>>(
         &self,
         known: impl Fn(ContentHash) -> Result<bool, E>,
@@ -257,9 +257,9 @@ impl Folder {
         Ok(())
     }
 
-    /// Whether there is any payload file.
-    pub(super) fn has_payloads(&self) -> io::Result<bool> {
-        for shelf in fs::read_dir(self.disk.payloads())? {
+    /// Whether there is any block file.
+    pub(super) fn has_blocks(&self) -> io::Result<bool> {
+        for shelf in fs::read_dir(self.disk.blocks())? {
             if fs::read_dir(shelf?.path())?.next().is_some() {
                 return Ok(true);
             }

@@ -1,11 +1,11 @@
-//! Receives large payloads (blob contents) from other nodes, in downloads that can be resumed.
+//! Receives large blocks (blob contents) from other nodes, in downloads that can be resumed.
 //!
-//! 1. Bytes are verified against the payload's Merkle tree in groups of 16 KiB. Only verified
+//! 1. Bytes are verified against the block's Merkle tree in groups of 16 KiB. Only verified
 //!    groups are written, counted and shown to readers.
 //! 2. Verified bytes are kept, so another transfer can resume from them, even after a restart
 //!    ([`arrivals`]).
 //! 3. A transfer asks one peer for one missing part after the other ([`progress`]), and then makes
-//!    the payload durable.
+//!    the block durable.
 
 pub(super) mod arrivals;
 pub(super) mod arriving;
@@ -27,31 +27,31 @@ use sink::Sink;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 
-use super::payloads::PutError;
-use super::payloads::tree::{BLOCK, TREELESS_MAX, chunks};
-use super::writer::queue::{PayloadRow, Request};
+use super::blocks::PutError;
+use super::blocks::tree::{BLOCK, TREELESS_MAX, chunks};
+use super::writer::queue::{BlockRow, Request};
 use super::{INLINE_MAX, Shared, Store, Stripe};
 
 /// After so many bytes, a transfer turns to a reader that waits elsewhere, and a throttled one
 /// pauses.
 const STRIDE: u64 = 4 << 20;
 
-/// Payload bytes from other nodes, since the start.
+/// Block bytes from other nodes, since the start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TrafficCounts {
-    /// Bytes of all bodies that carried payloads, with their framing and their proofs, whether they
+    /// Bytes of all bodies that carried blocks, with their framing and their proofs, whether they
     /// were kept or not.
     pub received: u64,
-    /// Bytes of payloads that were verified and kept. `received / kept` is how many bytes one kept
+    /// Bytes of blocks that were verified and kept. `received / kept` is how many bytes one kept
     /// byte cost.
     pub kept: u64,
-    /// Bytes of payloads that matched their hash, but were here already.
+    /// Bytes of blocks that matched their hash, but were here already.
     pub redundant: u64,
     /// Bytes that did not match their hash.
     pub wrong: u64,
-    /// Parts of large payloads that were completed.
+    /// Parts of large blocks that were completed.
     pub parts: u64,
-    /// Bytes of payloads that an earlier run left, that were verified, and that were not fetched
+    /// Bytes of blocks that an earlier run left, that were verified, and that were not fetched
     /// again.
     pub resumed: u64,
     /// Shards that were computed for this node, instead of being copied from another one.
@@ -62,16 +62,16 @@ pub struct TrafficCounts {
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
     /// The bytes do not match the hash: the holder misbehaves.
-    #[error("the received data does not match the payload's hash")]
+    #[error("the received data does not match the block's hash")]
     WrongBytes,
     /// The stream ended or broke.
     #[error("the transfer ended before all requested data was received")]
     Ended,
     /// One of several disks has failed. The next transfer begins again on another one.
-    #[error("the disk that was receiving the payload has failed")]
+    #[error("the disk that was receiving the block has failed")]
     DiskLost,
     /// The bytes cannot be written here.
-    #[error("cannot write the payload to disk: {0}")]
+    #[error("cannot write the block to disk: {0}")]
     Local(io::Error),
 }
 
@@ -82,14 +82,14 @@ pub enum Next {
     Part(Part),
     /// All bytes are here: call [`Incoming::finish`].
     Whole,
-    /// The payload arrived another way, or is no longer missing. [`Incoming::finish`] tells which.
+    /// The block arrived another way, or is no longer missing. [`Incoming::finish`] tells which.
     Over,
 }
 
 impl Store {
-    /// Begins a transfer of a large payload that continues where earlier ones stopped. Fails if the
-    /// payload is arriving in another size, or if there is no room for its missing bytes. Blocks
-    /// while it reads what an earlier run left of the payload.
+    /// Begins a transfer of a large block that continues where earlier ones stopped. Fails if the
+    /// block is arriving in another size, or if there is no room for its missing bytes. Blocks
+    /// while it reads what an earlier run left of the block.
     pub fn incoming(&self, hash: ContentHash, size: u64) -> Result<Incoming, StoreError> {
         let arrival = self.shared.arrivals.join(&self.shared, hash, size)?;
         Ok(Incoming {
@@ -99,7 +99,7 @@ impl Store {
     }
 }
 
-/// One transfer of a large payload. When it is dropped, its verified bytes stay for later
+/// One transfer of a large block. When it is dropped, its verified bytes stay for later
 /// transfers.
 pub struct Incoming {
     shared: Arc<Shared>,
@@ -132,7 +132,7 @@ impl Incoming {
         }
     }
 
-    /// Waits until the payload is no longer missing, and has no readers.
+    /// Waits until the block is no longer missing, and has no readers.
     pub async fn pointless(&self) {
         let mut changed = self.arrival.changed.subscribe();
         // The sender is in the arrival, so it outlives this.
@@ -144,13 +144,13 @@ impl Incoming {
         self.arrival.is_pointless(&self.arrival.state())
     }
 
-    /// An empty payload has no group to verify, so this compares its hash.
+    /// An empty block has no group to verify, so this compares its hash.
     fn is_complete(&self) -> bool {
         let Arrival { hash, size, .. } = &*self.arrival;
         self.arrival.state().progress.is_complete() && (*size > 0 || *hash == ContentHash::of(&[]))
     }
 
-    /// Makes the complete payload durable under its name, unless another transfer has done so.
+    /// Makes the complete block durable under its name, unless another transfer has done so.
     pub async fn finish(self) -> Result<(), PutError> {
         let mut placed = Arc::clone(&self.arrival.placed).lock_owned().await;
         if *placed {
@@ -201,18 +201,18 @@ impl Incoming {
         } else {
             let mut bytes = vec![0; usize::try_from(size).map_err(io::Error::other)?];
             arrival.data.file.read_exact_at(0, &mut bytes)?;
-            PayloadRow::small(shared, hash, bytes.into())
+            BlockRow::small(shared, hash, bytes.into())
         };
-        let row = PayloadRow {
+        let row = BlockRow {
             is_cache: shared.space.is_for_cache(hash),
             ..row
         };
         Ok(Handle::current()
-            .block_on(shared.queue.ask(|reply| Request::Payload(row, Some(reply))))?)
+            .block_on(shared.queue.ask(|reply| Request::Block(row, Some(reply))))?)
     }
 }
 
-/// The bytes of a payload that one request fetches.
+/// The bytes of a block that one request fetches.
 pub struct Part {
     shared: Arc<Shared>,
     arrival: Arc<Arrival>,
@@ -309,7 +309,7 @@ impl Part {
         if !self.arrival.data.disk().is_further() {
             return ReceiveError::Local(error);
         }
-        tracing::debug!(%error, "cannot write a payload from another node");
+        tracing::debug!(%error, "cannot write a block from another node");
         self.shared.arrivals.forget(self.arrival.hash);
         ReceiveError::DiskLost
     }
@@ -353,14 +353,14 @@ mod tests {
     }
 
     const SIZE: u64 = 20 * GROUP + 100;
-    /// Size of a payload with several parts.
+    /// Size of a block with several parts.
     const LARGE: u64 = PART + 5 * GROUP + 100;
 
     fn bytes(size: u64, seed: u8) -> Vec<u8> {
         noise(usize::try_from(size).unwrap(), seed)
     }
 
-    /// A holder with a payload, and a node that misses it.
+    /// A holder with a block, and a node that misses it.
     async fn two_nodes(bytes: &[u8]) -> (Fixture, Fixture) {
         let holder = Fixture::new();
         let node = Fixture::new();
@@ -378,7 +378,7 @@ mod tests {
         encoded
     }
 
-    /// The first half of the encoding of a payload of [`SIZE`], as if its holder died in the
+    /// The first half of the encoding of a block of [`SIZE`], as if its holder died in the
     /// middle.
     fn half(holder: &Fixture, hash: ContentHash) -> Vec<u8> {
         let mut whole = encoded(holder, hash, 0..SIZE);
@@ -445,7 +445,7 @@ mod tests {
             (LARGE, 0, 0, 2)
         );
 
-        // A node that received a payload in parts is a holder like any other, also after a crash.
+        // A node that received a block in parts is a holder like any other, also after a crash.
         let node = node.after_a_crash();
         for range in [0..LARGE, GROUP..2 * GROUP, PART..LARGE] {
             assert!(encoded(&node, hash, range.clone()) == encoded(&holder, hash, range));
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_wrong_size_is_wrong_bytes_and_an_unfinished_payload_is_not_finished() {
+    async fn a_wrong_size_is_wrong_bytes_and_an_unfinished_block_is_not_finished() {
         let bytes = bytes(SIZE, 1);
         let hash = ContentHash::of(&bytes);
         let (holder, node) = two_nodes(&bytes).await;
@@ -570,7 +570,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_start_sweeps_what_came_of_payloads_that_nobody_misses() {
+    async fn a_start_sweeps_what_came_of_blocks_that_nobody_misses() {
         let bytes = bytes(SIZE, 1);
         let hash = ContentHash::of(&bytes);
         let (holder, node) = two_nodes(&bytes).await;
@@ -613,7 +613,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_payload_for_which_there_is_no_room_is_not_begun() {
+    async fn a_block_for_which_there_is_no_room_is_not_begun() {
         let fixture = Fixture::new();
         assert!(
             fixture
@@ -730,7 +730,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn partial_bytes_go_when_nobody_misses_the_payload_any_more_and_readers_are_told() {
+    async fn partial_bytes_go_when_nobody_misses_the_block_any_more_and_readers_are_told() {
         let bytes = bytes(SIZE, 1);
         let hash = ContentHash::of(&bytes);
         let (holder, node) = two_nodes(&bytes).await;
@@ -756,7 +756,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_payload_that_nobody_misses_any_more_is_fetched_on_only_for_who_reads_it() {
+    async fn a_block_that_nobody_misses_any_more_is_fetched_on_only_for_who_reads_it() {
         let bytes = bytes(SIZE, 1);
         let hash = ContentHash::of(&bytes);
         let (holder, node) = two_nodes(&bytes).await;
@@ -780,7 +780,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn of_the_payloads_that_nobody_is_at_few_stay_open_and_all_stay() {
+    async fn of_the_blocks_that_nobody_is_at_few_stay_open_and_all_stay() {
         let holder = Fixture::new();
         let node = Fixture::new();
         let size = 2 * GROUP;
@@ -812,13 +812,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn small_payloads_may_come_the_same_way() {
+    async fn small_blocks_may_come_the_same_way() {
         for size in [0, 1, GROUP, GROUP + 1, INLINE_MAX as u64] {
             let bytes = bytes(size, 1);
             let (holder, node) = two_nodes(&bytes).await;
             bring_all(&holder, &node, ContentHash::of(&bytes), size).await;
             assert!(node.bytes(ContentHash::of(&bytes)) == Some(bytes), "{size}");
-            assert!(node.files("payloads").is_empty() && node.files("partial").is_empty());
+            assert!(node.files("blocks").is_empty() && node.files("partial").is_empty());
         }
     }
 
@@ -848,9 +848,9 @@ mod tests {
         #![proptest_config(crate::fixture::cases(8))]
 
         /// However transfers begin, lie, die and are restarted: every byte is kept once, no wrong
-        /// byte is ever kept, and the payload ends up whole.
+        /// byte is ever kept, and the block ends up whole.
         #[test]
-        fn any_history_of_transfers_ends_with_the_payload_and_each_byte_kept_once(steps in steps()) {
+        fn any_history_of_transfers_ends_with_the_block_and_each_byte_kept_once(steps in steps()) {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
                 let bytes = bytes(LARGE, 1);

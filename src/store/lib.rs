@@ -1,20 +1,20 @@
-//! The storage engine of a node. Records, members, messages and small payloads are stored in one
-//! embedded database (redb). Large payloads are content-addressed files next to it. To the store,
-//! each block of a file is a payload.
+//! The storage engine of a node. Records, members, messages and small blocks are stored in one
+//! embedded database (redb). Large blocks are content-addressed files next to it. To the store,
+//! each block of a file is a block.
 //!
 //! ```text
 //!  changes from the core ──> bounded queue ──> writer thread ──> journal (write-ahead log), one fsync per batch
 //!                                                            └─> memtable ──checkpoint──> database tables
 //!  uploads from clients ──┐
-//!  transfers from peers ──┴──> payload files, garbage-collected when no record refers to them
-//!  readers ──────────────────> snapshots of the tables and the memtable, and open payload files
+//!  transfers from peers ──┴──> block files, garbage-collected when no record refers to them
+//!  readers ──────────────────> snapshots of the tables and the memtable, and open block files
 //! ```
 //!
 //! 1. A write is acknowledged only after its commit is durable. Writes commit in the order in which
 //!    they were queued.
-//! 2. The record (metadata) of an upload never becomes durable before the uploaded payload
+//! 2. The record (metadata) of an upload never becomes durable before the uploaded block
 //!    (content).
-//! 3. A payload file is synced, then renamed to its final name, and only then added to the
+//! 3. A block file is synced, then renamed to its final name, and only then added to the
 //!    database.
 //! 4. Readers see only committed state, and never wait for the writer.
 //! 5. After a disk error the store is degraded: it serves reads but refuses writes until
@@ -23,21 +23,21 @@
 //! | module | subject |
 //! |---|---|
 //! | `folder` | the layout of the data folder, its lock and its format file; JSON with checksums; fault injection |
-//! | `disks` | the disks that hold payload files: their choice, their threads and their state |
+//! | `disks` | the disks that hold block files: their choice, their threads and their state |
 //! | `opening` | startup and crash recovery |
 //! | `database` | the database file and its checksums, the read-only degraded mode, and the return of free pages to the disk |
 //! | `tables` | the schema: tables, record encoding, secondary indexes, row checksums |
 //! | `journal` | the write-ahead log |
 //! | `view` | snapshot reads (MVCC) over the tables and the memtables |
 //! | `writer` | the write queue, group commit, checkpoints, garbage collection, cache eviction |
-//! | `upload` | payloads from clients |
-//! | `incoming` | resumable transfers of large payloads from peers |
-//! | `payloads` | verified reads, Merkle trees, pins, the memory cache, and files that are gone |
+//! | `upload` | blocks from clients |
+//! | `incoming` | resumable transfers of large blocks from peers |
+//! | `blocks` | verified reads, Merkle trees, pins, the memory cache, and files that are gone |
 //! | `shards` | the shards of erasure-coded blocks: their format, and their computation |
 //! | `scrub` | the periodic check for bit rot |
 //! | `suspects` | pieces that failed a read or a check: how they are kept, read, checked again and repaired |
 //! | `space` | the storage limit, and what happens when the disk is full |
-//! | `remote` | the remote tier: offloading payload files to an object store |
+//! | `remote` | the remote tier: offloading block files to an object store |
 //! | `queries` | what the protocol core reads |
 //! | `log` | the log of messages and ordered writes, and its Paxos state |
 //! | `list`, `objects` | paginated listings of blobs, and of the keys in a bucket |
@@ -46,6 +46,7 @@
 //! | [`set_aside`] | moving a damaged database out of the way, and taking from it what is intact |
 
 mod backup;
+mod blocks;
 mod bucket_usage;
 mod database;
 mod disks;
@@ -58,7 +59,6 @@ mod list;
 mod log;
 mod objects;
 mod opening;
-mod payloads;
 mod queries;
 mod remote;
 mod scrub;
@@ -79,6 +79,15 @@ use std::sync::{Arc, OnceLock};
 
 pub use self::folder::set_aside;
 pub use backup::{Imported, Needed, Restoration, Snapshot};
+use blocks::checksums::Checksums;
+pub use blocks::damage::DamageCounts;
+use blocks::damage::{Damages, Evidence, Noted};
+pub use blocks::file_reader::{FileReader, ReadError, fill_if_cached};
+use blocks::hot::Hot;
+pub use blocks::pins::Pin;
+use blocks::pins::Pins;
+pub use blocks::tree::{decode, groups};
+pub use blocks::{BlockReader, Encoder, PutError};
 pub use bucket_usage::{BucketUsage, Destination, RECORD_OVERHEAD, record_cost, version_cost};
 use bytes::Bytes;
 use database::Database;
@@ -110,15 +119,6 @@ pub use objects::schedule::{ScheduledTask, Sighting, Subject};
 pub use objects::versions::VersionPage;
 pub use objects::{KeyPage, KeyQuery, ListedObject};
 use parking_lot::Mutex;
-use payloads::checksums::Checksums;
-pub use payloads::damage::DamageCounts;
-use payloads::damage::{Damages, Evidence, Noted};
-pub use payloads::file_reader::{FileReader, ReadError, fill_if_cached};
-use payloads::hot::Hot;
-pub use payloads::pins::Pin;
-use payloads::pins::Pins;
-pub use payloads::tree::{decode, groups};
-pub use payloads::{Encoder, PayloadReader, PutError};
 use redb::Error;
 pub use remote::{Offloader, RemoteTier, RemoteTierError, RemoteUsage};
 pub use scrub::{Pace, Scrub, ScrubState, Scrubber};
@@ -130,12 +130,12 @@ use tokio::sync::{Semaphore, watch};
 pub use upload::{Observer, Stored, Upload};
 use view::{Memtables, View};
 pub use writer::Writer;
-use writer::queue::{PayloadRow, Queue, Request};
+use writer::queue::{BlockRow, Queue, Request};
 pub use writer::queue::{Reply, Room};
 
-/// Largest payload kept inside the database, in bytes. Larger ones are files.
+/// Largest block kept inside the database, in bytes. Larger ones are files.
 pub const INLINE_MAX: usize = 65_472;
-// Peers ask in batches for exactly the payloads that are kept inside the database.
+// Peers ask in batches for exactly the blocks that are kept inside the database.
 const _: () = assert!(INLINE_MAX as u64 == gossip_cdn_protocol::placement::transfer::SMALL);
 
 /// A store that failed on a full disk is reopened once this many bytes are free, even if the
@@ -161,10 +161,10 @@ pub struct Options {
     pub cluster: String,
     /// Memory for the database's pages, in bytes.
     pub cache_bytes: usize,
-    /// Disk space that records and messages leave free. Payloads leave more: see
+    /// Disk space that records and messages leave free. Blocks leave more: see
     /// [`FileSystem::headroom`].
     pub reserve: Reserve,
-    /// Most bytes of payloads; if `None`, only the disk limits them.
+    /// Most bytes of blocks; if `None`, only the disk limits them.
     pub space: Option<u64>,
     /// An Ed25519 seed from a secure random source, used if the folder is new or takes a new key.
     pub fresh_key: [u8; 32],
@@ -279,17 +279,17 @@ pub struct Usage {
     pub tombstones: u64,
     /// Blobs with several live versions, deleted or not.
     pub conflicts: u64,
-    /// Payloads here.
-    pub payloads: u64,
-    /// Bytes of these payloads.
-    pub payload_bytes: u64,
-    /// Missing payloads whose copy here was damaged.
+    /// Blocks here.
+    pub blocks: u64,
+    /// Bytes of these blocks.
+    pub block_bytes: u64,
+    /// Missing blocks whose copy here was damaged.
     pub damaged: u64,
-    /// The payloads here that are cache.
+    /// The blocks here that are cache.
     pub cached: u64,
-    /// Bytes of these payloads.
+    /// Bytes of these blocks.
     pub cached_bytes: u64,
-    /// Shards that this node keeps. They are among the payloads.
+    /// Shards that this node keeps. They are among the blocks.
     pub shards: u64,
     /// Shards whose files are damaged or gone. They count again if their disk returns.
     pub lost_shards: u64,
@@ -301,10 +301,10 @@ pub struct Usage {
     /// For each guest, the bytes of the live versions whose GUIDs name it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub published: BTreeMap<OwnerId, u64>,
-    /// What is in the remote tier, if the folder has one. Those payloads count as here.
+    /// What is in the remote tier, if the folder has one. Those blocks count as here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote: Option<RemoteUsage>,
-    /// What is on each further disk that has any payload. Those payloads count as here too.
+    /// What is on each further disk that has any block. Those blocks count as here too.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub disks: BTreeMap<DiskId, DiskUsage>,
 }
@@ -325,7 +325,7 @@ pub struct FileSystem {
     pub free: u64,
     /// Bytes that records and messages leave free.
     pub reserve: u64,
-    /// Bytes above the reserve that payloads leave free for records and messages. None if there is
+    /// Bytes above the reserve that blocks leave free for records and messages. None if there is
     /// no reserve.
     pub headroom: u64,
 }
@@ -362,9 +362,9 @@ struct Shared {
     journal_backlog: AtomicU64,
     /// Most bytes by which the tables grow when they take the backlog.
     owed: AtomicU64,
-    /// Bytes that are about to be written to payload files.
+    /// Bytes that are about to be written to block files.
     claimed: AtomicU64,
-    /// About how many bytes of the database small payloads have freed since the last trim, and not
+    /// About how many bytes of the database small blocks have freed since the last trim, and not
     /// taken again.
     freed: AtomicU64,
     /// Whether a background checkpoint is running.
@@ -514,7 +514,7 @@ impl Store {
         gossip_cdn_protocol::Store::record(self, self.key(blob))
     }
 
-    /// The committed record of a blob, and a view of its payloads as of the same commit.
+    /// The committed record of a blob, and a view of its blocks as of the same commit.
     pub fn read_view(&self, blob: BlobId) -> Result<Option<(Record, ReadView)>, StoreError> {
         reading(|| {
             let noted = self.shared.damages.noted();
@@ -538,13 +538,13 @@ impl Store {
         reading(|| Ok(list::page(&self.shared, query)))?
     }
 
-    /// A payload; `None` if it is not here or its copy is damaged. A small payload is verified at
+    /// A block; `None` if it is not here or its copy is damaged. A small block is verified at
     /// once, and a large one whenever its bytes are read.
-    pub fn payload(&self, hash: ContentHash) -> Result<Option<PayloadReader>, StoreError> {
-        payloads::open(&self.shared, None, hash)
+    pub fn block(&self, hash: ContentHash) -> Result<Option<BlockReader>, StoreError> {
+        blocks::open(&self.shared, None, hash)
     }
 
-    /// Takes a small payload from a peer. It is durable when this returns, unless nothing names or
+    /// Takes a small block from a peer. It is durable when this returns, unless nothing names or
     /// pins it. Like an upload, it fails with [`io::ErrorKind::StorageFull`] if the disk has no
     /// room for it.
     pub async fn put_verified(&self, hash: ContentHash, bytes: Bytes) -> Result<(), PutError> {
@@ -557,35 +557,35 @@ impl Store {
         }
         let size = bytes.len() as u64;
         let _pin = Pin::new(&self.shared, hash);
-        // A condemned payload is still visible until the commit that removes it.
+        // A condemned block is still visible until the commit that removes it.
         if !self.shared.pins.is_condemned(hash) && self.shared.holds(hash)? {
             self.shared.traffic.lock().redundant += size;
             return Ok(());
         }
         self.shared.require_room(size)?;
-        let row = PayloadRow {
+        let row = BlockRow {
             is_cache: self.shared.space.is_for_cache(hash),
-            ..PayloadRow::small(&self.shared, hash, bytes)
+            ..BlockRow::small(&self.shared, hash, bytes)
         };
         self.shared
             .queue
-            .ask(|reply| Request::Payload(row, Some(reply)))
+            .ask(|reply| Request::Block(row, Some(reply)))
             .await?;
         self.shared.traffic.lock().kept += size;
         Ok(())
     }
 
-    /// Counts bytes received in a body that carries payloads.
+    /// Counts bytes received in a body that carries blocks.
     pub fn received(&self, bytes: usize) {
         self.shared.traffic.lock().received += bytes as u64;
     }
 
-    /// Payload bytes received from other nodes since the start.
+    /// Block bytes received from other nodes since the start.
     pub fn traffic(&self) -> TrafficCounts {
         *self.shared.traffic.lock()
     }
 
-    /// Pins a payload for a write that names it without bringing its bytes. If it is here
+    /// Pins a block for a write that names it without bringing its bytes. If it is here
     /// afterwards, it stays. Blocks while it is being removed.
     pub fn pin(&self, hash: ContentHash) -> Pin {
         let pin = Pin::new(&self.shared, hash);
@@ -598,13 +598,13 @@ impl Store {
         self.pin(hash).into_cache_pin()
     }
 
-    /// Pins a payload for a reader who will open it later. Never blocks, so a collection under way
-    /// still removes it.
+    /// Pins a block for a reader who will open it later. Never blocks, so a garbage collection
+    /// under way still removes it.
     pub fn pin_for_reader(&self, hash: ContentHash) -> Pin {
         Pin::new(&self.shared, hash)
     }
 
-    /// Pins in memory the payloads that `persist` pins durably. Hold the result until the persist
+    /// Pins in memory the blocks that `persist` pins durably. Hold the result until the persist
     /// is committed, because a transfer may bring the bytes before that. Never blocks.
     pub fn pin_ahead(&self, persist: &Persist) -> Vec<Pin> {
         newly_pinned(persist)
@@ -639,15 +639,15 @@ impl Store {
 /// A snapshot for reading one blob. Drop it soon: until then the database cannot reuse its pages.
 pub struct ReadView {
     shared: Arc<Shared>,
-    /// Damaged payloads that the view may still show, although they no longer count as here.
+    /// Damaged blocks that the view may still show, although they no longer count as here.
     noted: Noted,
     view: View,
 }
 
 impl ReadView {
-    /// A payload of the blob for a client, like [`Store::payload`]. A payload that is read often
+    /// A block of the blob for a client, like [`Store::block`]. A block that is read often
     /// comes from memory.
-    pub fn payload(self, hash: ContentHash) -> Result<Option<PayloadReader>, StoreError> {
+    pub fn block(self, hash: ContentHash) -> Result<Option<BlockReader>, StoreError> {
         let Self {
             shared,
             noted,
@@ -659,14 +659,14 @@ impl ReadView {
             .filter(|_| !shared.damages.is_noted(hash))
         {
             shared.space.on_read(hash);
-            return Ok(Some(PayloadReader::Inline(bytes)));
+            return Ok(Some(BlockReader::Inline(bytes)));
         }
-        let reader = payloads::open(
+        let reader = blocks::open(
             &shared,
             Some(view).filter(|_| !noted.contains_key(&hash)),
             hash,
         )?;
-        if let Some(PayloadReader::File(file)) = &reader
+        if let Some(BlockReader::File(file)) = &reader
             && let Some(object) = file.object()
         {
             object.recall();
@@ -680,7 +680,7 @@ impl ReadView {
 }
 
 impl Shared {
-    /// Notes that the copy of a payload is damaged. The payload is no longer here for readers, and
+    /// Notes that the copy of a block is damaged. The block is no longer here for readers, and
     /// the next commit makes it a suspect.
     fn note_damage(&self, hash: ContentHash, evidence: Evidence) {
         if let Evidence::File(location, SuspectCause::ReadError) = evidence
@@ -696,12 +696,12 @@ impl Shared {
         if self.damages.is_noted(hash) {
             return Ok(false);
         }
-        reading(|| self.view()?.has(tables::PAYLOADS, &hash.0))
+        reading(|| self.view()?.has(tables::BLOCKS, &hash.0))
     }
 
-    /// Takes the payloads that waited for these records or pins. From now on they are written with
+    /// Takes the blocks that waited for these records or pins. From now on they are written with
     /// them, even if their pins in memory are dropped.
-    fn take_waiting(self: &Arc<Self>, persist: &Persist) -> Vec<PayloadRow> {
+    fn take_waiting(self: &Arc<Self>, persist: &Persist) -> Vec<BlockRow> {
         let blocks = persist
             .records
             .iter()
@@ -710,7 +710,7 @@ impl Shared {
         let rows = blocks
             .map(|block| block.hash)
             .chain(newly_pinned(persist))
-            .filter_map(|hash| Some(PayloadRow::small(self, hash, self.pins.take_waiting(hash)?)));
+            .filter_map(|hash| Some(BlockRow::small(self, hash, self.pins.take_waiting(hash)?)));
         rows.collect()
     }
 
@@ -846,7 +846,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn small_payloads_from_peers_leave_the_reserve_alone() {
+    async fn small_blocks_from_peers_leave_the_reserve_alone() {
         let dir = tempfile::tempdir().unwrap();
         let (store, writer) = Store::open(
             dir.path(),
@@ -868,7 +868,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn small_payloads_from_peers_are_checked() {
+    async fn small_blocks_from_peers_are_checked() {
         let fixture = Fixture::new();
         let record = write(&Record::default(), 1, 5, content(b"right", None));
         fixture.persist(&[(blob(1), &record)]).await;
@@ -896,6 +896,6 @@ mod tests {
             .unwrap();
         let fixture = fixture.after_a_crash();
         assert!(fixture.store.holds(hash).unwrap());
-        assert_eq!(fixture.store.payload_bytes(), Ok(5));
+        assert_eq!(fixture.store.block_bytes(), Ok(5));
     }
 }

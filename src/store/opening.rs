@@ -3,17 +3,17 @@
 //! 1. Every start increases the node's incarnation number, which lets other nodes tell new
 //!    membership information from old. The number is durable before other nodes can see it.
 //! 2. The journal (the write-ahead log) is replayed into memory before anything is read.
-//! 3. Leftovers of a crash are deleted: temporary files, payloads that no record or pin refers to,
-//!    and payload files that are not in the database. Files of missing payloads are kept, whole or
-//!    partly transferred. Payloads whose files are gone become missing
-//!    ([`super::payloads::presence`]).
+//! 3. Leftovers of a crash are deleted: temporary files, blocks that no record or pin refers to,
+//!    and block files that are not in the database. Files of missing blocks are kept, whole or
+//!    partly transferred. Blocks whose files are gone become missing
+//!    ([`super::blocks::presence`]).
 //! 4. Corrupt records are removed ([`super::tables::rows`]), and the same commit marks the records
 //!    as incomplete in the log. Indexes that differ from the records are rebuilt. If the database
 //!    is corrupt elsewhere or lacks a table, the store refuses to open ([`Database::triage`]). If
 //!    it does open, it returns only data that was really written. A large store looks for damaged
 //!    records and lost files after it has opened ([`super::tables::summary`]).
 //! 5. After a disk error, the running node reopens the store by the same steps. Requests that were
-//!    queued before the error are never written. The payloads of running uploads are not deleted.
+//!    queued before the error are never written. The blocks of running uploads are not deleted.
 //! 6. An error of the disk is never taken for a damaged or an absent database.
 
 use std::collections::BTreeSet;
@@ -35,6 +35,10 @@ use parking_lot::Mutex;
 use redb::{Durability, Error, ReadableDatabase, WriteTransaction};
 use tokio::sync::mpsc;
 
+use super::blocks::damage::{DamageCounts, Damages};
+use super::blocks::hot::Hot;
+use super::blocks::pins::Pins;
+use super::blocks::presence;
 use super::database::checked::sums_path;
 use super::database::health::Health;
 use super::database::triage::unchecked_path;
@@ -45,10 +49,6 @@ use super::folder::faults::Faults;
 use super::folder::{Folder, at};
 use super::incoming::arrivals::Arrivals;
 use super::journal::{CAPACITY, Journal};
-use super::payloads::damage::{DamageCounts, Damages};
-use super::payloads::hot::Hot;
-use super::payloads::pins::Pins;
-use super::payloads::presence;
 use super::space::{SpaceState, reserve};
 use super::tables::rows::{self, Checked};
 use super::tables::{self, KeyBytes};
@@ -176,7 +176,7 @@ fn try_open(
     });
     let mut committer = Committer::new(Arc::clone(&shared), journal);
     let begin = || {
-        // The uploads of these payloads ended with the previous process.
+        // The uploads of these blocks ended with the previous process.
         let unowned = unowned(&shared.view()?)?;
         let rows = rows_of_entry(&shared.view()?, &identity, invited)?;
         committer.begin_generation(identity, unowned.into_iter().collect(), rows)?;
@@ -244,14 +244,14 @@ pub(super) fn identity_again(shared: &Shared) -> Result<Identity, Error> {
     identity(&shared.view()?, &options)
 }
 
-/// Cleans up after the first commit of a new generation in the same process. Payloads of uploads
+/// Cleans up after the first commit of a new generation in the same process. Blocks of uploads
 /// under way stay.
 pub(super) fn keep_pinned(shared: &Shared) -> Result<(), Error> {
     shared.pins.release_unpinned(unowned(&shared.view()?)?);
     sweep_unpinned(shared)
 }
 
-/// Removes payload files without a row, unless something in this process is about to write that
+/// Removes block files without a row, unless something in this process is about to write that
 /// row.
 fn sweep_unpinned(shared: &Shared) -> Result<(), Error> {
     let view = shared.view()?;
@@ -282,12 +282,12 @@ fn database_path(folder: &Folder) -> Result<PathBuf, OpenError> {
     if at(&named, named.try_exists())? {
         return Ok(named);
     }
-    if at(&named, folder.has_payloads())? {
+    if at(&named, folder.has_blocks())? {
         // With an empty database the sweep would remove them all.
         return Err(OpenError::Database {
             dir: folder.dir.clone(),
-            reason: "the database file store.redb is missing, although the folder contains \
-                     payload files"
+            reason: "the database file store.redb is missing, although the folder contains block \
+                     files"
                 .to_owned(),
         });
     }
@@ -611,19 +611,19 @@ fn rows_of_entry(
     Ok(changed)
 }
 
-/// Payloads of uploads whose record never came, or has not come yet.
+/// Blocks of uploads whose record never came, or has not come yet.
 fn unowned(rows: &View) -> Result<Vec<ContentHash>, Error> {
     rows.range(tables::UNOWNED, ..)?
         .map(|row| Ok(ContentHash(*row?.0.value())))
         .collect()
 }
 
-/// Whether the payload is here, or missing: then its file may be the only copy that is left.
+/// Whether the block is here, or missing: then its file may be the only copy that is left.
 fn needs_file(view: &View, hash: ContentHash) -> Result<bool, Error> {
-    Ok(view.has(tables::PAYLOADS, &hash.0)? || view.lacks(hash)?)
+    Ok(view.has(tables::BLOCKS, &hash.0)? || view.lacks(hash)?)
 }
 
-/// Makes the payloads missing whose files are gone.
+/// Makes the blocks missing whose files are gone.
 fn give_up_gone_files(shared: &Shared, committer: &mut Committer) -> Result<(), Error> {
     for byte in 0..=u8::MAX {
         for gone in presence::compare(shared, &shared.folder.disk, byte)?
@@ -642,7 +642,7 @@ fn give_up_gone_files(shared: &Shared, committer: &mut Committer) -> Result<(), 
     Ok(())
 }
 
-/// Removes files that nothing needs, and finds those of payloads that are on their way.
+/// Removes files that nothing needs, and finds those of blocks that are on their way.
 fn sweep(shared: &Shared) -> Result<(), Error> {
     let view = shared.view()?;
     let has_remote = shared.usage.lock().remote.is_some();
@@ -907,36 +907,32 @@ mod tests {
         }
         fixture.drain().await;
         let rowless = ContentHash::of(b"rowless");
-        std::fs::write(
-            fixture.store.shared.folder.disk.payload(rowless),
-            b"rowless",
-        )
-        .unwrap();
+        std::fs::write(fixture.store.shared.folder.disk.block(rowless), b"rowless").unwrap();
         std::fs::write(fixture.store.shared.folder.disk.outboard(rowless), b"").unwrap();
         assert!(!fixture.files("tmp").is_empty());
 
         let crashed = fixture.after_a_crash();
         assert!(crashed.files("tmp").is_empty());
-        assert_eq!(crashed.files("payloads").len(), 1);
+        assert_eq!(crashed.files("blocks").len(), 1);
         for orphan in &orphans {
             assert!(!crashed.store.holds(orphan.hash).unwrap());
         }
-        assert_eq!(crashed.store.usage().payload_bytes, 100_000);
+        assert_eq!(crashed.store.usage().block_bytes, 100_000);
         assert!(crashed.bytes(stored.hash) == Some(kept));
     }
 
     #[test]
-    fn payload_files_without_their_database_are_not_swept() {
+    fn block_files_without_their_database_are_not_swept() {
         let dir = tempfile::tempdir().unwrap();
         drop(Store::open(dir.path(), options()).unwrap());
         std::fs::remove_file(dir.path().join("store.redb")).unwrap();
-        let payload = dir.path().join("payloads").join("ab").join("ab".repeat(32));
-        std::fs::write(&payload, "bytes").unwrap();
+        let block = dir.path().join("blocks").join("ab").join("ab".repeat(32));
+        std::fs::write(&block, "bytes").unwrap();
         assert!(matches!(
             refused(dir.path(), options()),
             OpenError::Database { .. }
         ));
-        assert!(payload.exists());
+        assert!(block.exists());
     }
 
     #[test]

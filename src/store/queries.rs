@@ -323,8 +323,8 @@ impl gossip_cdn_protocol::Store for Store {
         Ok(reading(|| self.shared.view()?.meta(tables::LAYOUT))?.unwrap_or_default())
     }
 
-    fn payload_bytes(&self) -> Result<u64, StoreError> {
-        Ok(self.usage().payload_bytes)
+    fn block_bytes(&self) -> Result<u64, StoreError> {
+        Ok(self.usage().block_bytes)
     }
 
     fn has_room(&self, records: usize) -> bool {

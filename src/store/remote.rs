@@ -1,4 +1,4 @@
-//! The remote tier (tiered storage): payload files are offloaded to an object store, and the local
+//! The remote tier (tiered storage): block files are offloaded to an object store, and the local
 //! disk is their cache.
 //!
 //! ```text
@@ -8,15 +8,15 @@
 //!
 //! 1. A local file is evicted only after its upload to the object store has succeeded and a commit
 //!    has recorded the success.
-//! 2. An object's name is the payload's hash plus a serial number. A payload that is deleted and
+//! 2. An object's name is the block's hash plus a serial number. A block that is deleted and
 //!    stored again gets a new name, so a delayed delete cannot remove the new copy.
-//! 3. Bytes from the remote tier are verified on every read. Merkle trees and small payloads stay
+//! 3. Bytes from the remote tier are verified on every read. Merkle trees and small blocks stay
 //!    on the local disk.
 //! 4. Each node needs its own prefix in the object store. A marker object under the prefix holds
 //!    the id of the node that owns it, and no other node will use the prefix. An outage of the
 //!    object store does not count as data loss.
 //!
-//! The protocol core is unaware of the remote tier: it sees an offloaded payload as an ordinary
+//! The protocol core is unaware of the remote tier: it sees an offloaded block as an ordinary
 //! local copy. `writer/commit/offloading.rs` updates the tables.
 
 pub(crate) mod object;
@@ -43,7 +43,7 @@ use crate::writer::queue::Request;
 const MARKER: &str = "node";
 /// Most bytes of the marker that are read.
 const MAX_MARKER: u64 = 64;
-/// Most payloads that wait to come back to the disk.
+/// Most blocks that wait to come back to the disk.
 const MAX_RECALLS: usize = 64;
 /// The space that a node with a remote tier offers, in bytes. It outweighs disks, so the node keeps
 /// nearly everything.
@@ -75,14 +75,14 @@ pub enum RemoteTierError {
     /// The marker names another node.
     #[error(
         "the object store prefix belongs to node {0}; give each node its own prefix with \
-         --payloads. To take over the prefix from a node that is permanently gone, replace the \
+         --remote-tier. To take over the prefix from a node that is permanently gone, replace the \
          content of the object `{MARKER}` under it with {1}"
     )]
     Foreign(String, NodeId),
     /// The folder has used a remote tier, and this one has no marker.
     #[error(
         "the object store prefix has no ownership marker (an object named `{MARKER}`); set \
-         --payloads to the prefix that this node used before"
+         --remote-tier to the prefix that this node used before"
     )]
     Unmarked,
 }
@@ -96,7 +96,7 @@ impl From<io::Error> for RemoteTierError {
 /// What a store has in its remote tier, as of the last commit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteUsage {
-    /// Bytes of the payloads in the remote tier.
+    /// Bytes of the blocks in the remote tier.
     pub bytes: u64,
     /// Those of them that are on the disk too.
     pub spare_bytes: u64,
@@ -106,7 +106,7 @@ pub struct RemoteUsage {
     pub undeleted: u64,
     /// The serial of the last object that was named.
     pub(crate) serial: u64,
-    /// Payloads from this hash on may be older than the remote tier, and not queued yet.
+    /// Blocks from this hash on may be older than the remote tier, and not queued yet.
     pub(crate) unseen: Option<ContentHash>,
 }
 
@@ -128,7 +128,7 @@ impl std::fmt::Display for ObjectName {
 pub(crate) enum RemoteChange {
     /// The folder has a remote tier from now on. Serials continue after this random number.
     Attach(u64),
-    /// Queue the next payloads that are older than the remote tier.
+    /// Queue the next blocks that are older than the remote tier.
     Adopt,
     Sent(ObjectName),
     /// The file is durable again, and pinned.
@@ -207,7 +207,7 @@ impl RemoteLink {
 }
 
 impl Store {
-    /// Gives the store its remote tier, before anything reads payloads. The folder needs this
+    /// Gives the store its remote tier, before anything reads blocks. The folder needs this
     /// remote tier from then on.
     pub async fn attach(&self, objects: Arc<dyn RemoteTier>) -> Result<Offloader, RemoteTierError> {
         let marked = Mutex::new(Err(RemoteTierError::Failed(
@@ -249,7 +249,7 @@ impl Store {
     }
 
     /// Whether that many bytes will fit on the disk once a working remote tier has received the
-    /// payloads that wait.
+    /// blocks that wait.
     pub fn expects_room_for(&self, bytes: u64) -> bool {
         self.offloading()
             .is_some_and(|unsent| unsent > bytes || self.room_for(bytes - unsent).unwrap_or(false))

@@ -1,12 +1,12 @@
-//! The scrub detects bit rot: it periodically reads every payload and verifies its hash, under a
+//! The scrub detects bit rot: it periodically reads every block and verifies its hash, under a
 //! rate limit.
 //!
-//! 1. A pass of the scrub checks every payload that exists throughout the pass. After a restart of
+//! 1. A pass of the scrub checks every block that exists throughout the pass. After a restart of
 //!    the node, the pass resumes from its last saved position.
 //! 2. The scrub reads at most [`Pace::rate`] bytes per second, in steps of 1 MiB on the blocking
 //!    pool, to leave most of the disk's bandwidth to clients.
 //! 3. A pass also resumes when the store is reopened after a disk error.
-//! 4. A corrupt payload becomes a suspect and is repaired, just as when a reader finds it
+//! 4. A corrupt block becomes a suspect and is repaired, just as when a reader finds it
 //!    ([`crate::suspects`]).
 //! 5. A pass ends with a check of the records and their indexes. Indexes that are wrong are rebuilt
 //!    at once.
@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Degraded, ReadError, Store};
 
-/// What a payload costs besides its bytes, in bytes, so that many small ones are paced, too. About
+/// What a block costs besides its bytes, in bytes, so that many small ones are paced, too. About
 /// a page of the disk.
 const EACH: u64 = 4096;
 /// How many bytes are read before the scrub pauses to keep its pace.
@@ -124,7 +124,7 @@ impl Scrubber {
     }
 
     /// Runs until its runtime ends. If the store fails, the scrub continues after the last checked
-    /// payload once the store is open again.
+    /// block once the store is open again.
     pub async fn run(mut self) {
         loop {
             let Err(error) = self.work().await;
@@ -185,7 +185,7 @@ impl Scrubber {
     async fn pass(&mut self) -> Result<(), StoreError> {
         self.keep().await?;
         tracing::info!("scrub started: checking all stored data for corruption");
-        while let Some(hash) = self.store.next_payload(self.scrub.state().behind)? {
+        while let Some(hash) = self.store.next_block(self.scrub.state().behind)? {
             let store = self.store.clone();
             let begun = spawn_blocking(move || store.inspect(hash))
                 .await
@@ -197,12 +197,12 @@ impl Scrubber {
                 Ok(Inspection::Begun(steps)) => self.look(steps).await?,
                 // Perhaps the next scrub can open the file.
                 Err(error) => {
-                    tracing::warn!(%hash, %error, "the scrub (integrity check) skipped a payload that it could not open")
+                    tracing::warn!(%hash, %error, "the scrub (integrity check) skipped a block that it could not open")
                 }
             }
             {
                 let mut state = self.scrub.state.lock();
-                state.payloads += 1;
+                state.blocks += 1;
                 state.behind = Some(hash);
             }
             self.keep_pace(EACH).await;
@@ -242,7 +242,7 @@ impl Scrubber {
                     return Ok(());
                 }
                 Err(ReadError::Local(error)) => {
-                    tracing::warn!(%error, "the scrub (integrity check) skipped a payload after a read error");
+                    tracing::warn!(%error, "the scrub (integrity check) skipped a block after a read error");
                     return Ok(());
                 }
             }
@@ -271,7 +271,7 @@ impl Scrubber {
         state.finished = Some((self.wall)().0);
         state.records_bad = rows as u64;
         let ScrubState {
-            payloads,
+            blocks,
             bytes,
             bad,
             records_bad,
@@ -279,14 +279,14 @@ impl Scrubber {
         } = *state;
         if bad + records_bad > 0 {
             tracing::error!(
-                payloads,
+                blocks,
                 bytes,
                 bad,
                 records_bad,
                 "the scrub found corrupt data; check the disk that holds the data folder"
             );
         } else {
-            tracing::info!(payloads, bytes, "the scrub found no corrupt data");
+            tracing::info!(blocks, bytes, "the scrub found no corrupt data");
         }
     }
 

@@ -1,6 +1,6 @@
 //! Computes, stores and reads the shards of erasure-coded blocks (proposal 0063).
 //!
-//! A shard is a payload of its own, named by the hash of its file. So disks, the scrub, backups and
+//! A shard is a block of its own, named by the hash of its file. So disks, the scrub, backups and
 //! the remote tier treat it like any other. Two tables tie it to its block, whose references keep
 //! it (`writer/commit/shards.rs`).
 //!
@@ -31,9 +31,9 @@ use tokio::task::spawn_blocking;
 use self::striping::{LABEL, Stripe, Striping};
 use crate::view::View;
 use crate::writer::queue::Request;
-use crate::{PayloadReader, Shared, Store, Stored, reading, tables};
+use crate::{BlockReader, Shared, Store, Stored, reading, tables};
 
-/// Says that a payload is a shard.
+/// Says that a block is a shard.
 pub(crate) struct ShardRow {
     pub(crate) block: ContentHash,
     pub(crate) shard: Shard,
@@ -78,7 +78,7 @@ impl View {
     pub(crate) fn shards(&self, block: ContentHash) -> Result<Vec<LocalShard>, Error> {
         let mut shards = Vec::new();
         for (shard, hash) in self.listed_shards(block)? {
-            shards.extend(self.get(tables::PAYLOADS, &hash.0)?.map(|size| LocalShard {
+            shards.extend(self.get(tables::BLOCKS, &hash.0)?.map(|size| LocalShard {
                 shard,
                 file: Block {
                     hash,
@@ -89,10 +89,10 @@ impl View {
         Ok(shards)
     }
 
-    /// Whether a file with that hash would be a missing payload, a lost shard or a suspect.
+    /// Whether a file with that hash would be a missing block, a lost shard or a suspect.
     pub(crate) fn lacks(&self, hash: ContentHash) -> Result<bool, Error> {
         let is_lost_shard =
-            self.has(tables::SHARD_FILES, &hash.0)? && !self.has(tables::PAYLOADS, &hash.0)?;
+            self.has(tables::SHARD_FILES, &hash.0)? && !self.has(tables::BLOCKS, &hash.0)?;
         Ok(is_lost_shard
             || self.has(tables::MISSING, &hash.0)?
             || self.has(tables::SUSPECTS, &hash.0)?)
@@ -144,8 +144,8 @@ impl Store {
             .map_err(io::Error::other)?
             .into_iter()
             .find(|local| local.shard == shard)
-            && let Some(PayloadReader::File(file)) =
-                self.payload(local.file.hash).map_err(io::Error::other)?
+            && let Some(BlockReader::File(file)) =
+                self.block(local.file.hash).map_err(io::Error::other)?
         {
             return file.read(offset, length).map_err(io::Error::other);
         }
@@ -156,7 +156,7 @@ impl Store {
         Ok(span.into())
     }
 
-    /// The hashes of all shards, computed from a whole copy. All keepers ask for them, so they are
+    /// The hashes of all shards, computed from a whole copy. All replicas ask for them, so they are
     /// remembered.
     pub async fn shard_hashes(&self, striping: Striping) -> io::Result<Vec<ContentHash>> {
         let store = self.clone();
@@ -215,8 +215,8 @@ impl Store {
         }))
     }
 
-    /// Keeps an uploaded payload as a shard, durably. `hashes` are those of all shards of its code.
-    /// Returns false, and keeps nothing, if the payload has another hash.
+    /// Keeps an uploaded block as a shard, durably. `hashes` are those of all shards of its code.
+    /// Returns false, and keeps nothing, if the block has another hash.
     pub async fn keep_shard(
         &self,
         block: ContentHash,

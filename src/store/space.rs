@@ -10,10 +10,10 @@
 //! 4. After the cached copies, the writer evicts local files that also exist in an external object
 //!    store (the [remote tier](crate::remote)). It does not evict them if the node has lost
 //!    ownership of its prefix in that store, because a local file may then be the only copy.
-//! 5. Without a limit, the node's space is what its payloads use plus what is free for more.
+//! 5. Without a limit, the node's space is what its blocks use plus what is free for more.
 //! 6. The [`HttpCache`] counts as cache too. If both caches want more than there is, each gets
 //!    half.
-//! 7. With further disks, a large payload needs room on one of them, and cache makes way on each
+//! 7. With further disks, a large block needs room on one of them, and cache makes way on each
 //!    disk by itself.
 
 pub(crate) mod reserve;
@@ -39,13 +39,13 @@ const CACHE_MARGIN: u64 = 256 << 20;
 /// A space that follows the disk changes only by more than this fraction of itself, because each
 /// change moves copies between the nodes. A guess.
 const STEADY: u64 = 8;
-/// How many payloads are remembered as read.
+/// How many blocks are remembered as read.
 const REMEMBERED: usize = 65_536;
 
 /// How many bytes of cache have to go from a disk, or with `None` from any disks.
 pub(crate) type Excess = Vec<(Option<DiskId>, u64)>;
 
-/// The files of the cache in front of origins, which share the space with the payloads.
+/// The files of the cache in front of origins, which share the space with the blocks.
 pub trait HttpCache: Send + Sync {
     /// Their size in bytes.
     fn bytes(&self) -> u64;
@@ -58,7 +58,7 @@ pub trait HttpCache: Send + Sync {
 #[derive(Default)]
 struct Booked {
     bytes: u64,
-    /// For each payload that is being fetched: its transfers, its size, and whether it becomes
+    /// For each block that is being fetched: its transfers, its size, and whether it becomes
     /// cache.
     fetches: BTreeMap<ContentHash, (usize, u64, bool)>,
 }
@@ -70,7 +70,7 @@ pub(crate) struct SpaceState {
     derived: AtomicU64,
     /// Whether any copy is cache, or any file spare. If none is, readers leave no trace.
     pub(crate) has_cache: AtomicBool,
-    /// Payloads that clients have read since the hand passed them.
+    /// Blocks that clients have read since the hand passed them.
     pub(crate) read: Cache<ContentHash, ()>,
     /// The hand of the clock: the search for cache to remove continues after this hash.
     pub(crate) hand: Mutex<[u8; 32]>,
@@ -96,7 +96,7 @@ impl SpaceState {
     }
 
     /// The space of a node without a limit, on a disk that could hold `possible` bytes of its
-    /// payloads.
+    /// blocks.
     fn derive(&self, possible: u64) -> u64 {
         let last = self.derived.load(Ordering::Relaxed);
         let space = if last.abs_diff(possible) > last / STEADY {
@@ -108,14 +108,14 @@ impl SpaceState {
         space
     }
 
-    /// A client reads a payload that is here.
+    /// A client reads a block that is here.
     pub(crate) fn on_read(&self, hash: ContentHash) {
         if self.has_cache.load(Ordering::Relaxed) && self.read.get(&hash).is_none() {
             self.read.insert(hash, ());
         }
     }
 
-    /// Whether a payload that is being fetched becomes cache.
+    /// Whether a block that is being fetched becomes cache.
     pub(crate) fn is_for_cache(&self, hash: ContentHash) -> bool {
         self.booked
             .lock()
@@ -130,7 +130,7 @@ pub struct Booking {
     shared: Arc<Shared>,
     /// The bytes of an upload.
     bytes: u64,
-    /// The payload of a transfer. All its transfers book it once together.
+    /// The block of a transfer. All its transfers book it once together.
     fetched: Option<ContentHash>,
 }
 
@@ -196,7 +196,7 @@ impl Store {
         self.room_for_rest(bytes, 0)
     }
 
-    /// The same for payloads that are to be fetched. Bytes that earlier transfers left need no new
+    /// The same for blocks that are to be fetched. Bytes that earlier transfers left need no new
     /// room on the disk.
     pub fn room_to_fetch(&self, wants: &[Missing]) -> io::Result<bool> {
         let bytes = wants
@@ -224,14 +224,14 @@ impl Store {
                 .has_room_on_a_disk(bytes.saturating_sub(allocated), |_| 0)?)
     }
 
-    /// Counts the HTTP cache within the space from now on, and shrinks it when payloads need the
+    /// Counts the HTTP cache within the space from now on, and shrinks it when blocks need the
     /// room. Call this once.
     pub fn share_space_with(&self, cache: Arc<dyn HttpCache>) {
         self.shared.space.http_cache.get_or_init(|| cache);
     }
 
     /// The most bytes that the HTTP cache may have now. Call this before each write to it: if it
-    /// has grown into the room of cached payloads, these make way.
+    /// has grown into the room of cached blocks, these make way.
     pub fn http_cache_allowance(&self) -> u64 {
         if self.shared.space.has_cache.load(Ordering::Relaxed) && self.shared.excess() > 0 {
             self.shared.queue.wake();
@@ -239,7 +239,7 @@ impl Store {
         self.shared.http_cache_allowance()
     }
 
-    /// Whether a payload of that size is worth its place in the cache: it takes at most half of it.
+    /// Whether a block of that size is worth its place in the cache: it takes at most half of it.
     pub fn may_cache(&self, size: u64) -> bool {
         let twice = size.saturating_mul(2);
         twice < self.shared.space().room
@@ -261,7 +261,7 @@ impl Shared {
         self.remote.get().is_some_and(|link| !link.is_lost())
     }
 
-    /// The bytes of payloads on the disk: those that must stay, and those that can make way.
+    /// The bytes of blocks on the disk: those that must stay, and those that can make way.
     fn kept_and_cached(&self) -> (u64, u64) {
         let usage = self.usage.lock();
         let remote = usage.remote.unwrap_or_default();
@@ -270,7 +270,7 @@ impl Shared {
         } else {
             0
         };
-        let here = (usage.payload_bytes + remote.spare_bytes).saturating_sub(remote.bytes);
+        let here = (usage.block_bytes + remote.spare_bytes).saturating_sub(remote.bytes);
         let loose = usage.cached_bytes + spare;
         (
             here.saturating_sub(loose),
@@ -291,7 +291,7 @@ impl Shared {
         )
     }
 
-    /// Whether a payload of so many bytes fits on a disk, if cache makes way. `spare` says how much
+    /// Whether a block of so many bytes fits on a disk, if cache makes way. `spare` says how much
     /// of the disk's margin for cache must stay free.
     fn has_room_on_a_disk(&self, bytes: u64, spare: fn(u64) -> u64) -> io::Result<bool> {
         let in_folder = |bytes: u64| self.room_for(bytes.saturating_sub(self.cached_in_folder()));
@@ -319,9 +319,9 @@ impl Shared {
     pub(crate) fn space(&self) -> Space {
         let kept = self.kept_and_cached().0;
         let cached = self.cached_in_folder();
-        let for_payloads = |disk: FileSystem| {
+        let for_blocks = |disk: FileSystem| {
             [disk.size, disk.free + cached]
-                .map(|bytes| bytes.saturating_sub(disk.closed_to_payloads()))
+                .map(|bytes| bytes.saturating_sub(disk.closed_to_blocks()))
         };
         // If the disk does not tell, the node keeps what it has and takes no more.
         let on_disks = || {
@@ -330,8 +330,8 @@ impl Shared {
                 .map(|(_, usage, room)| room + usage.cached_bytes)
                 .sum()
         };
-        let [size, free] = match self.file_system().map_or([kept, 0], for_payloads) {
-            // Without room for their records, no payloads can come.
+        let [size, free] = match self.file_system().map_or([kept, 0], for_blocks) {
+            // Without room for their records, no blocks can come.
             [_, free] if self.disks.has_further() => {
                 [u64::MAX, if free > 0 { on_disks() } else { 0 }]
             }
@@ -400,7 +400,7 @@ impl Shared {
             .map_or(u64::MAX, |space| space.saturating_sub(kept + booked));
         let margin = CACHE_MARGIN + if self.disks.has_further() { 0 } else { booked };
         let by_disk = |disk: FileSystem| {
-            (in_folder + disk.free).saturating_sub(disk.closed_to_payloads().saturating_add(margin))
+            (in_folder + disk.free).saturating_sub(disk.closed_to_blocks().saturating_add(margin))
         };
         [
             (cached, by_space),
@@ -418,9 +418,9 @@ impl Shared {
         in_all.min(in_folder)
     }
 
-    /// Shrinks the HTTP cache to its allowance, and returns how many bytes of cached payloads still
+    /// Shrinks the HTTP cache to its allowance, and returns how many bytes of cached blocks still
     /// have to go.
-    pub(crate) fn excess_of_payloads(&self) -> Excess {
+    pub(crate) fn excess_of_blocks(&self) -> Excess {
         if let Some(cache) = self
             .space
             .http_cache

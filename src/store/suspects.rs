@@ -59,7 +59,7 @@ impl View {
             .transpose()
     }
 
-    /// The pieces that this node may have of a block, each with the hash of its payload.
+    /// The pieces that this node may have of a block, each with the hash of its block.
     pub(crate) fn possible_pieces(
         &self,
         block: ContentHash,

@@ -108,24 +108,24 @@ tables! {
     4 TOMBSTONES: &[u8; 24] => (), "tombstones_by_stamp_v1";
     /// Blobs with several live versions, deleted or not, by the stamp of their winner.
     5 CONFLICTS: &[u8; 24] => (), "conflicts_by_stamp_v1";
-    /// The payloads that are here, by hash, with their size. Payloads of up to
+    /// The blocks that are here, by hash, with their size. Blocks of up to
     /// [`super::INLINE_MAX`] bytes are in [`INLINE`], larger ones in files.
-    6 PAYLOADS: &[u8; 32] => u64, "payloads_v1";
-    /// The last bytes of each small payload, after its [`SLICES`]: see [`inline`].
+    6 BLOCKS: &[u8; 32] => u64, "blocks_v1";
+    /// The last bytes of each small block, after its [`SLICES`]: see [`inline`].
     7 INLINE: &[u8; 32] => &[u8], "inline_v1";
-    /// Hash and record key of every claim on a payload. True if a live version names it, false if
+    /// Hash and record key of every claim on a block. True if a live version names it, false if
     /// it is only retained.
     8 OWNERS: &[u8; 56] => bool, "owners_v1";
-    /// Payloads of covered versions, retained until other bytes are here. The key is the record
+    /// Blocks of covered versions, retained until other bytes are here. The key is the record
     /// key, the hash waited for, and the hash retained.
     9 RETAINED: &[u8; 88] => (), "retained_v1";
-    /// Payloads here that no record claims: uploads whose record is still on its way. Swept at
+    /// Blocks here that no record claims: uploads whose record is still on its way. Swept at
     /// start.
     10 UNOWNED: &[u8; 32] => (), "unowned_v1";
-    /// Payloads that live versions name and that are not here, with their size and a record that
+    /// Blocks that live versions name and that are not here, with their size and a record that
     /// names them.
     11 MISSING: &[u8; 32] => (u64, &[u8; 24]), "missing_v1";
-    /// Payloads whose copy or shard here was damaged.
+    /// Blocks whose copy or shard here was damaged.
     12 DAMAGED: &[u8; 32] => (), "damaged_v1";
     /// Members by node id, as JSON.
     13 MEMBERS: &[u8; 16] => &[u8], "members_v1";
@@ -154,38 +154,38 @@ tables! {
     24 PINS: &[u8; 64] => (&[u8; 16], u64), "pins_v1";
     /// The decided slots in [`SLOTS`] that hold outcomes of writes.
     25 TAIL: &[u8; 24] => (), "tail_v1";
-    /// The payloads here that are cache, with their size. All others are kept.
+    /// The blocks here that are cache, with their size. All others are kept.
     26 CACHE: &[u8; 32] => u64, "cache_v1";
-    /// Kept payloads that wait to be sent to the remote tier, with the serial of their object.
+    /// Kept blocks that wait to be sent to the remote tier, with the serial of their object.
     27 UNSENT: &[u8; 32] => u64, "unsent_v1";
-    /// Kept payloads that the remote tier has, with the serial of their object.
+    /// Kept blocks that the remote tier has, with the serial of their object.
     28 OFFLOADED: &[u8; 32] => u64, "vaulted_v1";
-    /// Offloaded payloads that have a file too, with their size.
+    /// Offloaded blocks that have a file too, with their size.
     29 SPARE: &[u8; 32] => u64, "spare_v1";
     /// Objects that wait to be deleted from the remote tier: hash and serial.
     30 UNDELETED: &[u8; 40] => (), "undeleted_v1";
     /// The objects and bytes of each bucket, by owner and name: see [`super::bucket_usage`].
     31 BUCKET_USAGE: &[u8] => (i128, i128), "bucket_usage_v1";
-    /// The covered version of each payload in [`RETAINED`], by record key and hash: see
+    /// The covered version of each block in [`RETAINED`], by record key and hash: see
     /// [`retained`].
     32 RETAINED_VERSIONS: &[u8; 56] => &[u8], "retained_versions_v1";
-    /// The first bytes of small payloads, by hash and number: see [`inline`].
+    /// The first bytes of small blocks, by hash and number: see [`inline`].
     33 SLICES: &[u8; 33] => &[u8], "slices_v1";
     /// The archived versions of objects, by owner, bucket, key and age: see
     /// [`super::objects::versions`].
     34 ARCHIVE: &[u8] => &[u8], "archive_v1";
     /// What may expire, by its due time: see [`super::objects::schedule`].
     35 SCHEDULE: &[u8] => (), "schedule_v1";
-    /// The disk and the serial of each payload file: see [`super::disks::Location`].
+    /// The disk and the serial of each block file: see [`super::disks::Location`].
     36 LOCATIONS: &[u8; 32] => (u64, u64), "locations_v1";
-    /// Payloads whose collection is deferred.
+    /// Blocks whose garbage collection is deferred.
     37 DEFERRED: &[u8; 32] => (), "deferred_v1";
     /// The live records of unfinished uploads and of their parts: see [`unfinished`].
     38 UNFINISHED: &[u8; 38] => (), "unfinished_v1";
-    /// This node's shards, by block, code and index, each with its payload. A row outlasts the loss
-    /// of that payload.
+    /// This node's shards, by block, code and index, each with its block. A row outlasts the loss
+    /// of that block.
     39 SHARDS: &[u8; 35] => &[u8; 32], "shards_v1";
-    /// The same by payload, each with its block and the hashes of all shards of its code: see
+    /// The same by block, each with its block and the hashes of all shards of its code: see
     /// [`super::shards`].
     40 SHARD_FILES: &[u8; 32] => (&[u8; 32], &[u8]), "shard_files_v1";
     /// The batches of bucket events that wait for their delivery: see [`events`].
@@ -198,7 +198,7 @@ tables! {
     44 SUMMARY: u8 => &[u8], "summary_v1";
     /// The GUIDs of the stored links.
     45 LINKS: &[u8; 16] => (), "links_v1";
-    /// Payloads whose bytes stay although they are not in [`PAYLOADS`], as JSON: see
+    /// Blocks whose bytes stay although they are not in [`BLOCKS`], as JSON: see
     /// [`super::suspects`].
     46 SUSPECTS: &[u8; 32] => &[u8], "suspects_v1";
 }
@@ -304,7 +304,7 @@ pub(super) fn collectable_of(bytes: &[u8; 40]) -> (Stamp, BlobId) {
     )
 }
 
-/// The key of a claim on a payload.
+/// The key of a claim on a block.
 pub(super) fn owner_bytes(hash: ContentHash, key: &KeyBytes) -> OwnerBytes {
     join(&hash.0, key)
 }
@@ -314,12 +314,12 @@ pub(super) fn owner_key(bytes: &OwnerBytes) -> KeyBytes {
     halves::<32, 24>(bytes).1
 }
 
-/// The least and the greatest key of a claim on a payload.
+/// The least and the greatest key of a claim on a block.
 pub(super) fn owners_of(hash: ContentHash) -> (OwnerBytes, OwnerBytes) {
     (join(&hash.0, &[0; 24]), join(&hash.0, &[u8::MAX; 24]))
 }
 
-/// The key of a retained payload.
+/// The key of a retained block.
 pub(super) fn retained_bytes(
     key: &KeyBytes,
     wait: ContentHash,
@@ -328,7 +328,7 @@ pub(super) fn retained_bytes(
     join(&waiting(key, wait), &hash.0)
 }
 
-/// The retained payload in a key.
+/// The retained block in a key.
 pub(super) fn retained_hash(bytes: &RetainedBytes) -> ContentHash {
     ContentHash(halves::<56, 32>(bytes).1)
 }
@@ -377,7 +377,7 @@ pub(super) fn pin_of(key: &[u8; 64], (log, period): (&[u8; 16], u64)) -> Pin {
     }
 }
 
-/// The least and the greatest key of a pin of a payload.
+/// The least and the greatest key of a pin of a block.
 pub(super) fn pins_of(hash: ContentHash) -> ([u8; 64], [u8; 64]) {
     (join(&hash.0, &[0; 32]), join(&hash.0, &[u8::MAX; 32]))
 }

@@ -7,8 +7,8 @@
 //!    finds the budget used up writes small buffers.
 //! 2. An upload that fails or is dropped leaves nothing behind.
 //! 3. After [`Upload::finish`], the caller writes the blob's record (metadata). The record never
-//!    becomes durable before the payload (content). A small payload is stored in the same commit as
-//!    the record, or in an earlier commit. A large payload is a file, which is synced with fsync
+//!    becomes durable before the block (content). A small block is stored in the same commit as
+//!    the record, or in an earlier commit. A large block is a file, which is synced with fsync
 //!    before `finish` returns.
 
 pub(crate) mod spill;
@@ -26,12 +26,12 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout_at};
 
 use self::spill::Spill;
-use super::payloads::pins::Pin;
-use super::payloads::tree::{GROUP, TREELESS_MAX};
-use super::writer::queue::{PayloadRow, Request};
+use super::blocks::pins::Pin;
+use super::blocks::tree::{GROUP, TREELESS_MAX};
+use super::writer::queue::{BlockRow, Request};
 use super::{Booking, Generation, INLINE_MAX, Shared, Store};
 
-/// Most bytes collected before they are written at once. A payload that needs a tree has several
+/// Most bytes collected before they are written at once. A block that needs a tree has several
 /// buffers.
 const BUFFER: usize = TREELESS_MAX;
 /// The bytes that every upload may collect without a loan.
@@ -44,7 +44,7 @@ pub(super) const BUFFER_BUDGET: usize = 32 * BUFFER;
 /// upload nothing.
 const MAX_LOAN: Duration = Duration::from_secs(1);
 
-/// A stored payload. It is kept at least until its pin is dropped.
+/// A stored block. It is kept at least until its pin is dropped.
 #[derive(Debug)]
 pub struct Stored {
     /// Its BLAKE3 hash.
@@ -54,7 +54,7 @@ pub struct Stored {
     /// The generation in which it was stored. A record may name it only in this generation: if the
     /// store fails, it may be lost.
     pub generation: Generation,
-    /// Hold this until the record that names the payload is committed, or is given up.
+    /// Hold this until the record that names the block is committed, or is given up.
     pub pin: Pin,
 }
 
@@ -115,7 +115,7 @@ impl Store {
         }
     }
 
-    /// Takes a payload that is here in place of an upload of the same bytes; `None` if it is not
+    /// Takes a block that is here in place of an upload of the same bytes; `None` if it is not
     /// here. Blocks.
     pub fn reuse(&self, Block { hash, size }: Block) -> Result<Option<Stored>, StoreError> {
         let stored = Stored {
@@ -125,7 +125,7 @@ impl Store {
             pin: self.pin(hash),
         };
         Ok(self
-            .payload(hash)?
+            .block(hash)?
             .filter(|here| here.size() == size)
             .map(|_| stored))
     }
@@ -133,8 +133,8 @@ impl Store {
     /// Queues the bytes of a small upload now, for a write that may succeed without a new record.
     pub async fn save_ahead(&self, hash: ContentHash) -> Result<(), StoreError> {
         if let Some(bytes) = self.shared.pins.peek_waiting(hash) {
-            let row = PayloadRow::small(&self.shared, hash, bytes);
-            self.shared.queue.send(Request::Payload(row, None)).await?;
+            let row = BlockRow::small(&self.shared, hash, bytes);
+            self.shared.queue.send(Request::Block(row, None)).await?;
         }
         Ok(())
     }
@@ -249,8 +249,8 @@ impl Upload {
         Ok(())
     }
 
-    /// Ends the upload. A large payload's file becomes durable and its row is queued. A small
-    /// payload waits for its record.
+    /// Ends the upload. A large block's file becomes durable and its row is queued. A small
+    /// block waits for its record.
     pub async fn finish(mut self) -> io::Result<Stored> {
         if self.size > self.collected.len() as u64 {
             self.spill(self.collected.len()).await?;
@@ -286,10 +286,10 @@ impl Upload {
         // The bytes stay in memory until thousands of rows go into the tables at once.
         bytes.shrink_to_fit();
         if let Err(bytes) = shared.pins.await_record(hash, bytes.into()) {
-            let row = PayloadRow::small(&shared, hash, bytes);
+            let row = BlockRow::small(&shared, hash, bytes);
             shared
                 .queue
-                .send(Request::Payload(row, None))
+                .send(Request::Block(row, None))
                 .await
                 .map_err(io::Error::other)?;
         }
@@ -306,7 +306,7 @@ fn observe(observer: Option<&Observer>, bytes: &[u8]) {
     observer.inspect(|observer| observer(bytes));
 }
 
-/// Stores a payload of one buffer. Its file has no tree.
+/// Stores a block of one buffer. Its file has no tree.
 fn finish_buffer(shared: &Arc<Shared>, buffer: &[u8], booking: Booking) -> io::Result<Stored> {
     let hash = ContentHash::of(buffer);
     let size = buffer.len() as u64;
@@ -321,7 +321,7 @@ fn finish_buffer(shared: &Arc<Shared>, buffer: &[u8], booking: Booking) -> io::R
     queue(shared, row.with(booking), generation)
 }
 
-/// Stores a payload of several buffers after the last one.
+/// Stores a block of several buffers after the last one.
 fn finish_spill(
     shared: &Arc<Shared>,
     spill: Spill,
@@ -336,7 +336,7 @@ fn finish_spill(
 }
 
 /// Queues the row of a file that was placed in that generation.
-fn queue(shared: &Arc<Shared>, row: PayloadRow, generation: Generation) -> io::Result<Stored> {
+fn queue(shared: &Arc<Shared>, row: BlockRow, generation: Generation) -> io::Result<Stored> {
     let stored = Stored {
         hash: row.hash,
         size: row.size,
@@ -344,7 +344,7 @@ fn queue(shared: &Arc<Shared>, row: PayloadRow, generation: Generation) -> io::R
         pin: Pin::new(shared, row.hash),
     };
     Handle::current()
-        .block_on(shared.queue.send(Request::Payload(row, None)))
+        .block_on(shared.queue.send(Request::Block(row, None)))
         .map_err(io::Error::other)?;
     Ok(stored)
 }
@@ -354,11 +354,11 @@ mod tests {
     use gossip_cdn_protocol::{Record, Store as _};
 
     use super::super::fixture::{Fixture, blob, content, noise, options, write};
-    use super::super::{PayloadReader, Reserve, Store};
+    use super::super::{BlockReader, Reserve, Store};
     use super::*;
 
     #[tokio::test]
-    async fn payloads_of_every_size_read_back_also_after_a_crash() {
+    async fn blocks_of_every_size_read_back_also_after_a_crash() {
         let fixture = Fixture::new();
         let sizes = [
             0,
@@ -370,7 +370,7 @@ mod tests {
             BUFFER + 1,
             3 * BUFFER + 77,
         ];
-        let mut payloads = Vec::new();
+        let mut blocks = Vec::new();
         for (n, size) in (1..).zip(sizes) {
             let bytes = noise(size, n);
             let stored = fixture.upload(&bytes).await;
@@ -380,24 +380,24 @@ mod tests {
             );
             let record = write(&Record::default(), 1, 5, content(&bytes, None));
             fixture.persist(&[(blob(u128::from(n)), &record)]).await;
-            payloads.push(bytes);
+            blocks.push(bytes);
         }
         let crashed = fixture.after_a_crash();
         for store in [&fixture, &crashed] {
-            for bytes in &payloads {
+            for bytes in &blocks {
                 let hash = ContentHash::of(bytes);
                 assert!(store.store.holds(hash).unwrap());
                 assert!(store.bytes(hash).as_ref() == Some(bytes), "{}", bytes.len());
                 let inline = matches!(
-                    store.store.payload(hash).unwrap(),
-                    Some(PayloadReader::Inline(_))
+                    store.store.block(hash).unwrap(),
+                    Some(BlockReader::Inline(_))
                 );
                 assert_eq!(inline, bytes.len() <= INLINE_MAX);
             }
         }
         assert!(fixture.files("tmp").is_empty());
         assert_eq!(
-            fixture.files("payloads").len(),
+            fixture.files("blocks").len(),
             3 + 2 * 2,
             "three that stand alone, and two with a tree"
         );
@@ -435,7 +435,7 @@ mod tests {
             .await;
         assert!(fixture.after_a_crash().bytes(stored.hash).as_deref() == Some(bytes));
         assert_eq!(
-            fixture.files("payloads").len(),
+            fixture.files("blocks").len(),
             1 + usize::from(bytes.len() > TREELESS_MAX)
         );
     }
@@ -513,8 +513,8 @@ mod tests {
         let spill = upload.spilling.take().unwrap().await.unwrap().unwrap();
         assert_eq!(fixture.files("tmp").len(), 2);
         drop((upload, spill));
-        assert!(fixture.files("tmp").is_empty() && fixture.files("payloads").is_empty());
-        assert_eq!(fixture.store.usage().payloads, 0);
+        assert!(fixture.files("tmp").is_empty() && fixture.files("blocks").is_empty());
+        assert_eq!(fixture.store.usage().blocks, 0);
     }
 
     #[tokio::test]
@@ -525,7 +525,7 @@ mod tests {
             fixture.drain().await;
             let is_large = size > INLINE_MAX;
             assert_eq!(
-                fixture.store.usage().payload_bytes,
+                fixture.store.usage().block_bytes,
                 if is_large { size as u64 } else { 0 },
                 "a small one only waits"
             );
@@ -534,7 +534,7 @@ mod tests {
             fixture.drain().await;
             assert!(fixture.bytes(hash).is_none());
             assert_eq!(fixture.store.usage(), super::super::Usage::default());
-            assert!(fixture.files("payloads").is_empty());
+            assert!(fixture.files("blocks").is_empty());
         }
     }
 
@@ -577,10 +577,7 @@ mod tests {
         drop((one, two));
         fixture.drain().await;
         assert_eq!(
-            (
-                fixture.store.usage().payloads,
-                fixture.files("payloads").len()
-            ),
+            (fixture.store.usage().blocks, fixture.files("blocks").len()),
             (1, 1)
         );
         assert!(fixture.bytes(ContentHash::of(&bytes)) == Some(bytes));

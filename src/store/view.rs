@@ -745,7 +745,7 @@ mod tests {
     /// Everything that readers can ask for.
     fn seen(store: &Store) -> String {
         let records: Vec<_> = (0..4).map(|n| store.blob(blob(n)).unwrap()).collect();
-        let payloads: Vec<_> = (0..4)
+        let blocks: Vec<_> = (0..4)
             .flat_map(|seed| {
                 [0, 100, INLINE_MAX, INLINE_MAX + 1].map(|size| ContentHash::of(&noise(size, seed)))
             })
@@ -774,16 +774,16 @@ mod tests {
             .map(|(key, _)| store.keys(key.hash).unwrap())
             .collect();
         let scanned = store.items(first, usize::MAX).unwrap();
-        let hashes: Vec<_> = std::iter::successors(store.next_payload(None).unwrap(), |last| {
-            store.next_payload(Some(*last)).unwrap()
+        let hashes: Vec<_> = std::iter::successors(store.next_block(None).unwrap(), |last| {
+            store.next_block(Some(*last)).unwrap()
         })
         .collect();
         let moments: Vec<_> = (0..4).map(|n| read_at_once(store, n)).collect();
         format!(
-            "{records:?} {payloads:?} {lists:?} {items:?} {pages:?} {keys:?} {scanned:?} \
-             {hashes:?} {moments:?} {:?} {:?}",
+            "{records:?} {blocks:?} {lists:?} {items:?} {pages:?} {keys:?} {scanned:?} {hashes:?} \
+             {moments:?} {:?} {:?}",
             store.usage(),
-            // Leave out the record: the store returns any of those that name the payload.
+            // Leave out the record: the store returns any of those that name the block.
             store
                 .missing(None, 10)
                 .unwrap()
@@ -823,12 +823,12 @@ mod tests {
             .and_then(|winner| winner.content.payload())
             .map(|payload| payload.hash);
         let size = hash
-            .and_then(|hash| read_view.payload(hash).unwrap())
+            .and_then(|hash| read_view.block(hash).unwrap())
             .map(|payload| payload.size());
         Some((record, size))
     }
 
-    /// The rows that no reader asks for: the claims, and how many payloads are inline and
+    /// The rows that no reader asks for: the claims, and how many blocks are inline and
     /// unclaimed.
     fn claims(store: &Store) -> String {
         let view = store.shared.view().unwrap();
@@ -861,7 +861,7 @@ mod tests {
                 let seen_before = seen(&fixture.store);
                 let claimed = claims(&fixture.store);
                 let crashed = fixture.after_a_crash();
-                assert_eq!(crashed.files("payloads").len(), fixture.files("payloads").len());
+                assert_eq!(crashed.files("blocks").len(), fixture.files("blocks").len());
                 fixture.fill_tables().await;
                 for store in [&fixture.store, &crashed.store] {
                     assert_eq!(seen(store), seen_before);

@@ -109,7 +109,7 @@ impl Writer {
         let cached = cache(&self.shared.usage.lock());
         let outcome = self.committer.write(batch, released, &noted);
         // Unlinking gigabytes takes a while, so the answers go first. Nothing may fail in between:
-        // an error would spare the condemned payloads, and they could be stored again before they
+        // an error would spare the condemned blocks, and they could be stored again before they
         // are unlinked.
         self.shared.queue.on_answered(weight);
         outcome
@@ -237,12 +237,12 @@ mod tests {
             room.persist(Persist::default(), tokio::sync::oneshot::channel().0);
         }
         let hash = ContentHash([1; 32]);
-        let row = queue::PayloadRow::small(&store.shared, hash, vec![0; 2 << 20].into());
+        let row = queue::BlockRow::small(&store.shared, hash, vec![0; 2 << 20].into());
         assert!(
             store
                 .shared
                 .queue
-                .send(Request::Payload(row, None))
+                .send(Request::Block(row, None))
                 .now_or_never()
                 .is_none(),
             "the queue is full"
@@ -444,7 +444,7 @@ mod tests {
         assert_eq!(writer.join().unwrap(), Ok(()));
     }
 
-    /// A payload and its record in the queue of a writer that has not run.
+    /// A block and its record in the queue of a writer that has not run.
     struct Uploaded {
         dir: tempfile::TempDir,
         store: Store,
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_record_is_never_durable_before_its_payload() {
+    async fn a_record_is_never_durable_before_its_block() {
         for (size, is_large) in [(10, false), (300_000, true)] {
             let Uploaded {
                 dir,
@@ -509,7 +509,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_payload_and_its_record_come_back_from_two_records_of_the_journal() {
+    async fn a_block_and_its_record_come_back_from_two_records_of_the_journal() {
         let Uploaded {
             dir,
             store: _store,
@@ -535,7 +535,7 @@ mod tests {
             (Ok(()), 3)
         );
         assert_eq!(crashes[0].bytes(stored.hash), None, "nobody claimed it");
-        assert!(crashes[0].files("payloads").is_empty());
+        assert!(crashes[0].files("blocks").is_empty());
         assert_eq!(
             (
                 crashes[1].bytes(stored.hash),
@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_payload_goes_with_its_record_whoever_lets_go_of_it() {
+    async fn a_block_goes_with_its_record_whoever_lets_go_of_it() {
         for size in [10, 300_000] {
             let Uploaded {
                 dir: _dir,
@@ -589,7 +589,7 @@ mod tests {
         let database = std::fs::read(dir.path().join("store.redb")).unwrap();
         let head = writer.requests.try_recv().unwrap();
         let batch = writer.gather(head);
-        assert!(matches!(&batch[..], [Request::Persist(_, payloads, _)] if payloads.len() == 1));
+        assert!(matches!(&batch[..], [Request::Persist(_, blocks, _)] if blocks.len() == 1));
         writer.write(batch);
         assert_eq!(
             (
@@ -666,10 +666,7 @@ mod tests {
         assert!(!writer.committer.journal.has_full_half() && !writer.committer.journal.is_empty());
         for crashed in crashes.map(|crash| Fixture::at(crash).unwrap()) {
             for store in [&store, &crashed.store] {
-                assert_eq!(
-                    (store.usage().live_blobs, store.usage().payloads),
-                    (160, 160)
-                );
+                assert_eq!((store.usage().live_blobs, store.usage().blocks), (160, 160));
                 for (n, (bytes, stored)) in (0..).zip(&uploads) {
                     assert!(
                         super::super::fixture::bytes(store, stored.hash).as_ref() == Some(bytes)
@@ -755,7 +752,7 @@ mod tests {
         drop(store.persist(persist(&[(blob(1), &deleted)])).await);
         let head = writer.requests.try_recv().unwrap();
         writer.write(vec![head]);
-        assert!(files(&dir.path().join("payloads")).is_empty());
+        assert!(files(&dir.path().join("blocks")).is_empty());
         let copy = tempfile::tempdir().unwrap();
         copy_dir(dir.path(), copy.path());
         let crashed = Fixture::at(copy).unwrap();

@@ -96,7 +96,7 @@ def run(cluster, hosts, options):
         expect(client.s3("PUT", body=body, query=query, bucket=CHURNED).status == 200, f"the bucket refuses {body}")
     upload(first, range(options.live + DOOMED))
     records = first.status()["records"] - DOOMED
-    wait_until("all copies are made", lambda: all(node.status()["payloads"] == options.live + DOOMED for node in cluster.nodes))
+    wait_until("all copies are made", lambda: all(node.status()["blocks"] == options.live + DOOMED for node in cluster.nodes))
     before = [size(node) for node in cluster.nodes]
     absent = send_away(cluster, hosts, records + DOOMED) if options.kind == "plain" else []
     bulk = Bulk(first)

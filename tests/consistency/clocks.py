@@ -1,6 +1,6 @@
 """Puts one of three clocks 400 days ahead or behind, and checks that no answer changes.
 
-The clock is wrong for three seconds or from the node's start, at the coordinator or at another node. Dates, the ends of
+The clock is wrong for three seconds or from the node's start, at the leader or at another node. Dates, the ends of
 locks and expiry must stay within five seconds of the truth, and `bucket restore` must be right. No upload or key may
 end early, and `doctor` must name the node from both others.
 
@@ -123,10 +123,10 @@ class Round:
             wait_until(f"{node} knows of no wrong clock", lambda: not node.status()["time"]["wrong_clocks"])
 
 
-def choose(cluster, is_coordinator):
-    native(cluster.nodes[0], "PUT", f"/{BUCKET}/wake", b"wakes the coordinator")
-    coordinator = wait_until("there is a coordinator", cluster.coordinator)
-    return next(node for node in cluster.nodes if (node is coordinator) == is_coordinator)
+def choose(cluster, is_leader):
+    native(cluster.nodes[0], "PUT", f"/{BUCKET}/wake", b"wakes the leader")
+    leader = wait_until("there is a leader", cluster.leader)
+    return next(node for node in cluster.nodes if (node is leader) == is_leader)
 
 
 def restart(node):
@@ -134,13 +134,13 @@ def restart(node):
     node.start()
 
 
-def run(cluster, folder, offset, is_coordinator, is_from_start):
-    wrong = choose(cluster, is_coordinator)
+def run(cluster, folder, offset, is_leader, is_from_start):
+    wrong = choose(cluster, is_leader)
     each = Round(cluster, wrong, folder)
     wrong.set_clock(offset)
     if is_from_start:
         restart(wrong)
-        while choose(cluster, True) is not wrong and is_coordinator:
+        while choose(cluster, True) is not wrong and is_leader:
             restart(choose(cluster, True))
         each.act()
     else:
@@ -155,7 +155,7 @@ def run(cluster, folder, offset, is_coordinator, is_from_start):
         wrong.set_clock(0)
     each.check_restore()
     each.check_afterwards()
-    where, when = "the coordinator" if is_coordinator else "another node", "from its start" if is_from_start else "for 3 s"
+    where, when = "the leader" if is_leader else "another node", "from its start" if is_from_start else "for 3 s"
     print(f"{offset // DAY:+} days at {where}, {when}: dates and locks {each.check_versions():.1f} s off, expiry {expiry:.1f} s")
 
 

@@ -101,9 +101,9 @@ class Member(harness.Node):
         return wait_until("the count has ended", lambda: ended(self.ask("GET", "/-/health")))
 
     def pieces(self):
-        """What its payload files hold: the hash of a block, with `(k, m, index)` for a shard and `None` for a whole copy."""
+        """What its block files hold: the hash of a block, with `(k, m, index)` for a shard and `None` for a whole copy."""
         found = set()
-        for path in self.data.glob("payloads/*/" + "?" * 64):
+        for path in self.data.glob("blocks/*/" + "?" * 64):
             with contextlib.suppress(FileNotFoundError), open(path, "rb") as file:
                 file.seek(-51, os.SEEK_END)
                 label = file.read()
@@ -125,7 +125,7 @@ class Member(harness.Node):
 
     def has_repaired(self):
         metrics = self.request("GET", "/metrics").body.decode()
-        return len(re.findall("^gossip_cdn_payloads_(?:open|short|wanted) 0$", metrics, re.MULTILINE)) == 3
+        return len(re.findall("^gossip_cdn_blocks_(?:open|short|wanted) 0$", metrics, re.MULTILINE)) == 3
 
 
 class Cluster:
@@ -202,7 +202,7 @@ class Cluster:
         """Removes the whole copies of all blocks that have shards. Call it after `await_repair`."""
         coded = {block for node in self.nodes for block, shard in node.pieces() if shard}
         for node in self.running():
-            if files := [file for file in node.data.glob("payloads/*/*") if file.stem in coded]:
+            if files := [file for file in node.data.glob("blocks/*/*") if file.stem in coded]:
                 node.stop(signal.SIGTERM)
                 for file in files:
                     file.unlink()
@@ -210,7 +210,7 @@ class Cluster:
                 wait_until("the node is back", self.is_whole)
         wait_until("all nodes are ready", lambda: all(node.client().send("GET", "/readyz?strong").status == 200 for node in self.nodes))
 
-    def coordinator(self):
-        """A running node that considers itself the coordinator, or `None`."""
+    def leader(self):
+        """A running node that considers itself the leader, or `None`."""
         statuses = ((node, node.status()) for node in self.running() if node.has_network())
-        return next((node for node, status in statuses if (status["epoch"] or {}).get("coordinator") == status["id"]), None)
+        return next((node for node, status in statuses if (status["epoch"] or {}).get("leader") == status["id"]), None)

@@ -103,9 +103,9 @@ def await_state(node, disk, state):
 
 
 def await_rebuilt(node, load):
-    """The node keeps every file. So it has its copies if it has as many payloads as there were keys before."""
+    """The node keeps every file. So it has its copies if it has as many blocks as there were keys before."""
     began, count = now(), len(load.keys)
-    wait_until("the copies are rebuilt", lambda: (status := node.status())["damage"]["missing"] == 0 and status["payloads"] >= count)
+    wait_until("the copies are rebuilt", lambda: (status := node.status())["damage"]["missing"] == 0 and status["blocks"] >= count)
     print(f"{now():7.1f} the copies are rebuilt after {now() - began:.1f} s")
 
 

@@ -227,7 +227,7 @@ def overwrite_lost(operator, absent, victim, damaged):
     expect(damaged.client().s3("HEAD", "key").status == 200, "the overwrite is not visible")
     ids = destroy(victim)
     damaged.stop()
-    shutil.rmtree(damaged.data / "payloads")
+    shutil.rmtree(damaged.data / "blocks")
     damaged.start()
     absent.start()
     operator.forgets(*ids)
@@ -312,21 +312,21 @@ def expelled_and_still_running(operator, founder, *others):
 
 
 @state(1)
-def payload_folder_gone_at_the_start(operator, sick):
+def block_folder_gone_at_the_start(operator, sick):
     stock(operator.cluster, copies=1)
     sick.stop(signal.SIGTERM)
-    saved = (sick.data / "payloads").rename(operator.cluster.folder / "saved")
+    saved = (sick.data / "blocks").rename(operator.cluster.folder / "saved")
     sick.start()
     operator.hears(sick, "gone from this node's disk", "copy them back")
-    shutil.copytree(saved, sick.data / "payloads", dirs_exist_ok=True)
+    shutil.copytree(saved, sick.data / "blocks", dirs_exist_ok=True)
     sick.stop(signal.SIGTERM)
     sick.start()
 
 
 @state(1)
-def payload_folder_removed_while_running(operator, sick):
+def block_folder_removed_while_running(operator, sick):
     files = stock(operator.cluster, copies=1)
-    (sick.data / "payloads").rename(sick.data.parent / "removed")
+    (sick.data / "blocks").rename(sick.data.parent / "removed")
     operator.hears(sick, "gone from this node's disk", "upload the same files again")
     for key, content in files.items():
         put(sick, key, content)
@@ -335,7 +335,7 @@ def payload_folder_removed_while_running(operator, sick):
 @state(2)
 def only_copies_rotten_in_a_drain(operator, healthy, sick):
     files = stock(operator.cluster, copies=1)
-    for path in filter(Path.is_file, (sick.data / "payloads").rglob("*")):
+    for path in filter(Path.is_file, (sick.data / "blocks").rglob("*")):
         path.chmod(0o600)
         path.write_bytes(bytes(path.stat().st_size))
     # A node verifies a file at its first read after a start.

@@ -93,12 +93,12 @@ class Faults:
         self.acted["disk"] += new_id != old_id
 
     def _pick(self, count):
-        """Up to so many running nodes. The coordinator is among them in at least half of the cases."""
+        """Up to so many running nodes. The leader is among them in at least half of the cases."""
         nodes = self.cluster.running()
         self.chance.shuffle(nodes)
         if self.chance.random() < 0.5:
-            coordinator = self.cluster.coordinator()
-            nodes.sort(key=lambda node: node is not coordinator)
+            leader = self.cluster.leader()
+            nodes.sort(key=lambda node: node is not leader)
         return nodes[:count]
 
     def _minority(self):

@@ -131,7 +131,7 @@ def watch_public_file(nodes, until):
 
 def describe(node):
     status = node.status()
-    sizes = {**status["disk"], "payloads": status["payload_bytes"]}
+    sizes = {**status["disk"], "blocks": status["block_bytes"]}
     return ", ".join(f"{name} {size / MIB:.0f} MiB" for name, size in sizes.items())
 
 

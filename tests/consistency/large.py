@@ -233,7 +233,7 @@ def larger_than_a_node(cluster, _):
             upload(size)
             expect_bytes(last.client().s3("GET", "file", streams=True), noise(size), f"the file of {way}")
             checked(last.client().s3("DELETE", "file"))
-            wait_until("the blocks are freed", lambda: not any(node.status()["payload_bytes"] for node in cluster.nodes), pause=0.1)
+            wait_until("the blocks are freed", lambda: not any(node.status()["block_bytes"] for node in cluster.nodes), pause=0.1)
         peaks.append(max(peak_mib(node.process) for node in cluster.nodes))
     expect(peaks[1] < peaks[0] + 48, f"the most memory of a node has grown with the file: {peaks} MiB")
     return "a node had at most {:.0f} MiB of memory with 256 MiB, and {:.0f} MiB with 1 GiB".format(*peaks)
@@ -246,7 +246,7 @@ def cut_off(cluster, network):
     headers = {"authorization": f"Bearer {alone.bearer}", "accept": "application/json"}
     blob, seconds = json.loads(checked(alone.client(120).send("POST", "/blobs", noise(200 * MIB), headers)).body)["id"], now() - began
     heal()
-    wait_until("all nodes have the blob", lambda: all(node.status()["payload_bytes"] == 200 * MIB for node in cluster.nodes), 120, 0.1)
+    wait_until("all nodes have the blob", lambda: all(node.status()["block_bytes"] == 200 * MIB for node in cluster.nodes), 120, 0.1)
     for node in cluster.nodes:
         expect_bytes(node.client().send("GET", f"/blobs/{blob}", headers=headers, streams=True), noise(200 * MIB), f"the blob at {node}")
     return f"200 MiB were accepted in {seconds:.0f} s"
@@ -302,8 +302,8 @@ def leftovers(cluster, _):
         else:
             churn(cluster, number, live)
     blocks = [size for sizes in live.values() for size in sizes]
-    counts = lambda node: (node.status()["payloads"], node.status()["payload_bytes"], node.placement()["unfinished_bytes"])
-    files = lambda node: sorted(size for file in node.data.glob("payloads/**/*") if (size := file.stat().st_size) >= 2 * MIB)
+    counts = lambda node: (node.status()["blocks"], node.status()["block_bytes"], node.placement()["unfinished_bytes"])
+    files = lambda node: sorted(size for file in node.data.glob("blocks/**/*") if (size := file.stat().st_size) >= 2 * MIB)
     for node in cluster.nodes:
         wait_until(f"{node} keeps only live blocks", lambda: counts(node) == (len(blocks), sum(blocks), 0), 120, 0.1)
         wait_until(f"{node} has no other files", lambda: files(node) == sorted(size for size in blocks if size >= 2 * MIB), 120, 0.1)

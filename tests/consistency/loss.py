@@ -1,6 +1,6 @@
 """Loses files for good, and checks that the operator learns of it within a minute.
 
-First, two of five nodes are destroyed with copies=2, and forgotten. Then the payload folder of a single node is removed
+First, two of five nodes are destroyed with copies=2, and forgotten. Then the block folder of a single node is removed
 while the node is stopped. In both cases `doctor` must exit with 1 at every node, `ls --lost` must name exactly the keys
 whose GET fails, and the alert must fire in a real Prometheus. That runs with the configuration and the rules in
 deploy/, and must also accept every query of the dashboard. Needs the program `prometheus`.
@@ -27,7 +27,7 @@ PROMETHEUS = "127.0.0.1:9090"
 ALERT = "GossipCdnFilesLost"
 # Seconds from the loss until the operator must know.
 LIMIT = 60
-# Small payloads are stored in the database, and large ones as files.
+# Small blocks are stored in the database, and large ones as files.
 SIZES = 1000, 100_000, 100_000
 OBJECTS = {f"key{number}": random.randbytes(SIZES[number % len(SIZES)]) for number in range(90)}
 
@@ -130,10 +130,10 @@ def destroy_two_of_five(cluster):
     check_loss(survivors, since)
 
 
-def remove_payload_folder(cluster):
+def remove_block_folder(cluster):
     (node,) = cluster.nodes
     node.stop(signal.SIGTERM)
-    shutil.rmtree(node.data / "payloads")
+    shutil.rmtree(node.data / "blocks")
     since = now()
     node.start()
     check_loss([node], since)
@@ -141,7 +141,7 @@ def remove_payload_folder(cluster):
 
 def main():
     binary, network = argument_parser(__doc__, "debug").parse_args().binary, Network()
-    for size, lose in (5, destroy_two_of_five), (1, remove_payload_folder):
+    for size, lose in (5, destroy_two_of_five), (1, remove_block_folder):
         print(lose.__name__.replace("_", " "))
         with Cluster(network.add_hosts(size), binary) as cluster, prometheus(cluster):
             cluster.nodes[0].output("settings", f"copies={min(size, 2)}")

@@ -79,7 +79,7 @@ def form_network(filled, nodes):
     wait_until("all nodes vote", lambda: all(len((node.status()["epoch"] or {}).get("voters", [])) == 3 for node in nodes))
     for key, content in DOOMED.items():
         expect(first.client().s3("PUT", key, content).status == 200, f"the upload of {key} failed")
-    wait_until("the copies are made", lambda: len({node.status()["payloads"] for node in nodes}) == 1)
+    wait_until("the copies are made", lambda: len({node.status()["blocks"] for node in nodes}) == 1)
 
 
 def watch(node, is_over):
@@ -104,12 +104,12 @@ def check_healthy(node, count):
 
 
 def check_loss(survivors, victim):
-    """The survivors lose their payload files, so the victim has the only copies when it is destroyed."""
+    """The survivors lose their block files, so the victim has the only copies when it is destroyed."""
     gone = victim.status()["id"]
     victim.destroy()
     for node in survivors:
         node.stop()
-        shutil.rmtree(node.data / "payloads")
+        shutil.rmtree(node.data / "blocks")
         node.start()
     wait_until("the victim is declared dead", lambda: all(node.state_of(gone) == "dead" for node in survivors))
     print(f"forget takes {timed(lambda: survivors[0].output('forget', gone, '--yes'))[1]:.1f} s")

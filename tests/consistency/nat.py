@@ -275,7 +275,7 @@ def hostile_relay(scenario):
     status = scenario.s3(homes[0], "PUT", "second", second).status
     wait_until("the ends have closed every altered connection", lambda: tap.noticed == tap.altered > 0)
     tap.alters = False
-    expect(homes[1].metric("payload_bytes_wrong_total") == 0, "altered bytes have got past TLS")
+    expect(homes[1].metric("block_bytes_wrong_total") == 0, "altered bytes have got past TLS")
     wait_until("uploads work again", lambda: scenario.s3(homes[0], "PUT", "second", second).status == 200)
     expect(scenario.s3(homes[1], "GET", "second").body == second, "the other home has wrong bytes")
     print(f"  {len(tap.spliced)} bytes were recorded, and {tap.altered} connections altered; that upload got {status}")

@@ -175,7 +175,7 @@ def damaged_database(cluster, *_):
     database.write_bytes(random.randbytes(database.stat().st_size))
     sick.start()
     await_one_network(cluster)
-    wait_until("the node has its files", lambda: sick.has_repaired() and sick.status()["payloads"] == healthy.status()["payloads"])
+    wait_until("the node has its files", lambda: sick.has_repaired() and sick.status()["blocks"] == healthy.status()["blocks"])
     for number in range(count):
         expect(sick.client().s3("GET", f"file{number}").body == block + number.to_bytes(4), "a file is wrong")
     fetched = sick.received_bytes() - before

@@ -4,7 +4,7 @@ Each node has ext4 on a loop device, for its data folder or as its `--disk`. The
 fail, with empty caches, while clients read and write, and while scrubs, backups and counts of copies run. A node is
 also restarted during each long outage. One that exits is started again, as systemd does.
 
-The kernel reports every removal of a payload file. No piece of a live file may go before another node has it, no
+The kernel reports every removal of a block file. No piece of a live file may go before another node has it, no
 answer may be wrong, and no file may be called lost. Afterwards all files must be back without a command. With a code,
 a last round replaces one node while the disk of another fails. It needs root, FUSE and loop devices.
 """
@@ -29,18 +29,18 @@ from harness import NO_ANSWER, NOT_SENT, Failure, expect, now
 from network import Network
 from volatile_disk import VolatileDisk
 
-# Files without a tree, files with one, and payloads in the database.
+# Files without a tree, files with one, and blocks in the database.
 SIZES = [500_000, 2_500_000] * 10 + [20_000] * 4
 IN_MOVED_FROM, IN_MOVED_TO, IN_DELETE = 0x40, 0x80, 0x200
 EVENT = struct.Struct("iIII")
 
 
-def payload_files(disk):
-    return disk.folder.glob("*/payloads/*/" + "?" * 64)
+def block_files(disk):
+    return disk.folder.glob("*/blocks/*/" + "?" * 64)
 
 
 class Removals:
-    """Follows the payload files on some disks with inotify. The files with those `names` must stay."""
+    """Follows the block files on some disks with inotify. The files with those `names` must stay."""
 
     def __init__(self, disks, names):
         libc = ctypes.CDLL(None)
@@ -48,7 +48,7 @@ class Removals:
         # For the name of each file, the watches of the folders that have it.
         self._holders = defaultdict(set)
         self._shelves = {}
-        for shelf in (shelf for disk in disks for shelf in disk.folder.glob("*/payloads/*")):
+        for shelf in (shelf for disk in disks for shelf in disk.folder.glob("*/blocks/*")):
             watch = libc.inotify_add_watch(self._events, bytes(shelf), IN_MOVED_FROM | IN_MOVED_TO | IN_DELETE)
             expect(watch >= 0, f"cannot watch {shelf}")
             self._shelves[watch] = shelf
@@ -93,14 +93,14 @@ class Run:
         """Empties the nodes' memory and the page cache, and removes the whole copies of the blocks that have shards."""
         for node, disk in self.disks.items():
             node.stop(signal.SIGTERM)
-            labels = [file.read_bytes()[-51:] for file in payload_files(disk)]
+            labels = [file.read_bytes()[-51:] for file in block_files(disk)]
             coded = {label[:32].hex() for label in labels if label.endswith(b"gcshard1")}
-            for file in [file for file in payload_files(disk) if file.name in coded]:
+            for file in [file for file in block_files(disk) if file.name in coded]:
                 file.unlink()
             node.start()
             wait_until("the node is back", self.cluster.is_whole)
         self.cluster.await_repair()
-        self.pieces = {file.name for disk in self.disks.values() for file in payload_files(disk) if self.is_piece(file)}
+        self.pieces = {file.name for disk in self.disks.values() for file in block_files(disk) if self.is_piece(file)}
         for disk in self.disks.values():
             disk.drop_page_cache()
 

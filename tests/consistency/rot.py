@@ -33,7 +33,7 @@ SIZES = 300, 20_000, 100_000, 1_200_000
 REFUSALS = 500, 503, NO_ANSWER
 SITE = "cached.example"
 PAGES = {f"/page{number}.css": random.randbytes(30_000) for number in range(4)}
-PLACES = {"database": "store.[rs]*", "journal": "journal", "file": "payloads/*/" + "?" * 64, "tree": "payloads/*/*.obao", "cache": "cache/**/*.*"}
+PLACES = {"database": "store.[rs]*", "journal": "journal", "file": "blocks/*/" + "?" * 64, "tree": "blocks/*/*.obao", "cache": "cache/**/*.*"}
 
 
 class Origin(http.server.BaseHTTPRequestHandler):

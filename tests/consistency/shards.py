@@ -72,7 +72,7 @@ def pairs_down(cluster, _):
             node.stop()
         reader = random.choice(cluster.running())
         expect(all(is_read(reader, path) for path in paths if path.startswith("/public/")), "a public file was refused")
-        wait_until("the voters have a coordinator", lambda: reader.client().s3("GET").status == 200)
+        wait_until("the voters have a leader", lambda: reader.client().s3("GET").status == 200)
         expect(all(is_read(reader, path) for path in paths), "a private file was refused")
         for node in pair:
             node.start()

@@ -123,7 +123,7 @@ def run(nodes, lease, count):
             status = nodes[0].status()
             times = f"{time.monotonic() - began:.0f} s ({processor_seconds(nodes):.0f} s of processor)"
             log = f"slot {status['history']['slot']}, tail {in_mib([status['history']['tail_bytes']])}"
-            print(f"{lease.done()} in {times}: folders {in_mib(samples[-1])}, {log}, {status['payloads']} payloads", flush=True)
+            print(f"{lease.done()} in {times}: folders {in_mib(samples[-1])}, {log}, {status['blocks']} blocks", flush=True)
     return samples
 
 

@@ -12,8 +12,8 @@ LARGE = os.urandom(11 * MIB)
 
 
 def moved(node):
-    """The bytes of payloads that a node has fetched."""
-    return node.status()["transfers"]["payload_bytes_received"]
+    """The bytes of blocks that a node has fetched."""
+    return node.status()["transfers"]["block_bytes_received"]
 
 
 class Copies(WithBucket):
@@ -77,8 +77,8 @@ class Copies(WithBucket):
         (FOLDER / self.bucket).write_bytes(content := os.urandom(20 * MIB))
         aws = lambda node, *paths: subprocess.run(["aws2", "--endpoint-url", node.url, "s3", "cp", "--quiet", *paths], check=True)
         aws(first, FOLDER / self.bucket, f"s3://{self.bucket}/file")
-        wait_until("both keepers have all", lambda: all(node.status()["payload_bytes"] == 31 * MIB for node in (first, second)))
-        counts = lambda: [(moved(node), node.status()["payloads"]) for node in nodes]
+        wait_until("both replicas have all", lambda: all(node.status()["block_bytes"] == 31 * MIB for node in (first, second)))
+        counts = lambda: [(moved(node), node.status()["blocks"]) for node in nodes]
         before = counts()
         for number, node in enumerate(nodes):
             aws(node, f"s3://{self.bucket}/file", f"s3://{self.bucket}/by-parts-{number}")

@@ -83,10 +83,10 @@ class Damage(unittest.TestCase):
         at, body = {"Bucket": uuid.uuid4().hex, "Key": "key"}, os.urandom(next(SIZES))
         nodes[0].s3.create_bucket(Bucket=at["Bucket"])
         nodes[0].s3.put_object(**at, Body=body)
-        wait_until("all nodes have the file", lambda: all(files_of_size(node.data / "payloads", len(body)) for node in nodes), pause=0.05)
+        wait_until("all nodes have the file", lambda: all(files_of_size(node.data / "blocks", len(body)) for node in nodes), pause=0.05)
         if was_read:
             self.assertTrue(s3_get(nodes[0], at) == body)
-        with open(files_of_size(nodes[0].data / "payloads", len(body))[0], "r+b") as file:
+        with open(files_of_size(nodes[0].data / "blocks", len(body))[0], "r+b") as file:
             os.pwrite(file.fileno(), bytes([body[ROTTEN] ^ 1]), ROTTEN)
         return at, body
 

@@ -20,7 +20,7 @@ class Multipart(WithBucket):
         self.upload = {**self.at, "UploadId": self.a.s3.create_multipart_upload(**self.at, **more)["UploadId"]}
 
     def stored(self):
-        return self.a.status()["payload_bytes"]
+        return self.a.status()["block_bytes"]
 
     def alone(self):
         self.a = self.b = Node()

@@ -38,7 +38,7 @@ def each(node, method, keys, body=lambda key: None):
 
 
 def stored(node):
-    return node.status()["payload_bytes"]
+    return node.status()["block_bytes"]
 
 
 def is_refused(call, **arguments):
@@ -64,7 +64,7 @@ def restore(a, b, c):
     before, began = stored(a), time.monotonic()
     environment = os.environ | {"GOSSIP_CDN_KEY": ":".join(c.admin_key()), "GOSSIP_CDN_NODE": c.url}
     subprocess.run([Node.binary, "bucket", "restore", f"{BUCKET}/files", "--at", then], env=environment, check=True)
-    print(f"{time.monotonic() - began:.1f} s; new bytes of payloads: {[stored(node) - before for node in (a, b, c)]}", flush=True)
+    print(f"{time.monotonic() - began:.1f} s; new bytes of blocks: {[stored(node) - before for node in (a, b, c)]}", flush=True)
     assert each(b, "GET", keys) == {key: content(key) for key in keys}
     print("all objects have their bytes again")
 

@@ -26,7 +26,7 @@ def command(node, *arguments):
 
 
 def content():
-    """Small payloads travel between nodes in batches, and large ones as streams."""
+    """Small blocks travel between nodes in batches, and large ones as streams."""
     return os.urandom(200_000 if random.random() < 0.1 else 500)
 
 

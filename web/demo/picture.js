@@ -164,10 +164,10 @@ const drawLines = whenChanged((links) => show(lines, links.filter(([, , state]) 
 function animate(call, centres) {
   const kind = LIKE[call.kind] ?? call.kind;
   // A node asks for content, which then travels the other way.
-  const ends = (kind === 'payload' ? [call.to, call.from] : [call.from, call.to]).map((id) => centres.get(id));
+  const ends = (kind === 'block' ? [call.to, call.from] : [call.from, call.to]).map((id) => centres.get(id));
   if (ends.includes(undefined)) return;
   const dot = svg('circle', { class: `pulse ${kind}`, r: kind === 'exchange' ? 5 : 9 });
   dots.append(dot);
   const frames = ends.map(([x, y]) => ({ transform: `translate(${x}px, ${y}px)` }));
-  dot.animate(frames, { duration: kind === 'payload' ? 1.4 * TRAVEL : TRAVEL, easing: 'linear' }).onfinish = () => dot.remove();
+  dot.animate(frames, { duration: kind === 'block' ? 1.4 * TRAVEL : TRAVEL, easing: 'linear' }).onfinish = () => dot.remove();
 }

@@ -17,7 +17,7 @@ export const picture = {
   recordOnly: 'The node knows this file, and fetches its bytes when a client asks.', conflict: 'conflict',
   knowsNobody: 'Knows no other node', seesAll: 'Sees all others alive',
   beliefs: { suspect: (names) => `Suspects ${list(names)}`, dead: (names) => `Believes ${list(names)} dead`, left: (names) => `Knows that ${list(names)} left` },
-  kinds: { exchange: 'compares digests', rumor: 'pushes news', payload: 'carries file content', messages: 'carries messages' },
+  kinds: { exchange: 'compares digests', rumor: 'pushes news', block: 'carries file content', messages: 'carries messages' },
   legend: 'Legend', pause: 'Pause animation', resume: 'Resume animation',
   uploading: (name) => `Uploading to ${name}…`,
   uploaded: (name, copies) => `${name} has stored the upload${copies === '1' ? ' on its own disk only. It spreads when a peer answers.' : '.'}`,

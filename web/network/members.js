@@ -40,7 +40,7 @@ export function compare(members) {
     const behind = messages.get(member.history) - member.messages;
     member.lag = [
       member.root === common ? null : member.records < records ? texts.lacksRecords(records - member.records) : texts.differs,
-      member.wanted ? texts.lacksPayloads(member.wanted) : null,
+      member.wanted ? texts.lacksBlocks(member.wanted) : null,
       behind ? texts.lacksMessages(behind) : null,
     ].filter(Boolean);
     member.old = latest - Date.parse(member.reported) > ROUND;
@@ -65,7 +65,7 @@ function memberTable(members, buttons) {
     zone: ['', (member) => tame(member.zone ?? texts.unsaid)],
     voter: ['', (member) => (member.voter ? texts.yes : texts.no)],
     blobs: ['number', (member) => number(member.blobs, count)],
-    bytes: ['', (member) => number(member.payload_bytes, (used) => usage(used, member.space))],
+    bytes: ['', (member) => number(member.block_bytes, (used) => usage(used, member.space))],
     lag: ['lag', (member) => (member.lag ? [
       h('span', { className: member.lag.length ? 'warn' : 'calm' }, member.lag.join(', ') || texts.inStep),
       member.old ? h('span', { className: 'soft small' }, ` ${texts.said} `, when(member.reported)) : null,

@@ -12,7 +12,7 @@ import { announceChanges, compare, inOrder, showMembers, withExchanges } from '.
 import { showPlacement } from './placement.js';
 
 export function networkView(place) {
-  const map = new NetworkMap(['exchange', 'rumor', 'payload', 'messages']);
+  const map = new NetworkMap(['exchange', 'rumor', 'block', 'messages']);
   const [numbers, add] = [h('div'), h('span')];
   const table = h('div', { className: 'scroll', tabIndex: 0, role: 'group', 'aria-label': texts.table }, general.loading);
   const alone = h('div', { hidden: true }, notice(texts.alone));

@@ -94,10 +94,10 @@ enum What {
         #[arg(long, default_value_t = 30)]
         seconds: u64,
     },
-    /// A large payload reaches two newcomers although one of its three holders dies, and one
+    /// A large block reaches two newcomers although one of its three holders dies, and one
     /// newcomer, which starts again. Needs root, and disk space for six times the size.
     Payload {
-        /// The size of the payload.
+        /// The size of the block.
         #[arg(long, default_value_t = 1024)]
         mebibytes: u64,
     },
@@ -170,7 +170,7 @@ enum What {
         #[arg(long, default_value_t = 3)]
         minutes: u64,
     },
-    /// The coordinator of ordered messages is killed again and again.
+    /// The leader of ordered messages is killed again and again.
     Succession {
         /// How often.
         #[arg(long, default_value_t = 100)]
@@ -191,7 +191,7 @@ fn measure(what: What) -> Result<Report, Broken> {
         What::Newcomer { records } => blobs::newcomer::measure(records),
         What::Cut { writes, seconds } => blobs::cut::measure(writes, seconds),
         What::Crowd { nodes, seconds } => blobs::crowd::measure(nodes, seconds),
-        What::Payload { mebibytes } => blobs::payload::measure(mebibytes),
+        What::Block { mebibytes } => blobs::block::measure(mebibytes),
         What::Repair(size) => blobs::placement::repair(size.bytes()),
         What::Small(size) => blobs::placement::small(size.bytes()),
         What::Fill(size) => blobs::placement::fill(size.bytes()),

@@ -109,11 +109,7 @@ fn the_network_shows_what_nodes_have_and_who_exchanged_with_whom() {
         .find(|node| node["id"] == one.id())
         .unwrap();
     assert_eq!(
-        (
-            &node["records"],
-            &node["payload_bytes"],
-            &node["incarnation"]
-        ),
+        (&node["records"], &node["block_bytes"], &node["incarnation"]),
         (&json!(3), &json!(4096), &json!(1))
     );
     assert_eq!(

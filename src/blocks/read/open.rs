@@ -1,13 +1,13 @@
-//! Opens a payload (one block of a file) for reading, and fetches it from a peer if this node does
+//! Opens a block (one block of a file) for reading, and fetches it from a peer if this node does
 //! not have it.
 //!
-//! 1. A missing payload is fetched from a peer. A large payload is streamed to the reader while it
+//! 1. A missing block is fetched from a peer. A large block is streamed to the reader while it
 //!    arrives, and each block is verified before it is sent. A reader waits at most [`FIRST_BYTE`]
 //!    for the first byte. If the reader gives up, the node still continues to search for a peer
-//!    that has the payload.
-//! 2. A blob's record (its metadata) may come from a dishonest peer. A payload is not served if its
+//!    that has the block.
+//! 2. A blob's record (its metadata) may come from a dishonest peer. A block is not served if its
 //!    size differs from the size in the record.
-//! 3. The store verifies every byte that is read. A corrupt payload counts as missing, so it is
+//! 3. The store verifies every byte that is read. A corrupt block counts as missing, so it is
 //!    fetched again from another node (read repair). If no node has an intact one, the reader
 //!    combines the damaged ones.
 
@@ -16,20 +16,20 @@ use std::time::Duration;
 use gossip_cdn_protocol::StoreError;
 use gossip_cdn_protocol::placement::transfer::MAX_BATCH_BYTES;
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_store::{INLINE_MAX, PayloadReader, ReadError};
+use gossip_cdn_store::{BlockReader, INLINE_MAX, ReadError};
 use tokio::task::spawn_blocking;
 
 use super::stream::Source;
 use super::{Opened, Reader};
 use crate::Error;
 
-/// How long a reader waits for the first byte of a payload that is not here. A guess: longer than
+/// How long a reader waits for the first byte of a block that is not here. A guess: longer than
 /// people wait, shorter than proxies do.
 const FIRST_BYTE: Duration = Duration::from_secs(30);
 /// How often a reader that waits for bytes looks whether any transfer is still bringing them.
 const STALL_CHECK: Duration = Duration::from_secs(1);
 
-/// A payload that a record names, and what is needed to fetch it.
+/// A block that a record names, and what is needed to fetch it.
 #[derive(Clone)]
 pub(super) struct Wanted {
     reader: Reader,
@@ -42,7 +42,7 @@ impl Reader {
     pub(super) async fn open_stored(
         &self,
         missing: Missing,
-        here: Option<PayloadReader>,
+        here: Option<BlockReader>,
         from: u64,
     ) -> Result<Opened, Error> {
         let wanted = || Wanted {
@@ -50,8 +50,8 @@ impl Reader {
             missing: missing.clone(),
         };
         let (source, is_hit) = match here {
-            // A complete payload in memory needs no check.
-            Some(PayloadReader::Inline(bytes)) if bytes.len() as u64 == missing.size => {
+            // A complete block in memory needs no check.
+            Some(BlockReader::Inline(bytes)) if bytes.len() as u64 == missing.size => {
                 (Source::Memory(bytes), true)
             }
             Some(reader) if wanted().is_right(&reader, from).await? => {
@@ -70,8 +70,8 @@ impl Reader {
 impl Wanted {
     /// Whether the copy here can be read. Reads one byte, because errors cannot be reported after
     /// the answer has begun.
-    async fn is_right(&self, reader: &PayloadReader, from: u64) -> Result<bool, Error> {
-        let PayloadReader::File(file) = reader else {
+    async fn is_right(&self, reader: &BlockReader, from: u64) -> Result<bool, Error> {
+        let BlockReader::File(file) = reader else {
             return Ok(true);
         };
         if file.size() != self.missing.size
@@ -89,14 +89,14 @@ impl Wanted {
             Ok(_) => Ok(true),
             Err(ReadError::Damaged) => Ok(false),
             Err(ReadError::Local(error)) if is_from_remote => {
-                tracing::debug!(%error, "cannot read a payload from the external object store");
+                tracing::debug!(%error, "cannot read a block from the external object store");
                 Err(Error::RemoteTierUnavailable)
             }
             Err(ReadError::Local(error)) => Err(StoreError(error.to_string()).into()),
         }
     }
 
-    /// Fetches the payload. Returns when it is here, or when bytes beyond `from` are arriving.
+    /// Fetches the block. Returns when it is here, or when bytes beyond `from` are arriving.
     pub(super) async fn fetch(&self, from: u64) -> Result<Source, Error> {
         if matches!(
             self.reader
@@ -111,7 +111,7 @@ impl Wanted {
             .await
             .unwrap_or(Err(Error::NoHolder))
         {
-            // The payload fitted alone, but it may have been in a batch that did not, or others
+            // The block fitted alone, but it may have been in a batch that did not, or others
             // have taken its room.
             Err(Error::NoHolder)
                 if matches!(
@@ -179,7 +179,7 @@ impl Wanted {
         }
     }
 
-    /// Waits until the running transfer has stored the payload.
+    /// Waits until the running transfer has stored the block.
     pub(super) async fn await_transfer(&self) -> Result<Source, Error> {
         self.reader
             .blocks()
@@ -190,29 +190,29 @@ impl Wanted {
         self.here_now()
     }
 
-    /// Opens the payload that was just fetched. It can only be missing if a newer version has
+    /// Opens the block that was just fetched. It can only be missing if a newer version has
     /// replaced its version.
     fn here_now(&self) -> Result<Source, Error> {
         self.source(
             self.reader
                 .blocks()
                 .store
-                .payload(self.missing.hash)?
+                .block(self.missing.hash)?
                 .ok_or(Error::NoHolder)?,
         )
     }
 
-    /// Checks the size and makes a source. A payload of another size cannot belong to an honest
+    /// Checks the size and makes a source. A block of another size cannot belong to an honest
     /// record, so the record lies.
-    fn source(&self, reader: PayloadReader) -> Result<Source, Error> {
+    fn source(&self, reader: BlockReader) -> Result<Source, Error> {
         if reader.size() != self.missing.size {
             tracing::warn!(blob = %self.missing.key.blob, "refusing to serve a blob whose content size differs from \
              the size in its metadata");
             return Err(Error::NoHolder);
         }
         Ok(match reader {
-            PayloadReader::Inline(bytes) => Source::Memory(bytes),
-            PayloadReader::File(file) => Source::File(file, Box::new(self.clone())),
+            BlockReader::Inline(bytes) => Source::Memory(bytes),
+            BlockReader::File(file) => Source::File(file, Box::new(self.clone())),
         })
     }
 }
@@ -265,7 +265,7 @@ pub(super) mod tests {
         (Blocks::new(store, driver, tasks), writer, inbox)
     }
 
-    /// The payload of a record with that hash and size, which may be false.
+    /// The block of a record with that hash and size, which may be false.
     fn payload(hash: ContentHash, size: u64) -> Payload {
         Payload::new(
             Block { hash, size }.into(),
@@ -308,7 +308,7 @@ pub(super) mod tests {
         stored.pin
     }
 
-    /// Opens a payload for a record that says it has `size` bytes.
+    /// Opens a block for a record that says it has `size` bytes.
     async fn opened(blocks: &Blocks, hash: ContentHash, size: u64) -> Result<Opened, Error> {
         reader(blocks)
             .open_stored(
@@ -317,13 +317,13 @@ pub(super) mod tests {
                     size,
                     key: blocks.store.key(BlobId(Uuid::nil())),
                 },
-                blocks.store.payload(hash)?,
+                blocks.store.block(hash)?,
                 0,
             )
             .await
     }
 
-    /// The source of a payload that is here.
+    /// The source of a block that is here.
     pub(in crate::read) async fn source_of(dir: &std::path::Path, bytes: &[u8]) -> Source {
         let (blocks, writer, _inbox) = blocks(dir);
         let _pin = stored(&blocks, writer, bytes).await;
@@ -334,7 +334,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test]
-    async fn a_payload_that_arrives_shorter_than_said_is_an_error_not_an_endless_body() {
+    async fn a_block_that_arrives_shorter_than_said_is_an_error_not_an_endless_body() {
         let dir = tempfile::tempdir().unwrap();
         let (blocks, _writer, _inbox) = blocks(dir.path());
         let hash = ContentHash::of(b"");
@@ -364,7 +364,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test]
-    async fn a_payload_of_another_size_than_its_record_says_is_not_served() {
+    async fn a_block_of_another_size_than_its_record_says_is_not_served() {
         for bytes in [vec![1; 100], vec![1; INLINE_MAX + 100]] {
             let dir = tempfile::tempdir().unwrap();
             let (blocks, writer, _inbox) = blocks(dir.path());
@@ -386,7 +386,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test]
-    async fn a_payload_that_arrives_in_another_size_than_its_record_says_is_not_served() {
+    async fn a_block_that_arrives_in_another_size_than_its_record_says_is_not_served() {
         let dir = tempfile::tempdir().unwrap();
         let (blocks, _writer, _inbox) = blocks(dir.path());
         let hash = ContentHash::of(b"");
@@ -403,7 +403,7 @@ pub(super) mod tests {
         let (blocks, _writer, _inbox) = blocks(dir.path());
         for size in [100, INLINE_MAX as u64 + 100] {
             let started = Instant::now();
-            // The payload seems to be arriving, but no byte comes, and the core does not answer.
+            // The block seems to be arriving, but no byte comes, and the core does not answer.
             let _incoming = blocks.store.incoming(ContentHash([1; 32]), size).unwrap();
             assert!(matches!(
                 opened(&blocks, ContentHash([1; 32]), size).await,
@@ -414,7 +414,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_fetch_that_fails_at_a_nearly_full_node_is_blamed_on_the_room_so_that_the_payload_is_passed_on()
+    async fn a_fetch_that_fails_at_a_nearly_full_node_is_blamed_on_the_room_so_that_the_block_is_passed_on()
      {
         let dir = tempfile::tempdir().unwrap();
         let (blocks, _writer, _inbox) = blocks_within(dir.path(), Some(MAX_BATCH_BYTES - 1));

@@ -180,7 +180,7 @@ impl Progress {
 
     async fn open(&self, Step { segment, range, .. }: &Step) -> Result<Source, Error> {
         let reader = &self.reader;
-        let here = reader.blocks().store.payload(segment.block.hash)?;
+        let here = reader.blocks().store.block(segment.block.hash)?;
         let opened = match reader.open_block(&self.file, *segment, here, range).await {
             // The file may have been overwritten, and nobody fetches its blocks then.
             Err(Error::NoHolder) => {

@@ -1,13 +1,13 @@
 //! Streams one block of a file to a client in chunks.
 //!
-//! 1. Memory does not grow with the payload. Each reader has one chunk in flight. Chunks start
+//! 1. Memory does not grow with the block. Each reader has one chunk in flight. Chunks start
 //!    small and grow while the reader keeps up: to 128 KiB if the data is in the page cache, or to
 //!    1 MiB if it comes from a disk. Chunks from this node's disk share [`BUDGET`] until they are
 //!    sent. A reader that finds it used up gets a small chunk, so many slow readers take little
 //!    memory. Chunks from other nodes are read ahead, within a budget of their own.
 //! 2. Data in the page cache is read on the HTTP worker thread, if the store knows its checksums.
 //!    Data that has to come from a disk, or has to be hashed, is read on the blocking thread pool.
-//! 3. The store verifies all bytes before they are sent. If they are corrupt, the payload is
+//! 3. The store verifies all bytes before they are sent. If they are corrupt, the block is
 //!    fetched from another node, and the response continues at the same offset.
 //! 4. A body has exactly the announced length, or it ends with an error that closes the connection.
 
@@ -84,7 +84,7 @@ struct Reader {
     chunk: u64,
 }
 
-/// The bytes of a part of a payload.
+/// The bytes of a part of a block.
 pub(super) fn read(
     source: Source,
     part: Range<u64>,
@@ -155,7 +155,7 @@ impl Reader {
                     };
                     match verified {
                         Ok(verified) => (arriving.file(), verified.min(self.end)),
-                        // The payload may have come in another way, or may be on its way to another
+                        // The block may have come in another way, or may be on its way to another
                         // disk.
                         Err(_) if arriving.is_over() => {
                             self.source = Box::pin(self.replacement()).await?;
@@ -235,7 +235,7 @@ mod tests {
     use super::*;
     use crate::read::open::tests::source_of;
 
-    /// A payload file with its bytes. The file stays open when its folder is removed.
+    /// A block file with its bytes. The file stays open when its folder is removed.
     async fn file(size: usize) -> (Source, Vec<u8>) {
         let bytes: Vec<u8> = (0..size).map(|n| u8::try_from(n % 251).unwrap()).collect();
         (

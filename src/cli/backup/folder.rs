@@ -4,7 +4,7 @@
 //! 2. The manifest is replaced atomically, after all its pieces are durable. Only then are the
 //!    pieces of the previous backup removed. So the folder holds a complete backup at every moment
 //!    after the first run.
-//! 3. A run that lacks contents removes no payload, and keeps the previous backup, which may have
+//! 3. A run that lacks contents removes no block, and keeps the previous backup, which may have
 //!    the last version of a file that was lost since.
 //! 4. Only the owner can read the folder, because a backup has secret keys.
 //! 5. A folder that holds anything else is never touched.

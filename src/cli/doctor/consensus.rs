@@ -196,8 +196,8 @@ fn describe_fork(fork: &ForkResponse) -> String {
         "node {} and this node have different messages in {slot}",
         fork.node
     );
-    if let (Some(round), Some(node)) = (fork.ballot, &fork.coordinator) {
-        text += &format!(" (this node's messages came from coordinator {node}, in ballot {round})");
+    if let (Some(round), Some(node)) = (fork.ballot, &fork.leader) {
+        text += &format!(" (this node's messages came from leader {node}, in ballot {round})");
     }
     text
 }
@@ -267,7 +267,7 @@ mod tests {
                 node: "a".into(),
                 slot: Some(7),
                 ballot: Some(2),
-                coordinator: Some("c".into()),
+                leader: Some("c".into()),
             },
             ForkResponse {
                 node: "b".into(),
@@ -276,7 +276,7 @@ mod tests {
         ];
         let finding = check_history(&status, &Members::default(), false);
         let said = "node a and this node have different messages in slot 7 (this node's messages \
-                    came from coordinator c, in ballot 2); node b and this node have different \
+                    came from leader c, in ballot 2); node b and this node have different \
                     messages in a slot";
         assert!(
             finding.verdict == Verdict::Fault && finding.detail.ends_with(said),

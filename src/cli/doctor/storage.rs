@@ -20,9 +20,9 @@ pub(super) const CHECK_DISK: &str = "check the node's disks: one may be failing"
 /// not been replaced.
 pub(super) fn check_damage(damage: &Damage) -> Finding {
     match (damage.missing, damage.found) {
-        (0, 0) => Finding::fine("payloads", "no damaged files were found"),
+        (0, 0) => Finding::fine("blocks", "no damaged files were found"),
         (0, found) => Finding::warning(
-            "payloads",
+            "blocks",
             format!(
                 "{found} files were found damaged or gone since the node started; all are back or \
                  no longer needed"
@@ -30,14 +30,14 @@ pub(super) fn check_damage(damage: &Damage) -> Finding {
             CHECK_DISK,
         ),
         (missing, _) => Finding::fault(
-            "payloads",
+            "blocks",
             format!(
                 "the copies of {} are unreadable, damaged or gone from this node's disk, and have \
                  not been replaced yet",
                 counted(missing, "file")
             ),
             "bring back a disk that is offline, start a node that has a good copy, upload the \
-             same files again, or copy them back into the folder `payloads` and restart the node; \
+             same files again, or copy them back into the folder `blocks` and restart the node; \
              it keeps trying to repair them",
         ),
     }
@@ -194,9 +194,9 @@ pub(super) fn check_object_store(store: &ObjectStoreResponse) -> Finding {
         let detail = format!("the object store is failing; it {usage}");
         let remedy = "see the node's log for the reason; the node keeps retrying, and accepts \
                       uploads until its disk is full";
-        return Finding::fault("payloads", detail, remedy);
+        return Finding::fault("blocks", detail, remedy);
     }
-    Finding::fine("payloads", format!("the object store {usage}"))
+    Finding::fine("blocks", format!("the object store {usage}"))
 }
 
 /// Reports the state of one of the node's disks besides its data folder.

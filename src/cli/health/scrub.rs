@@ -14,7 +14,7 @@ use crate::{Connection, Outcome};
 
 /// How often to ask the node for its progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Seconds that damaged payloads may take to come from other nodes after the scrub.
+/// Seconds that damaged blocks may take to come from other nodes after the scrub.
 const REPLACED_WITHIN: u32 = 60;
 
 /// Arguments of `scrub`.
@@ -36,7 +36,7 @@ pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
 
     if status.damage.missing > 0 {
         screen.note(&format!(
-            "waiting up to {REPLACED_WITHIN} s for the repair of damaged payloads"
+            "waiting up to {REPLACED_WITHIN} s for the repair of damaged blocks"
         ));
     }
     for _ in 0..REPLACED_WITHIN {
@@ -55,7 +55,7 @@ pub(crate) async fn run(screen: &Screen, arguments: ScrubArgs) -> Outcome {
     let records = status.scrub.records_bad;
     if missing > 0 {
         let why = format!(
-            "damaged payloads that are not repaired yet, also from before this scrub: {missing}; \
+            "damaged blocks that are not repaired yet, also from before this scrub: {missing}; \
              see `gossip-cdn doctor`"
         );
         tally.go_on(screen, Err(CommandError::Failed(why)))?;
@@ -85,8 +85,8 @@ async fn wait_for_scrub(screen: &Screen, client: &Client) -> Result<StatusRespon
 
 fn summary(scrub: &ScrubResponse) -> String {
     format!(
-        "checked {} payloads, {}; {} damaged",
-        scrub.payloads,
+        "checked {} blocks, {}; {} damaged",
+        scrub.blocks,
         bytes(scrub.bytes),
         scrub.bad
     )
@@ -99,13 +99,13 @@ mod tests {
     #[test]
     fn what_a_scrub_found_is_said_in_a_line() {
         let said = summary(&ScrubResponse {
-            payloads: 3,
+            blocks: 3,
             bytes: 2048,
             bad: 1,
             ..Default::default()
         });
         assert!(
-            said.starts_with("checked 3 payloads, 2") && said.ends_with("; 1 damaged"),
+            said.starts_with("checked 3 blocks, 2") && said.ends_with("; 1 damaged"),
             "{said}"
         );
     }

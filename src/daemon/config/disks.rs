@@ -11,7 +11,7 @@ pub(super) fn read(
 ) -> Result<Vec<DiskSetting>, ConfigError> {
     if has_remote_tier && !texts.is_empty() {
         return Err(ConfigError(
-            "--disk and --payloads both take the large files: use only one of them".into(),
+            "--disk and --remote-tier both take the large files: use only one of them".into(),
         ));
     }
     let mut disks = Vec::<DiskSetting>::new();

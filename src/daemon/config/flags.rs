@@ -422,10 +422,10 @@ pub struct NodeArgs {
     #[arg(
         long,
         value_name = "URL",
-        env = "GOSSIP_CDN_PAYLOADS",
+        env = "GOSSIP_CDN_REMOTE_TIER",
         help_heading = "Storage"
     )]
-    pub(super) payloads: Option<String>,
+    pub(super) remote_tier: Option<String>,
     /// Failure domain of this node; the copies of a blob and the votes go to different zones
     /// [default: a zone of its own]
     #[arg(

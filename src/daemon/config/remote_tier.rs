@@ -1,4 +1,4 @@
-//! Parses `--payloads`, the URL of an external object store (the remote tier), and reads its
+//! Parses `--remote-tier`, the URL of an external object store (the remote tier), and reads its
 //! credentials from the environment.
 
 use gossip_cdn_protocol::model::grant::Secret;
@@ -44,7 +44,7 @@ impl RemoteTierConfig {
     pub(super) fn new(url: &str) -> Result<Self, ConfigError> {
         let malformed = || {
             ConfigError(
-                "--payloads: use s3://BUCKET/PREFIX, gs://... or az://..., and put the \
+                "--remote-tier: use s3://BUCKET/PREFIX, gs://... or az://..., and put the \
                  credentials in the environment"
                     .into(),
             )
@@ -65,7 +65,7 @@ impl RemoteTierConfig {
         }
         if !cfg!(feature = "object-store") {
             return Err(ConfigError(
-                "--payloads is not supported by this build: build the program with `--features \
+                "--remote-tier is not supported by this build: build the program with `--features \
                  object-store`"
                     .into(),
             ));

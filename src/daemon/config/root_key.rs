@@ -32,8 +32,8 @@ Root key:
                                  these pairs that is set is used:
     GOSSIP_CDN_ROOT_KEY and GOSSIP_CDN_ROOT_SECRET
     root_key and root_secret in the --config file
-    MINIO_ROOT_USER and MINIO_ROOT_PASSWORD (ignored with --payloads)
-    AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (ignored with --payloads)
+    MINIO_ROOT_USER and MINIO_ROOT_PASSWORD (ignored with --remote-tier)
+    AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (ignored with --remote-tier)
   The secret must have at least 8 characters.
 
 Network secret:
@@ -115,12 +115,12 @@ pub struct ConfiguredKey {
     pub root: Option<RootKey>,
 }
 
-/// Finds the key. With `--payloads`, the AWS and MinIO variables are the credentials of the object
-/// store, and must not give rights at this node.
+/// Finds the key. With `--remote-tier`, the AWS and MinIO variables are the credentials of the
+/// object store, and must not give rights at this node.
 pub(super) fn find(
     variables: &KeyVariables,
     file: &NodeArgs,
-    has_payloads: bool,
+    has_remote_tier: bool,
 ) -> Result<Option<ConfiguredKey>, ConfigError> {
     variables.error.clone().map_or(Ok(()), Err)?;
     let set = |source: Source| {
@@ -144,7 +144,7 @@ pub(super) fn find(
     ];
     let mut sources = sources
         .into_iter()
-        .filter(|(source, _)| !has_payloads || [OWN, FILE].contains(source));
+        .filter(|(source, _)| !has_remote_tier || [OWN, FILE].contains(source));
     match sources.find(|(_, pair)| *pair != [None, None]) {
         None => Ok(None),
         Some((source, [Some(id), Some(secret)])) => validated(source, id, secret).map(Some),
@@ -205,7 +205,7 @@ mod tests {
     /// The key of a node with these pairs. An empty string is a value that is not set.
     fn found(
         pairs: &[(Source, [&str; 2])],
-        has_payloads: bool,
+        has_remote_tier: bool,
     ) -> Result<Option<ConfiguredKey>, String> {
         let all = pairs.iter().flat_map(|(names, values)| {
             names
@@ -219,16 +219,16 @@ mod tests {
             root_secret: in_file("root_secret").map(Secret::new),
             ..NodeArgs::default()
         };
-        find(&KeyVariables::of(all), &file, has_payloads).map_err(|error| error.to_string())
+        find(&KeyVariables::of(all), &file, has_remote_tier).map_err(|error| error.to_string())
     }
 
     #[test]
     fn the_first_source_decides_and_an_object_store_keeps_its_variables() {
         let all = [(OWN, "own"), (FILE, "file"), (MINIO, "minio"), (AWS, "aws")]
             .map(|(source, id)| (source, [id, "long-secret"]));
-        let ids = |has_payloads| {
+        let ids = |has_remote_tier| {
             [0, 1, 2, 3, 4].map(|first| {
-                found(&all[first..], has_payloads)
+                found(&all[first..], has_remote_tier)
                     .unwrap()
                     .map_or(String::new(), |key| key.id)
             })

@@ -292,7 +292,7 @@ impl Observer {
             match feed.try_recv() {
                 // A node also announces the calls that it attempts. Only a fetch is not announced
                 // by its receiver.
-                Ok(EventData::Exchange { from, to, kind }) if to == own || kind == "payload" => {
+                Ok(EventData::Exchange { from, to, kind }) if to == own || kind == "block" => {
                     let number = self.calls.back().map_or(1, |call| call.number + 1);
                     if self.calls.len() == CALLS {
                         self.calls.pop_front();

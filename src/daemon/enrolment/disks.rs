@@ -37,7 +37,7 @@ pub(super) async fn attach(config: &NodeConfig, store: &Store) -> Result<(), Sta
     blocking(move || attached.attach_disks(&disks)).await?;
     if config.remote_tier.is_some() && !store.disks().is_empty() {
         return Err(StartError::Config(
-            "--payloads cannot be used at a node that has further disks: use a new node".into(),
+            "--remote-tier cannot be used at a node that has further disks: use a new node".into(),
         ));
     }
     Ok(())

@@ -39,7 +39,7 @@ impl Opening<'_> {
             ))
         };
         if config.remote_tier.is_some() {
-            return Err(refusal("it has a remote tier (--payloads)"));
+            return Err(refusal("it has a remote tier (--remote-tier)"));
         }
         if self.state_file.meeting().is_some() {
             return Err(refusal("its data belongs to a second network"));

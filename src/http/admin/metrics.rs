@@ -177,7 +177,7 @@ fn disk(registry: &mut Registry, store: &StoreSnapshot) {
         ),
         (
             "disk_cache_bytes",
-            "Bytes of cached payloads in the data folder, which may be evicted",
+            "Bytes of cached blocks in the data folder, which may be evicted",
             cached,
         ),
         (
@@ -205,12 +205,12 @@ fn further_disks(registry: &mut Registry, DisksResponse(disks): &DisksResponse) 
         )
     };
     registry.register(
-        "payload_disk_used_bytes",
-        "Bytes of payloads on each further disk, including cache",
+        "block_disk_used_bytes",
+        "Bytes of blocks on each further disk, including cache",
         by_path(|disk| disk.used),
     );
     registry.register(
-        "payload_disk_free_bytes",
+        "block_disk_free_bytes",
         "Bytes that each further disk can still take",
         by_path(|disk| disk.free),
     );
@@ -234,13 +234,13 @@ fn further_disks(registry: &mut Registry, DisksResponse(disks): &DisksResponse) 
     register_gauges(
         registry,
         &[(
-            "payload_disks_unusable",
+            "block_disks_unusable",
             "Further disks that are read-only, offline or unmarked",
             unusable as u64,
         )],
     );
     registry.register(
-        "payload_disk_state",
+        "block_disk_state",
         "1 for the present state of each further disk",
         Samples::Gauges(states.collect()),
     );
@@ -292,9 +292,9 @@ fn members(registry: &mut Registry, status: &Status, members: &[MemberView]) {
             voters.contains(&status.id).into(),
         ),
         (
-            "is_coordinator",
+            "is_leader",
             "1 while this node is the leader that orders writes",
-            (status.log.coordinator == Some(status.id)).into(),
+            (status.log.leader == Some(status.id)).into(),
         ),
     ];
     register_gauges(registry, &gauges);
@@ -413,23 +413,23 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, snapshot: &
             usage.conflicts,
         ),
         (
-            "payloads",
-            "Payloads (blob contents) stored on this node",
-            usage.payloads,
+            "blocks",
+            "Blocks (blob contents) stored on this node",
+            usage.blocks,
         ),
         (
-            "payload_bytes",
-            "Total size of the payloads stored on this node, in bytes",
-            usage.payload_bytes,
+            "block_bytes",
+            "Total size of the blocks stored on this node, in bytes",
+            usage.block_bytes,
         ),
         (
             "cache_bytes",
-            "Bytes of cached payloads, which may be evicted",
+            "Bytes of cached blocks, which may be evicted",
             usage.cached_bytes,
         ),
         (
             "shards",
-            "Shards of erasure-coded blocks among the payloads of this node",
+            "Shards of erasure-coded blocks among the blocks of this node",
             usage.shards,
         ),
         (
@@ -448,23 +448,23 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, snapshot: &
             store.is_remote_tier_failing.into(),
         ),
         (
-            "payloads_short",
-            "Under-replicated payloads that this node stores or should store",
+            "blocks_short",
+            "Under-replicated blocks that this node stores or should store",
             placement.short as u64,
         ),
         (
-            "payloads_open",
-            "Payloads in the repair queue, waiting for a transfer or a replica check",
+            "blocks_open",
+            "Blocks in the repair queue, waiting for a transfer or a replica check",
             placement.open as u64,
         ),
         (
-            "payloads_suspect",
+            "blocks_suspect",
             "Copies and shards that are kept, but do not count until they verify again",
             usage.suspects,
         ),
         (
-            "payloads_damaged",
-            "Payloads whose local copy was damaged and has not been replaced yet",
+            "blocks_damaged",
+            "Blocks whose local copy was damaged and has not been replaced yet",
             usage.damaged,
         ),
         (
@@ -473,9 +473,9 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, snapshot: &
             u64::from(scrub.running),
         ),
         (
-            "scrub_payloads",
-            "Payloads checked by the current or last scrub",
-            scrub.payloads,
+            "scrub_blocks",
+            "Blocks checked by the current or last scrub",
+            scrub.blocks,
         ),
         (
             "scrub_bytes",
@@ -484,7 +484,7 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, snapshot: &
         ),
         (
             "scrub_bad",
-            "Damaged payloads found by the current or last scrub",
+            "Damaged blocks found by the current or last scrub",
             scrub.bad,
         ),
         (
@@ -498,8 +498,8 @@ fn gauges(registry: &mut Registry, service: &Service, state: &State, snapshot: &
             scrub.finished.unwrap_or_default() / 1000,
         ),
         (
-            "payloads_wanted",
-            "Payloads that this node needs and does not have yet",
+            "blocks_wanted",
+            "Blocks that this node needs and does not have yet",
             status.wanted as u64,
         ),
         (
@@ -580,8 +580,8 @@ fn log(registry: &mut Registry, log: &LogStatus) {
             log.is_superseded.into(),
         ),
         (
-            "payloads_pinned",
-            "Payloads kept for writes that are not decided yet",
+            "blocks_pinned",
+            "Blocks kept for writes that are not decided yet",
             log.pins as u64,
         ),
     ];
@@ -591,7 +591,7 @@ fn log(registry: &mut Registry, log: &LogStatus) {
 /// The counters of the core and the store.
 fn counters(registry: &mut Registry, state: &State, status: &Status, store: &StoreSnapshot) {
     let DamageCounts {
-        payloads,
+        blocks,
         replaced,
         records,
         corrected_bits,
@@ -614,13 +614,13 @@ fn counters(registry: &mut Registry, state: &State, status: &Status, store: &Sto
             store.reopenings,
         ),
         (
-            "payloads_found_damaged",
-            "Damaged payloads detected on this node",
-            payloads,
+            "blocks_found_damaged",
+            "Damaged blocks detected on this node",
+            blocks,
         ),
         (
-            "payloads_replaced",
-            "Damaged payloads replaced with an intact copy from another node",
+            "blocks_replaced",
+            "Damaged blocks replaced with an intact copy from another node",
             replaced,
         ),
         (

@@ -19,7 +19,7 @@ pub(crate) fn describe(state: ScrubState) -> ScrubResponse {
         behind: _,
         begun,
         finished,
-        payloads,
+        blocks,
         bytes,
         bad,
         records_bad,
@@ -27,7 +27,7 @@ pub(crate) fn describe(state: ScrubState) -> ScrubResponse {
     let time = |millis| rfc3339(WallTime(millis));
     ScrubResponse {
         running,
-        payloads,
+        blocks,
         bytes,
         bad,
         records_bad,

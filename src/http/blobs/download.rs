@@ -27,7 +27,7 @@ use actix_web::{
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::model::grant::link::LinkCredential;
 use gossip_cdn_protocol::{BlobId, Payload, VersionId, WallTime};
-use gossip_cdn_schema::links::{is_payload, link};
+use gossip_cdn_schema::links::{is_content_path, link};
 use gossip_cdn_schema::preconditions::{ReadOutcome, last_modified};
 use gossip_cdn_schema::range::{Selection, select};
 use gossip_cdn_server::content_policy::ContentPolicy;
@@ -134,7 +134,7 @@ pub(crate) async fn download_named(
 
 /// Keeps `/blobs/{id}/versions` and the like for their own routes.
 fn names_a_file(request: &GuardContext<'_>) -> bool {
-    is_payload(request.head().uri.path())
+    is_content_path(request.head().uri.path())
 }
 
 /// Returns a directory listing that contains only the blob's file.

@@ -7,7 +7,7 @@
 //! 2. When a node rotates its key, the old key signs the new key. The node id is derived from the
 //!    first key, and does not change.
 //! 3. A node signs each of its versions together with the blob's GUID, so a version cannot be
-//!    replayed for another blob. The coordinator signs the versions of ordered writes in the same
+//!    replayed for another blob. The leader signs the versions of ordered writes in the same
 //!    way, and names itself in them.
 //! 4. While the network's key is being replaced, a claim has one signed admission for each of the
 //!    two keys. A node puts the one that it can verify first ([`Member::facing`]), and believes
@@ -170,7 +170,7 @@ impl Credentials {
 
     /// Signs a version that this node writes.
     pub fn sign_version(&self, blob: BlobId, version: &mut Version) {
-        version.coordinator = version
+        version.leader = version
             .writer
             .is_log()
             .then(|| NodeId::from_public_key(&self.node.first.0));
@@ -184,11 +184,11 @@ impl Credentials {
 }
 
 impl Version {
-    /// The node whose signature it should have: its writer, or the coordinator that made it for a
+    /// The node whose signature it should have: its writer, or the leader that made it for a
     /// log.
     pub fn signer(&self) -> Option<NodeId> {
         if self.writer.is_log() {
-            self.coordinator
+            self.leader
         } else {
             Some(self.writer)
         }

@@ -112,7 +112,7 @@ impl Piece {
     }
 }
 
-/// Whether a record with these payloads lets its blocks be coded: it is the founder's, and no part
+/// Whether a record with these blocks lets its blocks be coded: it is the founder's, and no part
 /// of a release.
 pub fn allows_coding<'a>(blob: BlobId, payloads: impl IntoIterator<Item = &'a Payload>) -> bool {
     blob.owner() == Some(OwnerId::FOUNDER)

@@ -155,22 +155,22 @@ impl Holdings {
         false
     }
 
-    /// The shard that each keeper should have. `keepers` are in the order of their ranking.
+    /// The shard that each replica should have. `replicas` are in the order of their ranking.
     ///
-    /// A keeper stays with a shard that it has, unless an earlier keeper stays with the same. The
-    /// others take the free indexes in order. So a new keeper moves only the shard of the node that
-    /// it replaces.
-    pub fn assign(&self, code: Code, keepers: &[NodeId]) -> BTreeMap<NodeId, Shard> {
+    /// A replica stays with a shard that it has, unless an earlier replica stays with the same. The
+    /// others take the free indexes in order. So a new replica moves only the shard of the node
+    /// that it replaces.
+    pub fn assign(&self, code: Code, replicas: &[NodeId]) -> BTreeMap<NodeId, Shard> {
         let mut free = BTreeSet::from_iter(code.shards());
         let mut assigned = BTreeMap::new();
         let mut others = Vec::new();
-        for &keeper in keepers {
+        for &replica in replicas {
             match self
-                .shards_at(keeper, code)
+                .shards_at(replica, code)
                 .find(|shard| free.remove(shard))
             {
-                Some(shard) => _ = assigned.insert(keeper, shard),
-                None => others.push(keeper),
+                Some(shard) => _ = assigned.insert(replica, shard),
+                None => others.push(replica),
             }
         }
         assigned.extend(others.into_iter().zip(free));
@@ -259,10 +259,10 @@ mod tests {
     }
 
     #[test]
-    fn a_new_keeper_takes_the_index_of_the_node_that_leaves_and_the_later_of_two_equal_keepers_changes()
+    fn a_new_replica_takes_the_index_of_the_node_that_leaves_and_the_later_of_two_equal_replicas_changes()
      {
-        let indexes = |text, keepers: [usize; 4]| {
-            keepers.map(|at| holdings(text).assign(code(), &keepers.map(node))[&node(at)].index())
+        let indexes = |text, replicas: [usize; 4]| {
+            replicas.map(|at| holdings(text).assign(code(), &replicas.map(node))[&node(at)].index())
         };
         assert_eq!(indexes("0 1 2 3", [4, 0, 1, 3]), [2, 0, 1, 3]);
         assert_eq!(indexes("0 0 2 3", [1, 0, 2, 3]), [0, 1, 2, 3]);

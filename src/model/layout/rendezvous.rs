@@ -1,15 +1,15 @@
-//! Weighted rendezvous hashing: selects a payload's keepers, which are the nodes that store its
+//! Weighted rendezvous hashing: selects a block's replicas, which are the nodes that store its
 //! replicas.
 //!
-//! Each node gets a pseudo-random distance to the payload, weighted by its capacity, and the
-//! nearest nodes are the keepers (Schindelhauer, Schomaker, "Weighted Distributed Hash Tables",
-//! SPAA 2005). As with consistent hashing, adding or removing a node moves few payloads.
+//! Each node gets a pseudo-random distance to the block, weighted by its capacity, and the
+//! nearest nodes are the replicas (Schindelhauer, Schomaker, "Weighted Distributed Hash Tables",
+//! SPAA 2005). As with consistent hashing, adding or removing a node moves few blocks.
 //!
-//! 1. The first keeper is a node of the founder (the owner who created the network). As far as
-//!    possible, no two keepers are in the same zone (failure domain) or belong to the same guest
+//! 1. The first replica is a node of the founder (the owner who created the network). As far as
+//!    possible, no two replicas are in the same zone (failure domain) or belong to the same guest
 //!    (an owner other than the founder).
-//! 2. A node without room for a payload is skipped, unless it already stores a replica of that
-//!    payload.
+//! 2. A node without room for a block is skipped, unless it already stores a replica of that
+//!    block.
 //! 3. Only the founder's nodes keep shards. If they are in several zones, a zone gets no more
 //!    shards than may be lost.
 
@@ -20,7 +20,7 @@ use crate::layout::Offer;
 use crate::layout::code::Code;
 use crate::owner::OwnerId;
 
-/// A node that may keep payloads.
+/// A node that may keep blocks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
     /// The node.
@@ -34,7 +34,7 @@ pub struct Candidate {
 }
 
 impl Candidate {
-    /// The least distance to a payload comes first. It is exponentially distributed, with the space
+    /// The least distance to a block comes first. It is exponentially distributed, with the space
     /// as its rate.
     fn distance(&self, hash: ContentHash) -> f64 {
         let drawn = blake3::keyed_hash(&hash.0, self.id.0.as_bytes());
@@ -56,12 +56,12 @@ impl Candidate {
     }
 }
 
-/// The candidates that give space, in the order in which they keep one payload.
+/// The candidates that give space, in the order in which they keep one block.
 #[derive(Debug)]
 pub struct Ranking<'candidates>(Vec<&'candidates Candidate>);
 
 impl<'candidates> Ranking<'candidates> {
-    /// Ranks the candidates for a payload.
+    /// Ranks the candidates for a block.
     pub fn new(hash: ContentHash, candidates: &'candidates [Candidate]) -> Self {
         let mut ranked: Vec<_> = candidates
             .iter()
@@ -72,8 +72,8 @@ impl<'candidates> Ranking<'candidates> {
         Self(ranked.into_iter().map(|(_, candidate)| candidate).collect())
     }
 
-    /// At most `copies` keepers among the candidates that are able to keep the payload.
-    pub fn keepers(&self, copies: usize, is_able: impl Fn(&Candidate) -> bool) -> Vec<NodeId> {
+    /// At most `copies` replicas among the candidates that are able to keep the block.
+    pub fn replicas(&self, copies: usize, is_able: impl Fn(&Candidate) -> bool) -> Vec<NodeId> {
         let able = || {
             self.0
                 .iter()
@@ -101,10 +101,10 @@ impl<'candidates> Ranking<'candidates> {
         chosen.into_iter().map(|candidate| candidate.id).collect()
     }
 
-    /// At most `code.width()` keepers of shards among the able candidates, and whether they can
+    /// At most `code.width()` replicas of shards among the able candidates, and whether they can
     /// hold the code. If their zones cannot, they are filled up regardless, so that lost shards are
     /// still rebuilt.
-    pub fn shard_keepers(
+    pub fn shard_replicas(
         &self,
         code: Code,
         is_able: impl Fn(&Candidate) -> bool,
@@ -115,23 +115,23 @@ impl<'candidates> Ranking<'candidates> {
                 .copied()
                 .filter(|candidate| candidate.takes_shards() && is_able(candidate))
         };
-        let mut keepers = within_zones(code, self.0.iter().copied(), able());
-        let hold_code = keepers.len() >= code.width();
+        let mut replicas = within_zones(code, self.0.iter().copied(), able());
+        let hold_code = replicas.len() >= code.width();
         let others = Vec::from_iter(
             able()
                 .map(|candidate| candidate.id)
-                .filter(|id| !keepers.contains(id)),
+                .filter(|id| !replicas.contains(id)),
         );
-        keepers.extend(others);
-        keepers.truncate(code.width());
-        (keepers, hold_code)
+        replicas.extend(others);
+        replicas.truncate(code.width());
+        (replicas, hold_code)
     }
 
-    /// The nodes that may be keepers of a payload of that size, depending on what the full ones
+    /// The nodes that may be replicas of a block of that size, depending on what the full ones
     /// keep already.
-    pub fn possible_keepers(&self, copies: usize, size: u64) -> Vec<NodeId> {
-        let first = self.keepers(copies, |_| true);
-        let roomy = self.keepers(copies, |candidate| candidate.offer.fits(size));
+    pub fn possible_replicas(&self, copies: usize, size: u64) -> Vec<NodeId> {
+        let first = self.replicas(copies, |_| true);
+        let roomy = self.replicas(copies, |candidate| candidate.offer.fits(size));
         let last = self
             .0
             .iter()
@@ -220,13 +220,13 @@ mod tests {
         (0..).zip(spaces).map(candidate).collect()
     }
 
-    /// The keepers of 2,000 payloads, by their numbers.
+    /// The replicas of 2,000 blocks, by their numbers.
     fn placed(candidates: &[Candidate], copies: usize) -> Vec<Vec<u128>> {
-        let keepers = |n: u32| {
-            Ranking::new(ContentHash::of(&n.to_be_bytes()), candidates).keepers(copies, |_| true)
+        let replicas = |n: u32| {
+            Ranking::new(ContentHash::of(&n.to_be_bytes()), candidates).replicas(copies, |_| true)
         };
         (0..2000)
-            .map(|n| keepers(n).iter().map(|id| id.0.as_u128()).collect())
+            .map(|n| replicas(n).iter().map(|id| id.0.as_u128()).collect())
             .collect()
     }
 
@@ -260,7 +260,7 @@ mod tests {
         assert!(
             placed(&candidates, 3)
                 .iter()
-                .all(|keepers| keepers.len() == 3 && keepers.contains(&3))
+                .all(|replicas| replicas.len() == 3 && replicas.contains(&3))
         );
     }
 
@@ -273,7 +273,7 @@ mod tests {
         assert!(
             placed(&candidates, 3)
                 .iter()
-                .all(|keepers| keepers.contains(&0) && keepers.contains(&1))
+                .all(|replicas| replicas.contains(&0) && replicas.contains(&1))
         );
         assert!(placed(&candidates, 1).concat().iter().all(|node| *node < 2));
         let owners = [[0, 0, 7], [0, 7, 8], [0, 7, 7], [7, 8, 9]];

@@ -1,22 +1,22 @@
-//! The rules of retention: which payloads (file contents) a store must keep, and which it may evict
+//! The rules of retention: which blocks (file contents) a store must keep, and which it may evict
 //! or delete. The real store and the simulator's disk both decide with the functions of this
 //! module, and differ in their bookkeeping.
 //!
-//! To a store, each block of a file is a payload of its own ([`crate::blocks`]).
+//! To a store, each block of a file is a block of its own ([`crate::blocks`]).
 //!
 //! A copy is either **kept** (a replica that counts towards the replication factor) or **cache**.
 //!
-//! 1. A record **claims** the payloads of its live versions. It also claims the payload of a
+//! 1. A record **claims** the blocks of its live versions. It also claims the block of a
 //!    version that it has lost ([`removed_versions`]) for as long as that version has to [`wait`].
-//! 2. A store deletes a payload when nothing refers to it any more ([`References::is_garbage`]). It
+//! 2. A store deletes a block when nothing refers to it any more ([`References::is_garbage`]). It
 //!    may evict a cached copy at any time, unless a write in progress uses it.
-//! 3. An uploaded payload is kept, and one that was fetched for a reader is cache
+//! 3. An uploaded block is kept, and one that was fetched for a reader is cache
 //!    ([`arrives_as_cache`]).
-//! 4. A cached copy becomes kept in the commit that stores a new version with that payload
+//! 4. A cached copy becomes kept in the commit that stores a new version with that block
 //!    ([`newly_kept`]), or the pin of an undecided write.
 //! 5. Only [`KeepingChange::HandOff`] turns a claimed copy into cache
 //!    ([`References::allow_handoff`]).
-//! 6. A payload whose collection is **deferred** stays as if it were pinned
+//! 6. A block whose garbage collection is **deferred** stays as if it were pinned
 //!    ([`KeepingChange::Defer`]).
 //! 7. Whatever refers to a block also keeps its **shards**. A shard is never cache: its handoff
 //!    deletes it.
@@ -50,11 +50,11 @@ pub struct LocalCopy {
 pub struct LocalShard {
     /// Which one it is.
     pub shard: Shard,
-    /// The payload that holds it.
+    /// The block that holds it.
     pub file: Block,
 }
 
-/// A hash of all records in which a live version names one payload.
+/// A hash of all records in which a live version names one block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Names(ContentHash);
 
@@ -72,7 +72,7 @@ impl Names {
     }
 }
 
-/// A change of what a node keeps of one payload.
+/// A change of what a node keeps of one block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeepingChange {
     /// The copy is kept, if it is still here.
@@ -80,21 +80,21 @@ pub enum KeepingChange {
     /// A whole copy becomes cache, and a shard is deleted. Nothing happens unless
     /// [`References::allow_handoff`] still holds for these names.
     HandOff(Piece, Names),
-    /// Other nodes keep the payload, so it will not come. Its damage is forgotten, and the bytes of
+    /// Other nodes keep the block, so it will not come. Its damage is forgotten, and the bytes of
     /// the versions that it covers go.
     Waive,
-    /// The payload loses a claim or a pin in this commit, but a version that has yet to arrive may
+    /// The block loses a claim or a pin in this commit, but a version that has yet to arrive may
     /// have taken it over. If it is here, it is neither collected nor handed off until
     /// [`Self::Collect`].
     Defer,
-    /// Ends the deferral. The payload is collected unless something else refers to it.
+    /// Ends the deferral. The block is collected unless something else refers to it.
     Collect,
 }
 
 /// The space of a store.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Space {
-    /// Bytes that the node gives to payloads.
+    /// Bytes that the node gives to blocks.
     pub given: u64,
     /// Bytes that it can still keep. Cache counts as room, and so does what a remote tier is about
     /// to take.
@@ -108,14 +108,14 @@ pub struct Space {
     pub late_returns: u64,
 }
 
-/// What refers to one payload in a store.
+/// What refers to one block in a store.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct References {
     /// A record claims it.
     pub is_claimed: bool,
     /// An undecided write has pinned it.
     pub is_pinned: bool,
-    /// Its collection is deferred.
+    /// Its garbage collection is deferred.
     pub is_deferred: bool,
     /// An upload or a transfer uses it. A restart ends this.
     pub is_in_use: bool,
@@ -127,33 +127,33 @@ impl References {
         self.is_claimed || self.is_pinned || self.is_deferred
     }
 
-    /// Whether the payload may be deleted.
+    /// Whether the block may be deleted.
     pub fn is_garbage(self) -> bool {
         !self.are_durable() && !self.is_in_use
     }
 
-    /// Whether a piece may be handed off. The keepers have `confirmed` their pieces for those
-    /// names, and the payload has the `current` ones here.
+    /// Whether a piece may be handed off. The replicas have `confirmed` their pieces for those
+    /// names, and the block has the `current` ones here.
     pub fn allow_handoff(self, piece: Piece, confirmed: Names, current: Option<Names>) -> bool {
         let is_needed_whole = piece == Piece::Whole && (self.is_pinned || self.is_in_use);
         !is_needed_whole && !self.is_deferred && current == Some(confirmed)
     }
 }
 
-/// Whether a payload that was fetched only for a reader becomes cache. `before` is the copy that
+/// Whether a block that was fetched only for a reader becomes cache. `before` is the copy that
 /// was here already.
 pub fn arrives_as_cache(before: Option<LocalCopy>, is_pinned: bool) -> bool {
     !is_pinned && !before.is_some_and(|copy| copy.is_kept)
 }
 
-/// The payloads whose cached copies become kept when a record changes from `old` to `new`.
+/// The blocks whose cached copies become kept when a record changes from `old` to `new`.
 pub fn newly_kept<'a>(old: &'a Record, new: &'a Record) -> impl Iterator<Item = ContentHash> {
     versions_only_in(new, old)
         .flat_map(|version| version.content.blocks())
         .map(|block| block.hash)
 }
 
-/// The versions with a payload that a record loses when it changes from `old` to `new`.
+/// The versions with a block that a record loses when it changes from `old` to `new`.
 pub fn removed_versions<'a>(old: &'a Record, new: &'a Record) -> impl Iterator<Item = &'a Version> {
     versions_only_in(old, new)
 }
@@ -167,30 +167,30 @@ fn versions_only_in<'a>(
     })
 }
 
-/// What must arrive in a store before it releases the payload of a covered version.
+/// What must arrive in a store before it releases the block of a covered version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wait {
     /// The record with that GUID, which archives the version.
     Archive(BlobId),
-    /// That payload of a version which covers it.
-    Payload(ContentHash),
+    /// That block of a version which covers it.
+    Block(ContentHash),
 }
 
-/// What a store waits for before it releases the payload of `covered`, which `record` of `blob` no
-/// longer has. `None`: it may release the payload now.
+/// What a store waits for before it releases the block of `covered`, which `record` of `blob` no
+/// longer has. `None`: it may release the block now.
 ///
 /// In a bucket with versioning it waits for the archived record. It also waits until it has the
-/// payload of any version that covers this one, so that an overwrite never leaves a node without
-/// readable bytes. A delete has no payload to wait for. Of several blocks it waits for the last new
+/// block of any version that covers this one, so that an overwrite never leaves a node without
+/// readable bytes. A delete has no block to wait for. Of several blocks it waits for the last new
 /// one, because a node need not keep all of them.
 ///
-/// `record_of` and `has_payload` look into the store, and their errors are passed on.
+/// `record_of` and `has_block` look into the store, and their errors are passed on.
 pub fn wait<E>(
     blob: BlobId,
     covered: &Version,
     record: &Record,
     record_of: impl Fn(BlobId) -> Result<Option<Record>, E>,
-    has_payload: impl Fn(ContentHash) -> Result<bool, E>,
+    has_block: impl Fn(ContentHash) -> Result<bool, E>,
 ) -> Result<Option<Wait>, E> {
     let has_arrived =
         |archived| Ok(record_of(archived)?.is_some_and(|stored| has_caught_up(&stored, covered)));
@@ -207,16 +207,14 @@ pub fn wait<E>(
         .filter(|version| version.dominates(covered))
     {
         match awaited_block(successor, covered) {
-            Some(last) if !has_payload(last.hash)? => {
-                first_absent = first_absent.or(Some(last.hash))
-            }
+            Some(last) if !has_block(last.hash)? => first_absent = first_absent.or(Some(last.hash)),
             Some(_) | None => return Ok(None),
         }
     }
-    Ok(first_absent.map(Wait::Payload))
+    Ok(first_absent.map(Wait::Block))
 }
 
-/// The block of `successor` that must arrive before the payload of `covered` can go: the last one
+/// The block of `successor` that must arrive before the block of `covered` can go: the last one
 /// that `covered` lacks, or else the very last. `None` for a delete.
 pub fn awaited_block(successor: &Version, covered: &Version) -> Option<Block> {
     let payload = successor.content.payload()?;
@@ -273,7 +271,7 @@ pub fn archived_as_loser(blob: BlobId, covered: &Version) -> Option<BlobId> {
     ))
 }
 
-/// Whether the payload of `covered`, which waits for an archived record, must go on waiting
+/// Whether the block of `covered`, which waits for an archived record, must go on waiting
 /// although that record has changed. The record of the null version is used again and again, so a
 /// state from before the overwrite may arrive.
 pub fn still_waits(covered: &Version, blob: BlobId, archived: &Record) -> bool {
@@ -305,7 +303,7 @@ mod tests {
         ContentHash::of(&[n])
     }
 
-    /// A record whose only version has payload 1.
+    /// A record whose only version has block 1.
     fn first() -> Record {
         Record::from(vec![write(&Record::default(), node(1), 1, payload(1))])
     }
@@ -335,7 +333,7 @@ mod tests {
     fn a_covered_version_waits_until_any_of_its_successors_is_readable() {
         assert_eq!(
             wait_of_first(&overwritten(vec![payload(2)]), &[]),
-            Some(Wait::Payload(hash(2)))
+            Some(Wait::Block(hash(2)))
         );
         for here in [hash(2), hash(3)] {
             assert_eq!(

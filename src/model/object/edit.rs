@@ -45,7 +45,7 @@ pub enum Action {
         /// The field and its new value.
         annotation: Annotation,
     },
-    /// Waits until the coordinator has archived the losers ([`super::archive::loser`]) in the
+    /// Waits until the leader has archived the losers ([`super::archive::loser`]) in the
     /// record of the key, or in the archived record with that id. Then it fails with
     /// [`Rejection::NoSuchVersion`], because none is left.
     Resolve(Option<ObjectVersionId>),

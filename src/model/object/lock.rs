@@ -1,7 +1,7 @@
 //! Object lock: retention periods and legal holds, which forbid the removal of a version (proposal
 //! 0048).
 //!
-//! A lock is stored with its version, and the coordinator checks it in one step with the removal.
+//! A lock is stored with its version, and the leader checks it in one step with the removal.
 //! No right lifts a retention in compliance mode.
 
 use serde::{Deserialize, Serialize};

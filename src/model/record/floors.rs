@@ -18,7 +18,8 @@ use crate::version::Version;
 
 /// Most logs whose floors a node remembers. Each recovery adds one.
 pub const MAX_FLOORS: usize = 64;
-/// The name in [`Version::more`] that allows the collection of a tombstone. Its text is empty.
+/// The name in [`Version::more`] that allows the garbage collection of a tombstone. Its text is
+/// empty.
 const COLLECTABLE: &str = "gc";
 
 /// The floor of one log.
@@ -107,7 +108,7 @@ impl Record {
 
 impl Version {
     /// Lets a floor remove it, if it is a tombstone. Call this before the version is signed.
-    pub fn allow_collection(&mut self) {
+    pub fn allow_gc(&mut self) {
         self.more.extend(
             self.content
                 .is_tombstone()
@@ -133,7 +134,7 @@ mod tests {
             content,
             VectorClock::from_iter([(writer, Stamp(stamp))]),
         );
-        version.allow_collection();
+        version.allow_gc();
         version
     }
 

@@ -43,11 +43,11 @@ pub struct Counters {
     pub records_received: u64,
     /// Writes found concurrent with others.
     pub conflicts: u64,
-    /// Requests for payloads to one holder: for one large payload, or for many small ones.
+    /// Requests for blocks to one holder: for one large block, or for many small ones.
     pub fetches: u64,
-    /// Payloads fetched.
-    pub payloads_fetched: u64,
-    /// Fetches of a payload that failed at one holder.
+    /// Blocks fetched.
+    pub blocks_fetched: u64,
+    /// Fetches of a block that failed at one holder.
     pub fetches_failed: u64,
     /// Stamps too far ahead of the local clock to be followed.
     pub stamps_far_ahead: u64,

@@ -2,17 +2,17 @@
 //! delivers to clients.
 //!
 //! Totally ordered messages come from a Paxos log. Each slot (position) holds a batch of messages
-//! that the coordinator (the leader) proposed.
+//! that the leader (the leader) proposed.
 //!
 //! 1. A slot is delivered after all earlier slots, and after the causal dependencies of its
-//!    messages. These dependencies always arrive: the coordinator had delivered them before it
+//!    messages. These dependencies always arrive: the leader had delivered them before it
 //!    proposed the batch, and every correct node delivers what any node has delivered.
 //! 2. Every delivered message gets an index, which is its position in this node's delivery order.
 //!    An ordered message also gets a number, which is its position in the total order. Both are
 //!    assigned consecutively, and never twice.
 //! 3. The messages from one node are delivered in the order of their sequence numbers. Every node
 //!    skips a message that is out of sequence: it is either a duplicate, or was proposed by a
-//!    dishonest coordinator.
+//!    dishonest leader.
 
 use std::collections::{BTreeMap, VecDeque};
 

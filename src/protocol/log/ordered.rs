@@ -2,7 +2,7 @@
 //! for each slot (position) of the log.
 //!
 //! The algorithm is from Lamport, "Paxos Made Simple" (2001). The table below maps the names of our
-//! steps to those of Paxos. The leader is called the **coordinator** and the acceptors are
+//! steps to those of Paxos. The leader is called the **leader** and the acceptors are
 //! **voters**. An epoch is one configuration of voters. Leader election is Paxos phase 1: a voter
 //! with waiting messages starts a ballot if the leader is silent for too long
 //! ([`ELECTION_TIMEOUT`]). One election covers all remaining slots of the epoch, so the winner only
@@ -18,21 +18,21 @@
 //!    (proposal number). A quorum is a majority of the voters at that slot. Earlier slots can
 //!    change the voters, so a node proposes for a slot only when it knows all earlier slots.
 //! 2. A voter confirms a ballot or accepts a batch only if it has confirmed no higher ballot, and
-//!    answers only after its vote is on disk. A coordinator writes its ballot to disk before it
+//!    answers only after its vote is on disk. A leader writes its ballot to disk before it
 //!    sends Start, so no ballot is used twice.
 //! 3. In Confirm, voters report the batches that they have already accepted. For each slot, the
-//!    coordinator proposes the reported batch with the highest ballot, or its own batch if no batch
+//!    leader proposes the reported batch with the highest ballot, or its own batch if no batch
 //!    was reported.
 //! 4. Each message is ordered only once, and a slot with an accepted batch is eventually decided.
 //!
-//! A coordinator may propose a message only after it has delivered the message's causal
+//! A leader may propose a message only after it has delivered the message's causal
 //! dependencies. The caller supplies that check ([`Ready`]).
 //!
 //! The caller proposes the outcomes of ordered writes itself, when the next slot is free
 //! ([`Ordered::is_open`]). If both messages and writes wait, they take turns.
 
-mod coordinating;
 mod forwarded;
+mod leading;
 mod steps;
 mod voting;
 mod writes;
@@ -40,8 +40,8 @@ mod writes;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use coordinating::{Coordinator, Phase};
 use forwarded::Forwarded;
+use leading::{Leader, Phase};
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 pub use steps::{Accepted, Ballot, Batch, Entry, Step, Vote, advance_if_next};
@@ -65,9 +65,9 @@ pub const MAX_WAITING: usize = 8192;
 /// A voter accepts batches for this many slots after the last one that it knows decided. If it is
 /// farther behind, it fetches the log first.
 pub const MAX_AHEAD: usize = 64;
-/// How long a voter with waiting messages hears nothing from a coordinator before it starts a
+/// How long a voter with waiting messages hears nothing from a leader before it starts a
 /// ballot. This timeout has jitter and doubles with each failed ballot. It is at least twice as
-/// long as a step of the last transaction took, to suit distant nodes and slow disks. A coordinator
+/// long as a step of the last transaction took, to suit distant nodes and slow disks. A leader
 /// waits twice as long for a majority before it rolls back. A message that was handed over and
 /// still waits is handed over again after this time.
 pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -76,9 +76,9 @@ pub const MAX_ELECTION_TIMEOUT: Duration = Duration::from_secs(16);
 /// How long a Commit waits for an Update to go along with: longer than one client takes from one
 /// message to the next.
 pub const COMMIT_DELAY: Duration = Duration::from_millis(5);
-/// How long a coordinator waits before it repeats a step to a voter that had to catch up first.
+/// How long a leader waits before it repeats a step to a voter that had to catch up first.
 const LAG_PAUSE: Duration = Duration::from_millis(100);
-/// A voter takes over as coordinator when this many consecutive slots contain only messages or
+/// A voter takes over as leader when this many consecutive slots contain only messages or
 /// writes of its own clients. This saves forwarding each of them to another node.
 pub const TAKEOVER_SLOTS: u32 = 16;
 /// If a participant hears nothing of its transaction for this long, the transaction is over for it.
@@ -92,7 +92,7 @@ pub enum OrderedEffect {
     Persist(LogChange),
     /// Send this step to a voter, and pass the answer to [`Ordered::on_vote`].
     Ask(NodeId, Step),
-    /// Answer a coordinator.
+    /// Answer a leader.
     Answer(PeerCall, Vote),
     /// The slots up to that one are decided, and this node lacks some of them. Fetch them from that
     /// node.
@@ -106,7 +106,7 @@ pub enum OrderedEffect {
     Skipping(u64),
     /// That is durable now.
     Skipped(u64),
-    /// Hand these messages over to that node, a coordinator or a voter. Report the end of the call
+    /// Hand these messages over to that node, a leader or a voter. Report the end of the call
     /// with [`Ordered::on_handed_over`].
     HandOver(NodeId, Vec<Message>),
 }
@@ -144,10 +144,10 @@ pub struct Ordered {
     forwarded: Forwarded,
     /// The epoch to propose next. It is set when the present epoch is sealed.
     next_epoch: Option<Epoch>,
-    coordinator: Option<Coordinator>,
+    leader: Option<Leader>,
     /// The greatest ballot heard of.
     seen: Option<Ballot>,
-    /// The ballot that this node follows: that of the coordinator that it heard last.
+    /// The ballot that this node follows: that of the leader that it heard last.
     followed: Option<Ballot>,
     heard: Instant,
     silence: Duration,
@@ -173,7 +173,7 @@ pub struct Ordered {
     silent: bool,
     /// How many slots in a row that this node voted on had messages or writes, all of them its own.
     own_slots: u32,
-    /// Whether the caller would propose outcomes if this node coordinated.
+    /// Whether the caller would propose outcomes if this node led.
     has_writes: bool,
     /// Whether the last slot had no outcomes, so that waiting writes come before waiting messages.
     is_turn_of_writes: bool,
@@ -208,7 +208,7 @@ impl Ordered {
             waiting: BTreeMap::new(),
             forwarded: Forwarded::default(),
             next_epoch: None,
-            coordinator: None,
+            leader: None,
             followed: None,
             heard: now,
             silence: ELECTION_TIMEOUT,
@@ -238,7 +238,7 @@ impl Ordered {
         !self.silent && self.epoch.voters.contains(&self.me)
     }
 
-    /// What this node has seen of another one's votes: its greatest ballot, as coordinator or
+    /// What this node has seen of another one's votes: its greatest ballot, as leader or
     /// voter, and the last slot accepted under it.
     pub fn votes_of(&self, node: NodeId) -> (Option<Ballot>, u64) {
         let (voted, slot) = self
@@ -301,15 +301,15 @@ impl Ordered {
     }
 
     /// Whether this node's ballot is confirmed by a majority.
-    pub fn is_coordinator(&self) -> bool {
-        self.coordinator
+    pub fn is_leader(&self) -> bool {
+        self.leader
             .as_ref()
-            .is_some_and(|coordinator| !matches!(coordinator.phase, Phase::Starting(_)))
+            .is_some_and(|leader| !matches!(leader.phase, Phase::Starting(_)))
     }
 
-    /// The coordinator that this node follows: itself if it coordinates.
-    pub fn coordinator(&self) -> Option<NodeId> {
-        if self.coordinator.is_some() {
+    /// The leader that this node follows: itself if it leads.
+    pub fn leader(&self) -> Option<NodeId> {
+        if self.leader.is_some() {
             Some(self.me)
         } else {
             self.followed.map(|ballot| ballot.node)
@@ -412,7 +412,7 @@ impl Ordered {
         }
     }
 
-    /// This epoch is sealed, so `next` may follow. Only a coordinator proposes it. `None` withdraws
+    /// This epoch is sealed, so `next` may follow. Only a leader proposes it. `None` withdraws
     /// the proposal.
     pub fn propose_epoch(&mut self, next: Option<Epoch>) {
         self.next_epoch = next.filter(|next| self.epoch.may_become(next));
@@ -468,12 +468,11 @@ impl Ordered {
             self.votes
                 .retain(|voter, _| self.epoch.voters.contains(voter));
         }
-        if let Some(coordinator) = &mut self.coordinator {
-            coordinator.reported.retain(|reported, _| *reported > slot);
+        if let Some(leader) = &mut self.leader {
+            leader.reported.retain(|reported, _| *reported > slot);
             // The slot that this node proposes for is decided, by this node or another one.
-            if matches!(coordinator.phase, Phase::Updating { slot: proposed, .. } if proposed <= slot)
-            {
-                coordinator.phase = Phase::Steady;
+            if matches!(leader.phase, Phase::Updating { slot: proposed, .. } if proposed <= slot) {
+                leader.phase = Phase::Steady;
             }
         }
         self.persist(
@@ -530,11 +529,11 @@ impl Ordered {
     /// When to call [`Self::on_deadline`].
     pub fn deadline(&self) -> Option<Instant> {
         let busy = self
-            .coordinator
+            .leader
             .as_ref()
-            .filter(|coordinator| coordinator.phase != Phase::Steady)
-            .map(|coordinator| coordinator.until);
-        let waits = self.wants() && self.coordinator.is_none();
+            .filter(|leader| leader.phase != Phase::Steady)
+            .map(|leader| leader.until);
+        let waits = self.wants() && self.leader.is_none();
         let ballot = self
             .ballot_at
             .or(Some(self.heard))
@@ -543,14 +542,14 @@ impl Ordered {
             .hand_over_at
             .filter(|_| waits && !self.waiting.is_empty());
         let unannounced = self
-            .coordinator
+            .leader
             .as_ref()
-            .and_then(|coordinator| coordinator.unannounced)
+            .and_then(|leader| leader.unannounced)
             .map(|(_, until)| until);
         let again = self
-            .coordinator
+            .leader
             .as_ref()
-            .and_then(|coordinator| coordinator.lagging.values().min().copied());
+            .and_then(|leader| leader.lagging.values().min().copied());
         [
             busy,
             unannounced,
@@ -571,17 +570,17 @@ impl Ordered {
     pub fn on_minority(&mut self, now: Instant) {
         self.silence = ELECTION_TIMEOUT;
         let deadlines = self
-            .coordinator
+            .leader
             .iter_mut()
-            .map(|coordinator| &mut coordinator.until)
+            .map(|leader| &mut leader.until)
             .chain(&mut self.ballot_at);
         deadlines.for_each(|deadline| *deadline = (now + PARTICIPATION).min(*deadline));
     }
 
     /// Does what is due: rolls back a ballot without a majority, starts a ballot if there is no
-    /// coordinator, and hands messages over.
+    /// leader, and hands messages over.
     ///
-    /// A slot with an accepted batch is eventually decided, even if the coordinator fails and no
+    /// A slot with an accepted batch is eventually decided, even if the leader fails and no
     /// other message is waiting: a voter that hears nothing more about the batch starts a new
     /// ballot.
     pub fn on_deadline(
@@ -590,15 +589,17 @@ impl Ordered {
         rng: &mut ChaCha8Rng,
         out: &mut Vec<OrderedEffect>,
     ) {
-        if self.coordinator.as_ref().is_some_and(|coordinator| {
-            coordinator.phase != Phase::Steady && coordinator.until <= now
-        }) {
+        if self
+            .leader
+            .as_ref()
+            .is_some_and(|leader| leader.phase != Phase::Steady && leader.until <= now)
+        {
             self.roll_back(now, out);
         }
         if self
-            .coordinator
+            .leader
             .as_ref()
-            .and_then(|coordinator| coordinator.unannounced)
+            .and_then(|leader| leader.unannounced)
             .is_some_and(|(_, until)| until <= now)
         {
             self.send_commit(out);
@@ -612,7 +613,7 @@ impl Ordered {
             self.participates_until = None;
             self.transaction.on_timeout(Line::Participant, now);
         }
-        if !self.wants() || self.coordinator.is_some() {
+        if !self.wants() || self.leader.is_some() {
             return;
         }
         if self.may_start() {
@@ -622,7 +623,7 @@ impl Ordered {
                 _ if self.has_new() => self.silence,
                 _ => self.silence.max(PARTICIPATION),
             };
-            // The wait is one to two timeouts long, so that voters which miss the same coordinator
+            // The wait is one to two timeouts long, so that voters which miss the same leader
             // do not start together.
             let at = *self.ballot_at.get_or_insert_with(|| {
                 self.heard + silence * rng.random_range(1000..2000_u32) / 1000
@@ -656,7 +657,7 @@ impl Ordered {
             .followed
             .map(|ballot| ballot.node)
             .filter(|node| *node != self.me);
-        // A node that does not know the coordinator picks any voter. That one knows the coordinator
+        // A node that does not know the leader picks any voter. That one knows the leader
         // or will start a ballot.
         let Some(to) =
             to.or_else(|| (!others.is_empty()).then(|| others[rng.random_range(0..others.len())]))
@@ -695,14 +696,14 @@ impl Ordered {
 
     /// The call that handed messages over to that node was answered or failed. Messages that came
     /// meanwhile may follow. If the node did not answer, this node no longer follows it. Otherwise
-    /// no ballot would ever start if the coordinator is gone for good and only learners have
+    /// no ballot would ever start if the leader is gone for good and only learners have
     /// messages to be ordered.
     pub fn on_handed_over(&mut self, now: Instant, to: NodeId, answered: bool) {
         (self.handing, self.hand_over_at) = (false, Some(now));
         self.followed = self.followed.filter(|ballot| answered || ballot.node != to);
     }
 
-    /// The coordinator may have changed: all waiting messages are handed over again.
+    /// The leader may have changed: all waiting messages are handed over again.
     fn hand_over_anew(&mut self, now: Instant) {
         self.handed.clear();
         (self.handing, self.hand_over_at) = (false, Some(now));
@@ -727,9 +728,9 @@ impl Ordered {
             self.promised <= self.seen,
             "the promised ballot must not exceed the highest ballot seen"
         );
-        if let Some(coordinator) = &self.coordinator {
+        if let Some(leader) = &self.leader {
             assert!(
-                self.promised >= Some(coordinator.ballot),
+                self.promised >= Some(leader.ballot),
                 "a leader must have promised its own ballot"
             );
         }

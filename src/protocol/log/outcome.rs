@@ -1,4 +1,4 @@
-//! The entries that ordered writes leave in the log: what the coordinator decided about each
+//! The entries that ordered writes leave in the log: what the leader decided about each
 //! request.
 //!
 //! A slot holds either messages or outcomes. Outcomes are not messages: they have no sequence
@@ -49,11 +49,11 @@ pub struct Outcome {
     /// The node that has its client, and its bytes.
     #[serde(rename = "sender")]
     pub requester: NodeId,
-    /// The coordinator's decision.
+    /// The leader's decision.
     pub verdict: Verdict,
 }
 
-/// The coordinator's decision about a request.
+/// The leader's decision about a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
@@ -61,7 +61,7 @@ pub enum Verdict {
     Written {
         /// The finished version, which every node merges.
         version: Box<Version>,
-        /// Whether it replaced a payload.
+        /// Whether it replaced a block.
         replaced: bool,
     },
     /// Another outcome has the version of the request: that of an earlier attempt, or that of an
@@ -69,7 +69,7 @@ pub enum Verdict {
     Repeated {
         /// That version.
         version: VersionId,
-        /// Whether it replaced a payload.
+        /// Whether it replaced a block.
         replaced: bool,
     },
     /// The request changed nothing. This is logged too, because a delayed copy of it could succeed
@@ -94,10 +94,10 @@ pub struct Pin {
 /// A change of a store's pins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PinChange {
-    /// Adds or replaces a pin. The payload need not be here yet. While it is pinned, it is kept and
+    /// Adds or replaces a pin. The block need not be here yet. While it is pinned, it is kept and
     /// never cache.
     Add(Pin),
-    /// Removes a pin. The payload is collected unless a record or another pin names it.
+    /// Removes a pin. The block is collected unless a record or another pin names it.
     Remove(ContentHash, RequestId),
 }
 

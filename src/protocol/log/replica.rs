@@ -152,7 +152,7 @@ pub enum Full {
 pub enum LogPurpose {
     /// Messages and slots from the send queue.
     News,
-    /// A coordinator's step.
+    /// A leader's step.
     Step,
     /// Messages handed over.
     HandOver,
@@ -515,9 +515,9 @@ impl Replica {
         &self.ordered.transaction
     }
 
-    /// The coordinator that this node follows.
-    pub fn coordinator(&self) -> Option<NodeId> {
-        self.ordered.coordinator()
+    /// The leader that this node follows.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.ordered.leader()
     }
 
     fn persist(&mut self, changes: Vec<LogChange>, then: Then, out: &mut Vec<Effect>) {

@@ -43,9 +43,9 @@ pub enum Ask {
     /// News of causal messages, and slots decided lately. Answered by [`LogAnswer::Report`].
     #[serde(rename = "tell")]
     News(News),
-    /// A coordinator's step. Answered by [`LogAnswer::Vote`].
+    /// A leader's step. Answered by [`LogAnswer::Vote`].
     Step(Step),
-    /// Ordered messages for the coordinator. Answered by [`LogAnswer::Taken`].
+    /// Ordered messages for the leader. Answered by [`LogAnswer::Taken`].
     HandOver(Vec<Message>),
     /// Asks what the other node has beyond this. Answered by [`LogAnswer::Versions`].
     Versions(Known),
@@ -166,11 +166,11 @@ pub enum LogAnswer {
     /// The answering node's own news of causal messages.
     #[serde(rename = "told")]
     Report(CausalReport),
-    /// A voter's answer to a coordinator's step.
+    /// A voter's answer to a leader's step.
     Vote(Vote),
     /// The same, from a voter whose disk is at its reserve.
     VoteAtReserve(Vote),
-    /// The call was received. Names the coordinator that the answering node follows, if any.
+    /// The call was received. Names the leader that the answering node follows, if any.
     Taken(Option<NodeId>),
     /// How far the answering node is, where it is ahead of the asking one.
     Versions(Known),

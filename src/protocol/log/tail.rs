@@ -2,10 +2,10 @@
 //! still has. Older ones are deleted, because the records hold their versions. Slots of messages
 //! and epochs are never deleted.
 //!
-//! The coordinator divides the log into numbered **periods**. A request is valid only in its own
+//! The leader divides the log into numbered **periods**. A request is valid only in its own
 //! period and the next one, which bounds how long anybody must remember it.
 //!
-//! 1. The tail always has the present period and the one before. So the coordinator knows every
+//! 1. The tail always has the present period and the one before. So the leader knows every
 //!    request that it could be asked to judge a second time.
 //! 2. The tail always has the last [`Retention::slots`] slots. A voter accepts no slot farther
 //!    ahead of its records, so a majority has applied every slot that any node has deleted.

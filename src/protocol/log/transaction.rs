@@ -2,7 +2,7 @@
 //! names are those of the table in proposal 0013, where a "transaction" is one round of Paxos.
 //!
 //! Four activities can run concurrently, and each has its own state: leading a round (as
-//! coordinator), voting in a round (as participant), fetching missing parts of the log, and serving
+//! leader), voting in a round (as participant), fetching missing parts of the log, and serving
 //! the log to a peer. The protocol's decisions depend on ballots, never on these states.
 
 use std::collections::BTreeMap;
@@ -33,13 +33,13 @@ pub enum State {
 /// A signal of the founding table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Signal {
-    /// A coordinator starts a ballot, and this node promises it.
+    /// A leader starts a ballot, and this node promises it.
     StartTransactionReceived,
     /// A batch arrives, and this node accepts it.
     UpdateReceived,
     /// A slot is decided.
     CommitReceived,
-    /// A coordinator gives its ballot up.
+    /// A leader gives its ballot up.
     RollbackReceived,
     /// A message arrives that is to be ordered.
     IncomingMessageArrived,
@@ -59,7 +59,7 @@ pub enum Signal {
     UpdateMeRequestSent,
     /// A page of the update arrives.
     UpdateByRequestReceived,
-    /// An expected answer does not come. A coordinator that times out rolls back, and only the
+    /// An expected answer does not come. A leader that times out rolls back, and only the
     /// rollback is counted.
     Timeout,
 }
@@ -67,7 +67,7 @@ pub enum Signal {
 /// One of the four things that may be under way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Line {
-    Coordinator,
+    Leader,
     Participant,
     Asker,
     Sender,
@@ -76,8 +76,8 @@ pub(super) enum Line {
 /// What is under way at a node, in four lines of states.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transaction {
-    /// As coordinator.
-    pub coordinator: State,
+    /// As leader.
+    pub leader: State,
     /// As participant.
     pub participant: State,
     /// As the node that asks for an update.
@@ -114,13 +114,13 @@ impl Signal {
     fn leads(self) -> Option<(Line, State)> {
         Some(match self {
             Self::StartTransactionReceived => (Line::Participant, State::InTransaction),
-            // A steady coordinator skips Start. The node then moves as if a Start had come.
+            // A steady leader skips Start. The node then moves as if a Start had come.
             Self::UpdateReceived => (Line::Participant, State::UpdatedByRemote),
             Self::CommitReceived | Self::RollbackReceived => (Line::Participant, State::Connected),
-            Self::IncomingMessageArrived => (Line::Coordinator, State::IncomingMessageReceived),
-            Self::StartTransactionSent => (Line::Coordinator, State::StartedTransaction),
-            Self::UpdateRemoteNodes => (Line::Coordinator, State::UpdatingRemote),
-            Self::RollbackSent | Self::CommitSent => (Line::Coordinator, State::Connected),
+            Self::IncomingMessageArrived => (Line::Leader, State::IncomingMessageReceived),
+            Self::StartTransactionSent => (Line::Leader, State::StartedTransaction),
+            Self::UpdateRemoteNodes => (Line::Leader, State::UpdatingRemote),
+            Self::RollbackSent | Self::CommitSent => (Line::Leader, State::Connected),
             Self::UpdateMeRequestReceived => (Line::Sender, State::SendingUpdateByRequest),
             Self::UpdateMeRequestSent => (Line::Asker, State::WaitForUpdateByRequest),
             Self::UpdateByRequestSent => (Line::Sender, State::Connected),
@@ -135,7 +135,7 @@ impl Transaction {
     pub(super) fn new(now: Instant) -> Self {
         let connected = State::Connected;
         Self {
-            coordinator: connected,
+            leader: connected,
             participant: connected,
             asker: connected,
             sender: connected,
@@ -147,7 +147,7 @@ impl Transaction {
     fn enter(&mut self, line: Line, state: State, now: Instant) {
         let before = self.state();
         match line {
-            Line::Coordinator => self.coordinator = state,
+            Line::Leader => self.leader = state,
             Line::Participant => self.participant = state,
             Line::Asker => self.asker = state,
             Line::Sender => self.sender = state,
@@ -160,16 +160,15 @@ impl Transaction {
     /// Counts a signal, and moves the line that it concerns.
     pub(super) fn on_signal(&mut self, signal: Signal, now: Instant) {
         *self.signals.entry(signal).or_default() += 1;
-        // A message that arrives during a transaction does not change the coordinator's state.
-        let joins =
-            signal == Signal::IncomingMessageArrived && self.coordinator != State::Connected;
+        // A message that arrives during a transaction does not change the leader's state.
+        let joins = signal == Signal::IncomingMessageArrived && self.leader != State::Connected;
         if let Some((line, state)) = signal.leads().filter(|_| !joins) {
             self.enter(line, state, now);
         }
-        // Another coordinator decided the slot that this node proposed a batch for, or had messages
+        // Another leader decided the slot that this node proposed a batch for, or had messages
         // for.
-        if signal == Signal::CommitReceived && self.coordinator != State::StartedTransaction {
-            self.enter(Line::Coordinator, State::Connected, now);
+        if signal == Signal::CommitReceived && self.leader != State::StartedTransaction {
+            self.enter(Line::Leader, State::Connected, now);
         }
     }
 
@@ -181,15 +180,15 @@ impl Transaction {
 
     /// A majority confirmed, and there is nothing to propose.
     pub(super) fn on_nothing_to_propose(&mut self, now: Instant) {
-        if self.coordinator == State::StartedTransaction {
-            self.enter(Line::Coordinator, State::Connected, now);
+        if self.leader == State::StartedTransaction {
+            self.enter(Line::Leader, State::Connected, now);
         }
     }
 
-    /// The state of the first line that is busy, in the order coordinator, participant, asker,
+    /// The state of the first line that is busy, in the order leader, participant, asker,
     /// sender.
     pub fn state(&self) -> State {
-        let lines = [self.coordinator, self.participant, self.asker, self.sender];
+        let lines = [self.leader, self.participant, self.asker, self.sender];
         lines
             .into_iter()
             .find(|state| *state != State::Connected)

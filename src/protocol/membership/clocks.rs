@@ -128,16 +128,16 @@ impl Clocks {
     }
 
     /// Derives the network's time from the clocks of the timekeepers.
-    pub(crate) fn evaluate(&mut self, keepers: &Timekeepers) {
+    pub(crate) fn evaluate(&mut self, timekeepers: &Timekeepers) {
         let now = self.own.instant;
         self.next_evaluation = now + INTERVAL;
         self.readings
             .retain(|_, reading| now.since(reading.instant) <= MAX_AGE);
         self.asked.retain(|_, asked| now.since(*asked) < ASK_AGAIN);
-        let poll = self.poll(keepers, self.doubts.parties());
+        let poll = self.poll(timekeepers, self.doubts.parties());
         self.doubts.notice_dispute(&poll);
-        let Some(wall) = self.time_of(&keepers.voters) else {
-            let is_incomplete = keepers
+        let Some(wall) = self.time_of(&timekeepers.voters) else {
+            let is_incomplete = timekeepers
                 .voters
                 .iter()
                 .any(|voter| self.reading_of(*voter).is_none());
@@ -151,12 +151,12 @@ impl Clocks {
         };
         self.lost = None;
         let time = Now { instant: now, wall };
-        if let Some(doubt) = self.doubts.judge(time, &poll, keepers.has_peers) {
+        if let Some(doubt) = self.doubts.judge(time, &poll, timekeepers.has_peers) {
             self.time = NetworkTime::Doubted(doubt);
             return;
         }
         self.last_agreed = Some(time);
-        let is_alone = keepers.voters.iter().all(|voter| *voter == self.me);
+        let is_alone = timekeepers.voters.iter().all(|voter| *voter == self.me);
         self.time = if is_alone {
             NetworkTime::Own
         } else {
@@ -169,12 +169,12 @@ impl Clocks {
     pub(crate) fn confirm(
         &mut self,
         stated: WallTime,
-        keepers: &Timekeepers,
+        timekeepers: &Timekeepers,
     ) -> Result<bool, ConfirmTimeError> {
-        self.evaluate(keepers);
-        let present = self.poll(keepers, &BTreeSet::new());
+        self.evaluate(timekeepers);
+        let present = self.poll(timekeepers, &BTreeSet::new());
         let time = self
-            .time_of(&keepers.voters)
+            .time_of(&timekeepers.voters)
             .filter(|time| present.supports(*time))
             .ok_or(ConfirmTimeError::NoAgreement)?;
         if time.0.abs_diff(stated.0) > AGREEMENT {
@@ -183,7 +183,7 @@ impl Clocks {
         let was_doubted = matches!(self.time, NetworkTime::Doubted(_));
         if was_doubted {
             self.doubts.clear();
-            self.evaluate(keepers);
+            self.evaluate(timekeepers);
         }
         Ok(was_doubted)
     }
@@ -203,12 +203,12 @@ impl Clocks {
     }
 
     /// The clocks of the voters, of `parties`, and of those observers that have shown theirs.
-    fn poll(&self, keepers: &Timekeepers, parties: &BTreeSet<NodeId>) -> Poll {
-        let observers = keepers
+    fn poll(&self, timekeepers: &Timekeepers, parties: &BTreeSet<NodeId>) -> Poll {
+        let observers = timekeepers
             .observers
             .iter()
             .filter(|node| self.reading_of(**node).is_some());
-        let nodes = keepers.voters.iter().chain(parties).chain(observers);
+        let nodes = timekeepers.voters.iter().chain(parties).chain(observers);
         Poll(nodes.map(|node| (*node, self.reading_of(*node))).collect())
     }
 
@@ -286,7 +286,7 @@ mod tests {
     }
 
     /// The timekeepers of node 0 in a network of so many voters.
-    fn keepers(voters: u8) -> Timekeepers {
+    fn timekeepers(voters: u8) -> Timekeepers {
         Timekeepers {
             voters: (0..voters).map(id).collect(),
             observers: BTreeSet::from([id(0)]),
@@ -297,7 +297,7 @@ mod tests {
     /// Lets time pass at node 0, and returns its verdict if the first `voters` nodes vote.
     fn time_at(clocks: &mut Clocks, own: Now, voters: u8) -> NetworkTime {
         clocks.on_own_reading(own);
-        clocks.evaluate(&keepers(voters));
+        clocks.evaluate(&timekeepers(voters));
         clocks.time()
     }
 
@@ -420,7 +420,7 @@ mod tests {
             clocks.on_own_reading(at(seconds, DAY / 2));
             clocks.evaluate(&Timekeepers {
                 has_peers: true,
-                ..keepers(1)
+                ..timekeepers(1)
             });
             assert_eq!(clocks.time(), NetworkTime::Doubted(Doubt::Jump));
         }
@@ -468,15 +468,15 @@ mod tests {
         let mut clocks = single();
         clocks.on_reading(id(1), at(0, DAY).wall);
         assert_eq!(
-            clocks.confirm(at(0, 0).wall, &keepers(2)),
+            clocks.confirm(at(0, 0).wall, &timekeepers(2)),
             Err(ConfirmTimeError::NoAgreement)
         );
         assert_eq!(
-            clocks.confirm(at(0, DAY).wall, &keepers(1)),
+            clocks.confirm(at(0, DAY).wall, &timekeepers(1)),
             Err(ConfirmTimeError::OtherTime(at(0, 0).wall))
         );
         assert_eq!(clocks.time(), NetworkTime::Doubted(Doubt::Dispute));
-        assert_eq!(clocks.confirm(at(0, 0).wall, &keepers(1)), Ok(true));
+        assert_eq!(clocks.confirm(at(0, 0).wall, &timekeepers(1)), Ok(true));
         assert_eq!(clocks.time(), NetworkTime::Own);
     }
 }

@@ -60,8 +60,8 @@ impl<S: Store> Node<S> {
             Command::Want(missing) => self.on_want(now, call, missing, out)?,
             Command::Holders(blob) => self.on_holders(call, blob, out)?,
             Command::Count(..) if self.leaving => out.push(Output::Reply(call, Reply::Count(None))),
-            Command::Count(payloads, counting) => self.with_placement(now, out, |placement, cx| {
-                placement.begin_count(cx, Some(call), payloads, counting)
+            Command::Count(blocks, counting) => self.with_placement(now, out, |placement, cx| {
+                placement.begin_count(cx, Some(call), blocks, counting)
             }),
             Command::Layout(change) => self.with_placement(now, out, |placement, cx| {
                 placement.on_layout_change(cx, call, change)
@@ -116,7 +116,7 @@ impl<S: Store> Node<S> {
         if write.blob.is_some()
             && let Some(bucket) = self.ordering_of(blob, &write)?
         {
-            // The coordinator cannot tell whether plain parts will outlast its decision.
+            // The leader cannot tell whether plain parts will outlast its decision.
             if write.has_plain_sources() {
                 return Ok(Err(Rejection::SourceGone.into()));
             }
@@ -314,7 +314,7 @@ impl<S: Store> Node<S> {
             cluster: self.cluster.clone(),
             incarnation: self.membership.me().incarnation,
             root: self.records.summary().root(),
-            payload_bytes: self.records.store().payload_bytes()?,
+            block_bytes: self.records.store().block_bytes()?,
             wanted: self.transfers.count(),
             live_members: self.membership.met_count() + 1,
             local_health: self.membership.timeout_multiplier(),

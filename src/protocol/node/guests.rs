@@ -3,7 +3,7 @@
 //!
 //! 1. A plain version counts if a node of the GUID's owner or of the founder has signed it. For a
 //!    common GUID, any member's signature is enough.
-//! 2. An ordered version counts if a node of the founder has signed it as the coordinator.
+//! 2. An ordered version counts if a node of the founder has signed it as the leader.
 //! 3. A request for an ordered write counts if its sender may write the blob.
 //! 4. The checks ignore whether the signer has been expelled since. Otherwise, nodes that received
 //!    a version before the expulsion would keep it while the other nodes reject it, and they would

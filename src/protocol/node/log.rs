@@ -627,7 +627,7 @@ impl<S: Store> Node<S> {
             apart: self.log_clients.apart.reported(now.instant),
             forks: log.forks(&self.membership),
             epoch: log.epoch().clone(),
-            coordinator: log.coordinator(),
+            leader: log.leader(),
             slot: log.decided(),
             delivered: log.delivered(),
             number: log.number(),

@@ -759,7 +759,7 @@ impl<S: Store> Node<S> {
     fn join(&mut self, address: String, out: &mut Outbox) {
         let root = self.records.summary().root();
         let member = self.membership.me().clone();
-        let payload_bytes = self.records.store().payload_bytes().unwrap_or_default();
+        let block_bytes = self.records.store().block_bytes().unwrap_or_default();
         let exchanged = self.sync.take_exchanged();
         let log = self.log.founding().map(|founding| founding.id);
         let may_found = log.is_none()
@@ -772,7 +772,7 @@ impl<S: Store> Node<S> {
         let join = Join {
             member,
             records,
-            payload_bytes,
+            block_bytes,
             root,
             wanted,
             messages,

@@ -1,8 +1,8 @@
-//! Connects the replication of payloads (file contents) to the rest of the node: [`Placement`],
+//! Connects the replication of blocks (file contents) to the rest of the node: [`Placement`],
 //! downloads from peers, and write acknowledgements (acks).
 //!
 //! This file starts the transfers that are due and handles their results, sends and counts acks,
-//! and asks peers which of them hold a payload.
+//! and asks peers which of them hold a block.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,11 +25,11 @@ use crate::planted::{Bug, is_planted};
 use crate::store::{Missing, Store};
 use crate::wire::{Ack, Acks, Holds, MAX_ACKS, Request};
 
-/// How many members are asked whether they hold a payload.
+/// How many members are asked whether they hold a block.
 const MAX_ASKED: usize = 32;
-/// How often the store is asked for payloads that are still missing.
+/// How often the store is asked for blocks that are still missing.
 const REFILL_INTERVAL: Duration = Duration::from_secs(1);
-/// How many missing payloads are taken from the store at a time.
+/// How many missing blocks are taken from the store at a time.
 const REFILL_PAGE: usize = 512;
 
 impl<S: Store> Node<S> {
@@ -43,7 +43,7 @@ impl<S: Store> Node<S> {
         self.placement.status()
     }
 
-    /// The other live nodes that probably keep a payload, the likeliest first; `None` if every node
+    /// The other live nodes that probably keep a block, the likeliest first; `None` if every node
     /// keeps everything.
     pub fn likely_holders(&self, hash: ContentHash, size: u64) -> Option<Vec<NodeId>> {
         self.placement.likely_holders(&self.membership, hash, size)
@@ -130,7 +130,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Does what has become due for placement.
-    pub(super) fn place_payloads(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
+    pub(super) fn place_blocks(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
         if self.zoned_layout != self.placement.fingerprint() {
             self.zoned_layout = self.placement.fingerprint();
             let offers = self.placement.layout().offers.iter();
@@ -202,7 +202,7 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) {
         if self.writes.on_fetched(transfer, &results) {
-            self.counters.payloads_fetched +=
+            self.counters.blocks_fetched +=
                 results.iter().filter(|(_, result)| result.is_ok()).count() as u64;
             // The write may have been decided meanwhile, and its repair round has then not seen
             // this copy.
@@ -227,10 +227,10 @@ impl<S: Store> Node<S> {
             match result {
                 Ok(()) => {
                     brought = true;
-                    // Several transfers may fetch one payload. Only the first that reports it
+                    // Several transfers may fetch one block. Only the first that reports it
                     // counts; the others end with it.
-                    self.counters.payloads_fetched += u64::from(self.transfers.wants(hash));
-                    self.on_payload_here(hash, out);
+                    self.counters.blocks_fetched += u64::from(self.transfers.wants(hash));
+                    self.on_block_here(hash, out);
                     self.placement.on_fetched(now.instant, &self.records, hash);
                 }
                 Err(error) => {
@@ -259,7 +259,7 @@ impl<S: Store> Node<S> {
             }
         }
         self.transfers.on_ended(transfer, now.instant);
-        // The store knows of more missing payloads than the last page held, so the next page is
+        // The store knows of more missing blocks than the last page held, so the next page is
         // read at once. If this transfer brought nothing, it can wait.
         if brought && self.refill_after.is_some() {
             self.next_refill = now.instant;
@@ -269,8 +269,8 @@ impl<S: Store> Node<S> {
         }
     }
 
-    fn on_payload_here(&mut self, hash: ContentHash, out: &mut Outbox) {
-        self.owed.on_payload(hash);
+    fn on_block_here(&mut self, hash: ContentHash, out: &mut Outbox) {
+        self.owed.on_block(hash);
         for call in self.transfers.drop_want(hash) {
             out.push(Output::Reply(call, Reply::Want(Ok(()))));
         }
@@ -383,7 +383,7 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    /// Whether this node has a piece of a payload. Of several blocks it must have some, and all
+    /// Whether this node has a piece of a block. Of several blocks it must have some, and all
     /// that it has to keep.
     pub(super) fn holds(&self, &Holds { hash, list }: &Holds) -> Result<bool, StoreError> {
         let has_piece =
@@ -401,14 +401,14 @@ impl<S: Store> Node<S> {
         {
             if has_piece(block.hash)? {
                 has_any = true;
-            } else if self.placement.is_keeper(self.id(), block.hash, block.size) {
+            } else if self.placement.is_replica(self.id(), block.hash, block.size) {
                 return Ok(false);
             }
         }
         Ok(has_any)
     }
 
-    /// Takes payloads that are still missing from the store, from where the last page ended. This
+    /// Takes blocks that are still missing from the store, from where the last page ended. This
     /// happens every second, and also when a transfer has brought something while the store may
     /// name more.
     pub(super) fn refill(&mut self, now: Now) -> Result<(), StoreError> {
@@ -430,7 +430,7 @@ impl<S: Store> Node<S> {
             page.last().map(|missing| missing.hash)
         };
         for missing in page {
-            // Payloads that are wanted already are skipped: a new candidate would end the pause of
+            // Blocks that are wanted already are skipped: a new candidate would end the pause of
             // a want whose holders are all away.
             if !self.transfers.wants(missing.hash)
                 && !self.placement.is_beyond_share(
@@ -454,14 +454,14 @@ impl<S: Store> Node<S> {
             let hash = missing.hash;
             match self.transfers.choose(hash, &self.membership, &mut self.rng) {
                 Choice::AllBusy => self.transfers.block(hash),
-                // A repair round wants the payload again if this node still has to keep it.
+                // A repair round wants the block again if this node still has to keep it.
                 Choice::Nobody if self.placement.copies().is_some() => {
                     self.placement.on_no_holder(now.instant, hash);
                     reply_no_holder(self.transfers.drop_want(hash), out);
                 }
                 // The bytes have come without a transfer: a suspect has passed its check, or a
                 // client has sent them again.
-                Choice::Nobody if self.records.holds(hash)? => self.on_payload_here(hash, out),
+                Choice::Nobody if self.records.holds(hash)? => self.on_block_here(hash, out),
                 Choice::Nobody => {
                     out.push(Output::Event(Event::NoHolder(hash)));
                     reply_no_holder(self.transfers.pause(hash, now.instant), out);
@@ -512,13 +512,13 @@ impl<S: Store> Node<S> {
                 };
                 let hash = ack.block_of(version).map(|block| block.hash);
                 let here = hash.map_or(Ok(true), |hash| self.records.keeps(hash))?;
-                let here = here || is_planted(Bug::AckWithoutPayload);
+                let here = here || is_planted(Bug::AckWithoutBlock);
                 if here && !self.records.is_pending(key) {
                     due.entry(to).or_default().push(ack);
                 } else {
                     self.owed.owe(key, ack, to);
                     hash.into_iter()
-                        .for_each(|hash| self.owed.await_payload(key, hash));
+                        .for_each(|hash| self.owed.await_block(key, hash));
                 }
             }
         }
@@ -547,9 +547,9 @@ impl<S: Store> Node<S> {
                 .placement
                 .receivers(&self.membership, &self.records, ask.ack)?
             {
-                Some(keepers) => keepers
+                Some(replicas) => replicas
                     .into_iter()
-                    .filter(|keeper| !ask.asked.contains(keeper))
+                    .filter(|replica| !ask.asked.contains(replica))
                     .collect(),
                 None => self
                     .membership
@@ -563,7 +563,7 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    pub(super) fn want_payloads(
+    pub(super) fn want_blocks(
         &mut self,
         now: Now,
         from: NodeId,
@@ -592,14 +592,14 @@ impl<S: Store> Node<S> {
                 // A newcomer takes its share by repair rounds, which know the holders and keep the
                 // repair rate.
                 if via == Via::Snapshot && self.placement.copies().is_some()
-                    || !self.placement.is_keeper(self.id(), block.hash, block.size)
+                    || !self.placement.is_replica(self.id(), block.hash, block.size)
                 {
                     continue;
                 }
                 if self.placement.will_code(*key, record, block.size) {
                     continue;
                 }
-                // A snapshot names more payloads than can be wanted at a time; the refill takes the
+                // A snapshot names more blocks than can be wanted at a time; the refill takes the
                 // others from the disk.
                 if via == Via::Snapshot && self.transfers.count() >= MAX_WANTS
                     || self.records.holds(block.hash)?

@@ -353,7 +353,7 @@ impl<S: Store> Node<S> {
         let log = self.log_writer_id();
         // A list must show the state after one slot. So it begins again if versions come before
         // their slots, and steady writes would starve it. The same holds for the collection of
-        // payloads. A node without room for the log would wait in vain, and would go on serving
+        // blocks. A node without room for the log would wait in vain, and would go on serving
         // what has been deleted.
         let waits_for_log = via != Via::CatchUp
             && self.log.is_complete()
@@ -447,7 +447,7 @@ impl<S: Store> Node<S> {
         if changes.is_empty() {
             return Ok(keys);
         }
-        self.want_payloads(now, from, &changes, via)?;
+        self.want_blocks(now, from, &changes, via)?;
         self.persist_records(changes, false, After::default(), out);
         let few = keys.len() <= crate::sync::rumors::MAX_PUSHED_ON;
         if via == Via::Rumor || via == Via::Given && few {

@@ -38,9 +38,9 @@ impl<S: Store> Node<S> {
             .founding()
             .map(|founding| (founding.id, self.log.voters().number));
         if std::mem::replace(&mut self.timed_epoch, epoch) != epoch || self.clocks.is_due() {
-            let keepers = self.timekeepers();
-            self.clocks.evaluate(&keepers);
-            self.ask_for_time(&(&keepers.voters | self.clocks.doubts.parties()), out);
+            let timekeepers = self.timekeepers();
+            self.clocks.evaluate(&timekeepers);
+            self.ask_for_time(&(&timekeepers.voters | self.clocks.doubts.parties()), out);
             if self.clocks.doubts.must_be_stored() && self.renounced.is_none() {
                 self.persist_time(After::default(), out);
             }

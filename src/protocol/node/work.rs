@@ -36,7 +36,7 @@ impl<S: Store> Node<S> {
         self.keep_log(now, out);
         self.sync.end_waits(now.instant, out);
         self.with_sync(now, out, |sync, cx| sync.show_records(cx))?;
-        self.place_payloads(now, out)?;
+        self.place_blocks(now, out)?;
         self.refill(now)?;
         self.start_transfers(now, out)?;
         self.send_acks(out)?;

@@ -362,7 +362,7 @@ impl<S: Store> Node<S> {
             self.placement
                 .on_record_changed(persist.id, change.key, &before);
             if requester != self.id() {
-                self.want_payloads(
+                self.want_blocks(
                     now,
                     requester,
                     &[(change.key, before, change.record.clone())],

@@ -3,10 +3,10 @@
 //!
 //! On the writing node, [`Copies`] counts the acks of each such write, and asks more peers while
 //! acks are missing. On the other nodes, [`Owed`] remembers each request for an ack until both the
-//! record and the payload are on disk.
+//! record and the block are on disk.
 //!
-//! 1. A node sends an ack only when the version and its payload are on its disk. A newer version
-//!    that supersedes it also counts, if that version's payload is on disk.
+//! 1. A node sends an ack only when the version and its block are on its disk. A newer version
+//!    that supersedes it also counts, if that version's block is on disk.
 //! 2. A node counts once, however often it answers. All nodes of an untrusted owner (a guest)
 //!    together count as one copy.
 //! 3. Both tables are bounded. When [`Copies`] is full, the write is refused. When [`Owed`] is
@@ -174,7 +174,7 @@ impl Copies {
 #[derive(Debug, Default)]
 pub struct Owed {
     owed: BTreeMap<RecordKey, BTreeSet<(Ack, NodeId)>>,
-    /// The payloads that the acks of a record wait for; at most one for each ack.
+    /// The blocks that the acks of a record wait for; at most one for each ack.
     awaited: BTreeMap<RecordKey, BTreeSet<ContentHash>>,
     /// The records whose acks may have become due.
     due: BTreeSet<RecordKey>,
@@ -189,14 +189,14 @@ impl Owed {
         }
     }
 
-    /// Remembers that an ack owed for the record waits for this payload.
-    pub fn await_payload(&mut self, key: RecordKey, hash: ContentHash) {
+    /// Remembers that an ack owed for the record waits for this block.
+    pub fn await_block(&mut self, key: RecordKey, hash: ContentHash) {
         self.awaited.entry(key).or_default().insert(hash);
     }
 
-    /// A payload has arrived, so the acks that wait for it may be due. Several blobs may have the
+    /// A block has arrived, so the acks that wait for it may be due. Several blobs may have the
     /// same bytes.
-    pub fn on_payload(&mut self, hash: ContentHash) {
+    pub fn on_block(&mut self, hash: ContentHash) {
         self.due.extend(
             self.awaited
                 .iter()

@@ -1,9 +1,9 @@
 //! Decides which blocks are erasure-coded, and what a repair round does about one (proposal 0063).
 //!
-//! 1. Each keeper gets the shard that [`Holdings::assign`] gives it. When all have theirs, every
+//! 1. Each replica gets the shard that [`Holdings::assign`] gives it. When all have theirs, every
 //!    other piece is handed off. That covers new uploads, changes of the code, and nodes that join
 //!    or leave.
-//! 2. While the keepers are too few or one of them is down, no shard is given up and no change of
+//! 2. While the replicas are too few or one of them is down, no shard is given up and no change of
 //!    the code begins. Lost shards are still rebuilt, and a new block gets one whole copy more than
 //!    the code has parity shards.
 
@@ -96,16 +96,16 @@ impl Placement {
 
     /// The nodes that may have to keep a piece of a coded block, depending on what the full ones
     /// keep already.
-    pub(super) fn possible_keepers_with(
+    pub(super) fn possible_replicas_with(
         &self,
         code: Code,
         ranking: &Ranking<'_>,
         size: u64,
     ) -> Vec<NodeId> {
-        let (mut nodes, _) = ranking.shard_keepers(code, |candidate| {
+        let (mut nodes, _) = ranking.shard_replicas(code, |candidate| {
             candidate.offer.fits(code.shard_size(size))
         });
-        nodes.extend(ranking.keepers(code.parity() + 1, |candidate| {
+        nodes.extend(ranking.replicas(code.parity() + 1, |candidate| {
             candidate.is_live && candidate.offer.fits(size)
         }));
         let full = self
@@ -152,21 +152,21 @@ impl Placement {
         let me = cx.me();
         let ranking = Ranking::new(block.hash, &self.candidates);
         // A silent node keeps its place until it has been away for too long.
-        let keepers_of = |code: Code| {
-            ranking.shard_keepers(code, |Candidate { id, offer, .. }| {
+        let replicas_of = |code: Code| {
+            ranking.shard_replicas(code, |Candidate { id, offer, .. }| {
                 offer.fits(code.shard_size(block.size))
                     || holdings.shards_at(*id, code).next().is_some()
                     || *id != me && count.is_silent(*id)
             })
         };
-        let (keepers, hold_code) = keepers_of(code);
+        let (replicas, hold_code) = replicas_of(code);
         // The candidates decide, and not the members, because only a change of theirs brings
         // another repair round.
         let can_finish = hold_code
             && self
                 .candidates
                 .iter()
-                .all(|candidate| candidate.is_live || !keepers.contains(&candidate.id));
+                .all(|candidate| candidate.is_live || !replicas.contains(&candidate.id));
         let has_whole = holdings.wholes().next().is_some();
         let is_short = holdings.copies() <= code.parity();
         if !can_finish && (holdings.readable_code().is_none() || has_whole && is_short) {
@@ -178,7 +178,7 @@ impl Placement {
             .readable_code()
             .filter(|_| !can_finish && is_short)
             .unwrap_or(code);
-        let assigned = holdings.assign(code, &keepers_of(code).0);
+        let assigned = holdings.assign(code, &replicas_of(code).0);
         match assigned
             .get(&me)
             .copied()
@@ -212,22 +212,22 @@ impl Placement {
         holdings: &Holdings,
     ) -> Verdict {
         let is_whole = |id| holdings.has(id, Piece::Whole);
-        let keepers = ranking.keepers(code.parity() + 1, |node| {
+        let replicas = ranking.replicas(code.parity() + 1, |node| {
             node.is_live && (node.offer.fits(block.size) || is_whole(node.id))
         });
         let kept = Holdings(
-            keepers
+            replicas
                 .iter()
                 .filter(|id| is_whole(**id))
                 .map(|id| (*id, Piece::Whole))
                 .collect(),
         );
-        match (keepers.contains(&me), is_whole(me)) {
+        match (replicas.contains(&me), is_whole(me)) {
             (true, false) => Verdict::KeepWhole,
             (false, true) if kept.suffice_for(code, &self.candidates) => {
                 Verdict::HandOff(Surplus {
                     pieces: vec![Piece::Whole],
-                    keepers,
+                    replicas,
                     code: Some(code),
                 })
             }
@@ -237,7 +237,7 @@ impl Placement {
     }
 }
 
-/// What a node does that lacks no shard, while all keepers are there.
+/// What a node does that lacks no shard, while all replicas are there.
 fn judge_surplus(
     me: NodeId,
     code: Code,
@@ -259,12 +259,12 @@ fn judge_surplus(
         .iter()
         .any(|id| holdings.shards_at(*id, code).next().is_some())
     {
-        // That keeper may have had its index first, and then has no reason to look again.
+        // That replica may have had its index first, and then has no reason to look again.
         Verdict::Alert
     } else if lacking.is_empty() && !pieces.is_empty() {
         Verdict::HandOff(Surplus {
             pieces,
-            keepers: assigned.keys().copied().collect(),
+            replicas: assigned.keys().copied().collect(),
             code: Some(code),
         })
     } else if lacking.is_empty() || holdings.at(me).next().is_none() {

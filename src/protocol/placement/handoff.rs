@@ -1,5 +1,5 @@
-//! Handoff: safely drops a surplus replica of a payload (file content), for example during
-//! rebalancing. The replica becomes a cached copy, which may be evicted. While a payload is
+//! Handoff: safely drops a surplus replica of a block (file content), for example during
+//! rebalancing. The replica becomes a cached copy, which may be evicted. While a block is
 //! referenced, this is the only way to give up a replica.
 //!
 //! The protocol prevents two nodes from each dropping their copy because the other has one. It is
@@ -7,12 +7,12 @@
 //!
 //! 1. The node marks its copy as being handed off. While the copy is marked, the node does not
 //!    confirm it to other nodes that want to hand off their own copies.
-//! 2. The node asks the keepers (the payload's replica set) to confirm their copies. The request
-//!    carries a hash of all records that reference the payload ([`Names`]). A keeper confirms only
+//! 2. The node asks the replicas (the block's replica set) to confirm their copies. The request
+//!    carries a hash of all records that reference the block ([`Names`]). A replica confirms only
 //!    if it computes the same hash and has read and verified its copy. Cached and marked copies are
 //!    never confirmed.
-//! 3. If enough keepers confirm within [`CONFIRMATION_TTL`] of the request, one commit turns the
-//!    copy into cache. The commit has no effect if the records that reference the payload have
+//! 3. If enough replicas confirm within [`CONFIRMATION_TTL`] of the request, one commit turns the
+//!    copy into cache. The commit has no effect if the records that reference the block have
 //!    changed meanwhile. The mark is removed after the commit, or when the node abandons the
 //!    handoff.
 //!
@@ -20,7 +20,7 @@
 //! block with an erasure code, it is [`crate::model::layout::holdings::Holdings::suffice_for`].
 //!
 //! Shards are handed off in the same way, and are then deleted. A node that keeps another piece of
-//! the same block asks itself like any other keeper. Its own whole copy is enough for its shards,
+//! the same block asks itself like any other replica. Its own whole copy is enough for its shards,
 //! because no loss takes only one of them.
 //!
 //! Concurrent handoffs are safe. When the last of them asks for confirmations, all the other copies
@@ -53,21 +53,21 @@ const CONFIRMATION_TTL: Duration = Duration::from_secs(10);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Bytes that a slow, busy disk reads in a second. A guess.
 const SLOW_READ: u64 = 16 << 20;
-/// One question is about at most so many bytes, or about one larger payload.
+/// One question is about at most so many bytes, or about one larger block.
 const MAX_READ: u64 = 4 * SLOW_READ;
-/// A larger payload may be read too late for its question. So its reading counts for this long, and
-/// for the time that a slow keeper needs for the same.
+/// A larger block may be read too late for its question. So its reading counts for this long, and
+/// for the time that a slow replica needs for the same.
 const REMEMBERED: Duration = Duration::from_secs(60);
 /// Most questions for which a node reads at once.
 const MAX_READINGS: usize = 4;
 
-/// The pieces of one payload that this node wants to hand off.
+/// The pieces of one block that this node wants to hand off.
 #[derive(Debug)]
 pub(super) struct Surplus {
     pub(super) pieces: Vec<Piece>,
     /// The nodes to ask. This one may be among them.
-    pub(super) keepers: Vec<NodeId>,
-    /// The code that the payload should have.
+    pub(super) replicas: Vec<NodeId>,
+    /// The code that the block should have.
     pub(super) code: Option<Code>,
 }
 
@@ -77,13 +77,13 @@ pub(super) struct Handoff {
     marked: BTreeMap<ContentHash, (Names, Surplus)>,
     /// The number of the open question, and when it was asked.
     question: Option<(u64, Instant)>,
-    /// The keepers whose answers are still to come.
+    /// The replicas whose answers are still to come.
     open: BTreeSet<NodeId>,
-    /// What the keepers have confirmed.
+    /// What the replicas have confirmed.
     here: BTreeMap<NodeId, Keeps>,
     /// The questions for which the disk reads, with the account of each inquirer.
     readings: BTreeMap<Inquirer, (NodeId, HandoffRequest)>,
-    /// Until when large payloads count as whole. The speed of the disk bounds them.
+    /// Until when large blocks count as whole. The speed of the disk bounds them.
     whole: BTreeMap<ContentHash, Instant>,
 }
 
@@ -105,7 +105,7 @@ impl Handoff {
             && !is_ignored
     }
 
-    /// The pieces of a payload that are kept here and not marked, each with its file. The shards
+    /// The pieces of a block that are kept here and not marked, each with its file. The shards
     /// come first.
     fn staying(
         &self,
@@ -135,7 +135,7 @@ impl Handoff {
             .collect())
     }
 
-    /// A keeper has answered the question with that number. A failed call is an empty answer.
+    /// A replica has answered the question with that number. A failed call is an empty answer.
     pub(super) fn on_answer(&mut self, peer: NodeId, number: u64, answer: Keeps) {
         if self.question.is_some_and(|(open, _)| open == number) && self.open.remove(&peer) {
             let here = self.here.entry(peer).or_default();
@@ -175,7 +175,7 @@ impl Placement {
             .is_some_and(|copies| suffice(peers.filter_map(|id| members.owner_of(id)), copies))
     }
 
-    /// Marks pieces, and asks their keepers.
+    /// Marks pieces, and asks their replicas.
     pub(super) fn begin_handoff(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -188,8 +188,8 @@ impl Placement {
                 self.repair_queue.hurry(hash, cx.now.instant);
             } else if let Some(names) = cx.records.store().names(hash)? {
                 bytes += size;
-                for keeper in &surplus.keepers {
-                    questions.entry(*keeper).or_default().insert(hash, names);
+                for replica in &surplus.replicas {
+                    questions.entry(*replica).or_default().insert(hash, names);
                 }
                 self.handoff.marked.insert(hash, (names, surplus));
             }
@@ -199,23 +199,23 @@ impl Placement {
             .handoff
             .is_under_way()
             .then_some((number, cx.now.instant));
-        for (keeper, copies) in questions {
+        for (replica, copies) in questions {
             let request = HandoffRequest { copies };
-            let is_asked = if keeper == cx.me() {
-                self.begin_reading(cx, keeper, Inquirer::Own(number), request)?
+            let is_asked = if replica == cx.me() {
+                self.begin_reading(cx, replica, Inquirer::Own(number), request)?
             } else {
                 cx.call(
-                    keeper,
+                    replica,
                     Request::Handoff(request),
                     PlacementPurpose::Handoff(number),
                 )
             };
-            self.handoff.open.extend(is_asked.then_some(keeper));
+            self.handoff.open.extend(is_asked.then_some(replica));
         }
         Ok(())
     }
 
-    /// When all keepers have answered or the time is up, hands off the pieces for which they have
+    /// When all replicas have answered or the time is up, hands off the pieces for which they have
     /// enough.
     pub(super) fn end_handoff(
         &mut self,

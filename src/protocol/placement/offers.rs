@@ -1,4 +1,4 @@
-//! Maintains and gossips the layout, from which nodes compute where payloads are stored. The layout
+//! Maintains and gossips the layout, from which nodes compute where blocks are stored. The layout
 //! consists of the network's settings and each node's offer, which states its capacity and its zone
 //! (failure domain).
 //!
@@ -216,7 +216,7 @@ impl Placement {
         any
     }
 
-    /// Derives the candidates from layout and members. If they have changed, all payloads are
+    /// Derives the candidates from layout and members. If they have changed, all blocks are
     /// checked for repair.
     fn list_candidates(&mut self, cx: &mut Context<'_, impl Store>) {
         let me = cx.me();

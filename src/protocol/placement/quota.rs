@@ -4,8 +4,8 @@
 //!
 //! 1. A guest's node refuses an upload that would exceed the quota. A guest above its quota is
 //!    **overdrawn**.
-//! 2. While a guest is overdrawn, the nodes of other owners accept no new payloads of that guest.
-//! 3. Rule 2 does not apply to a payload of which a trusted node already has a replica. So repairs
+//! 2. While a guest is overdrawn, the nodes of other owners accept no new blocks of that guest.
+//! 3. Rule 2 does not apply to a block of which a trusted node already has a replica. So repairs
 //!    and the draining of nodes continue, and no existing blob loses a copy.
 
 use std::collections::BTreeSet;

@@ -1,12 +1,12 @@
-//! How a keeper gets its shard of a block, and checks it. The node's runtime and the simulator both
-//! follow these steps.
+//! How a replica gets its shard of a block, and checks it. The node's runtime and the simulator
+//! both follow these steps.
 //!
 //! 1. The hashes of all shards of a code count once two nodes (*witnesses*) have computed the same
-//!    ones from the block. Each shard is stored with them, so later keepers need no witnesses.
+//!    ones from the block. Each shard is stored with them, so later replicas need no witnesses.
 //! 2. A shard is kept only if it has its hash. So one faulty encoder cannot destroy redundancy
 //!    unnoticed.
 //! 3. The sources are tried from the cheapest on: a node that has the shard, a node that has the
-//!    block, and other shards. A witness has the block afterwards, so a keeper with a faulty
+//!    block, and other shards. A witness has the block afterwards, so a replica with a faulty
 //!    encoder still gets its shard.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -53,7 +53,7 @@ pub enum RecipeStep {
 }
 
 impl Recipe {
-    /// A recipe for the node `me`, from its own inventory and those of others. All keepers should
+    /// A recipe for the node `me`, from its own inventory and those of others. All replicas should
     /// list the others in the same order, so that they share their witnesses.
     pub fn new(me: NodeId, shard: Shard, inventories: &[(NodeId, Inventory)]) -> Self {
         let holdings = Holdings(
@@ -75,7 +75,7 @@ impl Recipe {
             .take(MAX_WITNESSES)
             .collect();
 
-        // The keepers of a new block spread over its holders.
+        // The replicas of a new block spread over its holders.
         let turn = shard.index().checked_rem(wholes.len()).unwrap_or(0);
         wholes.rotate_left(turn);
         wholes.sort_by_key(|node| *node != me);

@@ -1,15 +1,15 @@
-//! Repair (re-replication and rebalancing): a node compares the payloads that it keeps with those
+//! Repair (re-replication and rebalancing): a node compares the blocks that it keeps with those
 //! that it should keep.
 //!
-//! A repair round takes payloads from the repair queue. For each payload that this node stores or
+//! A repair round takes blocks from the repair queue. For each block that this node stores or
 //! may have to store, it asks the likely holders whether they have a replica. If placement assigns
-//! the payload to this node, the node fetches it. If placement assigns it to other nodes (its
-//! keepers) and they already have it, the node starts a handoff, which turns its surplus replica
+//! the block to this node, the node fetches it. If placement assigns it to other nodes (its
+//! replicas) and they already have it, the node starts a handoff, which turns its surplus replica
 //! into cache. The same procedure handles new uploads, failed nodes and nodes that are being
 //! drained. `coding` has the same decision for blocks with an erasure code.
 //!
 //! Fetches are throttled to the configured repair rate. If no trusted peer has a replica, the
-//! payload is at risk, so its fetch is not throttled.
+//! block is at risk, so its fetch is not throttled.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -38,23 +38,23 @@ use crate::wire::MAX_COUNTED;
 /// The least time between two repair rounds. A guess: they take at most a quarter of the core's
 /// time.
 const REPAIR_INTERVAL: Duration = Duration::from_millis(25);
-/// A round of small payloads that leaves none due is followed by so much rest for each peer asked,
+/// A round of small blocks that leaves none due is followed by so much rest for each peer asked,
 /// and by at most [`LONGEST_REST`]. Steady uploads then share their calls, which cost far more than
-/// a further payload in one.
+/// a further block in one.
 const REST_FOR_PEER: Duration = Duration::from_millis(100);
 const LONGEST_REST: Duration = Duration::from_secs(2);
-/// At this repair round of a payload that lacks copies, a node without room for it makes the others
+/// At this repair round of a block that lacks copies, a node without room for it makes the others
 /// look.
 const RELIEF_AT: u32 = 3;
 /// After so many repair rounds with [`Verdict::Alert`], a node makes the others look.
 const ALERT_EVERY: u32 = 4;
-/// One payload delays the next fetch at most so long, because a guest may name it with a false
-/// size. A payload that takes longer shares the rate with the next ones.
+/// One block delays the next fetch at most so long, because a guest may name it with a false
+/// size. A block that takes longer shares the rate with the next ones.
 const LONGEST_TURN: Duration = Duration::from_secs(30);
-/// How many of the records that name one payload are read at a time.
+/// How many of the records that name one block are read at a time.
 pub(super) const MAX_CLAIMANTS: usize = 1024;
 
-/// What a node does about a payload.
+/// What a node does about a block.
 pub(super) enum Verdict {
     Nothing,
     /// Keep its cached copy, or else fetch one.
@@ -106,19 +106,19 @@ impl Placement {
                 repair_queue.take_page(cx.now.instant, most, |after| store.claimed(after, most))?,
             );
         }
-        let mut payloads = Vec::new();
+        let mut blocks = Vec::new();
         for hash in hashes {
             match self.as_named(cx, hash)? {
-                Some(payload) if self.is_concerned(cx, &payload)? => payloads.push(payload),
-                // One record is about to drop the payload. Another one may still name it.
+                Some(block) if self.is_concerned(cx, &block)? => blocks.push(block),
+                // One record is about to drop the block. Another one may still name it.
                 None if cx.records.store().names(hash)?.is_some() => {
                     self.repair_queue.note(hash, cx.now.instant)
                 }
                 Some(_) | None => self.finish_repair(cx, hash),
             }
         }
-        let are_small = payloads.iter().all(|payload| payload.size <= SMALL);
-        self.begin_count(cx, None, payloads, Counting::All);
+        let are_small = blocks.iter().all(|block| block.size <= SMALL);
+        self.begin_count(cx, None, blocks, Counting::All);
         if are_small
             && self
                 .repair_queue
@@ -134,7 +134,7 @@ impl Placement {
         Ok(())
     }
 
-    /// A payload that a live version names, with its true size if it is here.
+    /// A block that a live version names, with its true size if it is here.
     fn as_named(
         &self,
         cx: &mut Context<'_, impl Store>,
@@ -147,8 +147,8 @@ impl Placement {
         }))
     }
 
-    /// A payload as a trusted owner names it, or else as a random owner does. A guest can name
-    /// another owner's payload with a false size, under which no node has it.
+    /// A block as a trusted owner names it, or else as a random owner does. A guest can name
+    /// another owner's block with a false size, under which no node has it.
     pub(crate) fn as_any_owner_names(
         &self,
         cx: &mut Context<'_, impl Store>,
@@ -173,7 +173,7 @@ impl Placement {
         let trusted = [OwnerId::FOUNDER, cx.members.me().owner()]
             .into_iter()
             .find_map(|owner| of_owners.get(&Some(owner)).copied());
-        // An overdrawn guest must not hold back a payload of another one.
+        // An overdrawn guest must not hold back a block of another one.
         let (beyond, within): (Vec<_>, Vec<_>) = of_owners
             .into_values()
             .partition(|key| self.is_beyond_share(cx.members, cx.records.store(), *key, 0));
@@ -199,10 +199,10 @@ impl Placement {
         let Some(copies) = self.copies else {
             return cx.records.holds(hash);
         };
-        let may_be_keeper = self
-            .possible_keepers(&Ranking::new(hash, &self.candidates), copies, size)
+        let may_be_replica = self
+            .possible_replicas(&Ranking::new(hash, &self.candidates), copies, size)
             .contains(&cx.me());
-        Ok(may_be_keeper
+        Ok(may_be_replica
             || !cx.records.pieces(hash)?.is_empty()
             || cx.records.store().awaits(hash)?)
     }
@@ -228,15 +228,15 @@ impl Placement {
         }
         let mut keeping = Vec::new();
         let mut leaving = Vec::new();
-        for payload @ &Missing { hash, .. } in &count.payloads {
+        for block @ &Missing { hash, .. } in &count.blocks {
             let holdings = count.holdings(cx, hash)?;
-            let (verdict, wanted) = match self.code_of(cx.records, payload.block())? {
+            let (verdict, wanted) = match self.code_of(cx.records, block.block())? {
                 Some(code) => (
-                    self.judge_coded(cx, payload.block(), code, count, &holdings),
+                    self.judge_coded(cx, block.block(), code, count, &holdings),
                     code.parity() + 1,
                 ),
                 None => (
-                    self.judge_whole(cx, payload, count, &holdings),
+                    self.judge_whole(cx, block, count, &holdings),
                     self.copies.unwrap_or(0),
                 ),
             };
@@ -259,10 +259,10 @@ impl Placement {
                 Verdict::KeepWhole if cx.records.store().copy(hash)?.is_some() => {
                     keeping.push((hash, KeepingChange::Keep))
                 }
-                Verdict::KeepWhole => self.plan_fetch(cx, payload, &holdings)?,
+                Verdict::KeepWhole => self.plan_fetch(cx, block, &holdings)?,
                 Verdict::FetchShard(wanted) => self.shard_queue.plan(wanted, cx.now.instant),
                 Verdict::Waive => keeping.push((hash, KeepingChange::Waive)),
-                Verdict::HandOff(surplus) => leaving.push((payload, surplus)),
+                Verdict::HandOff(surplus) => leaving.push((block, surplus)),
             }
             self.repair_queue
                 .put_off(hash, is_short, cx.now.instant, cx.rng);
@@ -280,7 +280,7 @@ impl Placement {
         self.begin_handoff(cx, leaving)
     }
 
-    /// What this node does about a payload that should have whole copies.
+    /// What this node does about a block that should have whole copies.
     fn judge_whole(
         &self,
         cx: &Context<'_, impl Store>,
@@ -290,24 +290,24 @@ impl Placement {
     ) -> Verdict {
         let me = cx.me();
         let is_whole = |id| holdings.has(id, Piece::Whole);
-        let mut keepers = vec![me];
+        let mut replicas = vec![me];
         if let Some(copies) = self.copies {
             let ranking = Ranking::new(hash, &self.candidates);
-            let possible = ranking.possible_keepers(copies, size);
+            let possible = ranking.possible_replicas(copies, size);
             // A silent node keeps its place until it has been away for too long.
-            keepers = ranking.keepers(copies, |Candidate { id, offer, .. }| {
+            replicas = ranking.replicas(copies, |Candidate { id, offer, .. }| {
                 possible.contains(id)
                     && (offer.fits(size) || is_whole(*id) || *id != me && count.is_silent(*id))
             });
         }
-        let is_keeper = keepers.contains(&me);
-        keepers.retain(|id| is_whole(*id));
+        let is_replica = replicas.contains(&me);
+        replicas.retain(|id| is_whole(*id));
         let pieces = Vec::from_iter(
             holdings
                 .at(me)
-                .filter(|piece| !is_keeper || *piece != Piece::Whole),
+                .filter(|piece| !is_replica || *piece != Piece::Whole),
         );
-        match (is_keeper, is_whole(me)) {
+        match (is_replica, is_whole(me)) {
             (true, false)
                 if !has_trusted_copy(cx, holdings)
                     && self.is_beyond_share(cx.members, cx.records.store(), key, 0) =>
@@ -326,13 +326,13 @@ impl Placement {
             _ if pieces.is_empty() => Verdict::Nothing,
             (true, true) => Verdict::HandOff(Surplus {
                 pieces,
-                keepers: vec![me],
+                replicas: vec![me],
                 code: None,
             }),
-            (false, _) if self.suffice(cx.members, keepers.iter().copied()) => {
+            (false, _) if self.suffice(cx.members, replicas.iter().copied()) => {
                 Verdict::HandOff(Surplus {
                     pieces,
-                    keepers,
+                    replicas,
                     code: None,
                 })
             }
@@ -351,17 +351,17 @@ impl Placement {
         .min(LONGEST_TURN)
     }
 
-    /// Wants a payload, as soon as the repair rate allows it.
+    /// Wants a block, as soon as the repair rate allows it.
     fn plan_fetch(
         &mut self,
         cx: &mut Context<'_, impl Store>,
-        payload: &Missing,
+        block: &Missing,
         holdings: &Holdings,
     ) -> Result<(), StoreError> {
-        if cx.transfers.wants(payload.hash) {
+        if cx.transfers.wants(block.hash) {
             return Ok(());
         }
-        // A payload that no trusted node keeps is in danger, or its size is a lie. It neither waits
+        // A block that no trusted node keeps is in danger, or its size is a lie. It neither waits
         // nor delays others. After a wide code was turned off, a count may see only some of the
         // shards.
         let rate = NonZeroU64::new(self.config.repair_rate)
@@ -371,27 +371,27 @@ impl Placement {
         holders.sort_by_key(|id| holdings.has(*id, Piece::Whole));
         let candidates: Vec<NodeId> = cx
             .records
-            .writer_of(payload)?
+            .writer_of(block)?
             .into_iter()
             .chain(holders)
             .collect();
         let Some(rate) = rate else {
             cx.transfers
-                .want(payload.clone(), &candidates, None, cx.now.instant);
+                .want(block.clone(), &candidates, None, cx.now.instant);
             return Ok(());
         };
         let at = self.next_fetch.max(cx.now.instant);
         if cx
             .transfers
-            .want_as_repair(payload.clone(), &candidates, rate, at)
+            .want_as_repair(block.clone(), &candidates, rate, at)
         {
-            self.next_fetch = at + self.turn_of(payload.size);
+            self.next_fetch = at + self.turn_of(block.size);
         }
         Ok(())
     }
 }
 
-/// Whether the word of trusted nodes says that the payload can be read.
+/// Whether the word of trusted nodes says that the block can be read.
 fn has_trusted_copy(cx: &Context<'_, impl Store>, holdings: &Holdings) -> bool {
     holdings
         .wholes()

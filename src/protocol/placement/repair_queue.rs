@@ -1,11 +1,11 @@
-//! The repair queue: schedules the checks for payloads (file contents) that may have too few or too
+//! The repair queue: schedules the checks for blocks (file contents) that may have too few or too
 //! many replicas.
 //!
-//! 1. A payload stays in the queue until a repair round finds nothing to do for it. Retries use
+//! 1. A block stays in the queue until a repair round finds nothing to do for it. Retries use
 //!    exponential backoff.
 //! 2. When the layout (the replication settings and the nodes' capacities) changes, a sweep checks
-//!    all payloads, one page at a time.
-//! 3. The queue holds at most [`MAX_LISTED`] payloads. A later sweep finds those that did not fit.
+//!    all blocks, one page at a time.
+//! 3. The queue holds at most [`MAX_LISTED`] blocks. A later sweep finds those that did not fit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,30 +17,30 @@ use crate::model::ids::ContentHash;
 use crate::model::time::Instant;
 use crate::schedule::Schedule;
 
-/// Most payloads listed: some megabytes.
+/// Most blocks listed: some megabytes.
 const MAX_LISTED: usize = 16_384;
-/// The pause before a first repair round. A guess: by then the keepers have a small upload.
+/// The pause before a first repair round. A guess: by then the replicas have a small upload.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(400);
 /// The pause doubles so often.
 const DOUBLINGS: u32 = 5;
-/// How soon a sweep looks for payloads that did not fit.
+/// How soon a sweep looks for blocks that did not fit.
 const AFTER_OVERFLOW: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct RepairQueue {
-    /// How often each listed payload was checked for repair.
+    /// How often each listed block was checked for repair.
     attempts: BTreeMap<ContentHash, u32>,
-    /// The listed payloads that are not being repaired.
+    /// The listed blocks that are not being repaired.
     due: Schedule<ContentHash>,
-    /// The listed payloads that had too few copies at their last repair round.
+    /// The listed blocks that had too few copies at their last repair round.
     short: BTreeSet<ContentHash>,
-    /// The sweep under way continues after this payload.
+    /// The sweep under way continues after this block.
     behind: Option<ContentHash>,
     next_sweep: Option<Instant>,
 }
 
 impl RepairQueue {
-    /// Something has happened to a payload, so it is checked for repair soon.
+    /// Something has happened to a block, so it is checked for repair soon.
     pub(super) fn note(&mut self, hash: ContentHash, now: Instant) {
         // Frequent writes of the same bytes must not postpone their repair round.
         let soon = now + INITIAL_BACKOFF;
@@ -53,7 +53,7 @@ impl RepairQueue {
         self.list(hash, 0, now);
     }
 
-    /// Lists a payload, unless it is listed.
+    /// Lists a block, unless it is listed.
     pub(super) fn include(&mut self, hash: ContentHash, now: Instant) {
         if !self.attempts.contains_key(&hash) {
             self.note(hash, now);
@@ -90,7 +90,7 @@ impl RepairQueue {
         fits
     }
 
-    /// A repair round has found nothing to do. If the payload was noted meanwhile, it stays listed.
+    /// A repair round has found nothing to do. If the block was noted meanwhile, it stays listed.
     pub(super) fn finish(&mut self, hash: ContentHash) {
         self.short.remove(&hash);
         if !self.due.contains(hash) {
@@ -98,12 +98,12 @@ impl RepairQueue {
         }
     }
 
-    /// How often a payload was checked for repair; `None` if it is not listed.
+    /// How often a block was checked for repair; `None` if it is not listed.
     pub(super) fn attempts(&self, hash: ContentHash) -> Option<u32> {
         self.attempts.get(&hash).copied()
     }
 
-    /// Takes payloads that are due. The caller finishes each one or puts it off.
+    /// Takes blocks that are due. The caller finishes each one or puts it off.
     pub(super) fn take_due(&mut self, now: Instant, most: usize) -> BTreeSet<ContentHash> {
         std::iter::from_fn(|| self.due.pop_due(now))
             .take(most)
@@ -115,7 +115,7 @@ impl RepairQueue {
         self.next_sweep = Some(now);
     }
 
-    /// Takes the next page of a sweep, if one is due. `read` gets the payload after which the page
+    /// Takes the next page of a sweep, if one is due. `read` gets the block after which the page
     /// begins.
     pub(super) fn take_page<E>(
         &mut self,
@@ -136,7 +136,7 @@ impl RepairQueue {
         self.behind.is_some() || self.next_sweep.is_some()
     }
 
-    /// How many payloads are listed, and how many of them have too few copies.
+    /// How many blocks are listed, and how many of them have too few copies.
     pub(super) fn counts(&self) -> (usize, usize) {
         (self.attempts.len(), self.short.len())
     }

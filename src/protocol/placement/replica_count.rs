@@ -1,4 +1,4 @@
-//! Counts the replicas of payloads (file contents) by asking peers which of them they store.
+//! Counts the replicas of blocks (file contents) by asking peers which of them they store.
 //!
 //! Peers answer from their index without reading the bytes, and the result can be stale
 //! immediately. It guides repair and informs users. A node never drops a copy because of a replica
@@ -23,14 +23,14 @@ use crate::wire::{Keeps, MAX_COUNTED, Request};
 
 /// How many members are asked besides the likely holders: for a client, and in a search.
 const MAX_ASKED: usize = 32;
-/// A node searches for a payload that it still lacks after so many repair rounds. Its only holder
+/// A node searches for a block that it still lacks after so many repair rounds. Its only holder
 /// may be an unlikely one.
 const SEARCH_AFTER: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct ReplicaCount {
     /// At most [`MAX_COUNTED`].
-    pub(super) payloads: Vec<Missing>,
+    pub(super) blocks: Vec<Missing>,
     counting: Counting,
     /// The peers whose answers are still to come.
     pub(super) open: BTreeSet<NodeId>,
@@ -43,9 +43,9 @@ pub(super) struct ReplicaCount {
 impl ReplicaCount {
     fn is_over(&self, members: &Membership) -> bool {
         let has_two =
-            |payload: &Missing| holdings_in(&self.answers, members, payload.hash).copies() >= 2;
+            |block: &Missing| holdings_in(&self.answers, members, block.hash).copies() >= 2;
         self.open.is_empty()
-            || self.counting == Counting::UntilSecondCopy && self.payloads.iter().all(has_two)
+            || self.counting == Counting::UntilSecondCopy && self.blocks.iter().all(has_two)
     }
 
     /// Whether a peer has not answered.
@@ -53,7 +53,7 @@ impl ReplicaCount {
         !self.answers.contains_key(&peer)
     }
 
-    /// What this node and the peers keep of a payload.
+    /// What this node and the peers keep of a block.
     pub(super) fn holdings(
         &self,
         cx: &Context<'_, impl Store>,
@@ -70,7 +70,7 @@ impl ReplicaCount {
     }
 }
 
-/// What these answers say of a payload. A guest keeps no shards, whatever it says.
+/// What these answers say of a block. A guest keeps no shards, whatever it says.
 pub(super) fn holdings_in(
     answers: &BTreeMap<NodeId, Keeps>,
     members: &Membership,
@@ -94,13 +94,13 @@ impl Placement {
         &mut self,
         cx: &mut Context<'_, impl Store>,
         client: Option<ClientCall>,
-        mut payloads: Vec<Missing>,
+        mut blocks: Vec<Missing>,
         counting: Counting,
     ) {
-        payloads.truncate(MAX_COUNTED);
+        blocks.truncate(MAX_COUNTED);
         let others = cx.members.pick_some(MAX_ASKED, &[], cx.rng);
         let mut questions: BTreeMap<NodeId, Keeps> = BTreeMap::new();
-        for Missing { hash, size, .. } in &payloads {
+        for Missing { hash, size, .. } in &blocks {
             let is_overdue = self.repair_queue.attempts(*hash) >= Some(SEARCH_AFTER)
                 && !cx.transfers.wants(*hash);
             let is_wide = client.is_some() || is_overdue && cx.records.keeps(*hash) == Ok(false);
@@ -118,7 +118,7 @@ impl Placement {
         }
         questions.retain(|peer, _| counting == Counting::All || cx.members.trusts(*peer));
         let mut count = ReplicaCount {
-            payloads,
+            blocks,
             counting,
             ..ReplicaCount::default()
         };
@@ -134,7 +134,7 @@ impl Placement {
         self.counts.insert(client, count);
     }
 
-    /// A peer asks which of these payloads this node keeps.
+    /// A peer asks which of these blocks this node keeps.
     pub(crate) fn on_keeps(
         records: &Records<impl Store>,
         asked: Keeps,
@@ -181,27 +181,27 @@ impl Placement {
         };
         let whole_copies = self.settings().copies.number().unwrap_or(1 + MAX_ASKED);
         let nodes = 1 + others().count();
-        let mut payloads = Vec::new();
-        for payload in &count.payloads {
-            let holdings = count.holdings(cx, payload.hash)?;
+        let mut blocks = Vec::new();
+        for block in &count.blocks {
+            let holdings = count.holdings(cx, block.hash)?;
             // Reading the records of each block would slow down the completion of a large file.
             let code = if count.counting == Counting::All {
-                self.code_of(cx.records, payload.block())?
+                self.code_of(cx.records, block.block())?
             } else {
                 None
             };
-            let own_suspects = cx.records.store().suspects(payload.hash)?.into_values();
+            let own_suspects = cx.records.store().suspects(block.hash)?.into_values();
             let other_suspects = count
                 .answers
                 .values()
-                .filter_map(|keeps| keeps.suspects.get(&payload.hash).copied());
-            payloads.push(Redundancy {
+                .filter_map(|keeps| keeps.suspects.get(&block.hash).copied());
+            blocks.push(Redundancy {
                 copies: holdings.copies(),
                 wanted: code
                     .map_or(whole_copies, |code| code.parity() + 1)
                     .min(nodes),
                 is_cached: count.answers.iter().any(|(id, keeps)| {
-                    keeps.cached.contains(&payload.hash) && cx.members.trusts(*id)
+                    keeps.cached.contains(&block.hash) && cx.members.trusts(*id)
                 }),
                 is_converting: holdings
                     .0
@@ -211,7 +211,7 @@ impl Placement {
             });
         }
         Ok(CopyCounts {
-            payloads,
+            blocks,
             is_complete: !others().any(|member| count.is_silent(member.id)),
         })
     }

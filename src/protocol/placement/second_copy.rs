@@ -36,7 +36,7 @@ use crate::placement::acks::{ACK_TIMEOUT, MAX_WAITING};
 use crate::store::{Missing, Store};
 use crate::wire::Ack;
 
-/// The timeout for an empty payload. A guess: a peer that answers stores it sooner, even with a
+/// The timeout for an empty block. A guess: a peer that answers stores it sooner, even with a
 /// busy disk.
 const BASE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout grows by a second for this many bytes. A guess: a slow link between two offices.
@@ -44,9 +44,9 @@ const BYTES_PER_SECOND: u64 = 1 << 20;
 /// How many peers are asked at a time if every node keeps everything. With two, one slow peer
 /// delays no client.
 const ASKED: usize = 2;
-/// For so long only one keeper is asked for a block that will get shards, because a third whole
+/// For so long only one replica is asked for a block that will get shards, because a third whole
 /// copy would be wasted.
-const ONE_KEEPER_FOR: Duration = Duration::from_secs(3);
+const ONE_REPLICA_FOR: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy)]
 struct Wait {
@@ -73,7 +73,7 @@ impl SecondCopies {
 pub(crate) struct SecondNode {
     pub(crate) id: NodeId,
     pub(crate) has_room: bool,
-    pub(crate) is_keeper: bool,
+    pub(crate) is_replica: bool,
     pub(crate) shares_zone: bool,
 }
 
@@ -115,11 +115,11 @@ impl Placement {
         ack: Ack,
         is_stopping: bool,
     ) -> Result<(), StoreError> {
-        let payload = cx
+        let block = cx
             .records
             .promised_block(ack)
             .inspect_err(|_| cx.output(reply(call, None)))?;
-        let size = payload.map_or(0, |payload| payload.size);
+        let size = block.map_or(0, |block| block.size);
         if is_stopping || self.second_copies.0.len() >= MAX_WAITING {
             cx.output(reply(
                 call,
@@ -129,7 +129,7 @@ impl Placement {
             ));
             return Ok(());
         }
-        // The payloads of the clients that wait already share the link with this one.
+        // The blocks of the clients that wait already share the link with this one.
         let backlog = self
             .second_copies
             .0
@@ -198,10 +198,10 @@ impl Placement {
                 );
             }
             let key = cx.records.key(ack.id);
-            let payload = cx.records.promised_block(ack)?;
-            let mut peers = self.peers_to_ask(cx, eligible, payload);
+            let block = cx.records.promised_block(ack)?;
+            let mut peers = self.peers_to_ask(cx, eligible, block);
             if self.code.is_some()
-                && cx.now.instant < began + ONE_KEEPER_FOR
+                && cx.now.instant < began + ONE_REPLICA_FOR
                 && self.will_code(key, &cx.records.record(key)?, size)
             {
                 peers.truncate(1);
@@ -241,14 +241,16 @@ impl Placement {
         size: u64,
     ) -> Vec<SecondNode> {
         let me = members.me().id;
-        let keepers = self.other_keepers(members, hash, |candidate| {
+        let replicas = self.other_replicas(members, hash, |candidate| {
             members.is_live(candidate.id) && candidate.offer.fits(size)
         });
         let zone = |id| self.offer_of(id).and_then(|offer| offer.zone.as_ref());
         let describe = |id| SecondNode {
             id,
             has_room: self.has_room_at(id, size),
-            is_keeper: keepers.as_ref().is_none_or(|keepers| keepers.contains(&id)),
+            is_replica: replicas
+                .as_ref()
+                .is_none_or(|replicas| replicas.contains(&id)),
             shares_zone: zone(id).is_some() && zone(id) == zone(me),
         };
         let others = members.others().map(|(member, _)| member.id);
@@ -270,23 +272,23 @@ impl Placement {
             .collect()
     }
 
-    /// The keepers among the eligible peers. Peers that this node suspects are asked only if there
+    /// The replicas among the eligible peers. Peers that this node suspects are asked only if there
     /// are no others.
     fn peers_to_ask(
         &self,
         cx: &mut Context<'_, impl Store>,
         mut peers: Vec<NodeId>,
-        payload: Option<Missing>,
+        missing: Option<Missing>,
     ) -> Vec<NodeId> {
         if peers.iter().any(|id| cx.members.is_probed(*id)) {
             peers.retain(|id| cx.members.is_probed(*id));
         }
-        if let Some(Missing { hash, .. }) = payload
-            && let Some(keepers) =
-                self.other_keepers(cx.members, hash, |candidate| peers.contains(&candidate.id))
-            && !keepers.is_empty()
+        if let Some(Missing { hash, .. }) = missing
+            && let Some(replicas) =
+                self.other_replicas(cx.members, hash, |candidate| peers.contains(&candidate.id))
+            && !replicas.is_empty()
         {
-            return keepers;
+            return replicas;
         }
         peers.shuffle(cx.rng);
         peers.truncate(ASKED);

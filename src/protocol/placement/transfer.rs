@@ -1,17 +1,17 @@
-//! The transfer scheduler: decides which payload to fetch from which peer, and when.
+//! The transfer scheduler: decides which block to fetch from which peer, and when.
 //!
-//! Gossip carries only records (metadata), never payloads (file contents). When a node needs a
-//! payload that it lacks, it queues a pending download, called a **want**. There is one want per
-//! payload, so concurrent cache misses share one download (request coalescing, or single flight). A
-//! **holder** is a peer that has the payload. A **transfer** fetches from one holder. A **repair**
+//! Gossip carries only records (metadata), never blocks (file contents). When a node needs a
+//! block that it lacks, it queues a pending download, called a **want**. There is one want per
+//! block, so concurrent cache misses share one download (request coalescing, or single flight). A
+//! **holder** is a peer that has the block. A **transfer** fetches from one holder. A **repair**
 //! is a download that restores or moves a replica in the background.
 //!
-//! 1. A payload is fetched from one holder at a time. The blocks of a large file are spread over
+//! 1. A block is fetched from one holder at a time. The blocks of a large file are spread over
 //!    its holders.
 //! 2. Flow control limits the bytes in flight, per peer and in total.
-//! 3. A want is retried with backoff until its payload arrives or is no longer needed. The queue in
+//! 3. A want is retried with backoff until its block arrives or is no longer needed. The queue in
 //!    memory is bounded, and is refilled from the store.
-//! 4. Downloads for waiting clients go first. Repairs of large payloads are rate-limited.
+//! 4. Downloads for waiting clients go first. Repairs of large blocks are rate-limited.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::num::NonZeroU64;
@@ -28,7 +28,7 @@ use crate::store::Missing;
 
 /// Most wants held in memory.
 pub const MAX_WANTS: usize = 4096;
-/// No repair is planned while so many payloads are wanted. A repair that made way for an upload
+/// No repair is planned while so many blocks are wanted. A repair that made way for an upload
 /// would lose its turn, and would delay all others by a second one.
 const MAX_WANTS_FOR_REPAIR: usize = MAX_WANTS / 4 * 3;
 /// If fewer wants than this are at hand, the store is asked for more. It is enough to fill all
@@ -41,7 +41,7 @@ pub const MAX_IN_FLIGHT: u64 = 24 << 20;
 /// A transfer counts as at least this many bytes, because it also takes a connection, a thread and
 /// two files.
 pub const MIN_IN_FLIGHT: u64 = 512 << 10;
-/// Largest payload of [`Lane::Medium`]. A larger one counts as this many bytes, about what one
+/// Largest block of [`Lane::Medium`]. A larger one counts as this many bytes, about what one
 /// connection has in flight.
 pub const MEDIUM: u64 = 4 << 20;
 /// Most transfers at once: the sum of what the lanes allow.
@@ -52,16 +52,16 @@ const _: () = assert!(
             + 2 * (MAX_IN_FLIGHT / MIN_IN_FLIGHT)
             + 2 * (MAX_IN_FLIGHT / MEDIUM)
 );
-/// Most different sizes of one payload that are kept as claims.
+/// Most different sizes of one block that are kept as claims.
 const MAX_CLAIMS: usize = 4;
-/// Largest payload that travels in a batch. Also the largest that the node's store keeps inside its
+/// Largest block that travels in a batch. Also the largest that the node's store keeps inside its
 /// database.
 pub const SMALL: u64 = (64 << 10) - 64;
-/// Most payloads in a batch.
+/// Most blocks in a batch.
 pub const MAX_BATCH: usize = 128;
 /// Most bytes in a batch.
 pub const MAX_BATCH_BYTES: u64 = 4 << 20;
-/// Most clients waiting for one payload.
+/// Most clients waiting for one block.
 pub const MAX_WAITERS: usize = 256;
 /// How many random members are tried besides the candidates before a pause.
 const RANDOM_TRIES: usize = 3;
@@ -83,7 +83,7 @@ struct Want {
     pause: Duration,
     waiters: Vec<ClientCall>,
     /// Only readers want it. It has a lane of its own, so that they do not wait for other large
-    /// payloads.
+    /// blocks.
     is_cache: bool,
     /// The repair rate, as long as only a repair wants it.
     rate: Option<NonZeroU64>,
@@ -92,20 +92,20 @@ struct Want {
 /// A class of transfers that share the limits on bytes in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lane {
-    /// Batches of payloads of up to [`SMALL`] bytes.
+    /// Batches of blocks of up to [`SMALL`] bytes.
     Batch,
-    /// Payloads of up to [`MEDIUM`] bytes.
+    /// Blocks of up to [`MEDIUM`] bytes.
     Medium,
-    /// Larger payloads.
+    /// Larger blocks.
     Large,
-    /// Larger payloads that only readers want.
+    /// Larger blocks that only readers want.
     Cache,
-    /// Repairs of payloads that are too large for a batch.
+    /// Repairs of blocks that are too large for a batch.
     Throttled,
 }
 
 impl Lane {
-    /// The lane for a payload of `size` bytes.
+    /// The lane for a block of `size` bytes.
     pub fn of(size: u64, is_throttled: bool, is_cache: bool) -> Self {
         match size {
             _ if size <= SMALL => Self::Batch,
@@ -116,8 +116,8 @@ impl Lane {
         }
     }
 
-    /// How many bytes a transfer of a payload of `size` bytes counts as. A batch always counts as
-    /// full, so that small payloads queue up and share requests.
+    /// How many bytes a transfer of a block of `size` bytes counts as. A batch always counts as
+    /// full, so that small blocks queue up and share requests.
     pub fn in_flight(self, size: u64) -> u64 {
         match self {
             Self::Batch => MAX_BATCH_BYTES,
@@ -130,14 +130,14 @@ impl Lane {
     /// Whether another transfer may start in a lane that has this many bytes in flight from its
     /// peer and in total.
     ///
-    /// The size of the new transfer does not matter. Otherwise a stream of smaller payloads could
+    /// The size of the new transfer does not matter. Otherwise a stream of smaller blocks could
     /// starve it.
     pub fn has_room(from_peer: u64, total: u64) -> bool {
         from_peer < MAX_IN_FLIGHT_PER_PEER && total < MAX_IN_FLIGHT
     }
 }
 
-/// Which node to ask for a payload.
+/// Which node to ask for a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Choice {
     /// Ask that node.
@@ -150,10 +150,10 @@ pub enum Choice {
 }
 
 impl Want {
-    /// Another record names the payload. If it claims another size, the claim is kept; what a
+    /// Another record names the block. If it claims another size, the claim is kept; what a
     /// reader asks for is tried first.
     ///
-    /// If two records give different sizes for the same payload hash, one record is false. Each
+    /// If two records give different sizes for the same block hash, one record is false. Each
     /// size is tried in turn.
     fn claim(&mut self, claim: Missing, first: bool) {
         if claim.size == self.missing.size {
@@ -211,7 +211,7 @@ struct Running {
     hashes: BTreeSet<ContentHash>,
 }
 
-/// The payloads a node wants.
+/// The blocks a node wants.
 #[derive(Debug, Default)]
 pub struct Transfers {
     wants: BTreeMap<ContentHash, Want>,
@@ -225,18 +225,18 @@ pub struct Transfers {
 }
 
 impl Transfers {
-    /// Wants a payload; `candidates` are likely holders, the likeliest last. If there is no room, a
+    /// Wants a block; `candidates` are likely holders, the likeliest last. If there is no room, a
     /// later refill brings it.
     ///
     /// Returns false if there was no room for the want or for its waiter.
     ///
-    /// A want ends when its payload has arrived, or when no record references the payload any more.
+    /// A want ends when its block has arrived, or when no record references the block any more.
     /// Until then the want is retried with backoff. The backoff ends early when a holder that was
     /// down returns. The queue in memory holds [`MAX_WANTS`] wants, plus `MAX_WAITERS` for waiting
     /// clients, and is refilled from the store when it [runs low](Transfers::is_short). A full
-    /// queue evicts a want that is in backoff, so unavailable payloads do not block available ones.
+    /// queue evicts a want that is in backoff, so unavailable blocks do not block available ones.
     ///
-    /// A payload for which a client waits goes to the front of the queue. If its known holders are
+    /// A block for which a client waits goes to the front of the queue. If its known holders are
     /// busy, random other peers are tried.
     pub fn want(
         &mut self,
@@ -290,7 +290,7 @@ impl Transfers {
         taken
     }
 
-    /// The same for a reader at a node that does not keep everything. A payload that was not wanted
+    /// The same for a reader at a node that does not keep everything. A block that was not wanted
     /// yet becomes cache.
     pub(crate) fn want_as_cache(
         &mut self,
@@ -308,11 +308,11 @@ impl Transfers {
         taken
     }
 
-    /// Wants a payload for a repair, from `at` on and with `rate` bytes a second. Returns false if
+    /// Wants a block for a repair, from `at` on and with `rate` bytes a second. Returns false if
     /// it is wanted already, or if there is no room.
     ///
-    /// A repair of a payload above `SMALL` bytes is **throttled** to the configured repair rate.
-    /// The throttle is lifted when the payload is also requested for another reason, such as a
+    /// A repair of a block above `SMALL` bytes is **throttled** to the configured repair rate.
+    /// The throttle is lifted when the block is also requested for another reason, such as a
     /// client's read or the replication of a new upload.
     ///
     /// A repair does not start before its scheduled time. Repairs are queued only while the queue
@@ -403,12 +403,12 @@ impl Transfers {
         true
     }
 
-    /// How many payloads are wanted.
+    /// How many blocks are wanted.
     pub fn count(&self) -> usize {
         self.wants.len()
     }
 
-    /// Whether that payload is wanted.
+    /// Whether that block is wanted.
     pub fn wants(&self, hash: ContentHash) -> bool {
         self.wants.contains_key(&hash)
     }
@@ -439,7 +439,7 @@ impl Transfers {
         }
     }
 
-    /// Chooses the node to ask for a payload that [`Self::due`] named.
+    /// Chooses the node to ask for a block that [`Self::due`] named.
     pub fn choose(&self, hash: ContentHash, members: &Membership, rng: &mut ChaCha8Rng) -> Choice {
         let Some(want) = self.wants.get(&hash) else {
             return Choice::Nobody;
@@ -484,9 +484,9 @@ impl Transfers {
     /// Whether another transfer from that account may start in that lane.
     ///
     /// Flow control limits the bytes in flight, per peer and in total. It counts bytes instead of
-    /// payloads, so that many payloads can be fetched in one round trip. Each class of transfers
+    /// blocks, so that many blocks can be fetched in one round trip. Each class of transfers
     /// ([`Lane`]) has its own limits, so long transfers do not delay short ones. If all holders of
-    /// a payload are at their limit, the want waits for a transfer to end.
+    /// a block are at their limit, the want waits for a transfer to end.
     fn is_free(&self, account: NodeId, lane: Lane) -> bool {
         Lane::has_room(
             self.in_flight(lane, Some(account)),
@@ -506,7 +506,7 @@ impl Transfers {
             .sum()
     }
 
-    /// Starts the transfer of a payload from a holder that [`Self::choose`] named, and batches
+    /// Starts the transfer of a block from a holder that [`Self::choose`] named, and batches
     /// others with it.
     pub fn start(
         &mut self,
@@ -558,7 +558,7 @@ impl Transfers {
         })
     }
 
-    /// The holders of a payload are all busy, so it waits for the end of a transfer.
+    /// The holders of a block are all busy, so it waits for the end of a transfer.
     pub fn block(&mut self, hash: ContentHash) {
         if let Some(want) = self.wants.get(&hash) {
             self.ready.remove(&(want.ready.0, want.ready.1, hash));
@@ -576,11 +576,11 @@ impl Transfers {
         self.ready.insert((until, want.ready.1, hash));
     }
 
-    /// The hash itself and, if its payload is small, other small ones that are due and that `from`
+    /// The hash itself and, if its block is small, other small ones that are due and that `from`
     /// may be asked for.
     ///
-    /// Payloads of up to `SMALL` bytes are batched into one call. Once all likely holders of a
-    /// small payload have been tried, it may be added to a batch for any other peer.
+    /// Blocks of up to `SMALL` bytes are batched into one call. Once all likely holders of a
+    /// small block have been tried, it may be added to a batch for any other peer.
     fn batch(
         &self,
         hash: ContentHash,
@@ -620,7 +620,7 @@ impl Transfers {
         batch
     }
 
-    /// Every node was asked in vain. The payload is asked for again after a pause, with the size
+    /// Every node was asked in vain. The block is asked for again after a pause, with the size
     /// that another record claims. Returns the clients that waited in vain.
     pub fn pause(&mut self, hash: ContentHash, now: Instant) -> Vec<ClientCall> {
         let Some(want) = self.wants.get_mut(&hash) else {
@@ -638,14 +638,14 @@ impl Transfers {
         waiters
     }
 
-    /// A wanted payload is asked for with this size next.
+    /// A wanted block is asked for with this size next.
     pub(crate) fn try_next(&mut self, claim: Missing) {
         if let Some(want) = self.wants.get_mut(&claim.hash) {
             want.claim(claim, true);
         }
     }
 
-    /// A member is live again. Payloads that it may hold, and that no other node is bringing, no
+    /// A member is live again. Blocks that it may hold, and that no other node is bringing, no
     /// longer pause. Otherwise, when a partition ends, both sides would wait for pauses that began
     /// before it ended.
     pub fn on_returned(&mut self, id: NodeId, now: Instant) {
@@ -675,7 +675,7 @@ impl Transfers {
         self.running.get(&transfer).map(|running| running.from)
     }
 
-    /// A payload of a transfer did not come, or not all of it. The next candidate is asked.
+    /// A block of a transfer did not come, or not all of it. The next candidate is asked.
     pub fn on_failed(&mut self, transfer: TransferId, hash: ContentHash, now: Instant) {
         let Some(from) = self.holder(transfer) else {
             return;
@@ -709,7 +709,7 @@ impl Transfers {
         }
     }
 
-    /// The payload is here, or no record names it any more. Returns the clients that waited.
+    /// The block is here, or no record names it any more. Returns the clients that waited.
     pub fn drop_want(&mut self, hash: ContentHash) -> Vec<ClientCall> {
         let Some(want) = self.wants.remove(&hash) else {
             return vec![];
@@ -728,7 +728,7 @@ impl Transfers {
             .collect()
     }
 
-    /// Whether some transfer is bringing that payload.
+    /// Whether some transfer is bringing that block.
     pub fn is_coming(&self, hash: ContentHash) -> bool {
         self.wants
             .get(&hash)

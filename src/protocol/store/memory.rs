@@ -21,8 +21,8 @@ use crate::model::stamp::Stamp;
 use crate::model::time::TimeMemory;
 use crate::store::{Missing, Store};
 
-/// A map of records, empty at first, with either no payload or every payload. A clone is the same
-/// store. It keeps every payload, always has room, and has no layout, keys or log.
+/// A map of records, empty at first, with either no block or every block. A clone is the same
+/// store. It keeps every block, always has room, and has no layout, keys or log.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryStore {
     rows: Rc<RefCell<BTreeMap<RecordKey, (StateHash, Record)>>>,
@@ -32,15 +32,15 @@ pub struct MemoryStore {
 }
 
 impl MemoryStore {
-    /// A store that has every payload it is asked for.
-    pub fn with_every_payload() -> Self {
+    /// A store that has every block it is asked for.
+    pub fn with_every_block() -> Self {
         Self {
             holds_all: true,
             ..Self::default()
         }
     }
 
-    /// A store that reports these payloads as missing. They must be sorted by hash.
+    /// A store that reports these blocks as missing. They must be sorted by hash.
     pub fn with_missing(missing: Vec<Missing>) -> Self {
         Self {
             missing,
@@ -122,7 +122,7 @@ impl Store for MemoryStore {
             .collect())
     }
 
-    fn payload_bytes(&self) -> Result<u64, StoreError> {
+    fn block_bytes(&self) -> Result<u64, StoreError> {
         Ok(0)
     }
 

@@ -263,12 +263,12 @@ impl<S: Store> Records<S> {
         })
     }
 
-    /// Whether the payload is here durably.
+    /// Whether the block is here durably.
     pub fn holds(&self, hash: ContentHash) -> Result<bool, StoreError> {
         self.store.holds(hash)
     }
 
-    /// The writer of a live version that names the payload; `None` if none names it any more.
+    /// The writer of a live version that names the block; `None` if none names it any more.
     pub(crate) fn writer_of(&self, missing: &Missing) -> Result<Option<NodeId>, StoreError> {
         let record = self.record(missing.key)?;
         let naming = |version: &&Version| {
@@ -284,7 +284,7 @@ impl<S: Store> Records<S> {
             .map(|version| version.writer))
     }
 
-    /// Whether a live version names the payload, in the store or in the overlay.
+    /// Whether a live version names the block, in the store or in the overlay.
     pub(crate) fn is_named(&self, hash: ContentHash) -> Result<bool, StoreError> {
         let mut pending = self
             .pending
@@ -304,12 +304,12 @@ impl<S: Store> Records<S> {
         Ok(block.map(|block| Missing::new(block, key)))
     }
 
-    /// Whether the payload is here durably, and is not cache.
+    /// Whether the block is here durably, and is not cache.
     pub(crate) fn keeps(&self, hash: ContentHash) -> Result<bool, StoreError> {
         Ok(self.store.copy(hash)?.is_some_and(|copy| copy.is_kept))
     }
 
-    /// What this node keeps of a payload.
+    /// What this node keeps of a block.
     pub(crate) fn pieces(&self, hash: ContentHash) -> Result<Vec<Piece>, StoreError> {
         let shards = self
             .store

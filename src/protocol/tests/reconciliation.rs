@@ -26,7 +26,7 @@ const RECORDS: u64 = if cfg!(debug_assertions) {
     1_000_000
 };
 
-/// A deleted blob: the smallest record, and one that asks for no payload.
+/// A deleted blob: the smallest record, and one that asks for no block.
 fn record(stamp: u64) -> Record {
     let writer = NodeId::from_public_key(&[9; 32]);
     let stamp = Stamp(stamp);

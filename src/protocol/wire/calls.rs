@@ -138,15 +138,15 @@ calls! {
         Rumors(Rumors) -> Taken, "rumors", BULK_CALL, "rumor";
         /// Fresh records. The receiver answers when its readers see them.
         Show(Show) -> Taken, "show", SMALL_CALL, "rumor";
-        /// Versions that the sender holds durably, payload included. The receiver asked for these
+        /// Versions that the sender holds durably, block included. The receiver asked for these
         /// acks.
         Acks(Acks) -> Taken, "receipts", BULK_CALL, "rumor";
-        /// Does the receiver hold this payload durably?
-        Holds(Holds) -> Holds, "holds", SMALL_CALL, "payload";
-        /// Which of these payloads does the receiver keep?
-        Keeps(Keeps) -> Keeps, "keeps", SMALL_CALL, "payload";
+        /// Does the receiver hold this block durably?
+        Holds(Holds) -> Holds, "holds", SMALL_CALL, "block";
+        /// Which of these blocks does the receiver keep?
+        Keeps(Keeps) -> Keeps, "keeps", SMALL_CALL, "block";
         /// On which of the receiver's copies can the sender rely, if it hands off its own?
-        Handoff(HandoffRequest) -> Keeps, "leaving", BULK_CALL, "payload";
+        Handoff(HandoffRequest) -> Keeps, "leaving", BULK_CALL, "block";
         /// Two nodes merge their layouts.
         Layout(Layout) -> Layout, "layout", BULK_CALL, "members";
         /// Does the receiver reach that node?
@@ -157,14 +157,14 @@ calls! {
         /// About the log.
         Log(Box<LogCall>) -> Log, "history", SMALL_CALL, "messages";
         /// Asks the receiver to fetch and keep the bytes of writes that are about to be ordered.
-        Pin(PinRequest) -> Pin, "pin", SMALL_CALL, "payload";
-        /// Writes for the coordinator to order.
+        Pin(PinRequest) -> Pin, "pin", SMALL_CALL, "block";
+        /// Writes for the leader to order.
         Submit(Submission) -> Submitted, "submit", SMALL_CALL, "messages";
         /// A read barrier: what is the last slot that the receiver has voted on?
         Barrier(LastVoteRequest) -> Barrier, "barrier", SMALL_CALL, "messages";
-        /// Which of these payloads does no live version name? The receiver passes a barrier before
+        /// Which of these blocks does no live version name? The receiver passes a barrier before
         /// it answers.
-        Garbage(Garbage) -> Garbage, "garbage", SMALL_CALL, "payload";
+        Garbage(Garbage) -> Garbage, "garbage", SMALL_CALL, "block";
         /// A recovery begins: the receiver stops voting, and reports what it has accepted.
         Freeze(Freeze) -> Frozen, "freeze", BULK_CALL, "messages";
         /// Two nodes of one owner merge their ledgers.

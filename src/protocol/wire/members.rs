@@ -97,11 +97,11 @@ pub struct Join {
     pub member: Member,
     /// How many records it has, tombstones included.
     pub records: u64,
-    /// Bytes of the payloads it holds.
-    pub payload_bytes: u64,
+    /// Bytes of the blocks it holds.
+    pub block_bytes: u64,
     /// Root of its record set.
     pub root: Root,
-    /// Payloads that it wants and does not have yet.
+    /// Blocks that it wants and does not have yet.
     #[serde(default)]
     pub wanted: u64,
     /// Messages delivered at it.

@@ -12,30 +12,30 @@ use crate::model::layout::code::{Piece, Shard};
 use crate::model::layout::retention::Names;
 use crate::model::layout::{Layout, MAX_ZONE, SuspectCause};
 
-/// Most payloads in one question.
+/// Most blocks in one question.
 pub const MAX_COUNTED: usize = 256;
-/// Most shards of one block that a node reports. It has several only while the code or the keepers
+/// Most shards of one block that a node reports. It has several only while the code or the replicas
 /// change.
 pub const MAX_REPORTED_SHARDS: usize = 32;
 
-/// In a request, payloads that the receiver may keep. In an answer, those that it does keep.
+/// In a request, blocks that the receiver may keep. In an answer, those that it does keep.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keeps {
-    /// The payloads.
+    /// The blocks.
     pub hashes: BTreeSet<ContentHash>,
-    /// In an answer, the shards that the sender keeps of the payloads in the request.
+    /// In an answer, the shards that the sender keeps of the blocks in the request.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub shards: BTreeMap<ContentHash, BTreeSet<Shard>>,
-    /// In an answer, the payloads of the request that the sender has only in its cache.
+    /// In an answer, the blocks of the request that the sender has only in its cache.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub cached: BTreeSet<ContentHash>,
-    /// In an answer, the payloads of the request of which the sender has a suspect piece.
+    /// In an answer, the blocks of the request of which the sender has a suspect piece.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub suspects: BTreeMap<ContentHash, SuspectCause>,
 }
 
 impl Keeps {
-    /// Adds a piece of a payload to an answer.
+    /// Adds a piece of a block to an answer.
     pub fn insert(&mut self, hash: ContentHash, piece: Piece) {
         match piece {
             Piece::Whole => _ = self.hashes.insert(hash),
@@ -46,7 +46,7 @@ impl Keeps {
         }
     }
 
-    /// The pieces of a payload in an answer.
+    /// The pieces of a block in an answer.
     pub fn pieces(&self, hash: ContentHash) -> impl Iterator<Item = Piece> {
         let shards = self
             .shards
@@ -66,7 +66,7 @@ impl Keeps {
 /// The sender wants to hand off its copies, and asks whether it can rely on the receiver's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HandoffRequest {
-    /// The payloads, with their names at the sender.
+    /// The blocks, with their names at the sender.
     pub copies: BTreeMap<ContentHash, Names>,
 }
 

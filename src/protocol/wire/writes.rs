@@ -1,4 +1,4 @@
-//! The calls of ordered writes: pins, requests to the coordinator, read barriers, garbage, and
+//! The calls of ordered writes: pins, requests to the leader, read barriers, garbage, and
 //! recovery.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,7 +60,7 @@ pub struct WriteRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<BlobId>,
     /// The requester's versions of the blob and of these settings that this log did not write.
-    /// Gossip may not have brought them to the coordinator yet.
+    /// Gossip may not have brought them to the leader yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub seen: Vec<RecordEntry>,
     /// The change, if it is an edit. The content is a tombstone then, and has no meaning.
@@ -116,7 +116,7 @@ impl WriteRequest {
     }
 }
 
-/// Requests for the coordinator. A voter that does not coordinate passes them on.
+/// Requests for the leader. A voter that does not lead passes them on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submission {
     /// The log that is to decide them.
@@ -135,9 +135,9 @@ pub struct Submission {
 pub struct Submitted {
     /// Whether the receiver is a voter of that log that is able to judge writes.
     pub taken: bool,
-    /// The coordinator that it follows.
+    /// The leader that it follows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub coordinator: Option<NodeId>,
+    pub leader: Option<NodeId>,
 }
 
 /// Asks a node to fetch payloads from the sender, and to pin them. The answer comes when all are
@@ -261,7 +261,7 @@ pub struct Frozen {
     pub decided: u64,
     /// What it has accepted for later slots.
     pub accepted: BTreeMap<u64, Accepted>,
-    /// The payloads that it holds for a pin, or because their collection is deferred.
+    /// The payloads that it holds for a pin, or because their garbage collection is deferred.
     pub pinned: Vec<ContentHash>,
     /// Whether it wants a vote.
     pub votes: bool,
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_encloses_all_its_payloads_or_none() {
+    fn a_call_encloses_all_its_blocks_or_none() {
         assert_eq!(enclosed(&[0, 1, 16 << 10], None), 3);
         assert_eq!(enclosed(&[0, 1, 16 << 10], Some(1)), 0);
         assert_eq!(enclosed(&[1, (16 << 10) + 1], None), 0);

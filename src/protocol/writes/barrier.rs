@@ -4,18 +4,18 @@
 //! decided. Every acknowledged write was accepted by a majority, which includes one of them. So the
 //! reader may go on when this node has applied the greatest of these slots (Charapko, Ailijiang,
 //! Demirbas, "Linearizable Quorum Reads in Paxos", HotStorage 2019). That takes one round trip, and
-//! needs neither a coordinator nor a lease.
+//! needs neither a leader nor a lease.
 //!
 //! 1. Readers share a round of questions only if they came before it began.
 //! 2. A round counts only if the voters are still the same when it ends. Otherwise later writes
 //!    were decided by others.
-//! 3. If the slot was accepted but stays undecided, the node asks the coordinator to close it.
+//! 3. If the slot was accepted but stays undecided, the node asks the leader to close it.
 //! 4. Rounds overlap, so that a reader does not wait for the round trip of an earlier one too. A
 //!    round that has its answers also serves the readers of the earlier rounds, because they came
 //!    before it began.
 //! 5. Only the newest round repeats its questions, and none overlaps it then. So slow voters get no
 //!    further load.
-//! 6. The node itself is a reader too, if it has to collect payloads ([`super::collection`]).
+//! 6. The node itself is a reader too, if it has to collect blocks ([`super::gc`]).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem::take;
@@ -33,7 +33,7 @@ use crate::planted::{Bug, is_planted};
 use crate::store::Store;
 use crate::wire::{LastVoteRequest, Request};
 
-/// How long a reader waits at most. A new coordinator needs up to two seconds, a start up to three.
+/// How long a reader waits at most. A new leader needs up to two seconds, a start up to three.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Most readers that wait.
 const MAX_READERS: usize = 16_384;
@@ -99,7 +99,7 @@ pub(super) struct Barriers {
     readers: usize,
     rounds: u64,
     round_trips: RoundTrips,
-    /// Until then a list or a collection may be under way.
+    /// Until then a list or a garbage collection may be under way.
     ordered_until: Instant,
 }
 
@@ -122,8 +122,8 @@ impl Barriers {
         self.readers > 0
     }
 
-    /// Whether a list or a collection may be under way. Ordered versions should then come from the
-    /// log alone.
+    /// Whether a list or a garbage collection may be under way. Ordered versions should then come
+    /// from the log alone.
     pub(super) fn needs_order(&self, now: Instant) -> bool {
         now < self.ordered_until
     }

@@ -1,10 +1,10 @@
-//! Decides when the coordinator raises the floor of its log, and how far (proposal 0070).
+//! Decides when the leader raises the floor of its log, and how far (proposal 0070).
 //!
 //! 1. A new floor is the stamp of a decided tombstone that is old enough by the network's time. So
 //!    one wrong clock cannot move it, and an idle log without tombstones gets no slots.
 //! 2. A step passes at most [`MAX_STEP`] tombstones, and the next one waits until they are gone
 //!    here.
-//! 3. Every voter looks for such tombstones, because an idle log may have no coordinator.
+//! 3. Every voter looks for such tombstones, because an idle log may have no leader.
 
 use std::time::Duration;
 

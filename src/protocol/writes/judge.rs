@@ -1,10 +1,10 @@
-//! The coordinator's part of ordered writes: judges the waiting requests by its records, and makes
+//! The leader's part of ordered writes: judges the waiting requests by its records, and makes
 //! their versions.
 //!
 //! This is primary-backup replication with primary order (Junqueira, Reed, Serafini, "Zab", DSN
 //! 2011): the log carries results, not commands, so the other nodes need not judge alike.
 //!
-//! 1. The coordinator judges for a slot only when it has all earlier slots, and no voter has
+//! 1. The leader judges for a slot only when it has all earlier slots, and no voter has
 //!    reported a batch for this one. It also sees the earlier outcomes of the same slot.
 //! 2. It judges only requests of the slot's period or the one before. If the tail has an outcome of
 //!    the request, it repeats that. So no request takes effect twice.
@@ -92,7 +92,7 @@ impl Made {
         self.versions
             .values_mut()
             .filter(|_| is_allowed)
-            .for_each(Version::allow_collection);
+            .for_each(Version::allow_gc);
         self
     }
 }
@@ -293,7 +293,7 @@ impl Judge {
         let upload = self.latest(request, blob, cx.records.record(cx.records.key(blob))?);
         self.check_timeline(&upload)?;
         let mut tombstone = self.new_version(cx, Content::Tombstone, &upload)?;
-        tombstone.allow_collection();
+        tombstone.allow_gc();
         Ok(Some((blob, tombstone)))
     }
 

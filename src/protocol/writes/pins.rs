@@ -114,7 +114,7 @@ impl Pins {
         self.held.len()
     }
 
-    /// The pinned payloads, here or not.
+    /// The pinned blocks, here or not.
     pub(super) fn hashes(&self) -> BTreeSet<ContentHash> {
         self.held.keys().map(|(_, hash)| *hash).collect()
     }
@@ -200,7 +200,7 @@ impl Pins {
     }
 
     /// Ends the pins of the requests that a slot decides. An outcome from before a pin's period
-    /// belongs to an earlier attempt, which the coordinator may have forgotten.
+    /// belongs to an earlier attempt, which the leader may have forgotten.
     pub(super) fn on_decided(&mut self, outcomes: &Outcomes, log: Uuid) {
         for outcome in &outcomes.list {
             let of_request = (outcome.request, ContentHash([0; 32]))
@@ -213,7 +213,7 @@ impl Pins {
         }
     }
 
-    /// A peer asks this node to fetch and pin payloads.
+    /// A peer asks this node to fetch and pin blocks.
     pub(super) fn on_request(
         &mut self,
         cx: &mut Context<'_, impl Store>,
@@ -324,7 +324,7 @@ impl Pins {
         Ok(())
     }
 
-    /// Begins at most `most` transfers: one for each large payload, and one for many small ones.
+    /// Begins at most `most` transfers: one for each large block, and one for many small ones.
     fn fetch(
         &mut self,
         cx: &mut Context<'_, impl Store>,

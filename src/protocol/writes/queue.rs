@@ -1,9 +1,9 @@
 //! Holds the requests for ordered writes in memory until they are decided, and forwards them to the
-//! coordinator.
+//! leader.
 //!
 //! 1. The requester repeats a request every second. A voter forgets one that is no longer repeated.
 //! 2. A voter passes on only what came from the requester itself, so no request circulates. It
-//!    keeps a copy, because it becomes the coordinator if the present one stays silent.
+//!    keeps a copy, because it becomes the leader if the present one stays silent.
 //! 3. The requests of other nodes are limited in number and size, and a guest gets a share of that.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +22,7 @@ use crate::wire::{Request, Submission, Submitted, WriteRequest};
 /// Another node's request, or its demand for a slot, is forgotten if it is not repeated for this
 /// long.
 const TTL: Duration = Duration::from_secs(3);
-/// How long requests go through other voters after a call to the coordinator has failed.
+/// How long requests go through other voters after a call to the leader has failed.
 const DETOUR: Duration = Duration::from_secs(2);
 /// How often to look for requests to repeat or to forget.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -59,9 +59,9 @@ pub(super) struct Queue {
     wanted: Option<(u64, Instant)>,
     is_slot_request_unsent: bool,
     calls: usize,
-    /// The coordinator that this node followed when it last sent something.
+    /// The leader that this node followed when it last sent something.
     followed: Option<NodeId>,
-    /// Where to send: the coordinator, or a voter that passes requests on. `None` after a failure.
+    /// Where to send: the leader, or a voter that passes requests on. `None` after a failure.
     target: Option<NodeId>,
     /// A call has failed, so another voter may stay the target until then.
     detour_until: Instant,
@@ -151,7 +151,7 @@ impl Queue {
         if cx.log_id() != Some(submission.log) || !cx.log.may_judge() {
             return Submitted {
                 taken: false,
-                coordinator: None,
+                leader: None,
             };
         }
         let now = cx.now.instant;
@@ -210,7 +210,7 @@ impl Queue {
             .for_each(|slot| self.want_slot(cx, slot, false));
         Submitted {
             taken: true,
-            coordinator: cx.log.coordinator(),
+            leader: cx.log.leader(),
         }
     }
 
@@ -247,10 +247,10 @@ impl Queue {
         self.unsent.extend(own.map(|(number, _)| *number));
     }
 
-    /// Sends what is due to the coordinator. If this node knows none, it picks a voter, which knows
+    /// Sends what is due to the leader. If this node knows none, it picks a voter, which knows
     /// one or becomes one.
     pub(super) fn send(&mut self, cx: &mut Context<'_, impl Store>) {
-        let followed = cx.log.coordinator();
+        let followed = cx.log.leader();
         if std::mem::replace(&mut self.followed, followed) != followed {
             (self.target, self.paused_until, self.detour_until) =
                 (followed, Instant(0), Instant(0));
@@ -318,16 +318,12 @@ impl Queue {
     pub(super) fn on_submitted(&mut self, peer: NodeId, answer: Option<Submitted>, now: Instant) {
         self.calls = self.calls.saturating_sub(1);
         match answer {
-            // If this node follows a coordinator and asked another voter, it could not reach the
-            // coordinator.
+            // If this node follows a leader and asked another voter, it could not reach the
+            // leader.
             Some(Submitted {
                 taken: true,
-                coordinator,
-            }) => {
-                self.target = coordinator
-                    .filter(|_| self.followed.is_none())
-                    .or(Some(peer))
-            }
+                leader,
+            }) => self.target = leader.filter(|_| self.followed.is_none()).or(Some(peer)),
             Some(Submitted { taken: false, .. }) | None => {
                 (self.target, self.paused_until, self.detour_until) =
                     (None, now + CHECK_INTERVAL / 2, now + DETOUR);

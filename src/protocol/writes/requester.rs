@@ -38,7 +38,7 @@ use crate::store::Store;
 use crate::sync::write::new_content;
 use crate::wire::{MAX_PINS, MAX_REQUEST_BYTES, RecordEntry, WriteRequest};
 
-/// How long a client waits for its pins, and then for its outcome. A new coordinator needs up to
+/// How long a client waits for its pins, and then for its outcome. A new leader needs up to
 /// two seconds, a start up to three.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the writes under way may still take when the node is about to stop.
@@ -47,10 +47,10 @@ const LAST_CHANCE: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Most clients that wait.
 const MAX_CLIENTS: usize = 4096;
-/// A large payload goes to its second node only while fewer bytes are on their way: half of what a
+/// A large block goes to its second node only while fewer bytes are on their way: half of what a
 /// node sends to its peers at once.
 const MAX_SENDING: u64 = 16 << 20;
-/// A payload counts as at most so many of these bytes, because the node buffers no more of it.
+/// A block counts as at most so many of these bytes, because the node buffers no more of it.
 const MAX_BUFFERED: u64 = 1 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,7 +95,7 @@ pub(super) struct Requester {
     saving: Option<(u64, Vec<ClientCall>)>,
     /// The clients that need a call to a second node.
     to_ask: Vec<ClientCall>,
-    /// The clients whose large payloads are on their way, and the bytes that each counts as.
+    /// The clients whose large blocks are on their way, and the bytes that each counts as.
     large: BTreeMap<ClientCall, u64>,
     /// The clients that wait until that slot is applied.
     decided: VecDeque<(u64, ClientCall, Client, Verdict)>,

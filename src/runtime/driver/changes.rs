@@ -44,9 +44,9 @@ impl Changes {
             .collect()
     }
 
-    /// Announces the call, and returns the changes to announce once the payloads are here.
+    /// Announces the call, and returns the changes to announce once the blocks are here.
     pub(super) fn of_fetch(&self, fetch: &Fetch) -> Vec<(ContentHash, EventData)> {
-        self.called(self.me, fetch.from.id, "payload");
+        self.called(self.me, fetch.from.id, "block");
         let wants = fetch
             .wants
             .iter()
@@ -56,7 +56,7 @@ impl Changes {
             .collect()
     }
 
-    /// Announces the payloads that are here.
+    /// Announces the blocks that are here.
     pub(super) fn fetched(
         &self,
         wanted: Vec<(ContentHash, EventData)>,

@@ -41,7 +41,7 @@ pub(super) enum Message {
     ),
 }
 
-/// An output of the core that needs the network, or reads payloads.
+/// An output of the core that needs the network, or reads blocks.
 pub(super) enum Task {
     Call(OwnCall, Target, Envelope<Request>),
     Join(OwnCall, String, Box<Envelope<Join>>),

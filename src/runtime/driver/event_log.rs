@@ -102,7 +102,7 @@ fn log(event: &Event, names: &Names) {
             "this node no longer counts as unreachable"
         ),
         Event::NoHolder(hash) => {
-            tracing::debug!(%hash, "cannot fetch a payload: no node with a copy responds; will retry")
+            tracing::debug!(%hash, "cannot fetch a block: no node with a copy responds; will retry")
         }
         Event::Delivered(place) => {
             tracing::debug!(message = %place.id, index = place.index, "message delivered")

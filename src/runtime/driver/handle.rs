@@ -244,7 +244,7 @@ impl Handle {
 
     /// Writes, deletes or restores a blob. Resolves when the write is durable on as many nodes as
     /// it asks for, or at its timeout. `generation` is the generation of the store in which the
-    /// payload was stored here. In a later generation the write fails, because the payload may be
+    /// block was stored here. In a later generation the write fails, because the block may be
     /// missing.
     pub async fn write(
         &self,
@@ -315,7 +315,7 @@ impl Handle {
         }
     }
 
-    /// Fetches a payload ahead of others. Resolves when it is durable here, or when no holder
+    /// Fetches a block ahead of others. Resolves when it is durable here, or when no holder
     /// answered.
     ///
     /// The outer future ends when the request is queued. The core gets it even if the inner one is
@@ -344,7 +344,7 @@ impl Handle {
         }
     }
 
-    /// The nodes that hold the winner's payload durably; `None` if the blob has no payload.
+    /// The nodes that hold the winner's block durably; `None` if the blob has no block.
     pub async fn holders(&self, blob: BlobId) -> Result<Option<Holders>, Stopped> {
         let Reply::Holders(holders) = self.command(Command::Holders(blob)).await? else {
             return Err(Stopped);
@@ -352,30 +352,30 @@ impl Handle {
         Ok(holders)
     }
 
-    /// On how many live nodes each payload is kept.
+    /// On how many live nodes each block is kept.
     pub async fn count(
         &self,
-        payloads: &[Missing],
+        blocks: &[Missing],
         counting: Counting,
     ) -> Result<CopyCounts, Stopped> {
         let mut counts = CopyCounts {
             is_complete: true,
             ..CopyCounts::default()
         };
-        for page in payloads.chunks(MAX_COUNTED) {
+        for page in blocks.chunks(MAX_COUNTED) {
             let Reply::Count(Some(counted)) = self
                 .command(Command::Count(page.to_vec(), counting))
                 .await?
             else {
                 return Err(Stopped);
             };
-            counts.payloads.extend(counted.payloads);
+            counts.blocks.extend(counted.blocks);
             counts.is_complete &= counted.is_complete;
         }
         Ok(counts)
     }
 
-    /// The nodes at which placement may have put a payload, then its writer; `None` if this node is
+    /// The nodes at which placement may have put a block, then its writer; `None` if this node is
     /// to keep everything.
     pub async fn likely_holders(
         &self,

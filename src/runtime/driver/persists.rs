@@ -7,7 +7,7 @@
 //!    fsync with the next urgent write (group commit). For example, the delivery of a message is
 //!    stored together with the client's next message. This batching cuts the latency of a single
 //!    client by a third.
-//! 3. A payload is protected from the moment at which the core asks to pin it, even if its transfer
+//! 3. A block is protected from the moment at which the core asks to pin it, even if its transfer
 //!    ends before the pin is written.
 
 use std::collections::VecDeque;

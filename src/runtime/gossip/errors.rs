@@ -91,20 +91,20 @@ pub(super) fn no_message(fault: &dyn std::fmt::Display) -> Problem {
     )
 }
 
-/// A peer asked for a payload that is not here.
-pub(super) fn no_payload(hash: ContentHash) -> Problem {
+/// A peer asked for a block that is not here.
+pub(super) fn no_block(hash: ContentHash) -> Problem {
     Problem::new(
         StatusCode::NOT_FOUND,
-        "no-payload",
-        format!("this node has no copy of payload {hash}"),
+        "no-block",
+        format!("this node has no copy of block {hash}"),
     )
 }
 
-/// A peer asked for bytes that the payload does not have, because it believes a record with another
+/// A peer asked for bytes that the block does not have, because it believes a record with another
 /// size.
 pub(super) fn no_range(offset: u64, end: u64, size: u64) -> Problem {
     let detail =
-        format!("the byte range {offset} to {end} is outside the payload, which has {size} bytes");
+        format!("the byte range {offset} to {end} is outside the block, which has {size} bytes");
     Problem::new(StatusCode::RANGE_NOT_SATISFIABLE, "no-such-range", detail)
 }
 

@@ -89,9 +89,7 @@ pub(super) async fn on_stripes(
         .inspect_err(|error| tracing::debug!(%hash, %shard, %error, "cannot send a shard"));
     Ok(HttpResponse::Ok()
         .insert_header(ContentType::octet_stream())
-        .body(Bytes::from_owner(
-            read.map_err(|_| errors::no_payload(hash))?,
-        )))
+        .body(Bytes::from_owner(read.map_err(|_| errors::no_block(hash))?)))
 }
 
 pub(super) async fn on_unverified(
@@ -124,7 +122,7 @@ pub(super) async fn on_unverified(
     let part = read
         .await
         .map_err(Problem::internal)?
-        .map_err(|_| errors::no_payload(hash))?;
+        .map_err(|_| errors::no_block(hash))?;
     Ok(HttpResponse::Ok()
         .insert_header(ContentType::octet_stream())
         .body(Bytes::from_owner(part)))
@@ -148,7 +146,7 @@ pub(super) async fn on_witness(
         return Err(errors::other_owner("only the founder's nodes keep shards"));
     }
     if witness != context.store.identity().id {
-        return Err(errors::no_payload(hash));
+        return Err(errors::no_block(hash));
     }
     let busy = || errors::busy("this node is still computing shards; retry later");
     let permit = Arc::clone(&context.witnessing)
@@ -170,7 +168,7 @@ pub(super) async fn on_witness(
         hashes
             .ok()
             .flatten()
-            .ok_or_else(|| errors::no_payload(hash))?,
+            .ok_or_else(|| errors::no_block(hash))?,
     ))
 }
 

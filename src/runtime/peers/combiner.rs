@@ -21,7 +21,7 @@ use tokio::task::spawn_blocking;
 
 use super::shard_reader::{ShardReader, TIMEOUT};
 
-/// Most pieces that are read from one node. It has several only while the code or the keepers
+/// Most pieces that are read from one node. It has several only while the code or the replicas
 /// change.
 const MAX_PIECES_OF_NODE: usize = 4;
 /// How many pieces at other nodes are read at once.

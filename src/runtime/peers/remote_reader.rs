@@ -1,4 +1,4 @@
-//! Reads a payload at other nodes from start to end, with several chunks in flight, so that the
+//! Reads a block at other nodes from start to end, with several chunks in flight, so that the
 //! distance to those nodes does not limit the rate (read-ahead).
 //!
 //! 1. A reader always has one chunk in flight. Further ones share [`BUDGET`] with all other
@@ -19,7 +19,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::RemotePayload;
+use super::RemoteBlock;
 
 /// Most bytes that are requested at once.
 const CHUNK: u64 = 1 << 20;
@@ -39,9 +39,9 @@ const MAX_UNCLAIMED: Duration = Duration::from_secs(2);
 /// holder sends at once.
 static BUDGET: Semaphore = Semaphore::const_new(16);
 
-/// A reader of a payload at other nodes. Use it on a thread with a local task set.
+/// A reader of a block at other nodes. Use it on a thread with a local task set.
 pub struct RemoteReader {
-    payload: RemotePayload,
+    block: RemoteBlock,
     /// The offset and the bytes of the chunk that was read at the opening, until it is returned.
     first: Option<(u64, Bytes)>,
     /// The chunks after the last one that was returned, in order.
@@ -64,7 +64,7 @@ struct Chunk {
 impl Clone for RemoteReader {
     fn clone(&self) -> Self {
         Self {
-            payload: self.payload.clone(),
+            block: self.block.clone(),
             first: self.first.clone(),
             ahead: VecDeque::new(),
             ..*self
@@ -74,21 +74,21 @@ impl Clone for RemoteReader {
 
 impl RemoteReader {
     /// Reads the first chunk of a range. Fails if no holder sends it.
-    pub async fn open(payload: RemotePayload, range: &Range<u64>) -> io::Result<Self> {
+    pub async fn open(block: RemoteBlock, range: &Range<u64>) -> io::Result<Self> {
         let end = if range.end - range.start <= CHUNK {
             range.end
         } else {
             range.start + FIRST_CHUNK
         };
         let began = Instant::now();
-        let first = payload.read(range.start..end).await?;
+        let first = block.read(range.start..end).await?;
         let window = if began.elapsed() < SLOW {
             2 * CHUNK
         } else {
             MIN_WINDOW
         };
         Ok(Self {
-            payload,
+            block,
             first: Some((range.start, first)),
             ahead: VecDeque::new(),
             window,
@@ -98,10 +98,10 @@ impl RemoteReader {
 
     /// The same, but it begins at once, before its result is awaited.
     pub fn open_ahead(
-        payload: RemotePayload,
+        block: RemoteBlock,
         range: Range<u64>,
     ) -> impl Future<Output = io::Result<Self>> {
-        let task = spawn(async move { Self::open(payload, &range).await });
+        let task = spawn(async move { Self::open(block, &range).await });
         async { task.await? }
     }
 
@@ -147,12 +147,12 @@ impl RemoteReader {
             else {
                 return;
             };
-            let payload = self.payload.clone();
+            let block = self.block.clone();
             let (claim, claimed) = oneshot::channel();
             let task = spawn(async move {
                 let _permit = permit;
                 let began = Instant::now();
-                let fetched = (payload.read(start..end).await, began.elapsed());
+                let fetched = (block.read(start..end).await, began.elapsed());
                 timeout(MAX_UNCLAIMED, claimed)
                     .await
                     .is_ok()

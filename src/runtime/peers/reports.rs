@@ -125,7 +125,7 @@ pub(super) fn report_of(id: NodeId, body: &[u8]) -> Option<Report> {
         #[serde(flatten)]
         program: Program,
         protocol: Option<u32>,
-        payload_bytes: u64,
+        block_bytes: u64,
         root: Root,
         wanted: u64,
         history: Messages,
@@ -145,7 +145,7 @@ pub(super) fn report_of(id: NodeId, body: &[u8]) -> Option<Report> {
         name,
         program,
         protocol,
-        payload_bytes,
+        block_bytes,
         root,
         wanted,
         history,
@@ -158,7 +158,7 @@ pub(super) fn report_of(id: NodeId, body: &[u8]) -> Option<Report> {
         protocol,
         blobs: Some(program.blobs),
         records: Some(root.count),
-        payload_bytes: Some(payload_bytes),
+        block_bytes: Some(block_bytes),
         wanted: Some(wanted),
         messages: Some(history.messages),
         history: epoch.history,
@@ -196,7 +196,7 @@ mod tests {
 
     fn status(id: NodeId) -> serde_json::Value {
         serde_json::json!({
-            "id": id, "version": "1.2.3", "blobs": 7, "records": 9, "payload_bytes": 4096, "wanted": 2, "root": Root { sum: 5, count: 9 },
+            "id": id, "version": "1.2.3", "blobs": 7, "records": 9, "block_bytes": 4096, "wanted": 2, "root": Root { sum: 5, count: 9 },
             "history": { "messages": 3, "slot": 1 }, "epoch": { "history": Uuid::from_u128(1), "number": 1 }, "counters": { "x": 1 },
         })
     }
@@ -217,7 +217,7 @@ mod tests {
             (Some("1.2.3"), Some(7), Some(9))
         );
         assert_eq!(
-            (report.payload_bytes, report.wanted, report.messages),
+            (report.block_bytes, report.wanted, report.messages),
             (Some(4096), Some(2), Some(3))
         );
         assert_eq!(

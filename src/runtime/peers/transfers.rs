@@ -1,18 +1,18 @@
-//! Downloads payloads (blob contents) from other nodes into the store. A *holder* is a node that
-//! has the payload, and a *transfer* is a download from one holder. The protocol core decides what
+//! Downloads blocks (blob contents) from other nodes into the store. A *holder* is a node that
+//! has the block, and a *transfer* is a download from one holder. The protocol core decides what
 //! to fetch from which holder.
 //!
-//! A large payload arrives with its Merkle proof (Bao encoding), and every group of 16 KiB is
+//! A large block arrives with its Merkle proof (Bao encoding), and every group of 16 KiB is
 //! verified before it is written. If its holder fails, the next transfer continues from there.
-//! Small payloads are batched in one response, and each is verified as a whole. If the holder has
-//! only a shard, the payload is put together from several.
+//! Small blocks are batched in one response, and each is verified as a whole. If the holder has
+//! only a shard, the block is put together from several.
 //!
-//! If this node has no space for a payload, the payload is not requested. This does not count as a
+//! If this node has no space for a block, the block is not requested. This does not count as a
 //! failure of the holder, and is logged periodically rather than each time.
 //!
 //! A transfer is aborted if its holder stalls or falls below the minimum rate ([`Pace`]). A
 //! background repair pauses between its parts to stay within its rate limit ([`Throttle`]). The
-//! core lifts this limit when, for example, a client needs the payload.
+//! core lifts this limit when, for example, a client needs the block.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -33,9 +33,7 @@ use gossip_cdn_protocol::calls::{Target, TransferId};
 use gossip_cdn_protocol::io::{Fetch, FetchError, ShardFetch};
 use gossip_cdn_protocol::placement::transfer::{MAX_BATCH, MAX_BATCH_BYTES, SMALL};
 use gossip_cdn_protocol::store::Missing;
-use gossip_cdn_protocol::wire::{
-    Enclosure, Envelope, MAX_STRIPES, PayloadRequest, PayloadsRequest,
-};
+use gossip_cdn_protocol::wire::{BlockRequest, BlocksRequest, Enclosure, Envelope, MAX_STRIPES};
 use gossip_cdn_store::{Next, Part, PutError, ReceiveError, Store, Stripe};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -60,9 +58,9 @@ const GRACE: Duration = Duration::from_secs(30);
 const SAID: Duration = Duration::from_secs(600);
 /// Most pieces of a body that wait between the network and the disk.
 const PIECES: usize = 16;
-/// Bytes of the length that stands before each small payload, big-endian.
+/// Bytes of the length that stands before each small block, big-endian.
 const FRAME_HEAD: usize = 4;
-/// The length that stands for a payload that is not here.
+/// The length that stands for a block that is not here.
 const ABSENT: u32 = u32::MAX;
 
 /// How fast a transfer must be, on either side: it may take `GRACE`, and the time that its bytes
@@ -100,7 +98,7 @@ type TransferOrder = (Cargo, oneshot::Sender<Results>);
 /// What a transfer brings.
 #[derive(Debug)]
 enum Cargo {
-    Payloads(Fetch, watch::Receiver<Rate>),
+    Blocks(Fetch, watch::Receiver<Rate>),
     Shard(ShardFetch),
 }
 
@@ -140,7 +138,7 @@ impl Transfers {
         )
     }
 
-    /// Fetches payloads; resolves when each is durable here or has failed.
+    /// Fetches blocks; resolves when each is durable here or has failed.
     pub fn fetch(&mut self, fetch: Fetch) -> impl Future<Output = Results> + use<> {
         self.rates.retain(|_, rate| !rate.is_closed());
         let rate = self
@@ -148,7 +146,7 @@ impl Transfers {
             .entry(fetch.transfer)
             .or_insert(watch::Sender::new(fetch.rate))
             .subscribe();
-        self.order(refused(&fetch), Cargo::Payloads(fetch, rate))
+        self.order(refused(&fetch), Cargo::Blocks(fetch, rate))
     }
 
     /// The same for a shard.
@@ -179,7 +177,7 @@ impl Transfers {
 }
 
 impl TransferWorker {
-    /// Whether there is room for the payloads. If the disk's room is unknown, says yes; a write
+    /// Whether there is room for the blocks. If the disk's room is unknown, says yes; a write
     /// then shows whether it is full.
     fn has_room(&self, fetch: &Fetch) -> bool {
         self.store.room_to_fetch(&fetch.wants).unwrap_or(true)
@@ -198,14 +196,14 @@ impl TransferWorker {
         loop {
             tokio::select! {
                 order = self.orders.recv() => match order {
-                    Some((Cargo::Payloads(fetch, _), done)) if !self.has_room(&fetch) => {
+                    Some((Cargo::Blocks(fetch, _), done)) if !self.has_room(&fetch) => {
                         if said.is_none_or(|said: Instant| said.elapsed() > SAID) {
                             said = Some(Instant::now());
                             tracing::warn!("not enough disk space to fetch data from peers; free space, or check --space and --reserve");
                         }
                         drop(done.send(unless_offloading(&self.store, &fetch, refused(&fetch))));
                     }
-                    Some((Cargo::Payloads(fetch, rate), done)) => {
+                    Some((Cargo::Blocks(fetch, rate), done)) => {
                         let route = Route { clients: Rc::clone(&clients), head: head(&self.store, &self.cluster), holder: fetch.from.clone() };
                         running.push(Box::pin(carry(route, self.store.clone(), bucket.throttle(rate), fetch, done)));
                     }
@@ -263,7 +261,7 @@ async fn carry(
     mut done: oneshot::Sender<Results>,
 ) {
     let results = async {
-        // Other transfers may have taken the room. The payloads that are left out count as failed.
+        // Other transfers may have taken the room. The blocks that are left out count as failed.
         let mut wants = Vec::new();
         let mut bookings = Vec::new();
         for missing in &fetch.wants {
@@ -390,7 +388,7 @@ async fn fetch_large(
 ) -> Result<(), FetchError> {
     let begun = shards.store.clone();
     let Missing { hash, size, .. } = missing.clone();
-    // This blocks while it reads what an earlier run left of the payload.
+    // This blocks while it reads what an earlier run left of the block.
     let incoming = spawn_blocking(move || (!begun.adopt(hash)).then(|| begun.incoming(hash, size)));
     let Some(incoming) = incoming.await.map_err(|_| FetchError::Local)? else {
         return Ok(());
@@ -412,7 +410,7 @@ async fn fetch_large(
                 };
                 return incoming.finish().await.map_err(failed);
             }
-            // The payload came another way, or is no longer needed. The holder is not at fault.
+            // The block came another way, or is no longer needed. The holder is not at fault.
             Next::Over => return incoming.finish().await.map_err(|_| FetchError::Busy),
         };
         let fetching = async {
@@ -440,13 +438,13 @@ async fn fetch_part(
     if shards.is_located() {
         return join_part(shards, missing, part).await;
     }
-    let request = PayloadRequest {
+    let request = BlockRequest {
         hash: missing.hash,
         offset: part.range().start,
         end: part.range().end,
     };
     let mut pace = Pace::start();
-    let mut response = post(route, "/gossip/payload", request).await?;
+    let mut response = post(route, "/gossip/block", request).await?;
     if response.status() == ONLY_SHARDS {
         return join_part(shards, missing, part).await;
     }
@@ -501,7 +499,7 @@ fn failure_of(missing: &Missing, error: ReceiveError, cut: FetchError) -> FetchE
 }
 
 fn local(missing: &Missing, fault: &dyn std::fmt::Display) -> FetchError {
-    tracing::error!(hash = %missing.hash, "cannot store a payload from another node: {fault}");
+    tracing::error!(hash = %missing.hash, "cannot store a block from another node: {fault}");
     FetchError::Local
 }
 
@@ -528,11 +526,11 @@ impl io::Read for Pieces {
 async fn fetch_small(route: &Route, store: &Store, wants: &[Missing]) -> Results {
     let hashes: Vec<ContentHash> = wants.iter().map(|missing| missing.hash).collect();
     let all = |fault| hashes.iter().map(|hash| (*hash, Err(fault))).collect();
-    let request = PayloadsRequest {
+    let request = BlocksRequest {
         hashes: hashes.clone(),
     };
     let pace = Pace::start();
-    let mut response = match post(route, "/gossip/payloads", request).await {
+    let mut response = match post(route, "/gossip/blocks", request).await {
         Ok(response) => response,
         Err(fault) => return all(fault),
     };
@@ -557,7 +555,7 @@ async fn store_small(
             Some(Some(bytes)) => store.put_verified(*hash, bytes).await.map_err(|fault| match fault {
                 PutError::WrongBytes => FetchError::WrongBytes,
                 fault @ (PutError::TooLarge | PutError::Incomplete | PutError::Local(_) | PutError::Store(_)) => {
-                    tracing::error!(%hash, "cannot store a payload from another node: {fault}");
+                    tracing::error!(%hash, "cannot store a block from another node: {fault}");
                     FetchError::Local
                 }
             }),
@@ -568,8 +566,8 @@ async fn store_small(
     join_all(puts.collect::<Vec<_>>()).await
 }
 
-/// Reads the answer to a [`PayloadsRequest`] to its end or its limit. Also returns the fault for
-/// the payloads that are not in it.
+/// Reads the answer to a [`BlocksRequest`] to its end or its limit. Also returns the fault for
+/// the blocks that are not in it.
 async fn read_batch<S>(response: &mut S, mut pace: Pace) -> (Bytes, FetchError)
 where
     S: Stream<Item = Result<Bytes, PayloadError>> + Unpin,
@@ -589,7 +587,7 @@ where
     (body.freeze(), cut)
 }
 
-/// Splits the framed answer to a [`PayloadsRequest`]: for each payload its bytes, or `None` if the
+/// Splits the framed answer to a [`BlocksRequest`]: for each block its bytes, or `None` if the
 /// holder lacks it. A frame that was cut short is left out.
 fn frames(mut body: Bytes) -> Vec<Option<Bytes>> {
     let mut frames = Vec::new();
@@ -605,7 +603,7 @@ fn frames(mut body: Bytes) -> Vec<Option<Bytes>> {
     frames
 }
 
-/// The head of a payload's frame; `None` is for a payload that is not here. A payload too long for
+/// The head of a block's frame; `None` is for a block that is not here. A block too long for
 /// a frame counts as not here.
 pub fn frame_head(bytes: Option<&Bytes>) -> [u8; FRAME_HEAD] {
     bytes
@@ -664,7 +662,7 @@ mod tests {
             head: head.clone(),
             holder: Target::new(None, address),
         };
-        let ask = async |address: String| post(&route(address), "/gossip/payload", ()).await.err();
+        let ask = async |address: String| post(&route(address), "/gossip/block", ()).await.err();
         for (status, fault) in [
             (404, FetchError::Absent),
             (429, FetchError::Busy),

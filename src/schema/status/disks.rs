@@ -21,7 +21,7 @@ pub struct DiskResponse {
     pub state: DiskState,
     /// Why it is not in use, or why its files cannot be moved.
     pub reason: Option<String>,
-    /// The number of payloads on it.
+    /// The number of blocks on it.
     pub files: u64,
     /// Their bytes.
     pub used: u64,

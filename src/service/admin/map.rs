@@ -59,7 +59,7 @@ fn own_report(service: &Service, status: &Status, unready: Option<Unreadiness>) 
         protocol: Some(wire::VERSION),
         blobs: Some(service.store.usage().live_blobs),
         records: Some(status.root.count),
-        payload_bytes: Some(status.payload_bytes),
+        block_bytes: Some(status.block_bytes),
         wanted: Some(status.wanted as u64),
         messages: Some(status.log.delivered),
         history: status.log.founding.map(|founding| founding.id),

@@ -34,7 +34,7 @@ pub struct StoreSnapshot {
     pub disk: Option<FileSystem>,
     /// The damage that it has found and repaired.
     pub damage: DamageCounts,
-    /// The payload bytes that came from other nodes.
+    /// The block bytes that came from other nodes.
     pub traffic: TrafficCounts,
     /// How often it has committed.
     pub commits: u64,

@@ -83,8 +83,8 @@ impl Service {
             tombstones: usage.tombstones,
             dropped: usage.dropped,
             conflicts: usage.conflicts,
-            payloads: usage.payloads,
-            payload_bytes: status.payload_bytes,
+            blocks: usage.blocks,
+            block_bytes: status.block_bytes,
             root: status.root.to_string(),
             wanted: status.wanted,
             live_members: status.live_members,
@@ -144,7 +144,7 @@ pub fn misbehaviour(strangers: &Strangers, status: &Status) -> Vec<Misbehaved> {
     nodes.chain(strangers).collect()
 }
 
-/// The counters of payloads from other nodes: name in JSON and metrics, meaning, value.
+/// The counters of blocks from other nodes: name in JSON and metrics, meaning, value.
 pub fn transfer_counters(traffic: &TrafficCounts) -> [(&'static str, &'static str, u64); 7] {
     let TrafficCounts {
         received,
@@ -157,32 +157,32 @@ pub fn transfer_counters(traffic: &TrafficCounts) -> [(&'static str, &'static st
     } = *traffic;
     [
         (
-            "payload_bytes_received",
-            "Bytes received in payload transfers from other nodes, including framing and proofs",
+            "block_bytes_received",
+            "Bytes received in block transfers from other nodes, including framing and proofs",
             received,
         ),
         (
-            "payload_bytes_kept",
-            "Payload bytes received from other nodes, verified and stored",
+            "block_bytes_kept",
+            "Block bytes received from other nodes, verified and stored",
             kept,
         ),
         (
-            "payload_bytes_redundant",
-            "Payload bytes received that were already stored",
+            "block_bytes_redundant",
+            "Block bytes received that were already stored",
             redundant,
         ),
         (
-            "payload_bytes_wrong",
+            "block_bytes_wrong",
             "Bytes from other nodes that did not match their hash",
             wrong,
         ),
         (
-            "payload_parts",
-            "Parts fetched in multi-part transfers of large payloads",
+            "block_parts",
+            "Parts fetched in multi-part transfers of large blocks",
             parts,
         ),
         (
-            "payload_bytes_resumed",
+            "block_bytes_resumed",
             "Bytes of partial transfers that were reused after a restart",
             resumed,
         ),
@@ -195,20 +195,20 @@ pub fn transfer_counters(traffic: &TrafficCounts) -> [(&'static str, &'static st
 }
 
 fn fork(&Fork { node, slot, ballot }: &Fork) -> ForkResponse {
-    let (ballot, coordinator) = ballot
+    let (ballot, leader) = ballot
         .map(|ballot| (ballot.round, ballot.node.to_string()))
         .unzip();
     ForkResponse {
         node: node.to_string(),
         slot,
         ballot,
-        coordinator,
+        leader,
     }
 }
 
 fn transaction(status: &LogStatus) -> TransactionResponse {
     let Transaction {
-        coordinator,
+        leader,
         participant,
         asker,
         sender,
@@ -218,7 +218,7 @@ fn transaction(status: &LogStatus) -> TransactionResponse {
     TransactionResponse {
         state: format!("{:?}", status.transaction.state()),
         since: rfc3339(status.since),
-        coordinator: format!("{coordinator:?}"),
+        leader: format!("{leader:?}"),
         participant: format!("{participant:?}"),
         asker: format!("{asker:?}"),
         sender: format!("{sender:?}"),
@@ -244,7 +244,7 @@ fn epoch(status: &LogStatus, me: NodeId) -> EpochResponse {
             .iter()
             .map(ToString::to_string)
             .collect(),
-        coordinator: status.coordinator.map(|node| node.to_string()),
+        leader: status.leader.map(|node| node.to_string()),
         role: match status.founding {
             None => "none",
             Some(_) if status.epoch.voters.contains(&me) => "voter",
@@ -345,7 +345,7 @@ fn damage(store: &Store) -> Damage {
     Damage {
         missing: usage.damaged,
         suspect: usage.suspects,
-        found: counts.payloads,
+        found: counts.blocks,
         replaced: counts.replaced,
         records: counts.records,
         indexes: counts.indexes,

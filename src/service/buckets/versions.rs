@@ -1,7 +1,7 @@
 //! Finds, lists and edits the versions of objects, and puts a folder back to an earlier time
 //! (proposal 0048).
 //!
-//! The coordinator makes the versions and enforces the locks. This module checks the rights, and
+//! The leader makes the versions and enforces the locks. This module checks the rights, and
 //! gets the time that a majority agrees on.
 
 use futures_util::future::LocalBoxFuture;

@@ -4,7 +4,7 @@
 //! which of the blocks they keep. A file is as safe as its least safe block.
 //!
 //! 1. A file is lost only if every member that is not forgotten has denied having it, twice. A
-//!    payload that moves between two nodes can escape one count. A suspect piece, such as one on an
+//!    block that moves between two nodes can escape one count. A suspect piece, such as one on an
 //!    offline disk, is no denial.
 //! 2. A file that is overwritten or deleted during the check is not reported, because its old bytes
 //!    may be gone.
@@ -34,7 +34,7 @@ const COPYING: Duration = Duration::from_secs(60);
 /// gossip.
 const NEWS: Duration = Duration::from_millis(100);
 /// How many pages are checked at once, so that a count does not take a round trip for each. The
-/// other members look up all their payloads before they answer anything else, which limits this
+/// other members look up all their blocks before they answer anything else, which limits this
 /// number.
 const PAGES_AT_ONCE: usize = 8;
 /// Every code that `doctor` may suggest applies to a block of so many bytes.
@@ -64,7 +64,7 @@ pub struct CheckedFile {
     pub blob: BlobId,
     /// Its winning version.
     pub version: VersionId,
-    /// The payload of that version.
+    /// The block of that version.
     pub payload: Payload,
     /// See [`FileCopies::copies`].
     pub copies: usize,

@@ -4,11 +4,11 @@
 //!    ([`Service::is_in_charge`]). The others look again later, so one of them takes over.
 //! 2. The time comes from a majority of the voters ([`Service::agreed_time`]). Without it, nothing
 //!    expires.
-//! 3. Every delete is conditional on the version that was examined, and the coordinator enforces
+//! 3. Every delete is conditional on the version that was examined, and the leader enforces
 //!    locks.
 //! 4. If the date of a version is unconfirmed, its periods count from when this node first examined
 //!    it ([`Sighting`]).
-//! 5. The schedule also names records with a losing version. The job asks the coordinator to
+//! 5. The schedule also names records with a losing version. The job asks the leader to
 //!    archive it.
 
 use std::collections::BTreeSet;
@@ -222,7 +222,7 @@ impl Sweep<'_> {
                 Err(error) => return Err(error),
             }
         }
-        // The coordinator may not have had the loser yet.
+        // The leader may not have had the loser yet.
         Ok(Some(self.later()))
     }
 

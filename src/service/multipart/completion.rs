@@ -1,6 +1,6 @@
 //! Completes a multipart upload: one write takes over the blocks of its parts. No byte moves.
 //!
-//! 1. The coordinator makes the object only while the upload's record and all its parts are live,
+//! 1. The leader makes the object only while the upload's record and all its parts are live,
 //!    and deletes that record in the same slot. For a plain upload, the lock of its node keeps the
 //!    parts from changing, and a second write deletes the record.
 //! 2. A completion continues if the client disconnects.

@@ -1,9 +1,9 @@
-//! Finds the payloads that no other live node keeps, and has them copied before this node stops.
+//! Finds the blocks that no other live node keeps, and has them copied before this node stops.
 //!
 //! 1. The latest uploads are checked first, because they are the likeliest to have one copy. A scan
-//!    of all payloads follows, which a large store does not finish.
-//! 2. A payload is copied like an upload into an eventual bucket: a peer is asked for an ack, and
-//!    keeps the payload even if it is no keeper. The node does not wait if no peer would keep it,
+//!    of all blocks follows, which a large store does not finish.
+//! 2. A block is copied like an upload into an eventual bucket: a peer is asked for an ack, and
+//!    keeps the block even if it is no replica. The node does not wait if no peer would keep it,
 //!    or none answers.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,19 +22,19 @@ use tokio::time::Instant;
 use crate::Error;
 use crate::blobs::RecentUploads;
 
-/// How long the scan of all payloads may take. This also bounds how many payloads it finds.
+/// How long the scan of all blocks may take. This also bounds how many blocks it finds.
 const SCAN_TIME: Duration = Duration::from_secs(2);
-/// Most payloads that are being copied at once.
+/// Most blocks that are being copied at once.
 const COPIED_AT_ONCE: usize = 64;
 
-/// The search for payloads that only this node keeps, and its result so far.
+/// The search for blocks that only this node keeps, and its result so far.
 pub(super) struct SoleCopies {
     store: Store,
     driver: Handle,
     recent: RecentUploads,
-    /// The payloads that were found and are not copied yet, each with a version that names it.
+    /// The blocks that were found and are not copied yet, each with a version that names it.
     left: BTreeMap<ContentHash, (Missing, VersionId)>,
-    /// Whether every payload has been checked.
+    /// Whether every block has been checked.
     is_complete: bool,
 }
 
@@ -49,7 +49,7 @@ impl SoleCopies {
         }
     }
 
-    /// Finds the payloads, and waits for their copies. If it is cancelled, [`Self::report`] still
+    /// Finds the blocks, and waits for their copies. If it is cancelled, [`Self::report`] still
     /// knows what is left.
     pub(super) async fn replicate(&mut self) -> Result<(), Error> {
         if !self.driver.look(|node, _| node.has_other_members()).await? {
@@ -112,11 +112,11 @@ impl SoleCopies {
         let mut kept = Vec::new();
         for hash in hashes {
             if self.store.copy(*hash)?.is_some_and(|copy| copy.is_kept) {
-                kept.extend(describe_payload(&self.store, *hash)?);
+                kept.extend(describe_block(&self.store, *hash)?);
             }
         }
-        let payloads: Vec<Missing> = kept.iter().map(|(payload, _)| payload.clone()).collect();
-        let counts = self.driver.count(&payloads, Counting::All).await?.payloads;
+        let blocks: Vec<Missing> = kept.iter().map(|(block, _)| block.clone()).collect();
+        let counts = self.driver.count(&blocks, Counting::All).await?.blocks;
         self.left.extend(
             kept.into_iter()
                 .zip(counts)
@@ -136,12 +136,12 @@ impl SoleCopies {
                  ends the wait"
             );
         }
-        let asked = stream::iter(left.clone()).map(|(hash, (payload, version))| async move {
+        let asked = stream::iter(left.clone()).map(|(hash, (block, version))| async move {
             (
                 hash,
                 driver
                     .replicate(Ack {
-                        id: payload.key.blob,
+                        id: block.key.blob,
                         version,
                         block: Some(hash),
                     })
@@ -157,8 +157,8 @@ impl SoleCopies {
     }
 }
 
-/// A payload and a live version that names it; `None` if there is no such version.
-pub(crate) fn describe_payload(
+/// A block and a live version that names it; `None` if there is no such version.
+pub(crate) fn describe_block(
     store: &Store,
     hash: ContentHash,
 ) -> Result<Option<(Missing, VersionId)>, StoreError> {

@@ -110,7 +110,7 @@ impl KeptFiles {
             bytes = bytes.saturating_add(payload.size);
             for block in payload.blocks() {
                 kept._pins.push(store.pin_as_cache(block.hash));
-                if store.payload(block.hash)?.is_none() {
+                if store.block(block.hash)?.is_none() {
                     kept.missing.push(Missing::new(block, store.key(blob)));
                 }
             }
@@ -185,7 +185,7 @@ impl Service {
         payload.is_some_and(|(_, payload)| {
             payload.blocks().all(|block| {
                 self.store
-                    .payload(block.hash)
+                    .block(block.hash)
                     .is_ok_and(|here| here.is_some())
             })
         })

@@ -1,6 +1,6 @@
 //! Prepares the data folder of a restored node, while no node runs in it.
 //!
-//! 1. Every payload from a backup is checked against its hash. One that is absent or corrupt
+//! 1. Every block from a backup is checked against its hash. One that is absent or corrupt
 //!    becomes missing, so the node fetches it from another node if it can.
 //! 2. A restored folder has a new key. Its votes and its sequence numbers belong to the old one, so
 //!    it does not matter that they are out of date.
@@ -20,27 +20,27 @@ use redb::{Durability, Error, ReadableDatabase as _};
 use tokio::sync::mpsc;
 
 use super::{missing, predecessor, present};
+use crate::blocks::damage::{Evidence, Noted};
+use crate::blocks::presence;
+use crate::blocks::tree::{TREELESS_MAX, TreeFile};
 use crate::database::Database;
 use crate::disks::disk::Disk;
 use crate::disks::file::TempFile;
 use crate::folder::faults::Faults;
 use crate::folder::{self, Folder, at};
-use crate::payloads::damage::{Evidence, Noted};
-use crate::payloads::presence;
-use crate::payloads::tree::{TREELESS_MAX, TreeFile};
 use crate::view::{Memtables, View};
 use crate::writer::committer::Committer;
-use crate::writer::queue::{PayloadRow, Request};
+use crate::writer::queue::{BlockRow, Request};
 use crate::{DiskSetting, INLINE_MAX, OpenError, Options, Store, opening, tables, unless_damaged};
 
 /// Memory for the database's pages, in bytes.
 const CACHE: usize = 64 << 20;
-/// Most payloads in one commit. With the largest small payloads, they fit into half of the journal.
-const PAYLOADS_AT_ONCE: usize = 64;
+/// Most blocks in one commit. With the largest small blocks, they fit into half of the journal.
+const BLOCKS_AT_ONCE: usize = 64;
 /// Most rows of a dump that are inserted at once.
 const ROWS_AT_ONCE: usize = 256;
 
-/// Opens a payload of a backup; `None` if the backup does not have it.
+/// Opens a block of a backup; `None` if the backup does not have it.
 type Source<'a> = &'a dyn Fn(ContentHash) -> io::Result<Option<File>>;
 
 /// A data folder that is being restored. It is locked until this value is dropped.
@@ -53,11 +53,11 @@ pub struct Restoration {
     predecessor: Option<Member>,
 }
 
-/// What became of the payloads of a backup.
+/// What became of the blocks of a backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Imported {
     /// Those that are in the data folder now.
-    pub payloads: u64,
+    pub blocks: u64,
     /// Those whose copy in the backup is corrupt, or is absent although the node had them.
     pub damaged: u64,
 }
@@ -74,9 +74,9 @@ impl Restoration {
         Ok(restoration)
     }
 
-    /// Begins with a dump, whose hash the caller has checked, and copies its payloads. With
+    /// Begins with a dump, whose hash the caller has checked, and copies its blocks. With
     /// `is_local`, it leaves out those that the old node did not have. Any database in the folder
-    /// is replaced. The large payloads go to `disks`, if there are any.
+    /// is replaced. The large blocks go to `disks`, if there are any.
     pub fn of_dump(
         (dir, disks): (&Path, &[DiskSetting]),
         cluster: &str,
@@ -114,16 +114,16 @@ impl Restoration {
         drop(folder);
         // The opening notices the files that are absent.
         let mut restoration = Self::open(dir, cluster, fresh_key)?;
-        for payloads in for_database.chunks(PAYLOADS_AT_ONCE) {
-            in_database(dir, || restoration.commit(payloads, source, &mut imported))?;
+        for blocks in for_database.chunks(BLOCKS_AT_ONCE) {
+            in_database(dir, || restoration.commit(blocks, source, &mut imported))?;
         }
         restoration.attach(disks).map_err(|error| OpenError::Io {
             path: dir.to_owned(),
             source: io::Error::other(error),
         })?;
-        for payloads in for_disks.chunks(PAYLOADS_AT_ONCE) {
+        for blocks in for_disks.chunks(BLOCKS_AT_ONCE) {
             in_database(dir, || {
-                restoration.commit_on_disks(payloads, source, &mut imported)
+                restoration.commit_on_disks(blocks, source, &mut imported)
             })?;
         }
         Ok((restoration, imported))
@@ -144,16 +144,16 @@ impl Restoration {
         })
     }
 
-    /// Stores small payloads, and the rows of large ones whose files are in place.
+    /// Stores small blocks, and the rows of large ones whose files are in place.
     fn commit(
         &mut self,
-        payloads: &[(ContentHash, u64, bool)],
+        blocks: &[(ContentHash, u64, bool)],
         source: Source<'_>,
         imported: &mut Imported,
     ) -> Result<(), Error> {
         let mut batch = Vec::new();
         let mut lost = Noted::new();
-        for &(hash, size, was_here) in payloads {
+        for &(hash, size, was_here) in blocks {
             let inline = if size <= INLINE_MAX as u64 {
                 source(hash)?.map(read_small).transpose()?
             } else {
@@ -162,11 +162,11 @@ impl Restoration {
             let is_intact = inline.as_ref().map(|bytes| ContentHash::of(bytes) == hash);
             if size > INLINE_MAX as u64 || imported.count(is_intact, was_here) {
                 let size = inline.as_ref().map_or(size, |bytes| bytes.len() as u64);
-                let row = PayloadRow {
+                let row = BlockRow {
                     inline,
-                    ..PayloadRow::of_file(&self.store.shared, hash, size, Default::default())
+                    ..BlockRow::of_file(&self.store.shared, hash, size, Default::default())
                 };
-                batch.push(Request::Payload(row, None));
+                batch.push(Request::Block(row, None));
             } else {
                 lost.insert(hash, Evidence::Inline);
             }
@@ -187,16 +187,16 @@ impl Restoration {
         unusable.map_or(Ok(()), Err)
     }
 
-    /// Stores large payloads on the further disks. One that a disk has already is not copied.
+    /// Stores large blocks on the further disks. One that a disk has already is not copied.
     fn commit_on_disks(
         &mut self,
-        payloads: &[(ContentHash, u64, bool)],
+        blocks: &[(ContentHash, u64, bool)],
         source: Source<'_>,
         imported: &mut Imported,
     ) -> Result<(), Error> {
         let shared = &self.store.shared;
         let mut batch = Vec::new();
-        for &(hash, size, was_here) in payloads {
+        for &(hash, size, was_here) in blocks {
             let copy = |file: File| {
                 shared.on_any_disk(size, &mut Vec::new(), |disk| {
                     let Some((data, tree)) = copy_file(disk, hash, size, &file)? else {
@@ -217,7 +217,7 @@ impl Restoration {
                 source(hash)?.map(copy).transpose()?
             };
             imported.count(row.as_ref().map(Option::is_some), was_here);
-            batch.extend(row.flatten().map(|row| Request::Payload(row, None)));
+            batch.extend(row.flatten().map(|row| Request::Block(row, None)));
         }
         self.write(batch, &Noted::new())
     }
@@ -272,10 +272,10 @@ impl Restoration {
 }
 
 impl Imported {
-    /// Counts a payload; `is_intact` is `None` if the backup does not have it. Returns whether it
+    /// Counts a block; `is_intact` is `None` if the backup does not have it. Returns whether it
     /// can be used.
     fn count(&mut self, is_intact: Option<bool>, was_here: bool) -> bool {
-        self.payloads += u64::from(is_intact == Some(true));
+        self.blocks += u64::from(is_intact == Some(true));
         self.damaged += u64::from(is_intact.map_or(was_here, |is_intact| !is_intact));
         is_intact == Some(true)
     }
@@ -296,7 +296,7 @@ fn in_database<T>(dir: &Path, act: impl FnOnce() -> Result<T, Error>) -> Result<
     })
 }
 
-/// Creates a database without a name from a dump. Returns its payloads, each with its size and
+/// Creates a database without a name from a dump. Returns its blocks, each with its size and
 /// whether the old node had it.
 fn load(
     folder: &Folder,
@@ -348,8 +348,8 @@ fn read_small(file: File) -> io::Result<Bytes> {
     Ok(bytes.into())
 }
 
-/// Copies a large payload into a temporary file, with its tree if it needs one. `None` if the file
-/// is not that payload.
+/// Copies a large block into a temporary file, with its tree if it needs one. `None` if the file
+/// is not that block.
 fn copy_file(
     disk: &Arc<Disk>,
     hash: ContentHash,

@@ -1,9 +1,9 @@
 //! Takes a consistent snapshot of a running store, without holding up its readers or its writer.
 //!
-//! 1. The dump and the small payloads come from one view, which shows every commit that was
+//! 1. The dump and the small blocks come from one view, which shows every commit that was
 //!    acknowledged before.
-//! 2. A payload file of that view stays until its [`Needed`] is dropped, even if its blob is
-//!    overwritten or deleted. So does a missing payload that arrives later.
+//! 2. A block file of that view stays until its [`Needed`] is dropped, even if its blob is
+//!    overwritten or deleted. So does a missing block that arrives later.
 
 use std::io::{self, Write};
 
@@ -16,7 +16,7 @@ use super::{missing, predecessor, present};
 use crate::view::View;
 use crate::{INLINE_MAX, Identity, Pin, Store, Usage, reading, tables};
 
-/// The tables that a dump leaves out: the small payloads, the locations of files, the suspects, and
+/// The tables that a dump leaves out: the small blocks, the locations of files, the suspects, and
 /// the state of the remote tier.
 const OMITTED_TABLES: [u8; 9] = [
     tables::SUSPECTS.number,
@@ -45,7 +45,7 @@ pub struct Snapshot {
     usage: Usage,
 }
 
-/// A payload that belongs to a snapshot.
+/// A block that belongs to a snapshot.
 #[derive(Debug)]
 pub struct Needed {
     /// Its hash.
@@ -58,9 +58,9 @@ pub struct Needed {
 }
 
 impl Store {
-    /// Takes a snapshot, and lists its payloads: all that are here, and the missing ones of
+    /// Takes a snapshot, and lists its blocks: all that are here, and the missing ones of
     /// `owner`'s blobs and of common blobs. Those for which `is_saved` returns true are listed too,
-    /// but not protected from collection. Blocks.
+    /// but not protected from garbage collection. Blocks.
     pub fn snapshot(
         &self,
         owner: OwnerId,
@@ -68,26 +68,26 @@ impl Store {
     ) -> Result<(Snapshot, Vec<Needed>), StoreError> {
         // Otherwise a file could be collected after the view has begun, and before the file is
         // pinned.
-        let _pause = self.shared.pause_collection();
+        let _pause = self.shared.pause_gc();
         reading(|| {
             let view = self.shared.view()?;
-            let mut payloads = Vec::new();
+            let mut blocks = Vec::new();
             let mut add = |hash, size, is_here| {
                 let is_in_view = is_here && size <= INLINE_MAX as u64;
                 let _pin = (!is_in_view && !is_saved(hash)).then(|| Pin::new(&self.shared, hash));
-                payloads.push(Needed {
+                blocks.push(Needed {
                     hash,
                     size,
                     is_here,
                     _pin,
                 });
             };
-            for payload in present(&view)? {
-                let (hash, size) = payload?;
+            for block in present(&view)? {
+                let (hash, size) = block?;
                 add(hash, size, true);
             }
-            for payload in missing(&view)? {
-                let (hash, size) = payload?;
+            for block in missing(&view)? {
+                let (hash, size) = block?;
                 if is_claimed_by(&view, hash, owner)? {
                     add(hash, size, false);
                 }
@@ -99,7 +99,7 @@ impl Store {
                     identity: self.identity(),
                     usage,
                 },
-                payloads,
+                blocks,
             ))
         })
     }
@@ -133,8 +133,8 @@ impl Snapshot {
         self.usage.live_blobs
     }
 
-    /// The bytes of a small payload; `None` if it was not here, is a file, or is corrupt.
-    pub fn small_payload(&self, hash: ContentHash) -> Result<Option<Bytes>, StoreError> {
+    /// The bytes of a small block; `None` if it was not here, is a file, or is corrupt.
+    pub fn small_block(&self, hash: ContentHash) -> Result<Option<Bytes>, StoreError> {
         Ok(reading(|| tables::inline::get(&self.view, hash))?
             .filter(|bytes| ContentHash::of(bytes) == hash))
     }

@@ -11,11 +11,11 @@ use crate::fixture::{CLUSTER, Fixture, blob, bytes, content, noise, write};
 
 fn restored(
     dump: &[u8],
-    payloads: &[(ContentHash, &[u8])],
+    blocks: &[(ContentHash, &[u8])],
     is_local: bool,
 ) -> (Store, Imported, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
-    payloads.iter().for_each(|(hash, bytes)| {
+    blocks.iter().for_each(|(hash, bytes)| {
         std::fs::write(dir.path().join(hash.to_string()), bytes).unwrap()
     });
     let source = |hash: ContentHash| Ok(File::open(dir.path().join(hash.to_string())).ok());
@@ -37,16 +37,16 @@ fn dump_of(snapshot: &Snapshot) -> Vec<u8> {
     dump
 }
 
-/// Writes one blob for each payload, and uploads the first `uploaded` of them.
-async fn fill(fixture: &Fixture, payloads: &[Vec<u8>], uploaded: usize) -> Vec<Record> {
+/// Writes one blob for each block, and uploads the first `uploaded` of them.
+async fn fill(fixture: &Fixture, blocks: &[Vec<u8>], uploaded: usize) -> Vec<Record> {
     let mut records = Vec::new();
-    for (number, payload) in payloads.iter().enumerate() {
+    for (number, block) in blocks.iter().enumerate() {
         let _stored = if number < uploaded {
-            Some(fixture.upload(payload).await)
+            Some(fixture.upload(block).await)
         } else {
             None
         };
-        records.push(write(&Record::default(), 1, 5, content(payload, None)));
+        records.push(write(&Record::default(), 1, 5, content(block, None)));
         fixture
             .persist(&[(blob(number as u128), &records[number])])
             .await;
@@ -57,9 +57,9 @@ async fn fill(fixture: &Fixture, payloads: &[Vec<u8>], uploaded: usize) -> Vec<R
 #[tokio::test]
 async fn a_snapshot_keeps_what_is_deleted_after_it_and_no_longer_than_needed() {
     let fixture = Fixture::new();
-    let payloads = [noise(100, 1), noise(1_500_000, 2)];
-    let records = fill(&fixture, &payloads, 2).await;
-    let [small, large] = payloads.each_ref().map(|payload| ContentHash::of(payload));
+    let blocks = [noise(100, 1), noise(1_500_000, 2)];
+    let records = fill(&fixture, &blocks, 2).await;
+    let [small, large] = blocks.each_ref().map(|block| ContentHash::of(block));
     let (snapshot, needed) = fixture.store.snapshot(OwnerId::FOUNDER, |_| false).unwrap();
     for (number, record) in records.iter().enumerate() {
         fixture
@@ -71,7 +71,7 @@ async fn a_snapshot_keeps_what_is_deleted_after_it_and_no_longer_than_needed() {
     }
     fixture.drain().await;
     let saved = [
-        (small, &snapshot.small_payload(small).unwrap().unwrap()[..]),
+        (small, &snapshot.small_block(small).unwrap().unwrap()[..]),
         (large, &fixture.bytes(large).unwrap()[..]),
     ];
     let dump = dump_of(&snapshot);
@@ -79,7 +79,7 @@ async fn a_snapshot_keeps_what_is_deleted_after_it_and_no_longer_than_needed() {
     assert_eq!(
         imported,
         Imported {
-            payloads: 2,
+            blocks: 2,
             damaged: 0
         }
     );
@@ -87,7 +87,7 @@ async fn a_snapshot_keeps_what_is_deleted_after_it_and_no_longer_than_needed() {
         [0, 1].map(|number| store.blob(blob(number)).unwrap().unwrap()),
         *records
     );
-    assert!([small, large].map(|hash| bytes(&store, hash).unwrap()) == payloads);
+    assert!([small, large].map(|hash| bytes(&store, hash).unwrap()) == blocks);
     assert_eq!(store.damage().indexes, 0);
     assert!(
         !dump
@@ -97,35 +97,35 @@ async fn a_snapshot_keeps_what_is_deleted_after_it_and_no_longer_than_needed() {
     );
     drop(needed);
     fixture.drain().await;
-    assert!(fixture.files("payloads").is_empty());
+    assert!(fixture.files("blocks").is_empty());
 }
 
 #[tokio::test]
-async fn a_payload_that_is_released_during_a_pause_is_collected_after_it() {
+async fn a_block_that_is_released_during_a_pause_is_collected_after_it() {
     let fixture = Fixture::new();
-    let payloads = [noise(100_000, 1)];
-    let records = fill(&fixture, &payloads, 1).await;
-    let pause = fixture.store.shared.pause_collection();
+    let blocks = [noise(100_000, 1)];
+    let records = fill(&fixture, &blocks, 1).await;
+    let pause = fixture.store.shared.pause_gc();
     fixture
         .persist(&[(blob(0), &write(&records[0], 1, 6, Content::Tombstone))])
         .await;
     fixture.drain().await;
-    assert_eq!(fixture.files("payloads").len(), 1);
+    assert_eq!(fixture.files("blocks").len(), 1);
     drop(pause);
     fixture.drain().await;
-    assert!(fixture.files("payloads").is_empty());
+    assert!(fixture.files("blocks").is_empty());
 }
 
 #[tokio::test]
-async fn damaged_payloads_become_missing_and_those_of_other_nodes_are_taken_on_request() {
+async fn damaged_blocks_become_missing_and_those_of_other_nodes_are_taken_on_request() {
     let fixture = Fixture::new();
-    let payloads = [
+    let blocks = [
         noise(100, 1),
         noise(100_000, 2),
         noise(200, 3),
         noise(200_000, 4),
     ];
-    fill(&fixture, &payloads, 2).await;
+    fill(&fixture, &blocks, 2).await;
     let dump = dump_of(
         &fixture
             .store
@@ -133,20 +133,20 @@ async fn damaged_payloads_become_missing_and_those_of_other_nodes_are_taken_on_r
             .unwrap()
             .0,
     );
-    let hashes = payloads.each_ref().map(|payload| ContentHash::of(payload));
+    let hashes = blocks.each_ref().map(|block| ContentHash::of(block));
     let saved: [(_, &[u8]); 4] = [
         (hashes[0], &[0; 100]),
         (hashes[1], &vec![0; 100_000]),
-        (hashes[2], &payloads[2]),
-        (hashes[3], &payloads[3]),
+        (hashes[2], &blocks[2]),
+        (hashes[3], &blocks[3]),
     ];
     for (is_local, taken) in [(true, 0), (false, 2)] {
         let (store, imported, _dir) = restored(&dump, &saved, is_local);
         assert_eq!(
-            (imported, store.usage().payloads),
+            (imported, store.usage().blocks),
             (
                 Imported {
-                    payloads: taken,
+                    blocks: taken,
                     damaged: 2
                 },
                 taken

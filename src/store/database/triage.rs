@@ -4,7 +4,7 @@
 //! 1. If the checksums of redb's own tree all match, only ours are wrong. They may be damaged or
 //!    absent, or another program may have opened the file. They are computed again.
 //! 2. Damage is also accepted if it is confined to leaves of [`SELF_CHECKING`] tables. The opening
-//!    then removes the damaged records and rebuilds the indexes, and a damaged small payload is
+//!    then removes the damaged records and rebuilds the indexes, and a damaged small block is
 //!    fetched again when it is read.
 //! 3. Any other damage is refused, and nothing is changed. The node may have lost a vote or a
 //!    revocation.
@@ -161,9 +161,9 @@ fn check_tables(path: &Path, hasher: &ItemHasher) -> Result<BTreeSet<u64>, Error
     let view = Memtables::default().view(|| Ok(database.begin_read()?))?;
     tables::visit(&view, &SELF_CHECKING, &mut |_, _, _| Ok(()))?;
     if !mismatches.is_empty() {
-        return Err(corrupt("the node's log, settings or list of payloads"));
+        return Err(corrupt("the node's log, settings or list of blocks"));
     }
-    // The hash of a record does not cover the SHA-256 of its payload.
+    // The hash of a record does not cover the SHA-256 of its block.
     if rows::check_share(&view, hasher, 0..=u8::MAX)?
         .damaged
         .is_empty()
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_garbled_small_payload_degrades_an_open_store_and_is_missing_once_that_is_reopened() {
+    async fn a_garbled_small_block_degrades_an_open_store_and_is_missing_once_that_is_reopened() {
         let fixture = Fixture::at(folder().await).unwrap();
         garble(fixture.dir(), &bytes());
         // This empties the database's cache, and so meets the damage.

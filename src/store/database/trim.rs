@@ -144,7 +144,7 @@ impl StorageBackend for Marking {
     }
 }
 
-/// Trims the database whenever small payloads and tombstones have freed enough of it. A store has
+/// Trims the database whenever small blocks and tombstones have freed enough of it. A store has
 /// at most one.
 pub struct Trimmer {
     store: Store,
@@ -232,7 +232,7 @@ fn on_disk(shared: &Shared) -> io::Result<u64> {
 fn freed_earlier(shared: &Shared) -> Result<u64, Error> {
     let usage = shared.usage.lock().clone();
     let mut used = (usage.live_blobs + usage.tombstones) * RECORD;
-    for row in shared.view()?.range(tables::PAYLOADS, ..)? {
+    for row in shared.view()?.range(tables::BLOCKS, ..)? {
         used += Some(row?.1.value())
             .filter(|size| *size <= INLINE_MAX as u64)
             .map_or(0, |size| size + size.min(RECORD));
@@ -340,7 +340,7 @@ mod tests {
             .unwrap();
     }
 
-    /// A store whose tables have 100 small payloads.
+    /// A store whose tables have 100 small blocks.
     async fn filled() -> (Fixture, Trimmer) {
         let fixture = Fixture::new();
         for n in 0..100 {
@@ -366,7 +366,7 @@ mod tests {
             .await;
     }
 
-    /// Checks the payloads with these seeds, and every page of the database, as a power cut would
+    /// Checks the blocks with these seeds, and every page of the database, as a power cut would
     /// leave them.
     fn assert_intact(fixture: &Fixture, seeds: impl Iterator<Item = u8>) {
         let crashed = fixture.after_a_crash();
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_room_of_deleted_payloads_comes_back_and_the_others_stay() {
+    async fn the_room_of_deleted_blocks_comes_back_and_the_others_stay() {
         let (fixture, mut trimmer) = filled().await;
         let full = on_disk(&fixture.store.shared).unwrap();
         assert!(!trimmer.is_due() && freed_earlier(&fixture.store.shared).unwrap() < LEAST);

@@ -1,6 +1,6 @@
 //! Direct I/O: writes that bypass the page cache (`O_DIRECT`).
 //!
-//! A payload file is written once, and is not read until it is durable. Writing it through the page
+//! A block file is written once, and is not read until it is durable. Writing it through the page
 //! cache would use memory and take four times the CPU time (`proposals/0017-bytes.md`).
 //!
 //! 1. If the file system refuses a direct write, the bytes go through the page cache. The file's

@@ -32,7 +32,7 @@ const SLOW: Duration = Duration::from_secs(1);
 /// How often a caller that waits looks whether the disk has gone offline.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// A place for payload files.
+/// A place for block files.
 pub(crate) struct Disk {
     pub(crate) id: DiskId,
     /// The folder that the operator has named.
@@ -76,7 +76,7 @@ pub(super) struct Condition {
     pub(super) is_taken_over: bool,
     /// Keeps other processes away while it is online.
     pub(super) lock: Option<File>,
-    /// The most bytes of payloads, if the operator has chosen a number.
+    /// The most bytes of blocks, if the operator has chosen a number.
     pub(super) limit: Option<u64>,
     /// Its file system, as of the last write or probe.
     pub(super) file_system: FileSystem,
@@ -91,11 +91,11 @@ pub(super) struct Condition {
 }
 
 impl Condition {
-    /// The bytes of the file system that payloads may still use.
+    /// The bytes of the file system that blocks may still use.
     fn free(&self) -> u64 {
         let FileSystem { free, reserve, .. } = self.file_system;
         free.saturating_sub(if self.is_shared {
-            self.file_system.closed_to_payloads()
+            self.file_system.closed_to_blocks()
         } else {
             reserve
         })

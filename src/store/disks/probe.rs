@@ -24,10 +24,10 @@ use super::disk::{Disk, Queues, WORKERS};
 use super::marker::MARKER;
 use super::threads::{HANG, hanging};
 use super::upkeep::Chores;
+use crate::blocks::medium::cause_of;
 use crate::database::drop_page_cache;
 use crate::folder::faults::Operation;
 use crate::folder::format_file_path;
-use crate::payloads::medium::cause_of;
 use crate::{Degraded, Shared};
 
 /// What a probe needs to know of its node.

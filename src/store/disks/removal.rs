@@ -1,4 +1,4 @@
-//! The one place that unlinks the file of a payload. Its caller must name a [`Reason`], and doubt
+//! The one place that unlinks the file of a block. Its caller must name a [`Reason`], and doubt
 //! is not among them.
 
 use std::fs;
@@ -29,7 +29,7 @@ pub(crate) enum Reason {
     GivenUp,
 }
 
-/// A payload whose bytes may go.
+/// A block whose bytes may go.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Removal {
     pub(crate) hash: ContentHash,
@@ -39,7 +39,7 @@ pub(crate) struct Removal {
 }
 
 impl Disk {
-    /// Removes the file of a payload, without waiting for a further disk. Open readers can read on.
+    /// Removes the file of a block, without waiting for a further disk. Open readers can read on.
     /// On a read-only disk the file stays as a stray.
     pub(crate) fn remove(self: &Arc<Self>, Removal { hash, size, reason }: Removal) {
         if self.is_read_only() {
@@ -53,13 +53,13 @@ impl Disk {
             self.chores.lock().needs_check = true;
             return;
         }
-        tracing::debug!(%hash, ?reason, "removing a payload file");
+        tracing::debug!(%hash, ?reason, "removing a block file");
         let disk = Arc::clone(self);
         let size = size.unwrap_or(0);
         self.condition.lock().freeing += size;
         self.run_later(move || {
             if let Err(error) = disk.unlink(hash, reason) {
-                tracing::warn!(%hash, %error, "cannot remove a payload file; it will be removed at the next start");
+                tracing::warn!(%hash, %error, "cannot remove a block file; it will be removed at the next start");
                 disk.doubt(&error);
             }
             let mut condition = disk.condition.lock();
@@ -68,7 +68,7 @@ impl Disk {
     }
 
     fn unlink(&self, hash: ContentHash, reason: Reason) -> io::Result<()> {
-        remove(&self.payload(hash))?;
+        remove(&self.block(hash))?;
         if reason != Reason::Offloaded {
             remove(&self.outboard(hash))?;
         }
@@ -76,10 +76,10 @@ impl Disk {
     }
 }
 
-/// Removes the folder of a disk that was emptied. Fails if it still has the file of a payload.
+/// Removes the folder of a disk that was emptied. Fails if it still has the file of a block.
 pub(super) fn remove_emptied(root: &Path) -> io::Result<()> {
-    let payloads = root.join("payloads");
-    for shelf in fs::read_dir(&payloads)? {
+    let blocks = root.join("blocks");
+    for shelf in fs::read_dir(&blocks)? {
         let shelf = shelf?.path();
         for entry in fs::read_dir(&shelf)? {
             let path = entry?.path();
@@ -92,6 +92,6 @@ pub(super) fn remove_emptied(root: &Path) -> io::Result<()> {
         }
         fs::remove_dir(shelf)?;
     }
-    fs::remove_dir(payloads)?;
+    fs::remove_dir(blocks)?;
     fs::remove_dir_all(root)
 }

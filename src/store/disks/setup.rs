@@ -5,7 +5,7 @@
 //! 2. The data folder remembers the disks. One that the settings no longer name stays in use until
 //!    it is removed, so a mistake in the settings loses no files.
 //! 3. A disk is known by its marker, so it may be mounted at another path after a restart.
-//! 4. A disk is removed only when it is online, and has no payload file left that the node needs.
+//! 4. A disk is removed only when it is online, and has no block file left that the node needs.
 //! 5. Only a new node inherits the disks of another one by itself.
 //!
 //! Whatever else could lose files needs `force`: replacing or forgetting a disk that is offline,
@@ -37,7 +37,7 @@ const MAX_DISKS: usize = 64;
 pub struct DiskSetting {
     /// An absolute path of a folder, usually a mount point.
     pub path: PathBuf,
-    /// The most bytes of payloads. With 0 the disk is emptied; with `None` only its file system
+    /// The most bytes of blocks. With 0 the disk is emptied; with `None` only its file system
     /// limits them.
     pub limit: Option<u64>,
 }
@@ -70,7 +70,7 @@ impl DiskError {
 
 impl Store {
     /// Puts the further disks to use: those of the settings, and those that the node remembers.
-    /// Call it once, before anything reads payloads. Fails if another node uses one, but not if one
+    /// Call it once, before anything reads blocks. Fails if another node uses one, but not if one
     /// is missing. Blocks.
     pub fn attach_disks(&self, settings: &[DiskSetting]) -> Result<(), DiskError> {
         let shared = &self.shared;
@@ -151,7 +151,7 @@ impl Store {
         let refusal = |why: String| DiskError::new(&setting.path, why);
         if self.usage().remote.is_some() {
             return Err(refusal(
-                "a node with an object store (--payloads) has only its data folder".to_owned(),
+                "a node with an object store (--remote-tier) has only its data folder".to_owned(),
             ));
         }
         let mut list = shared.list();

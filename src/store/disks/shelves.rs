@@ -1,8 +1,8 @@
 //! Where a disk keeps its files.
 //!
 //! ```text
-//! payloads/ab/   large payloads by the first byte of their hash: <hash>, and <hash>.obao (Merkle tree) above 1 MiB
-//! partial/       partly transferred payloads: <hash>.<size>.<n>, each with its Merkle tree
+//! blocks/ab/   large blocks by the first byte of their hash: <hash>, and <hash>.obao (Merkle tree) above 1 MiB
+//! partial/       partly transferred blocks: <hash>.<size>.<n>, each with its Merkle tree
 //! tmp/           uploads in progress; emptied whenever the disk comes into use
 //! ```
 //!
@@ -24,40 +24,40 @@ use super::disk::Disk;
 use super::file::{DiskFile, TempFile};
 use crate::folder::sync_dir;
 
-/// What one subfolder of `payloads/` contains.
+/// What one subfolder of `blocks/` contains.
 #[derive(Default)]
 pub(crate) struct Shelf {
     pub(crate) files: BTreeSet<ContentHash>,
     pub(crate) trees: BTreeSet<ContentHash>,
 }
 
-/// An unfinished payload in `partial/`.
+/// An unfinished block in `partial/`.
 #[derive(Clone)]
 pub(crate) struct Partial {
     pub(crate) disk: Arc<Disk>,
-    /// Length of the whole payload in bytes, as a record claimed.
+    /// Length of the whole block in bytes, as a record claimed.
     pub(crate) size: u64,
     path: PathBuf,
 }
 
 impl Disk {
-    /// The path of a large payload's file.
-    pub(crate) fn payload(&self, hash: ContentHash) -> PathBuf {
+    /// The path of a large block's file.
+    pub(crate) fn block(&self, hash: ContentHash) -> PathBuf {
         self.shelf_dir(hash.0[0]).join(hash.to_string())
     }
 
-    /// The path of a large payload's tree.
+    /// The path of a large block's tree.
     pub(crate) fn outboard(&self, hash: ContentHash) -> PathBuf {
-        outboard_of(&self.payload(hash))
+        outboard_of(&self.block(hash))
     }
 
-    /// The folder of large payloads.
-    pub(crate) fn payloads(&self) -> PathBuf {
-        self.root.join("payloads")
+    /// The folder of large blocks.
+    pub(crate) fn blocks(&self) -> PathBuf {
+        self.root.join("blocks")
     }
 
     fn shelf_dir(&self, byte: u8) -> PathBuf {
-        self.payloads().join(format!("{byte:02x}"))
+        self.blocks().join(format!("{byte:02x}"))
     }
 
     /// Creates the folders that are missing, and empties `tmp/`. Nothing else may use the disk
@@ -80,15 +80,15 @@ impl Disk {
     pub(crate) fn make_dirs(&self) -> io::Result<()> {
         make_all(
             &self.root,
-            ["tmp", "partial", "payloads"].map(|name| self.root.join(name)),
+            ["tmp", "partial", "blocks"].map(|name| self.root.join(name)),
         )?;
         make_all(
-            &self.payloads(),
+            &self.blocks(),
             (0..=u8::MAX).map(|byte| self.shelf_dir(byte)),
         )
     }
 
-    /// Lists the subfolder of the payloads whose hashes begin with `byte`. One that is gone is
+    /// Lists the subfolder of the blocks whose hashes begin with `byte`. One that is gone is
     /// empty.
     pub(crate) fn shelf(self: &Arc<Self>, byte: u8) -> io::Result<Shelf> {
         let dir = self.shelf_dir(byte);
@@ -133,7 +133,7 @@ impl Disk {
             let file = OpenOptions::new()
                 .read(true)
                 .write(true)
-                .open(disk.payload(hash))?;
+                .open(disk.block(hash))?;
             file.set_len(size)?;
             Ok(DiskFile::new(&disk, file))
         })
@@ -163,7 +163,7 @@ impl Disk {
         })
     }
 
-    /// Gives a payload, and its tree if it has one, their final names. Both are durable when this
+    /// Gives a block, and its tree if it has one, their final names. Both are durable when this
     /// returns.
     pub(crate) fn place(
         self: &Arc<Self>,
@@ -174,9 +174,9 @@ impl Disk {
         std::iter::once(data)
             .chain(outboard)
             .try_for_each(|temporary| temporary.file.sync())?;
-        // Place the tree first, so that a payload file never exists without its tree.
+        // Place the tree first, so that a block file never exists without its tree.
         outboard.map_or(Ok(()), |outboard| outboard.rename(self.outboard(hash)))?;
-        data.rename(self.payload(hash))?;
+        data.rename(self.block(hash))?;
         self.sync_shelf(hash)
     }
 
@@ -200,7 +200,7 @@ impl Disk {
         self.run(move || sync_dir(&dir))
     }
 
-    /// New files in `partial/` for a payload and its tree. They outlive a crash and a drop, until
+    /// New files in `partial/` for a block and its tree. They outlive a crash and a drop, until
     /// they are discarded.
     pub(crate) fn partial(
         self: &Arc<Self>,
@@ -219,7 +219,7 @@ impl Disk {
         .open()
     }
 
-    /// Finds the unfinished payloads of earlier runs, one for each hash, and removes everything
+    /// Finds the unfinished blocks of earlier runs, one for each hash, and removes everything
     /// else in `partial/`. Later files get other names. Nothing else may use the disk meanwhile.
     pub(crate) fn find_partials(&self) -> io::Result<Vec<PathBuf>> {
         let entries = fs::read_dir(self.root.join("partial"))?;
@@ -260,7 +260,7 @@ impl Partial {
         })
     }
 
-    /// Describes the file of an unfinished payload, so that it can be closed and opened again.
+    /// Describes the file of an unfinished block, so that it can be closed and opened again.
     pub(crate) fn of(size: u64, data: &TempFile) -> Self {
         Self {
             disk: Arc::clone(data.disk()),
@@ -269,7 +269,7 @@ impl Partial {
         }
     }
 
-    /// Opens the payload's file and its tree, or creates them.
+    /// Opens the block's file and its tree, or creates them.
     pub(crate) fn open(&self) -> io::Result<(TempFile, TempFile)> {
         let Self { disk, path, .. } = self.clone();
         self.disk.run_in_order(move || {
@@ -296,7 +296,7 @@ impl Partial {
         }
     }
 
-    /// Removes the payload's file and its tree.
+    /// Removes the block's file and its tree.
     pub(crate) fn remove(self) {
         let Self { disk, path, .. } = self;
         disk.run_later(move || {
@@ -332,7 +332,7 @@ fn outboard_of(file: &Path) -> PathBuf {
     file.with_added_extension("obao")
 }
 
-/// The hash, the size and the number in the name of an unfinished payload.
+/// The hash, the size and the number in the name of an unfinished block.
 fn partial_name(path: &Path) -> Option<(ContentHash, u64, u64)> {
     let mut fields = path.file_name()?.to_str()?.split('.');
     let hash = fields.next()?;

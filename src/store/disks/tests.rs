@@ -16,7 +16,7 @@ use crate::shards::tests::Coded;
 use crate::{Next, Options};
 
 const MIB: u64 = 1 << 20;
-/// The size of a payload that has a tree.
+/// The size of a block that has a tree.
 const LARGE: usize = (1 << 20) + 5;
 
 /// A store, and the folders of its disks.
@@ -165,7 +165,7 @@ impl Machine {
         self.store().disks().iter().map(|disk| disk.state).collect()
     }
 
-    /// How many payloads the database lists on each disk.
+    /// How many blocks the database lists on each disk.
     fn listed(&self) -> Vec<u64> {
         self.store()
             .disks()
@@ -174,11 +174,11 @@ impl Machine {
             .collect()
     }
 
-    /// How many payload files all disks and the data folder really have.
+    /// How many block files all disks and the data folder really have.
     fn found(&self) -> usize {
-        let is_payload = |path: &&PathBuf| path.file_name().unwrap().len() == 64;
+        let is_block = |path: &&PathBuf| path.file_name().unwrap().len() == 64;
         [self.mounts.path(), self.fixture.dir()]
-            .map(|dir: &Path| files(dir).iter().filter(is_payload).count())
+            .map(|dir: &Path| files(dir).iter().filter(is_block).count())
             .iter()
             .sum()
     }
@@ -189,7 +189,7 @@ async fn disks_of_unequal_size_fill_evenly_and_no_further_than_their_limits() {
     let machine = Machine::new(&[1, 2, 4]);
     let all = machine.put_many(35, 100_000).await;
     assert_eq!(machine.listed(), [5, 10, 20]);
-    assert!(machine.fixture.files("payloads").is_empty());
+    assert!(machine.fixture.files("blocks").is_empty());
     assert!(
         machine.store().room_for(2_000_000).unwrap()
             && !machine.store().room_for(3_000_000).unwrap()
@@ -221,7 +221,7 @@ async fn the_files_of_an_unmounted_disk_are_missing_until_it_returns_and_nothing
     let (lost, kept): (Vec<_>, Vec<_>) = all.iter().partition(|bytes| {
         machine
             .root(0)
-            .join("payloads")
+            .join("blocks")
             .join(shelf_and_name(bytes))
             .exists()
     });
@@ -309,10 +309,7 @@ async fn a_disk_that_hangs_goes_offline_and_frees_those_who_wait_for_it() {
     let machine = Machine::new(&[64]);
     let bytes = machine.put(1, LARGE).await;
     let hanging = [
-        machine
-            .root(0)
-            .join("payloads")
-            .join(shelf_and_name(&bytes)),
+        machine.root(0).join("blocks").join(shelf_and_name(&bytes)),
         machine.root(0).join("disk.json"),
     ];
     for path in &hanging {
@@ -323,7 +320,7 @@ async fn a_disk_that_hangs_goes_offline_and_frees_those_who_wait_for_it() {
     }
     let store = machine.store().clone();
     assert!(
-        store.payload(ContentHash::of(&bytes)).unwrap().is_some(),
+        store.block(ContentHash::of(&bytes)).unwrap().is_some(),
         "looking it up does not touch the disk"
     );
     let hash = ContentHash::of(&bytes);
@@ -762,10 +759,7 @@ async fn a_disk_with_a_suspect_is_not_removed() {
     let machine = Machine::new(&[9]);
     let bytes = machine.put(0, LARGE).await;
     crate::fixture::flip(
-        &machine
-            .root(0)
-            .join("payloads")
-            .join(shelf_and_name(&bytes)),
+        &machine.root(0).join("blocks").join(shelf_and_name(&bytes)),
         5,
     );
     machine.add(1, 9 * MIB).unwrap();

@@ -1,8 +1,8 @@
 //! The background work on the disks. Each disk takes its own turns, so a slow one delays no other.
 //!
-//! 1. The payloads on a disk that is offline or unknown no longer count as here.
+//! 1. The blocks on a disk that is offline or unknown no longer count as here.
 //! 2. A disk is compared with the database ([`presence`]) when it comes online, when its folder of
-//!    payloads has changed, and when a reader has missed a file.
+//!    blocks has changed, and when a reader has missed a file.
 //! 3. A **stray** is a file that the database does not list on its disk, and that no record waits
 //!    for. Strays are deleted, except for the unknown files on an inherited disk.
 //! 4. The files of a disk that is being emptied are copied to the others, and then are strays. The
@@ -22,11 +22,11 @@ use tokio::time::Instant;
 use super::DiskId;
 use super::disk::Disk;
 use super::shelves::Partial;
-use crate::payloads::tree::TREELESS_MAX;
-use crate::payloads::{self, presence};
+use crate::blocks::tree::TREELESS_MAX;
+use crate::blocks::{self, presence};
 use crate::upload::spill::Spill;
-use crate::writer::queue::{PayloadRow, Request};
-use crate::{PayloadReader, Shared, Store, reading, tables};
+use crate::writer::queue::{BlockRow, Request};
+use crate::{BlockReader, Shared, Store, reading, tables};
 
 /// The pause between two turns of a disk.
 const PAUSE: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 1000 });
@@ -39,7 +39,7 @@ pub(crate) struct Chores {
     pub(crate) needs_check: bool,
     /// Whether it was compared since it came online.
     pub(crate) is_checked: bool,
-    /// What its folder of payloads looked like then.
+    /// What its folder of blocks looked like then.
     fingerprint: Option<presence::Fingerprint>,
     /// The unfinished transfers that it had when it came online.
     partials: Vec<PathBuf>,
@@ -123,13 +123,13 @@ fn take_turn(shared: &Arc<Shared>, disk: &Arc<Disk>, byte: u8) {
         .err()
         .filter(|_| disk.is_online() && !shared.queue.is_closed())
     {
-        tracing::warn!(disk = %disk.path.display(), %error, "cannot check or move the payload files of a disk; trying again later");
+        tracing::warn!(disk = %disk.path.display(), %error, "cannot check or move the block files of a disk; trying again later");
         let mut chores = disk.chores.lock();
         (chores.stuck, chores.retry_at) = (Some(error.to_string()), Some(Instant::now() + AGAIN));
     }
 }
 
-/// Makes the payloads of this disk missing if it is offline. The data folder does that for the
+/// Makes the blocks of this disk missing if it is offline. The data folder does that for the
 /// disks that are unknown.
 fn give_up_absent(shared: &Arc<Shared>, disk: &Disk) -> Result<(), StoreError> {
     let known = Vec::from_iter(shared.disks.further().iter().map(|disk| disk.id));
@@ -197,7 +197,7 @@ fn failed(error: io::Error) -> StoreError {
     })
 }
 
-/// Lets later transfers continue those unfinished payloads that are still wanted, and removes the
+/// Lets later transfers continue those unfinished blocks that are still wanted, and removes the
 /// others.
 pub(crate) fn keep_partials(
     shared: &Shared,
@@ -249,8 +249,7 @@ fn empty(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreError> {
 }
 
 fn copy_to_another_disk(shared: &Arc<Shared>, hash: ContentHash) -> io::Result<()> {
-    let Some(PayloadReader::File(file)) =
-        payloads::open_now(shared, hash).map_err(io::Error::other)?
+    let Some(BlockReader::File(file)) = blocks::open_now(shared, hash).map_err(io::Error::other)?
     else {
         return Ok(());
     };
@@ -268,11 +267,11 @@ fn copy_to_another_disk(shared: &Arc<Shared>, hash: ContentHash) -> io::Result<(
         )?;
     }
     // As cache, a kept copy stays kept, and a cached one stays cache.
-    let row = PayloadRow {
+    let row = BlockRow {
         is_cache: true,
         ..spill.place(shared)?
     };
     Handle::current()
-        .block_on(shared.queue.ask(|reply| Request::Payload(row, Some(reply))))
+        .block_on(shared.queue.ask(|reply| Request::Block(row, Some(reply))))
         .map_err(io::Error::other)
 }

@@ -326,10 +326,10 @@ mod tests {
             let crashed = Fixture::at(copy).unwrap();
             tried.check(&crashed.store);
             assert!(crashed.files("tmp").is_empty());
-            let rows = tried.store.usage().payloads;
-            let found = crashed.files("payloads").len();
+            let rows = tried.store.usage().blocks;
+            let found = crashed.files("blocks").len();
             assert_eq!(
-                (rows, found, files(&tried.dir.path().join("payloads")).len()),
+                (rows, found, files(&tried.dir.path().join("blocks")).len()),
                 (4, 3, 3),
                 "{first} {many}"
             );
@@ -370,7 +370,7 @@ mod tests {
             () = scrubber.run() => panic!("it ended"),
             () = reopen => {}
         }
-        assert_eq!((scrub.state().payloads, scrub.state().bad), (2, 0));
+        assert_eq!((scrub.state().blocks, scrub.state().bad), (2, 0));
         tried.store.close();
         tried.writer.join().unwrap().unwrap();
     }

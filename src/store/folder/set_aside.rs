@@ -1,13 +1,13 @@
 //! Moves a damaged database out of the way, so that the node can join its network again, and takes
 //! from it what is intact.
 //!
-//! The database, the journal and all payload files go into `damaged-<seconds since 1970>/`. The
+//! The database, the journal and all block files go into `damaged-<seconds since 1970>/`. The
 //! data folder then counts as new.
 //!
 //! 1. Nothing that was set aside is deleted. An operator removes the folder.
-//! 2. The new store imports the records and small payloads whose checksums hold, but no votes,
+//! 2. The new store imports the records and small blocks whose checksums hold, but no votes,
 //!    members or keys. It imports nothing unless the old one shows that it was in the same network.
-//! 3. It takes a large payload out of that folder as soon as it needs it; a damaged one as a
+//! 3. It takes a large block out of that folder as soon as it needs it; a damaged one as a
 //!    suspect. It takes the shards after the import, and again when it has all records.
 //! 4. After a crash, the move and the import go on at the next start.
 
@@ -26,9 +26,9 @@ use redb::{Error, ReadableDatabase as _};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use crate::blocks::presence;
 use crate::database::triage::MismatchCounter;
 use crate::journal::{CAPACITY, Journal};
-use crate::payloads::presence;
 use crate::tables::{self, inline, rows};
 use crate::view::memtable::Memtable;
 use crate::view::{Memtables, View, read_rows};
@@ -37,7 +37,7 @@ use crate::{INLINE_MAX, Store, opening, shards, unless_damaged};
 const PREFIX: &str = "damaged-";
 /// What is set aside. Without the last, the data folder counts as new.
 const MOVED: [&str; 6] = [
-    "payloads",
+    "blocks",
     "partial",
     "journal",
     "store.sums",
@@ -48,7 +48,7 @@ const MOVED: [&str; 6] = [
 const MOVING: &str = "moving";
 /// A folder has this file until its records are imported.
 const UNREAD: &str = "not-imported";
-/// Most records, and most small payloads, in one commit.
+/// Most records, and most small blocks, in one commit.
 const AT_ONCE: usize = 64;
 
 /// Held while a file is adopted, so that no other transfer fetches it meanwhile.
@@ -177,7 +177,7 @@ impl Store {
         let shelves = self
             .set_aside()
             .into_iter()
-            .flat_map(|folder| entries(folder.join("payloads")));
+            .flat_map(|folder| entries(folder.join("blocks")));
         for entry in shelves
             .take_while(|_| !self.shared.queue.is_closed())
             .flat_map(|shelf| entries(shelf.path()))
@@ -241,11 +241,11 @@ impl Store {
             .blocking_recv()
             .map_err(|_| StoreError("the store's writer has stopped".to_owned()))??;
         let mut small = Vec::new();
-        for payload in records.iter().flat_map(|(_, record)| record.blocks()) {
-            if payload.size > INLINE_MAX as u64 {
-                self.adopt(payload.hash);
-            } else if let Ok(Some(bytes)) = unless_damaged(|| inline::get(view, payload.hash)) {
-                small.push(self.put_verified(payload.hash, bytes));
+        for block in records.iter().flat_map(|(_, record)| record.blocks()) {
+            if block.size > INLINE_MAX as u64 {
+                self.adopt(block.hash);
+            } else if let Ok(Some(bytes)) = unless_damaged(|| inline::get(view, block.hash)) {
+                small.push(self.put_verified(block.hash, bytes));
             }
         }
         // What is damaged or does not fit is fetched from other nodes later.
@@ -253,7 +253,7 @@ impl Store {
         Ok(())
     }
 
-    /// Takes a large payload from the files that were set aside, or from a further disk whose files
+    /// Takes a large block from the files that were set aside, or from a further disk whose files
     /// the database may not list yet. Returns whether it has done so, or another caller has
     /// meanwhile. Blocks.
     pub fn adopt(&self, hash: ContentHash) -> bool {
@@ -269,7 +269,7 @@ impl Store {
             }
         }
         let _turn = ADOPTING.lock();
-        let path = self.shared.folder.disk.payload(hash);
+        let path = self.shared.folder.disk.block(hash);
         let within = path.strip_prefix(&self.shared.folder.dir).unwrap_or(&path);
         for found in folders
             .iter()

@@ -1,14 +1,14 @@
-//! Tracks partly downloaded payloads, so that an interrupted download can resume, even after a
+//! Tracks partly downloaded blocks, so that an interrupted download can resume, even after a
 //! restart.
 //!
-//! 1. Each payload has one [`Arrival`], shared by all its transfers and readers, so concurrent
+//! 1. Each block has one [`Arrival`], shared by all its transfers and readers, so concurrent
 //!    requests use the same download (request coalescing).
-//! 2. Verified bytes stay in `partial/` as long as the node still needs the payload. The files are
+//! 2. Verified bytes stay in `partial/` as long as the node still needs the block. The files are
 //!    open while a transfer uses them. Without a transfer, they stay open only for the [`MAX_KEPT`]
-//!    most recently used payloads. A transfer that received nothing leaves no files.
+//!    most recently used blocks. A transfer that received nothing leaves no files.
 //! 3. Partial files from before a restart are verified again. This happens when a transfer first
 //!    needs them, so the verification does not slow down startup.
-//! 4. Partial files are deleted when the payload arrives in another way, such as an upload of the
+//! 4. Partial files are deleted when the block arrives in another way, such as an upload of the
 //!    same bytes, or is no longer needed.
 
 use std::collections::BTreeMap;
@@ -22,13 +22,13 @@ use tokio::sync::watch;
 
 use super::arriving::Arriving;
 use super::progress::Progress;
+use crate::blocks::tree::Tree;
 use crate::disks::disk::Disk;
 use crate::disks::file::TempFile;
 use crate::disks::shelves::Partial;
-use crate::payloads::tree::Tree;
 use crate::{Shared, Store};
 
-/// Most unfinished payloads whose files stay open without a transfer. A guess: far below the number
+/// Most unfinished blocks whose files stay open without a transfer. A guess: far below the number
 /// of files that a process may open.
 pub(crate) const MAX_KEPT: usize = 64;
 
@@ -48,14 +48,14 @@ pub(crate) struct ArrivalState {
     /// Number of transfers under way. There is a second one only while one that the core has given
     /// up is ending.
     pub(crate) transfers: usize,
-    /// Set when the payload is here or no longer missing, or when all transfers ended without a
+    /// Set when the block is here or no longer missing, or when all transfers ended without a
     /// byte. Readers may go on.
     pub(crate) over: bool,
-    /// How many transfers of any payload had begun when the last one of this payload ended.
+    /// How many transfers of any block had begun when the last one of this block ended.
     let_go: u64,
 }
 
-/// The bytes of one payload so far.
+/// The bytes of one block so far.
 pub(crate) struct Arrival {
     pub(crate) hash: ContentHash,
     pub(crate) size: u64,
@@ -63,7 +63,7 @@ pub(crate) struct Arrival {
     pub(crate) outboard: TempFile,
     pub(crate) changed: watch::Sender<ArrivalChanges>,
     pub(crate) readers: AtomicUsize,
-    /// Whether the payload is durable under its name.
+    /// Whether the block is durable under its name.
     pub(crate) placed: Arc<tokio::sync::Mutex<bool>>,
     state: Mutex<ArrivalState>,
 }
@@ -119,7 +119,7 @@ impl Arrival {
             .send_modify(|changes| changes.others = changes.others.wrapping_add(1));
     }
 
-    /// Whether the payload is no longer missing, and has no readers.
+    /// Whether the block is no longer missing, and has no readers.
     pub(crate) fn is_pointless(&self, state: &ArrivalState) -> bool {
         state.over && self.readers.load(Ordering::Acquire) == 0
     }
@@ -139,15 +139,15 @@ impl Arrival {
 #[derive(Default)]
 struct Known {
     arriving: BTreeMap<ContentHash, Arc<Arrival>>,
-    /// Payloads whose bytes are in `partial/`, without open files.
+    /// Blocks whose bytes are in `partial/`, without open files.
     left: BTreeMap<ContentHash, Partial>,
 }
 
-/// All arrivals. Bounded by the transfers under way, by [`MAX_KEPT`] and by the missing payloads.
+/// All arrivals. Bounded by the transfers under way, by [`MAX_KEPT`] and by the missing blocks.
 #[derive(Default)]
 pub(crate) struct Arrivals {
     known: Mutex<Known>,
-    /// Held while bytes that an earlier run left are read. This happens for one payload at a time,
+    /// Held while bytes that an earlier run left are read. This happens for one block at a time,
     /// to spare the disk.
     resuming: Mutex<()>,
     /// Counts the transfers that began. Readers that wait for one look again when it changes.
@@ -155,13 +155,13 @@ pub(crate) struct Arrivals {
 }
 
 impl Arrivals {
-    /// Whether a transfer of that payload has begun, in this run or an earlier one.
+    /// Whether a transfer of that block has begun, in this run or an earlier one.
     pub(crate) fn has_begun(&self, hash: ContentHash) -> bool {
         let known = self.known.lock();
         known.arriving.contains_key(&hash) || known.left.contains_key(&hash)
     }
 
-    /// How many bytes of that payload earlier transfers have put on the disk.
+    /// How many bytes of that block earlier transfers have put on the disk.
     pub(crate) fn allocated(&self, hash: ContentHash) -> u64 {
         let known = self.known.lock();
         let open = known
@@ -182,7 +182,7 @@ impl Arrivals {
         size: u64,
     ) -> Result<Arc<Arrival>, StoreError> {
         let no_room = |error: std::io::Error| {
-            StoreError(format!("not enough space for payload {hash}: {error}"))
+            StoreError(format!("not enough space for block {hash}: {error}"))
         };
         if let Some(arrival) = self.join_known(hash, size)? {
             return Ok(arrival);
@@ -209,7 +209,7 @@ impl Arrivals {
             _ => shared.require_room(size - received),
         };
         let mut known = self.known.lock();
-        // Another transfer may have been faster, and the payload may no longer be missing.
+        // Another transfer may have been faster, and the block may no longer be missing.
         let faster = known
             .arriving
             .get(&hash)
@@ -228,7 +228,7 @@ impl Arrivals {
             None => {
                 admitted.map_err(no_room)?;
                 if is_resumed && known.left.remove(&hash).is_none() {
-                    return Err(StoreError(format!("payload {hash} is no longer needed")));
+                    return Err(StoreError(format!("block {hash} is no longer needed")));
                 }
                 shared.traffic.lock().resumed += received;
                 Arc::new(mine)
@@ -263,7 +263,7 @@ impl Arrivals {
         }
         if state.transfers > 0 {
             return Err(StoreError(format!(
-                "another transfer of payload {hash} is running and expects a different size"
+                "another transfer of block {hash} is running and expects a different size"
             )));
         }
         arrival.discard(&state);
@@ -324,7 +324,7 @@ impl Arrivals {
         }
     }
 
-    /// Forgets a payload that is here now or no longer missing. Its transfers go on while it has
+    /// Forgets a block that is here now or no longer missing. Its transfers go on while it has
     /// readers.
     pub(crate) fn forget(&self, hash: ContentHash) {
         let mut known = self.known.lock();
@@ -343,7 +343,7 @@ impl Arrivals {
         }
     }
 
-    /// Forgets the unfinished payloads on a disk, so that their next transfers choose another one.
+    /// Forgets the unfinished blocks on a disk, so that their next transfers choose another one.
     pub(crate) fn forget_on(&self, disk: &Disk) {
         let known = self.known.lock();
         let open = known
@@ -358,7 +358,7 @@ impl Arrivals {
             .for_each(|(hash, _)| self.forget(hash));
     }
 
-    /// Keeps the good parts of a payload for its next transfer, unless it is arriving already.
+    /// Keeps the good parts of a block for its next transfer, unless it is arriving already.
     pub(crate) fn keep(&self, hash: ContentHash, left: Partial) {
         let mut known = self.known.lock();
         let surplus = if known.arriving.contains_key(&hash) {
@@ -374,7 +374,7 @@ impl Arrivals {
 }
 
 impl Store {
-    /// A reader of a large payload, if a transfer of it is under way.
+    /// A reader of a large block, if a transfer of it is under way.
     pub(crate) fn arriving(&self, hash: ContentHash) -> Option<Arriving> {
         let known = self.shared.arrivals.known.lock();
         let arrival = known
@@ -387,12 +387,12 @@ impl Store {
         ))
     }
 
-    /// Whether a transfer of the payload is under way.
+    /// Whether a transfer of the block is under way.
     pub fn is_arriving(&self, hash: ContentHash) -> bool {
         self.arriving(hash).is_some()
     }
 
-    /// Waits until a transfer of the payload is under way, and returns a reader. Waits for ever if
+    /// Waits until a transfer of the block is under way, and returns a reader. Waits for ever if
     /// none begins.
     pub async fn next_arriving(&self, hash: ContentHash) -> Arriving {
         let mut begun = self.shared.arrivals.begun.subscribe();
@@ -410,7 +410,7 @@ impl Store {
 }
 
 impl Known {
-    /// If too many payloads without transfers are open, closes the files of the one whose last
+    /// If too many blocks without transfers are open, closes the files of the one whose last
     /// transfer ended first.
     fn close_surplus(&mut self) {
         let idle = || {

@@ -1,4 +1,4 @@
-//! Lets a client read a large payload while it is still being transferred from a peer.
+//! Lets a client read a large block while it is still being transferred from a peer.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::arrivals::Arrival;
 use crate::FileReader;
-use crate::payloads::checksums::Checksums;
+use crate::blocks::checksums::Checksums;
 
 /// How long a reader waits for the next bytes.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -19,9 +19,9 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 #[error("the download from another node stalled")]
 pub struct Stalled;
 
-/// A reader of a large payload while it arrives.
+/// A reader of a large block while it arrives.
 pub struct Arriving {
-    /// Length of the whole payload in bytes.
+    /// Length of the whole block in bytes.
     pub size: u64,
     arrival: Arc<Arrival>,
     checksums: Arc<Checksums>,
@@ -64,7 +64,7 @@ impl Arriving {
     }
 
     /// Waits until the byte at `offset` is verified, or lies beyond the end. Returns the end of the
-    /// verified bytes from there on. Gives up if no byte of the payload arrives for 30 s.
+    /// verified bytes from there on. Gives up if no byte of the block arrives for 30 s.
     pub async fn wait_beyond(&mut self, offset: u64) -> Result<u64, Stalled> {
         let mut changed = self.arrival.changed.subscribe();
         let mut groups = changed.borrow_and_update().groups;
@@ -105,7 +105,7 @@ impl Arriving {
         self.arrival.state().over
     }
 
-    /// The holder that is sending the payload. `None` until that is known.
+    /// The holder that is sending the block. `None` until that is known.
     pub fn source(&self) -> Option<NodeId> {
         self.arrival.state().holder
     }

@@ -1,4 +1,4 @@
-//! Tracks which bytes of a payload have arrived, and chooses the part to request next.
+//! Tracks which bytes of a block have arrived, and chooses the part to request next.
 //!
 //! 1. No byte that has arrived is requested again.
 //! 2. Bytes that a reader waits for are requested first, and the others in ascending order.
@@ -8,14 +8,14 @@ use std::ops::Range;
 
 use gossip_cdn_protocol::model::blocks::BLOCK_SIZE;
 
-use crate::payloads::tree;
+use crate::blocks::tree;
 
 /// The unit of verification, in bytes.
 pub(super) const GROUP: u64 = tree::GROUP as u64;
 /// Most bytes of one request, so an ordinary block takes one. Parts end at multiples of this.
 pub(super) const PART: u64 = BLOCK_SIZE;
 
-/// How far one payload has come.
+/// How far one block has come.
 #[derive(Debug)]
 pub(crate) struct Progress {
     size: u64,
@@ -26,7 +26,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// For a payload of which those ranges are here: whole groups, and the last.
+    /// For a block of which those ranges are here: whole groups, and the last.
     pub(super) fn new(size: u64, here: impl IntoIterator<Item = Range<u64>>) -> Self {
         let mut progress = Self {
             size,

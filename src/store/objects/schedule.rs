@@ -6,7 +6,7 @@
 //!
 //! 1. A commit that changes a key in a bucket with lifecycle rules schedules that key at once. So
 //!    does a change of the rules for the whole bucket. A blob with a time of expiry is scheduled
-//!    for that time. A record with a conflict that the coordinator must resolve is scheduled at
+//!    for that time. A record with a conflict that the leader must resolve is scheduled at
 //!    once.
 //! 2. The store knows no rule. Whoever examines a subject schedules it again, for the time that the
 //!    rules give.

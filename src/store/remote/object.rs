@@ -29,7 +29,7 @@ pub(crate) struct RemoteObject {
 }
 
 impl Shared {
-    /// The object of a payload, if it is offloaded. This makes no request.
+    /// The object of a block, if it is offloaded. This makes no request.
     pub(crate) fn object(
         &self,
         hash: ContentHash,
@@ -58,7 +58,7 @@ impl Shared {
         size: u64,
     ) -> Result<Arc<RemoteObject>, StoreError> {
         let link = Arc::clone(self.remote.get().ok_or_else(|| {
-            StoreError("the payload is in an object store, but --payloads is not set".to_owned())
+            StoreError("the block is in an object store, but --remote-tier is not set".to_owned())
         })?);
         let me = self.identity.lock().id;
         Ok(Arc::new(RemoteObject {

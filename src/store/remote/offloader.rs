@@ -1,4 +1,4 @@
-//! The offloader is a background task that moves payload files between the local disk and the
+//! The offloader is a background task that moves block files between the local disk and the
 //! external object store (the remote tier). It also deletes unused objects, and checks that this
 //! node still owns its prefix in the object store.
 //!
@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use super::{ObjectName, RemoteChange, RemoteLink, RemoteTier};
 use crate::scrub::inspection::Inspection;
-use crate::{Booking, FileReader, PayloadReader, Pin, Store, reading, tables};
+use crate::{BlockReader, Booking, FileReader, Pin, Store, reading, tables};
 
 /// The pause when there is nothing to do.
 const IDLE: Duration = Duration::from_millis(250);
@@ -54,7 +54,7 @@ impl Offloader {
             let error = self.store.remote_error();
             match (&error, std::mem::replace(&mut was_well, error.is_none())) {
                 (Some(error), true) => {
-                    tracing::error!(%error, "requests to the object store are failing; new payloads stay on the local disk until it recovers")
+                    tracing::error!(%error, "requests to the object store are failing; new blocks stay on the local disk until it recovers")
                 }
                 (None, false) => tracing::info!("the object store has recovered"),
                 (Some(_), false) | (None, true) => {}
@@ -87,7 +87,7 @@ impl Offloader {
     }
 
     /// Sends and deletes a page of objects. Returns whether more may wait. Sending continues after
-    /// `behind`, so that payloads that fail do not hold up the others.
+    /// `behind`, so that blocks that fail do not hold up the others.
     pub(super) async fn round(&self, behind: &mut Option<ContentHash>) -> io::Result<bool> {
         let is_adopting = self
             .store
@@ -151,7 +151,7 @@ impl Offloader {
         let is_sent = self.blocking(move |offloader| {
             let remote = offloader.remote()?;
             let key = name.to_string();
-            // If the payload is gone or damaged, the writer takes it off the queue.
+            // If the block is gone or damaged, the writer takes it off the queue.
             let Inspection::Begun(steps) = offloader
                 .store
                 .inspect(name.hash)
@@ -192,16 +192,16 @@ impl Offloader {
                 continue;
             };
             if let Err(error) = self.recall(name, size).await {
-                tracing::debug!(%name, %error, "cannot download a payload from the object store to the local disk");
+                tracing::debug!(%name, %error, "cannot download a block from the object store to the local disk");
             }
         }
     }
 
-    /// Gives an offloaded payload a spare file, if it is worth its place in the cache.
+    /// Gives an offloaded block a spare file, if it is worth its place in the cache.
     pub(super) async fn recall(&self, name: ObjectName, size: u64) -> io::Result<()> {
         let _pin = Pin::new(&self.store.shared, name.hash);
-        let Some(PayloadReader::File(object)) =
-            self.store.payload(name.hash).map_err(io::Error::other)?
+        let Some(BlockReader::File(object)) =
+            self.store.block(name.hash).map_err(io::Error::other)?
         else {
             return Ok(());
         };
@@ -250,8 +250,8 @@ impl Offloader {
     }
 }
 
-fn checked(payload: &FileReader, range: Range<u64>) -> io::Result<Bytes> {
-    payload
+fn checked(block: &FileReader, range: Range<u64>) -> io::Result<Bytes> {
+    block
         .read(
             range.start,
             usize::try_from(range.end - range.start).map_err(io::Error::other)?,

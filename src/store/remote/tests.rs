@@ -70,7 +70,7 @@ impl RemoteTier for MemoryTier {
     }
 }
 
-/// A store with one payload, which is older than its remote tier.
+/// A store with one block, which is older than its remote tier.
 struct Scene {
     fixture: Fixture,
     remote: Arc<MemoryTier>,
@@ -143,7 +143,7 @@ impl Scene {
             .shared
             .folder
             .disk
-            .payload(self.hash)
+            .block(self.hash)
             .exists()
     }
 
@@ -197,7 +197,7 @@ async fn a_file_goes_only_after_it_was_sent_and_comes_back() {
 }
 
 #[tokio::test]
-async fn a_restored_store_keeps_an_offloaded_payload_on_its_own_disk() {
+async fn a_restored_store_keeps_an_offloaded_block_on_its_own_disk() {
     let scene = Scene::only_offloaded().await;
     let dir = tempfile::tempdir().unwrap();
     let mut dump = Vec::new();
@@ -268,7 +268,7 @@ async fn file_and_object_stand_in_for_each_other() {
     assert!(!scene.fixture.store.is_whole(scene.hash));
     scene.carry().await;
     std::fs::write(
-        scene.fixture.store.shared.folder.disk.payload(scene.hash),
+        scene.fixture.store.shared.folder.disk.block(scene.hash),
         vec![0; SIZE],
     )
     .unwrap();

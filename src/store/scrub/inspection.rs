@@ -1,4 +1,4 @@
-//! Implements the steps of the scrub (the periodic check for bit rot): find the next payload,
+//! Implements the steps of the scrub (the periodic check for bit rot): find the next block,
 //! verify its hash, and save the progress.
 //!
 //! 1. Every byte is read and hashed, even if it was verified before.
@@ -11,13 +11,13 @@ use bao_tree::io::sync::ReadAt as _;
 use gossip_cdn_protocol::{ContentHash, StoreError};
 use serde::{Deserialize, Serialize};
 
-use crate::payloads::damage::Evidence;
-use crate::payloads::file_reader::{FileReader, ReadError};
-use crate::payloads::{self, PayloadReader};
+use crate::blocks::damage::Evidence;
+use crate::blocks::file_reader::{FileReader, ReadError};
+use crate::blocks::{self, BlockReader};
 use crate::tables::rows;
 use crate::{Degraded, Store, reading, tables};
 
-/// How many bytes of a payload are checked in one step.
+/// How many bytes of a block are checked in one step.
 const STEP: u64 = 1 << 20;
 
 /// The progress of a scrub, or its result after the end. Times are milliseconds since 1970.
@@ -25,17 +25,17 @@ const STEP: u64 = 1 << 20;
 pub struct ScrubState {
     /// Whether a scrub is under way.
     pub running: bool,
-    /// The payload checked last, in the order of hashes.
+    /// The block checked last, in the order of hashes.
     pub behind: Option<ContentHash>,
     /// When the scrub began. Before the first one: when the folder was new.
     pub begun: u64,
     /// When the last scrub ended.
     pub finished: Option<u64>,
-    /// Payloads checked.
-    pub payloads: u64,
+    /// Blocks checked.
+    pub blocks: u64,
     /// Bytes checked.
     pub bytes: u64,
-    /// Payloads found damaged.
+    /// Blocks found damaged.
     pub bad: u64,
     /// Rows of records found damaged. The next start repairs them.
     pub records_bad: u64,
@@ -49,9 +49,9 @@ pub(crate) struct RowCheck {
     pub(crate) are_indexes_right: bool,
 }
 
-/// What came of beginning to check a payload.
+/// What came of beginning to check a block.
 pub enum Inspection {
-    /// The payload is not here any more.
+    /// The block is not here any more.
     Gone,
     /// It is damaged, and no longer counts as here.
     Damaged,
@@ -61,7 +61,7 @@ pub enum Inspection {
     Begun(Steps),
 }
 
-/// Checks a large payload in steps.
+/// Checks a large block in steps.
 pub struct Steps {
     pub(crate) file: FileReader,
     offset: u64,
@@ -83,8 +83,8 @@ impl Steps {
 }
 
 impl Store {
-    /// The payload after `behind`, in the order of hashes.
-    pub fn next_payload(
+    /// The block after `behind`, in the order of hashes.
+    pub fn next_block(
         &self,
         behind: Option<ContentHash>,
     ) -> Result<Option<ContentHash>, StoreError> {
@@ -94,21 +94,21 @@ impl Store {
         reading(|| {
             let view = self.shared.view()?;
             let next = view
-                .range(tables::PAYLOADS, (start, Bound::Unbounded))?
+                .range(tables::BLOCKS, (start, Bound::Unbounded))?
                 .next()
                 .transpose()?;
             Ok(next.map(|(hash, _)| ContentHash(*hash.value())))
         })
     }
 
-    /// Begins to check a payload. Blocks.
+    /// Begins to check a block. Blocks.
     pub fn inspect(&self, hash: ContentHash) -> Result<Inspection, StoreError> {
         let shared = &self.shared;
-        let file = match payloads::open_now(shared, hash)? {
+        let file = match blocks::open_now(shared, hash)? {
             None if shared.damages.is_noted(hash) => return Ok(Inspection::Damaged),
             None => return Ok(Inspection::Gone),
-            Some(PayloadReader::Inline(bytes)) => return Ok(Inspection::Right(bytes.len() as u64)),
-            Some(PayloadReader::File(file)) => file,
+            Some(BlockReader::Inline(bytes)) => return Ok(Inspection::Right(bytes.len() as u64)),
+            Some(BlockReader::File(file)) => file,
         };
         // A spare file may go at any time, so it counts only if its object is there too.
         if !file.is_from_remote()
@@ -122,7 +122,7 @@ impl Store {
                 }
                 Err(error) => {
                     return Err(StoreError(format!(
-                        "cannot read payload {hash} from the object store: {error}"
+                        "cannot read block {hash} from the object store: {error}"
                     )));
                 }
             }
@@ -130,7 +130,7 @@ impl Store {
         Ok(Inspection::Begun(Steps { file, offset: 0 }))
     }
 
-    /// Reads every byte of a payload, and returns whether it is here and right. Blocks.
+    /// Reads every byte of a block, and returns whether it is here and right. Blocks.
     pub fn is_whole(&self, hash: ContentHash) -> bool {
         match self.inspect(hash) {
             Ok(Inspection::Right(_)) => true,

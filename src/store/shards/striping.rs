@@ -23,7 +23,7 @@ use gossip_cdn_protocol::{Block, ContentHash};
 use parking_lot::Mutex;
 use rustfs_erasure_codec::galois_8::ReedSolomon;
 
-use crate::payloads::tree::{self, GROUP};
+use crate::blocks::tree::{self, GROUP};
 
 /// The bytes of a block in each of its stripes but the last.
 const STRIPE: u64 = 128 << 10;

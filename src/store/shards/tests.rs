@@ -104,7 +104,7 @@ fn record_of(bytes: &[u8]) -> Record {
     write(&Record::default(), 1, 5, content(bytes, None))
 }
 
-async fn keeper() -> (Fixture, Coded) {
+async fn replica() -> (Fixture, Coded) {
     let fixture = Fixture::new();
     let coded = Coded::small().await;
     coded.give_to(&fixture).await;
@@ -139,13 +139,8 @@ async fn change(fixture: &Fixture, hash: ContentHash, change: KeepingChange) {
 
 fn is_empty(fixture: &Fixture) -> bool {
     let usage = fixture.store.usage();
-    [
-        usage.shards,
-        usage.lost_shards,
-        usage.payloads,
-        usage.damaged,
-    ] == [0; 4]
-        && fixture.files("payloads").is_empty()
+    [usage.shards, usage.lost_shards, usage.blocks, usage.damaged] == [0; 4]
+        && fixture.files("blocks").is_empty()
 }
 
 #[tokio::test]
@@ -237,7 +232,7 @@ async fn a_shard_from_a_faulty_encoder_is_neither_kept_nor_read() {
 
 #[tokio::test]
 async fn a_shard_survives_a_crash_and_goes_with_the_last_record_of_its_block() {
-    let (fixture, coded) = keeper().await;
+    let (fixture, coded) = replica().await;
     let fixture = fixture.after_a_crash();
     assert_eq!(
         fixture.store.inventory(coded.hash()).unwrap().shards[&coded.shards[0].0],
@@ -257,7 +252,7 @@ async fn a_shard_survives_a_crash_and_goes_with_the_last_record_of_its_block() {
 
 #[tokio::test]
 async fn the_shard_of_an_overwritten_version_stays_until_the_new_bytes_are_safe() {
-    let (fixture, coded) = keeper().await;
+    let (fixture, coded) = replica().await;
     replace(&fixture, 1, content(b"new", None)).await;
     let fixture = fixture.reopened();
     assert!(coded.is_at(&fixture));
@@ -267,7 +262,7 @@ async fn the_shard_of_an_overwritten_version_stays_until_the_new_bytes_are_safe(
 
 #[tokio::test]
 async fn a_handoff_deletes_a_shard_unless_its_block_has_got_another_name() {
-    let (fixture, coded) = keeper().await;
+    let (fixture, coded) = replica().await;
     let handoff = || {
         KeepingChange::HandOff(
             Piece::Shard(coded.shards[0].0),
@@ -284,7 +279,7 @@ async fn a_handoff_deletes_a_shard_unless_its_block_has_got_another_name() {
 
 #[tokio::test]
 async fn a_file_with_the_bytes_of_a_shard_cannot_take_the_shard_with_it() {
-    let (fixture, coded) = keeper().await;
+    let (fixture, coded) = replica().await;
     replace(&fixture, 2, content(&coded.shards[0].1, None)).await;
     let names = fixture.store.names(coded.hashes[0]).unwrap().unwrap();
     change(
@@ -300,9 +295,9 @@ async fn a_file_with_the_bytes_of_a_shard_cannot_take_the_shard_with_it() {
 
 #[tokio::test]
 async fn a_rotten_shard_counts_as_lost_until_it_is_replaced() {
-    let (fixture, coded) = keeper().await;
+    let (fixture, coded) = replica().await;
     fs::write(
-        &fixture.files("payloads")[0],
+        &fixture.files("blocks")[0],
         noise(coded.shards[0].1.len(), 2),
     )
     .unwrap();
@@ -322,11 +317,11 @@ async fn a_rotten_shard_counts_as_lost_until_it_is_replaced() {
 
 #[tokio::test]
 async fn a_shard_that_was_set_aside_is_taken_when_its_record_has_come_from_another_node() {
-    let (damaged, coded) = keeper().await;
+    let (damaged, coded) = replica().await;
     let fixture = Fixture::new();
-    let aside = fixture.dir().join("damaged-1/payloads");
+    let aside = fixture.dir().join("damaged-1/blocks");
     fs::create_dir_all(&aside).unwrap();
-    copy_dir(&damaged.dir().join("payloads"), &aside);
+    copy_dir(&damaged.dir().join("blocks"), &aside);
     for has_record in [false, true] {
         let store = fixture.store.clone();
         spawn_blocking(move || store.adopt_shards()).await.unwrap();

@@ -1,6 +1,6 @@
 //! Handles a full disk (ENOSPC): as the free space shrinks, the least important writes stop first.
 //!
-//! 1. Payloads leave the reserve free, and above it the *headroom*. When no more is free, uploads
+//! 1. Blocks leave the reserve free, and above it the *headroom*. When no more is free, uploads
 //!    are refused with status 507 and no copies are fetched, but the node still learns of every
 //!    write in its network.
 //! 2. Records and messages may use the headroom. When only the reserve is left, messages are
@@ -29,7 +29,7 @@ const LEAST: u64 = 1 << 20;
 /// pages that the commit before still needs.
 const RECORD: u64 = 16 << 10;
 
-/// With fewer bytes than this free for payloads, the tables take the journal's rows at once, so
+/// With fewer bytes than this free for blocks, the tables take the journal's rows at once, so
 /// that the free space of the disk counts them.
 const NEAR: u64 = 64 << 20;
 
@@ -37,8 +37,8 @@ const NEAR: u64 = 64 << 20;
 /// the old page stays until a later commit.
 const GROWTH: u64 = 10;
 
-/// The same for one byte of a small payload. Short ones share pages, which may be half empty.
-const PAYLOAD_GROWTH: u64 = 2;
+/// The same for one byte of a small block. Short ones share pages, which may be half empty.
+const BLOCK_GROWTH: u64 = 2;
 
 /// The headroom on a disk of that size: 5 %, but at least twice what the tail of the log takes, and
 /// at most what about a million records take. A tiny disk gives a quarter.
@@ -46,10 +46,10 @@ fn headroom(size: u64) -> u64 {
     (size / 20).clamp(128 << 20, 1 << 30).min(size / 4)
 }
 
-/// Most bytes that the tables take for `bytes` of the journal, of which `payloads` are the content
-/// of small payloads.
-pub(crate) fn growth(bytes: u64, payloads: u64) -> u64 {
-    bytes.saturating_sub(payloads) * GROWTH + payloads * PAYLOAD_GROWTH
+/// Most bytes that the tables take for `bytes` of the journal, of which `blocks` are the content
+/// of small blocks.
+pub(crate) fn growth(bytes: u64, blocks: u64) -> u64 {
+    bytes.saturating_sub(blocks) * GROWTH + blocks * BLOCK_GROWTH
 }
 
 impl FileSystem {
@@ -75,13 +75,13 @@ impl FileSystem {
         })
     }
 
-    /// The bytes that payloads leave free.
-    pub(crate) fn closed_to_payloads(self) -> u64 {
+    /// The bytes that blocks leave free.
+    pub(crate) fn closed_to_blocks(self) -> u64 {
         self.reserve.saturating_add(self.headroom)
     }
 }
 
-/// Room on the disk for bytes of a payload file. Drop it when they are written.
+/// Room on the disk for bytes of a block file. Drop it when they are written.
 #[must_use]
 pub(crate) struct Claim<'shared> {
     claimed: &'shared AtomicU64,
@@ -100,16 +100,16 @@ impl Shared {
         FileSystem::of(&self.folder.dir, self.options.reserve)
     }
 
-    /// Whether that many bytes of payloads would leave the reserve and the headroom free.
+    /// Whether that many bytes of blocks would leave the reserve and the headroom free.
     pub(crate) fn room_for(&self, bytes: u64) -> io::Result<bool> {
         // Read these first: a byte that reaches the disk meanwhile then counts twice, instead of
         // not at all.
-        let queued = self.queue.weight() as u64 * PAYLOAD_GROWTH;
+        let queued = self.queue.weight() as u64 * BLOCK_GROWTH;
         let coming =
             self.claimed.load(Ordering::SeqCst) + queued + self.owed.load(Ordering::Relaxed);
         let disk = self.file_system()?;
         let kept_free = if disk.reserve > 0 {
-            disk.closed_to_payloads().saturating_add(coming)
+            disk.closed_to_blocks().saturating_add(coming)
         } else {
             0
         };
@@ -117,7 +117,7 @@ impl Shared {
     }
 
     /// Fails with [`io::ErrorKind::StorageFull`] if there is no room for that many bytes of
-    /// payloads.
+    /// blocks.
     pub(crate) fn require_room(&self, bytes: u64) -> io::Result<()> {
         if self.room_for(bytes)? {
             Ok(())
@@ -171,9 +171,9 @@ impl Shared {
         self.spare_beyond(|disk| disk.reserve / 2) > 0
     }
 
-    /// Whether the disk has little or no room for payloads.
+    /// Whether the disk has little or no room for blocks.
     pub(crate) fn is_nearly_full(&self) -> bool {
-        self.spare_beyond(FileSystem::closed_to_payloads) < NEAR
+        self.spare_beyond(FileSystem::closed_to_blocks) < NEAR
     }
 
     /// Bytes free beyond a part of the disk, without those that the tables are about to take.

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use gossip_cdn_protocol::model::layout::code::{Code, Piece, Shard};
 use gossip_cdn_protocol::{Block, ContentHash};
 
-use crate::payloads::tree::{self, BLOCK, GROUP, TREELESS_MAX};
+use crate::blocks::tree::{self, BLOCK, GROUP, TREELESS_MAX};
 use crate::{Stripe, Striping};
 
 /// Most sets of shards that are tried for one code. The widest code, 16+4, has that many.

@@ -18,14 +18,14 @@ use tokio::task::spawn_blocking;
 
 use super::SuspectRow;
 use super::unverified::rest_of_page;
+use crate::blocks::damage::Evidence;
+use crate::blocks::medium::cause_of;
+use crate::blocks::presence;
 use crate::disks::file::DiskFile;
-use crate::payloads::damage::Evidence;
-use crate::payloads::medium::cause_of;
-use crate::payloads::presence;
 use crate::remote::ObjectName;
 use crate::shards::striping::LABEL;
 use crate::upload::spill::Spill;
-use crate::writer::queue::{PayloadRow, Request};
+use crate::writer::queue::{BlockRow, Request};
 use crate::{Booking, INLINE_MAX, Pin, Shared, Stripe, Striping, reading, tables};
 
 /// A copy or a shard that stays on its disk, but does not count until it verifies again.
@@ -39,7 +39,7 @@ pub struct Suspect {
 
 /// Where the right bytes of a suspect go.
 enum Replacement {
-    /// A small payload, for the database.
+    /// A small block, for the database.
     Memory(Vec<u8>),
     NewFile(Box<Spill>),
     /// The suspect's own file, and the offset of the next bytes.
@@ -87,7 +87,7 @@ impl Suspect {
     }
 
     /// The row with which it counts again; `None` if its bytes are gone.
-    fn verify(&self) -> io::Result<Option<PayloadRow>> {
+    fn verify(&self) -> io::Result<Option<BlockRow>> {
         let &Self {
             ref shared,
             hash,
@@ -118,15 +118,15 @@ impl Suspect {
         }
     }
 
-    fn small_row(&self, bytes: Bytes) -> io::Result<PayloadRow> {
+    fn small_row(&self, bytes: Bytes) -> io::Result<BlockRow> {
         if ContentHash::of(&bytes) != self.hash {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        Ok(PayloadRow::small(&self.shared, self.hash, bytes))
+        Ok(BlockRow::small(&self.shared, self.hash, bytes))
     }
 
-    fn commit(&self, row: PayloadRow) -> io::Result<()> {
-        let row = PayloadRow {
+    fn commit(&self, row: BlockRow) -> io::Result<()> {
+        let row = BlockRow {
             is_cache: self.row.is_cache,
             ..row
         };
@@ -134,7 +134,7 @@ impl Suspect {
             .block_on(
                 self.shared
                     .queue
-                    .ask(|reply| Request::Payload(row, Some(reply))),
+                    .ask(|reply| Request::Block(row, Some(reply))),
             )
             .map_err(io::Error::other)
     }

@@ -10,9 +10,9 @@ use gossip_cdn_protocol::model::layout::retention::KeepingChange;
 use gossip_cdn_protocol::{Block, Content, Persist, Record, Store as _};
 
 use super::*;
+use crate::blocks::tree::{GROUP, encode_whole};
 use crate::fixture::{Fixture, blob, content, flip, noise, options, write};
 use crate::folder::faults::Faults;
-use crate::payloads::tree::{GROUP, encode_whole};
 use crate::shards::tests::Coded;
 use crate::{Next, OpenError, Options, Stripe};
 
@@ -24,7 +24,7 @@ struct Holder {
     fixture: Fixture,
     block: Block,
     piece: Piece,
-    /// The hash of the piece's payload.
+    /// The hash of the piece's block.
     hash: ContentHash,
 }
 
@@ -80,7 +80,7 @@ impl Holder {
     }
 
     fn file(&self) -> PathBuf {
-        self.fixture.store.shared.folder.disk.payload(self.hash)
+        self.fixture.store.shared.folder.disk.block(self.hash)
     }
 
     fn tree(&self) -> PathBuf {
@@ -148,7 +148,7 @@ async fn a_piece_that_could_not_be_read_stays_and_counts_again_after_a_restart()
         Holder::of_copy(&noise(SIZES[1], 1)).await,
         Holder::of_shard(&Coded::small().await, 2).await,
     ] {
-        let files = holder.fixture.files("payloads");
+        let files = holder.fixture.files("blocks");
         // The database answers from its cache meanwhile.
         holder
             .fixture
@@ -174,7 +174,7 @@ async fn a_piece_that_could_not_be_read_stays_and_counts_again_after_a_restart()
         );
         assert!(
             !holder.fixture.store.holds(holder.hash).unwrap()
-                && holder.fixture.files("payloads") == files
+                && holder.fixture.files("blocks") == files
         );
         holder.suspect().check().await.unwrap();
         assert!(holder.is_repaired());
@@ -301,7 +301,7 @@ async fn a_damaged_copy_and_damaged_shards_make_a_stripe_together() {
 }
 
 #[test]
-fn small_payloads_are_combined_too_and_parts_of_any_length_are_harmless() {
+fn small_blocks_are_combined_too_and_parts_of_any_length_are_harmless() {
     let bytes = noise(3 * GROUP, 1);
     let block = Block {
         hash: ContentHash::of(&bytes),
@@ -385,7 +385,7 @@ async fn a_suspect_goes_with_its_record_and_not_because_other_nodes_claim_to_hav
         holder.write(Content::Tombstone).await;
         let usage = holder.fixture.store.usage();
         assert!(
-            holder.fixture.files("payloads").is_empty()
+            holder.fixture.files("blocks").is_empty()
                 && [usage.suspects, usage.damaged, usage.lost_shards] == [0; 3]
         );
     }

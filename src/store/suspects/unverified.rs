@@ -23,9 +23,9 @@ use gossip_cdn_protocol::{Block, ContentHash};
 use quick_cache::sync::Cache;
 use redb::Error;
 
+use crate::blocks::tree::{self, BLOCK, TREELESS_MAX, Tree};
 use crate::disks::Location;
 use crate::disks::file::DiskFile;
-use crate::payloads::tree::{self, BLOCK, TREELESS_MAX, Tree};
 use crate::remote::ObjectName;
 use crate::remote::object::RemoteObject;
 use crate::{INLINE_MAX, Shared, Store, Stripe, Striping, reading, tables};
@@ -33,7 +33,7 @@ use crate::{INLINE_MAX, Shared, Store, Stripe, Striping, reading, tables};
 /// The unit in which a disk fails reads, in bytes.
 const PAGE: usize = 4096;
 
-/// The trees that were lately computed in place of damaged ones, by payload and serial of its file.
+/// The trees that were lately computed in place of damaged ones, by block and serial of its file.
 /// `None` means that the file is damaged too. Without this cache, each stripe would hash its whole
 /// block.
 pub(crate) struct ComputedTrees(Cache<(ContentHash, u64), Option<Bytes>>);
@@ -139,7 +139,7 @@ impl StoredPiece {
             .online_disk(self.location.disk)
             .ok_or(io::ErrorKind::ResourceBusy)?;
         Ok(Tolerant::File(
-            disk.open(disk.payload(hash))?
+            disk.open(disk.block(hash))?
                 .ok_or(io::ErrorKind::NotFound)?,
         ))
     }

@@ -1,7 +1,7 @@
 //! Checks the indexes against the records, without sorting or storing either.
 //!
 //! The rows that the records imply and the rows that are stored are each summed into a [`Digest`].
-//! The sums cover the indexes of lists, the claims of live versions, the missing payloads, and the
+//! The sums cover the indexes of lists, the claims of live versions, the missing blocks, and the
 //! counters of blobs and buckets.
 
 use std::collections::BTreeSet;
@@ -92,8 +92,8 @@ impl Digest {
         })
     }
 
-    /// Adds the claims of live versions. The payloads that they lack and the rows of missing
-    /// payloads cancel out.
+    /// Adds the claims of live versions. The blocks that they lack and the rows of missing
+    /// blocks cancel out.
     fn add_claims(&mut self, view: &View) -> Result<(), Error> {
         let mut last = None;
         for row in view.range(tables::OWNERS, ..)? {
@@ -103,7 +103,7 @@ impl Digest {
             }
             self.set(tables::OWNERS, &claim, true, true);
             let (hash, _) = tables::halves::<32, 24>(&claim);
-            if last.replace(hash) != Some(hash) && !view.has(tables::PAYLOADS, &hash)? {
+            if last.replace(hash) != Some(hash) && !view.has(tables::BLOCKS, &hash)? {
                 self.count(hash, 1);
             }
         }

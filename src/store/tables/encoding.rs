@@ -61,7 +61,7 @@ const HAS_OPTIONAL_FIELDS: u8 = 32;
 
 // The optional fields of a version, in their order.
 const ARCHIVE: u8 = 1;
-const COORDINATOR: u8 = 2;
+const LEADER: u8 = 2;
 const SIGNATURE: u8 = 4;
 const MORE: u8 = 8;
 const HEIR: u8 = 16;
@@ -142,13 +142,13 @@ pub(crate) fn write_version(bytes: &mut Vec<u8>, version: &Version) {
         shares_second,
         archive,
         heir,
-        coordinator,
+        leader,
         signature,
         more,
     } = version;
     let usual = clock.iter().any(|entry| entry == (*writer, *stamp));
     let optional = flag(ARCHIVE, archive.is_some())
-        | flag(COORDINATOR, coordinator.is_some())
+        | flag(LEADER, leader.is_some())
         | flag(SIGNATURE, signature.is_some())
         | flag(MORE, !more.is_empty())
         | flag(HEIR, heir.is_some());
@@ -179,8 +179,8 @@ pub(crate) fn write_version(bytes: &mut Vec<u8>, version: &Version) {
     if let Some(archive) = archive {
         write_json(bytes, archive);
     }
-    if let Some(coordinator) = coordinator {
-        bytes.extend_from_slice(coordinator.0.as_bytes());
+    if let Some(leader) = leader {
+        bytes.extend_from_slice(leader.0.as_bytes());
     }
     if let Some(signature) = signature {
         bytes.extend_from_slice(&signature.0);
@@ -383,7 +383,7 @@ impl<'row> Rest<'row> {
         let optional = if flags & HAS_OPTIONAL_FIELDS == 0 {
             0
         } else {
-            self.flags(ARCHIVE | COORDINATOR | SIGNATURE | MORE | HEIR)?
+            self.flags(ARCHIVE | LEADER | SIGNATURE | MORE | HEIR)?
         };
         Ok(Version {
             stamp,
@@ -396,7 +396,7 @@ impl<'row> Rest<'row> {
             } else {
                 Some(self.json()?)
             },
-            coordinator: if optional & COORDINATOR == 0 {
+            leader: if optional & LEADER == 0 {
                 None
             } else {
                 Some(self.node()?)
@@ -603,7 +603,7 @@ mod tests {
                             clock: VectorClock::default(),
                         })
                     }),
-                    coordinator: is_ordered.then_some(writer),
+                    leader: is_ordered.then_some(writer),
                     signature: is_signed.then(|| Box::new(signature)),
                     more,
                     ..Version::new(Stamp(stamp), writer, content, clock)

@@ -1,13 +1,13 @@
-//! Stores the bytes of small payloads in the database, cut into rows that fill its pages.
+//! Stores the bytes of small blocks in the database, cut into rows that fill its pages.
 //!
-//! redb gives a large row a page of its own, whose size is a power of two. A payload in one row
+//! redb gives a large row a page of its own, whose size is a power of two. A block in one row
 //! would therefore take up to twice its size. So it is cut into *slices* that fill a page each
 //! ([`tables::SLICES`]), and a *rest* that shares a page with other rests ([`tables::INLINE`]). Two
 //! tables are needed, because a short row between two full pages would get a page of its own.
 //!
-//! 1. A payload is its slices in the order of their numbers, followed by its rest. So a reader does
+//! 1. A block is its slices in the order of their numbers, followed by its rest. So a reader does
 //!    not depend on how it was cut.
-//! 2. Every small payload has a rest, which may be empty.
+//! 2. Every small block has a rest, which may be empty.
 
 use bytes::Bytes;
 use gossip_cdn_protocol::ContentHash;
@@ -25,14 +25,14 @@ const PAGE_OVERHEAD: usize = 8 + size_of::<SliceKey>();
 /// pages are not full.
 const MAX_UNUSED: usize = 1400;
 
-/// The hash of a payload, and the number of a slice.
+/// The hash of a block, and the number of a slice.
 type SliceKey = [u8; 33];
 
 fn key(hash: ContentHash, number: u8) -> SliceKey {
     tables::join(&hash.0, &[number])
 }
 
-/// The bytes of a small payload, unverified; `None` if it is not here.
+/// The bytes of a small block, unverified; `None` if it is not here.
 pub(crate) fn get(view: &View, hash: ContentHash) -> Result<Option<Bytes>, Error> {
     let Some(rest) = view.get(tables::INLINE, &hash.0)? else {
         return Ok(None);
@@ -51,7 +51,7 @@ pub(crate) fn get(view: &View, hash: ContentHash) -> Result<Option<Bytes>, Error
     ))
 }
 
-/// Stores a payload that has no rows.
+/// Stores a block that has no rows.
 pub(crate) fn insert(rows: &mut Changes, hash: ContentHash, mut bytes: Bytes) {
     for (number, length) in (0..).zip(slice_lengths(bytes.len())) {
         rows.insert_bytes(tables::SLICES, &key(hash, number), bytes.split_to(length));
@@ -59,7 +59,7 @@ pub(crate) fn insert(rows: &mut Changes, hash: ContentHash, mut bytes: Bytes) {
     rows.insert_bytes(tables::INLINE, &hash.0, bytes);
 }
 
-/// Removes the rows of a payload, if it has any.
+/// Removes the rows of a block, if it has any.
 pub(crate) fn remove(rows: &mut Changes, hash: ContentHash) -> Result<(), Error> {
     for number in 0..=u8::MAX {
         if !rows.has(tables::SLICES, &key(hash, number))? {
@@ -71,7 +71,7 @@ pub(crate) fn remove(rows: &mut Changes, hash: ContentHash) -> Result<(), Error>
     Ok(())
 }
 
-/// The lengths of the slices of a payload of `size` bytes, the longest first.
+/// The lengths of the slices of a block of `size` bytes, the longest first.
 fn slice_lengths(mut size: usize) -> impl Iterator<Item = usize> {
     PAGES.into_iter().filter_map(move |page| {
         let length = Some(size.min(page - PAGE_OVERHEAD))
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn payloads_fill_their_pages_read_back_and_leave_no_rows() {
+    async fn blocks_fill_their_pages_read_back_and_leave_no_rows() {
         let fixture = Fixture::new();
         let mut stored = Vec::new();
         for n in 0..100 {

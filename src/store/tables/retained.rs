@@ -4,7 +4,7 @@
 //! A record has only live versions. So while the bytes of a covered version are retained
 //! ([`crate::writer::commit`]), that version is kept in a table of its own.
 //!
-//! 1. A row is removed in the commit that stops retaining its payload for its record.
+//! 1. A row is removed in the commit that stops retaining its block for its record.
 //! 2. A row that is missing or corrupt only means that its version is not found.
 //! 3. Of a version with several blocks, only the row of the first has all fields.
 
@@ -62,7 +62,7 @@ impl Store {
             for version in versions.into_iter().rev() {
                 let mut is_here = version.content.payload().is_some();
                 for block in version.content.blocks() {
-                    is_here = is_here && view.has(tables::PAYLOADS, &block.hash.0)?;
+                    is_here = is_here && view.has(tables::BLOCKS, &block.hash.0)?;
                 }
                 if is_here {
                     return Ok(Some(version));

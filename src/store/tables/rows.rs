@@ -3,13 +3,13 @@
 //!
 //! A row starts with a hash of the record's versions, and its key starts with a hash of the blob's
 //! GUID. These hashes serve as checksums. They cover everything except the SHA-256 digest of the
-//! payload.
+//! block.
 //!
 //! At startup, all rows are checked. That happens before anything is served, unless the database is
 //! large and has shown no damage ([`super::summary`]).
 //!
 //! 1. A corrupt row is removed and left out of the summary, so anti-entropy restores the record
-//!    from a peer. The record's payloads stay on disk, so they need not be fetched again. The node
+//!    from a peer. The record's blocks stay on disk, so they need not be fetched again. The node
 //!    counts as incomplete until it has caught up ([`crate::log::mark_incomplete`]).
 //! 2. The indexes are then rebuilt from the remaining rows. So they are if they differ from the
 //!    records ([`super::digest`]).
@@ -30,7 +30,7 @@ use uuid::Uuid;
 
 use super::digest::Digest;
 use super::{encoding, summary};
-use crate::payloads::pins::Pins;
+use crate::blocks::pins::Pins;
 use crate::tables::{self, KeyBytes, OwnerBytes, RetainedBytes};
 use crate::view::{Memtables, View};
 use crate::writer::commit::Batch;
@@ -195,7 +195,7 @@ pub(crate) fn item(key: &KeyBytes, row: &[u8]) -> Result<Item, Error> {
 }
 
 /// Removes these rows, the claims of their records, and everything that [`remake`] rebuilds. The
-/// payloads that the records named stay.
+/// blocks that the records named stay.
 pub(crate) fn drop_damaged(
     transaction: &WriteTransaction,
     damaged: &[KeyBytes],
@@ -236,7 +236,7 @@ pub(crate) fn drop_damaged(
     tables::make(transaction)
 }
 
-/// Rebuilds what follows from all records: indexes, counters, and which payloads are missing. The
+/// Rebuilds what follows from all records: indexes, counters, and which blocks are missing. The
 /// next durable commit brings it to the disk.
 pub(crate) fn remake(database: &Database, hasher: &ItemHasher) -> Result<Usage, Error> {
     let begin = || Ok(database.begin_read()?);
@@ -245,8 +245,8 @@ pub(crate) fn remake(database: &Database, hasher: &ItemHasher) -> Result<Usage, 
         .meta(tables::USAGE)?
         .unwrap_or_default();
     let mut usage = Usage {
-        payloads: known.payloads,
-        payload_bytes: known.payload_bytes,
+        blocks: known.blocks,
+        block_bytes: known.block_bytes,
         cached: known.cached,
         cached_bytes: known.cached_bytes,
         shards: known.shards,
@@ -420,7 +420,7 @@ mod tests {
         fixture.persist(&[(blob(1), &records[1])]).await;
         assert!(list(&fixture.store, Which::Live).contains(&1));
         assert_eq!(fixture.store.usage(), usage);
-        // The record claims its payload again, and releases it when the blob is deleted.
+        // The record claims its block again, and releases it when the blob is deleted.
         fixture
             .persist(&[(blob(1), &write(&records[1], 1, 500, Content::Tombstone))])
             .await;

@@ -1,4 +1,4 @@
-//! Writes the file of a payload whose hash is not known yet, and moves it to another disk if its
+//! Writes the file of a block whose hash is not known yet, and moves it to another disk if its
 //! own fails or fills.
 //!
 //! The bytes that were written so far are then read back, and count only if they have the CRC-64 of
@@ -11,13 +11,13 @@ use crc_fast::{CrcAlgorithm, Digest};
 use gossip_cdn_protocol::ContentHash;
 
 use crate::Shared;
+use crate::blocks::tree::{TREELESS_MAX, TreeFile};
 use crate::disks::DiskId;
 use crate::disks::disk::Disk;
 use crate::disks::file::TempFile;
-use crate::payloads::tree::{TREELESS_MAX, TreeFile};
-use crate::writer::queue::PayloadRow;
+use crate::writer::queue::BlockRow;
 
-/// The file and tree of a payload of several buffers, as far as they are written.
+/// The file and tree of a block of several buffers, as far as they are written.
 pub(crate) struct Spill {
     written: Written,
     tree: TreeFile,
@@ -33,7 +33,7 @@ struct Written {
 }
 
 impl Spill {
-    /// Begins a payload of at least so many bytes.
+    /// Begins a block of at least so many bytes.
     pub(crate) fn new(shared: &Shared, bytes: u64) -> io::Result<Self> {
         let mut tried = Vec::new();
         shared
@@ -93,8 +93,8 @@ impl Spill {
         Ok(())
     }
 
-    /// Makes the payload durable after its last buffer. The caller queues the row.
-    pub(crate) fn place(mut self, shared: &Arc<Shared>) -> io::Result<PayloadRow> {
+    /// Makes the block durable after its last buffer. The caller queues the row.
+    pub(crate) fn place(mut self, shared: &Arc<Shared>) -> io::Result<BlockRow> {
         loop {
             let Self { written, tree } = self;
             let place = |(hash, outboard): (ContentHash, TempFile)| {

@@ -129,7 +129,7 @@ pub(crate) fn put(
     }
     summary::keep(&view, shared.hasher.sketch(), &transaction)?;
     drop(view);
-    // Without quick repair, redb reads the whole file at a start after a crash, payloads included.
+    // Without quick repair, redb reads the whole file at a start after a crash, blocks included.
     transaction.set_quick_repair(true);
     tables::note_journaled(&transaction, until)?;
     transaction.commit()?;

@@ -1,28 +1,28 @@
 //! Computes the rows that one commit changes: records, their indexes, and the garbage collection
-//! (GC) of payloads. [`super::committer`] makes these rows durable.
+//! (GC) of blocks. [`super::committer`] makes these rows durable.
 //!
-//! Payloads are deduplicated by hash and reference-counted. A *claim* is a reference from a record
-//! to a payload. A *pin* is a temporary reference in memory, for example from a running upload. A
+//! Blocks are deduplicated by hash and reference-counted. A *claim* is a reference from a record
+//! to a block. A *pin* is a temporary reference in memory, for example from a running upload. A
 //! record's *live* versions are those that no later write has superseded. [`retention`] has the
 //! rules, and this module keeps the rows that they need.
 //!
 //! 1. The indexes always match the records ([`crate::tables::indexes`]).
-//! 2. A record claims the payloads of its live versions. After an overwrite, it also claims the old
-//!    payload until the new payload has arrived on this node. A delete releases the old payload
+//! 2. A record claims the blocks of its live versions. After an overwrite, it also claims the old
+//!    block until the new block has arrived on this node. A delete releases the old block
 //!    immediately. In a bucket with versioning, both wait for the record that archives the old
 //!    version.
-//! 3. A payload is *missing* exactly when a live version refers to it and this node has no copy.
-//! 4. A payload is garbage-collected in the first commit in which it has neither a claim nor a pin.
+//! 3. A block is *missing* exactly when a live version refers to it and this node has no copy.
+//! 4. A block is garbage-collected in the first commit in which it has neither a claim nor a pin.
 //!    The pins of undecided writes are stored ([`pinning`]), and so are the deferrals that the core
 //!    asks for ([`keeping`]).
 //! 5. A corrupt or unreadable copy stays as a suspect, with all its claims ([`suspects`]). If a
-//!    live version refers to the payload, the payload becomes missing and is fetched again.
+//!    live version refers to the block, the block becomes missing and is fetched again.
 //! 6. The usage counters match the tables after every commit.
-//! 7. As an exception to 4, an overwritten payload may stay as cache for a short time
-//!    ([`crate::payloads::covered`]).
+//! 7. As an exception to 4, an overwritten block may stay as cache for a short time
+//!    ([`crate::blocks::covered`]).
 //!
-//! Garbage collection is how a node reclaims disk space. A large payload is a file, which is
-//! unlinked after the commit. A small payload is a row in the database, whose pages are reused for
+//! Garbage collection is how a node reclaims disk space. A large block is a file, which is
+//! unlinked after the commit. A small block is a row in the database, whose pages are reused for
 //! later writes or given back to the file system ([`crate::database::trim`]). So are those of the
 //! tombstones that the core removes ([`floors`]).
 
@@ -46,12 +46,12 @@ use gossip_cdn_protocol::model::object::archive::{self, ObjectVersionId};
 use gossip_cdn_protocol::{BlobId, ContentHash, Persist, Record, Version};
 use redb::Error;
 
+use crate::blocks::pins::Pins;
 use crate::bucket_usage::UsageChanges;
 use crate::disks::removal::{Reason, Removal};
 use crate::disks::{DiskId, Location};
 use crate::log::Changing;
 use crate::objects::schedule;
-use crate::payloads::pins::Pins;
 use crate::tables::indexes::IndexRows as _;
 use crate::tables::{self, KeyBytes, RetainedBytes, encoding, indexes, inline, retained};
 use crate::view::Changes;
@@ -67,11 +67,11 @@ pub(crate) struct Batch<'pins> {
     buckets: UsageChanges,
     /// The log, if it changes.
     log: Option<Changing>,
-    /// Payloads that may have lost their last claim.
+    /// Blocks that may have lost their last claim.
     candidates: BTreeSet<ContentHash>,
     /// Those candidates that are shards which other nodes have taken over.
     handed_off: BTreeSet<ContentHash>,
-    /// Payloads that may have to go to the remote tier.
+    /// Blocks that may have to go to the remote tier.
     newly_kept: Vec<ContentHash>,
     outcome: Outcome,
 }
@@ -82,11 +82,11 @@ pub(crate) struct Outcome {
     pub(crate) usage: Usage,
     /// The new identity of this node, if it changed.
     pub(crate) identity: Option<Identity>,
-    /// Payloads that arrived, or are no longer missing.
+    /// Blocks that arrived, or are no longer missing.
     pub(crate) resolved: Vec<ContentHash>,
-    /// Payloads that were collected.
+    /// Blocks that were collected.
     pub(crate) collected: Vec<ContentHash>,
-    /// The files of collected payloads, each with its disk.
+    /// The files of collected blocks, each with its disk.
     pub(crate) removals: Vec<(DiskId, Removal)>,
     /// The disks that have got files.
     pub(crate) filled: BTreeSet<DiskId>,
@@ -94,18 +94,18 @@ pub(crate) struct Outcome {
     pub(crate) strays: Vec<(DiskId, ContentHash)>,
     /// Copies that no longer count, each with the cause; `None` if its bytes are gone.
     pub(crate) damaged: Vec<(ContentHash, Option<SuspectCause>)>,
-    /// How many damaged payloads were replaced.
+    /// How many damaged blocks were replaced.
     pub(crate) replaced: u64,
     /// How many suspects came back after the repair had finished without them.
     pub(crate) late_returns: u64,
-    /// Bytes of the small payloads that were written.
+    /// Bytes of the small blocks that were written.
     pub(crate) inline_added: u64,
-    /// Bytes of the small payloads and of the records that were removed.
+    /// Bytes of the small blocks and of the records that were removed.
     pub(crate) removed: u64,
 }
 
 impl<'pins> Batch<'pins> {
-    /// Begins a commit. The payloads in `released` may have lost their last claim.
+    /// Begins a commit. The blocks in `released` may have lost their last claim.
     pub(crate) fn new(
         rows: Changes,
         (pins, hasher): (&'pins Pins, &'pins ItemHasher),
@@ -250,7 +250,7 @@ impl<'pins> Batch<'pins> {
         self.on_archived(blob, new)
     }
 
-    /// If a record is an archived one, releases the payloads that its key has retained for it.
+    /// If a record is an archived one, releases the blocks that its key has retained for it.
     fn on_archived(&mut self, blob: BlobId, archived: &Record) -> Result<(), Error> {
         let Some((of, _)) = archive::key_of(archived) else {
             return Ok(());
@@ -284,7 +284,7 @@ impl<'pins> Batch<'pins> {
         Ok(())
     }
 
-    /// Notes that a live version of a record names a payload that the record did not name before.
+    /// Notes that a live version of a record names a block that the record did not name before.
     fn need(&mut self, hash: ContentHash, size: u64, key: &KeyBytes) -> Result<(), Error> {
         if self.has_piece(hash)? {
             self.candidates.remove(&hash);
@@ -358,7 +358,7 @@ impl<'pins> Batch<'pins> {
         Ok(())
     }
 
-    /// The covered version for which a record retains a payload.
+    /// The covered version for which a record retains a block.
     fn retained_version(
         &self,
         key: &KeyBytes,
@@ -395,10 +395,10 @@ impl<'pins> Batch<'pins> {
     }
 
     fn is_here(&self, hash: ContentHash) -> Result<bool, Error> {
-        self.rows.has(tables::PAYLOADS, &hash.0)
+        self.rows.has(tables::BLOCKS, &hash.0)
     }
 
-    /// The payload that must arrive before the bytes of a covered version can go. `None`: they can
+    /// The block that must arrive before the bytes of a covered version can go. `None`: they can
     /// go now.
     fn wait(
         &self,
@@ -412,7 +412,7 @@ impl<'pins> Batch<'pins> {
         })?;
         Ok(wait.map(|wait| match wait {
             Wait::Archive(archived) => archive_token(archived),
-            Wait::Payload(hash) => hash,
+            Wait::Block(hash) => hash,
         }))
     }
 
@@ -460,7 +460,7 @@ impl<'pins> Batch<'pins> {
         Ok(!self.rows_retaining(key, hash)?.is_empty())
     }
 
-    /// The rows by which a record retains a payload. Costs one seek for each payload that the
+    /// The rows by which a record retains a block. Costs one seek for each block that the
     /// record waits for.
     fn rows_retaining(
         &self,
@@ -483,7 +483,7 @@ impl<'pins> Batch<'pins> {
         Ok(rows)
     }
 
-    /// Ends a claim, unless a live version of the record names the payload or the record still
+    /// Ends a claim, unless a live version of the record names the block or the record still
     /// retains it for another covered version. Several versions of one record may have the same
     /// bytes.
     fn disclaim_unless_retained(&mut self, key: &KeyBytes, hash: ContentHash) -> Result<(), Error> {
@@ -508,7 +508,7 @@ impl<'pins> Batch<'pins> {
         Ok(())
     }
 
-    /// A live version no longer names a payload. If it is missing, another record takes over, or it
+    /// A live version no longer names a block. If it is missing, another record takes over, or it
     /// is missing no more.
     fn update_missing(&mut self, hash: ContentHash) -> Result<(), Error> {
         if !self.rows.has(tables::MISSING, &hash.0)? {
@@ -528,7 +528,7 @@ impl<'pins> Batch<'pins> {
         Ok(())
     }
 
-    /// Whether a live version of a record names any payload.
+    /// Whether a live version of a record names any block.
     fn has_payload(&self, key: &KeyBytes) -> Result<bool, Error> {
         let record = self
             .rows
@@ -546,7 +546,7 @@ impl<'pins> Batch<'pins> {
         Ok(())
     }
 
-    /// Forgets that the copy of a payload was damaged. Returns whether it was.
+    /// Forgets that the copy of a block was damaged. Returns whether it was.
     fn forget_damage(&mut self, hash: ContentHash) -> Result<bool, Error> {
         let was = self.rows.has(tables::DAMAGED, &hash.0)?;
         if was {
@@ -556,7 +556,7 @@ impl<'pins> Batch<'pins> {
         Ok(was)
     }
 
-    /// The records that claim a payload, each with whether a live version names it.
+    /// The records that claim a block, each with whether a live version names it.
     fn claimants(&self, hash: ContentHash) -> Result<Vec<(KeyBytes, bool)>, Error> {
         let (first, last) = tables::owners_of(hash);
         let rows = self.rows.range(tables::OWNERS, &first..=&last)?;
@@ -564,7 +564,7 @@ impl<'pins> Batch<'pins> {
             .collect()
     }
 
-    /// Whether an undecided write has pinned a payload, or it is a shard.
+    /// Whether an undecided write has pinned a block, or it is a shard.
     fn is_pinned(&self, hash: ContentHash) -> Result<bool, Error> {
         Ok(self.rows.is_pinned(hash)? || self.block_of_shard(hash)?.is_some())
     }
@@ -595,8 +595,8 @@ impl<'pins> Batch<'pins> {
             .map_or(0, |block| block.size))
     }
 
-    /// Adds a payload whose bytes are here: in `inline`, or else in a file at that location.
-    pub(crate) fn payload(
+    /// Adds a block whose bytes are here: in `inline`, or else in a file at that location.
+    pub(crate) fn block(
         &mut self,
         hash: ContentHash,
         size: u64,
@@ -627,9 +627,9 @@ impl<'pins> Batch<'pins> {
         if is_here {
             return Ok(());
         }
-        self.rows.insert(tables::PAYLOADS, &hash.0, size);
-        self.outcome.usage.payloads += 1;
-        self.outcome.usage.payload_bytes = self.outcome.usage.payload_bytes.saturating_add(size);
+        self.rows.insert(tables::BLOCKS, &hash.0, size);
+        self.outcome.usage.blocks += 1;
+        self.outcome.usage.block_bytes = self.outcome.usage.block_bytes.saturating_add(size);
         self.on_shard_found(hash)?;
         if !self.rows.has(tables::MISSING, &hash.0)? {
             return Ok(());
@@ -642,10 +642,10 @@ impl<'pins> Batch<'pins> {
         Ok(())
     }
 
-    /// Stops counting a payload as here. If a live version names it, it is missing now.
+    /// Stops counting a block as here. If a live version names it, it is missing now.
     fn lose(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         let was_cache = self.unmark_cache(hash)?;
-        self.unlist_payload(hash, size)?;
+        self.unlist_block(hash, size)?;
         self.on_shard_lost(hash)?;
         if let Some((key, _)) = self
             .claimants(hash)?
@@ -688,7 +688,7 @@ impl<'pins> Batch<'pins> {
         Ok(())
     }
 
-    /// Removes the bytes of a condemned payload: a small one in this commit, and a file after it.
+    /// Removes the bytes of a condemned block: a small one in this commit, and a file after it.
     fn remove_bytes(&mut self, disk: DiskId, removal: Removal) -> Result<(), Error> {
         self.outcome.collected.push(removal.hash);
         match removal.size {
@@ -701,15 +701,15 @@ impl<'pins> Batch<'pins> {
         Ok(())
     }
 
-    /// Removes the rows that list a payload as here. Its bytes on the disk stay.
-    fn unlist_payload(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
+    /// Removes the rows that list a block as here. Its bytes on the disk stay.
+    fn unlist_block(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         if size > INLINE_MAX as u64 {
             self.unlocate(hash, size)?;
         }
-        self.rows.remove(tables::PAYLOADS, &hash.0);
+        self.rows.remove(tables::BLOCKS, &hash.0);
         self.rows.remove(tables::UNOWNED, &hash.0);
-        self.outcome.usage.payloads = self.outcome.usage.payloads.saturating_sub(1);
-        self.outcome.usage.payload_bytes = self.outcome.usage.payload_bytes.saturating_sub(size);
+        self.outcome.usage.blocks = self.outcome.usage.blocks.saturating_sub(1);
+        self.outcome.usage.block_bytes = self.outcome.usage.block_bytes.saturating_sub(size);
         self.withdraw(hash, size)
     }
 
@@ -721,14 +721,14 @@ impl<'pins> Batch<'pins> {
         }
     }
 
-    /// Collects payloads that no record claims, and writes the counters. Returns the rows for the
+    /// Collects blocks that no record claims, and writes the counters. Returns the rows for the
     /// journal.
     pub(crate) fn finish(mut self) -> Result<(Outcome, Vec<u8>), Error> {
         self.collect_shards()?;
         for hash in std::mem::take(&mut self.candidates) {
             let Some(size) = self
                 .rows
-                .get(tables::PAYLOADS, &hash.0)?
+                .get(tables::BLOCKS, &hash.0)?
                 .map(|row| row.value())
             else {
                 self.collect_suspect(hash)?;
@@ -737,7 +737,7 @@ impl<'pins> Batch<'pins> {
             if self.references(hash)?.are_durable() {
                 continue;
             }
-            // Another thread may begin to use the payload at any time, so `condemn` checks that
+            // Another thread may begin to use the block at any time, so `condemn` checks that
             // under its lock.
             if self.keep_covered(hash)? || !self.pins.condemn(hash) {
                 self.rows.insert(tables::UNOWNED, &hash.0, ());
@@ -752,7 +752,7 @@ impl<'pins> Batch<'pins> {
                     reason: self.reason_to_collect(hash),
                 },
             )?;
-            self.unlist_payload(hash, size)?;
+            self.unlist_block(hash, size)?;
             if self.has_piece(hash)? {
                 self.rows.insert(tables::UNOWNED, &hash.0, ());
             }
@@ -773,7 +773,7 @@ impl<'pins> Batch<'pins> {
     }
 }
 
-/// Stands for an archived record in the rows that name the payload for which a covered version
+/// Stands for an archived record in the rows that name the block for which a covered version
 /// waits.
 fn archive_token(archived: BlobId) -> ContentHash {
     ContentHash(blake3::derive_key(
@@ -782,7 +782,7 @@ fn archive_token(archived: BlobId) -> ContentHash {
     ))
 }
 
-/// The payloads that live versions name, with their sizes.
+/// The blocks that live versions name, with their sizes.
 fn named(record: &Record) -> BTreeMap<ContentHash, u64> {
     record
         .blocks()
@@ -856,7 +856,7 @@ mod tests {
             .await
             .unwrap();
         fixture.drain().await;
-        assert!(fixture.bytes(hash(&old)).is_none() && fixture.files("payloads").is_empty());
+        assert!(fixture.bytes(hash(&old)).is_none() && fixture.files("blocks").is_empty());
         assert!(fixture.bytes(hash(&newest)) == Some(newest));
     }
 
@@ -1093,7 +1093,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_payload_stays_as_long_as_one_blob_names_it() {
+    async fn a_block_stays_as_long_as_one_blob_names_it() {
         let fixture = Fixture::new();
         let stored = fixture.upload(b"both").await;
         let first = write(&Record::default(), 1, 5, content(b"both", None));
@@ -1243,7 +1243,7 @@ mod tests {
     }
 
     fn here(rows: &View) -> BTreeSet<ContentHash> {
-        hashes(rows, tables::PAYLOADS)
+        hashes(rows, tables::BLOCKS)
     }
 
     /// Checks the invariants of this module against every row.
@@ -1284,8 +1284,8 @@ mod tests {
             (
                 usage.live_blobs,
                 usage.tombstones,
-                usage.payloads,
-                usage.payload_bytes
+                usage.blocks,
+                usage.block_bytes
             ),
             expected
         );
@@ -1348,7 +1348,7 @@ mod tests {
         }
     }
 
-    /// Checks a payload that was removed: every version that could be read from it is covered by
+    /// Checks a block that was removed: every version that could be read from it is covered by
     /// one whose bytes are here, or by a tombstone.
     fn check_gone(gone: ContentHash, heard: &Heard, here: &BTreeSet<ContentHash>) {
         for (at, version) in heard
@@ -1394,7 +1394,7 @@ mod tests {
                         let hash = ContentHash::of(&[bytes]);
                         if here(&batch.rows).contains(&hash) {
                             inline::remove(&mut batch.rows, hash).unwrap();
-                            batch.damaged(hash, &crate::payloads::damage::Evidence::Inline, false).unwrap();
+                            batch.damaged(hash, &crate::blocks::damage::Evidence::Inline, false).unwrap();
                             before.remove(&hash);
                             // Versions with these bytes, and versions that they cover, need not
                             // stay readable.
@@ -1408,7 +1408,7 @@ mod tests {
                     for step in commit {
                         match *step {
                             Step::Hear { at, writer, bytes, apart } => hear(&mut heard, &mut batch, at, writer, bytes, apart),
-                            Step::Arrive(bytes) => batch.payload(ContentHash::of(&[bytes]), 1, Some(&Bytes::copy_from_slice(&[bytes])), Location::default()).unwrap(),
+                            Step::Arrive(bytes) => batch.block(ContentHash::of(&[bytes]), 1, Some(&Bytes::copy_from_slice(&[bytes])), Location::default()).unwrap(),
                             Step::Damage(_) | Step::Commit => (),
                         }
                         heard.note_readable(&here(&batch.rows));

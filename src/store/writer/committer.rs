@@ -8,7 +8,7 @@
 //! 1. A request is acknowledged only after its batch is durable and visible to readers.
 //! 2. After a disk error nothing is written until the store is reopened ([`crate::Store::reopen`]).
 //!    A failed fsync is never retried.
-//! 3. A payload file is unlinked only after the removal of its row is durable.
+//! 3. A block file is unlinked only after the removal of its row is durable.
 //! 4. Checkpoints apply rows in the order of the journal.
 //! 5. A batch that is larger than half of the journal is written directly to the tables, along with
 //!    all earlier rows.
@@ -24,9 +24,9 @@ use redb::Error;
 use super::checkpoint::{self, Checkpoint, Checkpointed};
 use super::commit::{Batch, Outcome};
 use super::queue::{Request, answer};
+use crate::blocks::damage::Noted;
 use crate::database::health::Degraded;
 use crate::journal::Journal;
-use crate::payloads::damage::Noted;
 use crate::space::reserve;
 use crate::{Identity, Shared, opening, store_error, unless_damaged};
 
@@ -51,7 +51,7 @@ impl Committer {
     }
 
     /// Makes the first commit of a generation, with the identity of this node. No record claims the
-    /// payloads in `released`. `rows` replace those of the same name in the table of metadata.
+    /// blocks in `released`. `rows` replace those of the same name in the table of metadata.
     pub(crate) fn begin_generation(
         &mut self,
         identity: Identity,
@@ -98,7 +98,7 @@ impl Committer {
         }
         let shared = &self.shared;
         shared.database.health.degrade(Degraded::of(error));
-        // Condemned payloads are not collected any more. Uploads that wait for that continue, and
+        // Condemned blocks are not collected any more. Uploads that wait for that continue, and
         // are refused.
         shared.pins.spare_all();
         shared.database.open_read_only(shared.folder.database());
@@ -137,7 +137,7 @@ impl Committer {
         })
     }
 
-    /// Makes a batch durable, with released payloads and noted damage, and answers it. The caller
+    /// Makes a batch durable, with released blocks and noted damage, and answers it. The caller
     /// has to unlink the files in the outcome.
     pub(crate) fn write(
         &mut self,
@@ -201,13 +201,13 @@ impl Committer {
             changes.damaged(*hash, evidence, self.shared.may_shed())?;
         }
         let mut key = None;
-        // Everything becomes durable at once, so payloads can come first. Then no record of this
+        // Everything becomes durable at once, so blocks can come first. Then no record of this
         // commit lacks them.
-        for row in batch.iter().flat_map(Request::payloads) {
+        for row in batch.iter().flat_map(Request::blocks) {
             if row.is_cache {
-                changes.cached_payload(row)
+                changes.cached_block(row)
             } else {
-                changes.payload(row.hash, row.size, row.inline.as_ref(), row.location)
+                changes.block(row.hash, row.size, row.inline.as_ref(), row.location)
             }?;
         }
         for request in batch {
@@ -224,14 +224,14 @@ impl Committer {
                     .iter()
                     .try_for_each(|key| changes.forget_dropped(key))?,
                 Request::Meta(name, value, _) => changes.note(name, value),
-                Request::Payload(..)
+                Request::Block(..)
                 | Request::Reopen(_)
                 | Request::Checkpoint(_)
                 | Request::Evict(_)
                 | Request::Wake => (),
             }
         }
-        changes.evict(&self.shared.excess_of_payloads(), &self.shared)?;
+        changes.evict(&self.shared.excess_of_blocks(), &self.shared)?;
         // An incarnation that was raised before belongs to the old key.
         if let Some(secret) = key {
             let node_credentials = self.shared.identity.lock().node_credentials.clone();
@@ -344,7 +344,7 @@ impl Committer {
 
     fn count_damage(&self, outcome: &Outcome) {
         self.shared.damages.count(|counts| {
-            counts.payloads += outcome.damaged.len() as u64;
+            counts.blocks += outcome.damaged.len() as u64;
             counts.replaced += outcome.replaced;
             counts.late_returns += outcome.late_returns;
         });
@@ -356,10 +356,10 @@ fn log_damage(outcome: &Outcome) {
     for (hash, cause) in &outcome.damaged {
         match cause {
             Some(SuspectCause::Mismatch) => {
-                tracing::error!(%hash, "found a corrupt payload; it is kept until it can be repaired")
+                tracing::error!(%hash, "found a corrupt block; it is kept until it can be repaired")
             }
             Some(SuspectCause::ReadError) => {
-                tracing::error!(%hash, "cannot read a payload; it is kept, and will be checked again")
+                tracing::error!(%hash, "cannot read a block; it is kept, and will be checked again")
             }
             // The disk has logged that it is offline.
             Some(SuspectCause::Offline) => {}
@@ -369,7 +369,7 @@ fn log_damage(outcome: &Outcome) {
     if gone > 0 {
         tracing::error!(
             files = gone,
-            "payload files are gone from their disk; they will be fetched again if another node \
+            "block files are gone from their disk; they will be fetched again if another node \
              has a copy"
         );
     }

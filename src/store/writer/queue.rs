@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::blocks::pins::Pin;
 use crate::disks::file::{TempFile, Unlisted};
 use crate::disks::{DiskId, Location};
-use crate::payloads::pins::Pin;
 use crate::remote::RemoteChange;
 use crate::shards::ShardRow;
 use crate::tables::KeyBytes;
@@ -32,8 +32,8 @@ const MEMBER_BYTES: usize = 1024;
 /// Gets the result of a change.
 pub type Reply = oneshot::Sender<Result<(), StoreError>>;
 
-/// A payload whose bytes are here: in this value if it is small, else durably in its file.
-pub(crate) struct PayloadRow {
+/// A block whose bytes are here: in this value if it is small, else durably in its file.
+pub(crate) struct BlockRow {
     pub(crate) hash: ContentHash,
     pub(crate) size: u64,
     pub(crate) inline: Option<Bytes>,
@@ -41,13 +41,13 @@ pub(crate) struct PayloadRow {
     pub(crate) location: Location,
     /// Only readers want it.
     pub(crate) is_cache: bool,
-    /// Keeps an earlier collection from unlinking the file before the row is committed.
+    /// Keeps an earlier garbage collection from unlinking the file before the row is committed.
     pub(crate) _pin: Pin,
     pub(crate) _unlisted: Option<Arc<Unlisted>>,
 }
 
-impl PayloadRow {
-    /// A kept payload that goes into the database.
+impl BlockRow {
+    /// A kept block that goes into the database.
     pub(crate) fn small(shared: &Arc<Shared>, hash: ContentHash, bytes: Bytes) -> Self {
         let size = bytes.len() as u64;
         Self {
@@ -56,7 +56,7 @@ impl PayloadRow {
         }
     }
 
-    /// A kept payload whose file has its final name.
+    /// A kept block whose file has its final name.
     pub(crate) fn of_file(
         shared: &Arc<Shared>,
         hash: ContentHash,
@@ -84,7 +84,7 @@ impl PayloadRow {
 }
 
 impl Shared {
-    /// Makes the file of a payload durable under its name, with its tree if it has one. The caller
+    /// Makes the file of a block durable under its name, with its tree if it has one. The caller
     /// queues the row.
     pub(crate) fn place(
         self: &Arc<Self>,
@@ -92,11 +92,11 @@ impl Shared {
         size: u64,
         data: &TempFile,
         tree: Option<&TempFile>,
-    ) -> io::Result<PayloadRow> {
-        let row = PayloadRow::of_file(self, hash, size, self.disks.locate(data.disk()));
+    ) -> io::Result<BlockRow> {
+        let row = BlockRow::of_file(self, hash, size, self.disks.locate(data.disk()));
         self.pins.wait_until_spared(hash);
         data.disk().place(hash, data, tree)?;
-        Ok(PayloadRow {
+        Ok(BlockRow {
             _unlisted: Some(Arc::clone(&data.unlisted)),
             ..row
         })
@@ -104,10 +104,10 @@ impl Shared {
 }
 
 pub(crate) enum Request {
-    /// A change, with the payloads that waited for its records.
-    Persist(Persist, Vec<PayloadRow>, Reply),
-    Payload(PayloadRow, Option<Reply>),
-    /// Lists a payload as a shard.
+    /// A change, with the blocks that waited for its records.
+    Persist(Persist, Vec<BlockRow>, Reply),
+    Block(BlockRow, Option<Reply>),
+    /// Lists a block as a shard.
     Shard(ShardRow, Reply),
     /// Makes that Ed25519 seed the key of this node. Its incarnations begin anew.
     Key([u8; 32], Reply),
@@ -135,7 +135,7 @@ pub(crate) enum Request {
 impl Request {
     pub(crate) fn weight(&self) -> usize {
         let bytes = self
-            .payloads()
+            .blocks()
             .iter()
             .filter_map(|row| row.inline.as_ref())
             .map(Bytes::len)
@@ -151,11 +151,11 @@ impl Request {
         records + persist.members.len() * MEMBER_BYTES + log::weight(&persist.log) + bytes
     }
 
-    /// The payloads that come with the request.
-    pub(crate) fn payloads(&self) -> &[PayloadRow] {
+    /// The blocks that come with the request.
+    pub(crate) fn blocks(&self) -> &[BlockRow] {
         match self {
             Self::Persist(_, rows, _) => rows,
-            Self::Payload(row, _) => std::slice::from_ref(row),
+            Self::Block(row, _) => std::slice::from_ref(row),
             Self::Key(..)
             | Self::Shard(..)
             | Self::Meta(..)
@@ -183,7 +183,7 @@ impl Request {
             | Self::Reopen(reply)
             | Self::Checkpoint(reply)
             | Self::Evict(reply) => Some(reply),
-            Self::Payload(_, reply) => reply,
+            Self::Block(_, reply) => reply,
             Self::Wake => None,
         }
     }
@@ -250,8 +250,8 @@ impl Room {
     /// Queues one atomic change behind all earlier ones, with the bytes that waited for its
     /// records. `reply` gets the result when the change is on disk or has failed.
     pub fn persist(self, persist: Persist, reply: Reply) {
-        let payloads = self.store.shared.take_waiting(&persist);
-        let request = Request::Persist(persist, payloads, reply);
+        let blocks = self.store.shared.take_waiting(&persist);
+        let request = Request::Persist(persist, blocks, reply);
         self.store.shared.queue.count(&request);
         match self.permit {
             Some(permit) => drop(permit.send(request)),
@@ -327,7 +327,7 @@ impl Queue {
             && let Err(TrySendError::Closed(_)) = sender.try_send(Request::Wake)
         {
             tracing::trace!(
-                "the store is closed; garbage collection of an unused payload is postponed until \
+                "the store is closed; garbage collection of an unused block is postponed until \
                  the next start"
             );
         }

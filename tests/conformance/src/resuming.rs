@@ -69,7 +69,7 @@ fn taken_up_elsewhere(
     assert_eq!(sent, SIZE as u64 - had, "only what was missing");
 }
 
-/// How many bytes of payloads a node has sent to clients.
+/// How many bytes of blocks a node has sent to clients.
 fn served(network: &Network, node: usize) -> u64 {
     let metrics = network.nodes[node].get("/metrics").text();
     let line = metrics

@@ -130,7 +130,7 @@ fn a_stranger_gets_nothing_and_an_invitation_is_used_as_often_as_it_says() {
         ),
         ("rumors", json!({})),
         (
-            "payload",
+            "block",
             json!({"hash": "00".repeat(32), "offset": 0, "end": 0}),
         ),
     ] {

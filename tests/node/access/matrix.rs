@@ -639,8 +639,8 @@ fn every_route_admits_exactly_the_clients_in_its_row() {
     wrong.extend(matrix.check("OPTIONS", "/-/status", Anybody, &PRIVATE));
     // Only nodes may call the peer routes. They authenticate with their TLS keys.
     for name in Kind::ALL.iter().map(|kind| kind.name()).chain([
-        "payload",
-        "payloads",
+        "block",
+        "blocks",
         "surviving",
         "reading",
         "inventory",

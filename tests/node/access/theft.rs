@@ -178,7 +178,7 @@ fn every_file_of_a_node_is_known_to_hold_a_listed_secret_or_none_and_an_expulsio
     const HARMLESS: &[&str] = &[
         "store.json",
         "store.sums",
-        "payloads",
+        "blocks",
         "partial",
         "uploads",
         "lock",

@@ -81,7 +81,7 @@ fn last_modified_is_the_time_of_the_version() {
 }
 
 #[test]
-fn head_equals_get_without_the_body_and_reads_no_payload() {
+fn head_equals_get_without_the_body_and_reads_no_block() {
     let node = Node::alone();
     let counted = |node: &Node| {
         let text = node.get("/metrics").text();
@@ -105,7 +105,7 @@ fn head_equals_get_without_the_body_and_reads_no_payload() {
             assert_eq!((head.status, head.body.len()), (200, 0));
             assert_eq!(lasting(&head), lasting(&get), "{path}");
             assert!(!head.header("server-timing").is_empty());
-            assert_eq!(counted(&node), before, "no payload was sent");
+            assert_eq!(counted(&node), before, "no block was sent");
         }
         assert_eq!(
             send("HEAD", &node.url(&path), &[("range", "bytes=0-1")], None).status,

@@ -1,4 +1,4 @@
-//! Tests stalled and slow downloads, and that memory use does not grow with the size of a payload.
+//! Tests stalled and slow downloads, and that memory use does not grow with the size of a block.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use gossip_cdn_cluster::{Node, eventually, is_open_at_the_server, noise};
 
-/// Size of a payload that does not fit into the buffers between a node and a reader.
+/// Size of a block that does not fit into the buffers between a node and a reader.
 const LARGE: usize = 64 << 20;
 
 fn ask(node: &Node, path: &str) -> TcpStream {
@@ -57,7 +57,7 @@ fn readers_that_take_nothing_are_cut_at_the_deadline_and_leave_nothing_behind() 
     // The connection ends or is reset after the bytes that were already on their way.
     drop(streams.remove(0).read_to_end(&mut rest));
     assert!(rest.len() < LARGE, "the rest was not sent");
-    eventually("connections and payloads are closed", || {
+    eventually("connections and blocks are closed", || {
         files() <= before + 1
     });
     assert_eq!(node.head(&path).status, 200, "the node serves on");

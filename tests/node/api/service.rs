@@ -12,8 +12,8 @@ fn status_lists_the_background_jobs() {
     for name in [
         "transfers",
         "scrub",
-        "payload-files",
-        "overwritten-payloads",
+        "block-files",
+        "overwritten-blocks",
         "expiry",
         "abandoned-uploads",
         "links",
@@ -35,7 +35,7 @@ fn status_has_the_fields_that_programs_rely_on() {
         "version",
         "uptime",
         "records",
-        "payload_bytes",
+        "block_bytes",
         "root",
     ] {
         assert!(empty.get(field).is_some(), "{field} in {empty}");
@@ -49,7 +49,7 @@ fn status_has_the_fields_that_programs_rely_on() {
         (&"gossip-cdn".into(), &env!("CARGO_PKG_VERSION").into())
     );
     assert_eq!(
-        (&empty["records"], &empty["payload_bytes"]),
+        (&empty["records"], &empty["block_bytes"]),
         (&0.into(), &0.into())
     );
     assert!(
@@ -59,13 +59,13 @@ fn status_has_the_fields_that_programs_rely_on() {
     node.put(PATH, &[7; 1000]);
     let full = node.status();
     assert_eq!(
-        (&full["records"], &full["payload_bytes"]),
+        (&full["records"], &full["block_bytes"]),
         (&1.into(), &1000.into())
     );
     assert_ne!(full["root"], empty["root"]);
     node.delete(PATH);
     eventually("the bytes of a deleted blob go", || {
-        node.status()["payload_bytes"] == 0
+        node.status()["block_bytes"] == 0
     });
     assert_eq!(node.status()["records"], 1, "a tombstone is a record");
     let named = Node::start(&[

@@ -103,7 +103,7 @@ fn writers_that_dribble_are_cut_and_leave_nothing_behind() {
         node.get("/blobs").json()["blobs"].as_array().unwrap().len(),
         1
     );
-    assert_eq!(node.status()["payload_bytes"], 5);
+    assert_eq!(node.status()["block_bytes"], 5);
     eventually("connections and files are closed", || files() <= before + 1);
 }
 

@@ -67,7 +67,7 @@ fn a_disk_that_copies_have_filled_still_takes_every_record() {
     let small = on_small_disk(&folder, "40m", &["--no-bootstrap"]);
     let other = Node::alone();
     small.introduce(&other);
-    // Each kind of payload takes what the larger kind has left.
+    // Each kind of block takes what the larger kind has left.
     for (size, count) in [(2 * MIB, 12), (100_000, 30), (50_000, 30)] {
         let paths: Vec<_> = (0..count)
             .map(|seed| other.upload("filling.bin?copies=1", &noise(size, 2 * seed)))
@@ -88,7 +88,7 @@ fn a_disk_that_copies_have_filled_still_takes_every_record() {
         2
     );
     assert!(
-        small.status()["payload_bytes"].as_u64().unwrap() > 8 * MIB as u64,
+        small.status()["block_bytes"].as_u64().unwrap() > 8 * MIB as u64,
         "it did take copies"
     );
 }
@@ -275,8 +275,8 @@ fn what_there_is_no_room_for_is_passed_on_to_readers_and_not_kept() {
     let metrics = small.get("/metrics").text();
     let received = metrics
         .lines()
-        .find(|line| line.starts_with("gossip_cdn_payload_bytes_received_total "));
-    assert_eq!(received, Some("gossip_cdn_payload_bytes_received_total 0"));
+        .find(|line| line.starts_with("gossip_cdn_block_bytes_received_total "));
+    assert_eq!(received, Some("gossip_cdn_block_bytes_received_total 0"));
 }
 
 #[test]

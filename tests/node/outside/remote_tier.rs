@@ -1,4 +1,4 @@
-//! Tests a node that stores its payloads in an external object store. A bucket on another node acts
+//! Tests a node that stores its blocks in an external object store. A bucket on another node acts
 //! as that store.
 
 use std::path::Path;
@@ -61,7 +61,7 @@ fn a_node_keeps_more_than_its_space_and_outlives_its_object_store_being_away() {
     let folder = tempfile::tempdir().unwrap();
     let mut node = Node::start_as(
         folder.path(),
-        start(&store, &["--payloads", PREFIX, "--space", "9MB"]),
+        start(&store, &["--remote-tier", PREFIX, "--space", "9MB"]),
     );
     // The first is sent in parts, and has to make way for the second.
     let large = noise(8_500_000, 1);
@@ -98,7 +98,7 @@ fn a_node_keeps_more_than_its_space_and_outlives_its_object_store_being_away() {
     let peer = Node::alone();
     peer.introduce(&node);
     eventually("the peer has both", || {
-        peer.status()["payload_bytes"] == 9_400_000
+        peer.status()["block_bytes"] == 9_400_000
     });
 
     store.server.kill();
@@ -108,7 +108,7 @@ fn a_node_keeps_more_than_its_space_and_outlives_its_object_store_being_away() {
     node.delete(&first);
     store.restart();
     eventually("the object is deleted", || {
-        store.status()["payload_bytes"].as_u64().unwrap() < 1_000_000
+        store.status()["block_bytes"].as_u64().unwrap() < 1_000_000
     });
 }
 
@@ -118,7 +118,12 @@ fn an_object_store_that_lags_makes_nodes_busy_but_never_full() {
     let nodes = [("one", "20MB"), ("two", "2MB"), ("three", "2MB")].map(|(name, space)| {
         Node::start_with(start(
             &store,
-            &["--payloads", &format!("s3://tier/{name}"), "--space", space],
+            &[
+                "--remote-tier",
+                &format!("s3://tier/{name}"),
+                "--space",
+                space,
+            ],
         ))
     });
     nodes[1..].iter().for_each(|node| node.introduce(&nodes[0]));
@@ -150,7 +155,7 @@ fn a_backup_has_what_is_only_in_the_object_store_and_is_restored_without_it() {
     let store = Node::start(&["--no-bootstrap", "--s3-bucket", "tier"]);
     let folder = tempfile::tempdir().unwrap();
     let [backup, data] = ["backup", "data"].map(|name| folder.path().join(name));
-    let node = Node::start_with(start(&store, &["--payloads", PREFIX, "--space", "2MB"]));
+    let node = Node::start_with(start(&store, &["--remote-tier", PREFIX, "--space", "2MB"]));
     // The first has to make way for the second.
     let contents = [noise(1_500_000, 1), noise(1_500_000, 3)];
     let paths = contents.each_ref().map(|bytes| node.upload("large", bytes));
@@ -167,23 +172,26 @@ fn a_folder_and_its_prefix_belong_together() {
     let folder = tempfile::tempdir().unwrap();
     let mut node = Node::start_as(
         &folder.path().join("one"),
-        start(&store, &["--payloads", PREFIX]),
+        start(&store, &["--remote-tier", PREFIX]),
     );
     assert!(node.server.terminate().success());
     assert!(
         refused(
             &folder.path().join("two"),
-            start(&store, &["--payloads", PREFIX])
+            start(&store, &["--remote-tier", PREFIX])
         )
         .contains(node.id())
     );
     assert!(
-        refused(&node.data, start(&store, &["--payloads", "s3://tier/two"]))
-            .contains("used before")
+        refused(
+            &node.data,
+            start(&store, &["--remote-tier", "s3://tier/two"])
+        )
+        .contains("used before")
     );
-    assert!(refused(&node.data, start(&store, &[])).contains("specify its URL with --payloads"));
+    assert!(refused(&node.data, start(&store, &[])).contains("specify its URL with --remote-tier"));
     assert!(
-        refused(&node.data, start(&store, &["--payloads", "ftp://tier"]))
+        refused(&node.data, start(&store, &["--remote-tier", "ftp://tier"]))
             .contains("s3://BUCKET/PREFIX")
     );
 }
@@ -194,7 +202,12 @@ fn shards_are_kept_in_the_object_store_and_read_from_it() {
     let mut nodes = ["one", "two", "three"].map(|name| {
         Node::start_with(start(
             &store,
-            &["--payloads", &format!("s3://tier/{name}"), "--space", "3MB"],
+            &[
+                "--remote-tier",
+                &format!("s3://tier/{name}"),
+                "--space",
+                "3MB",
+            ],
         ))
     });
     for node in &nodes[1..] {
@@ -216,7 +229,7 @@ fn shards_are_kept_in_the_object_store_and_read_from_it() {
         await_pieces(&nodes, 3 * count, 0);
     }
     eventually("the object store has the shards alone", || {
-        (10_500_000..10_900_000).contains(&store.status()["payload_bytes"].as_u64().unwrap())
+        (10_500_000..10_900_000).contains(&store.status()["block_bytes"].as_u64().unwrap())
     });
     nodes[0].server.kill();
     assert!(

@@ -16,10 +16,10 @@ use gossip_cdn_cluster::{Answer, Node, eventually, node_command, noise, send};
 const STAMP: &str = "0198000000000000";
 pub const BLOB: &str = "67e55044-10b1-426f-9247-bb680e5fe0c8";
 
-/// How the fake answers requests for payloads and exchanges.
+/// How the fake answers requests for blocks and exchanges.
 #[derive(Clone, Default)]
 struct Manners {
-    /// The body of an answer to `/gossip/payload` and `/gossip/payloads`, sent as it is.
+    /// The body of an answer to `/gossip/block` and `/gossip/blocks`, sent as it is.
     payload: Vec<u8>,
     /// Declares more bytes than are sent, and closes.
     cuts_short: bool,
@@ -94,7 +94,7 @@ impl FakePeer {
         assert_eq!(answer.status, 200, "{}", answer.text());
     }
 
-    /// Tells a node about a blob with that payload.
+    /// Tells a node about a blob with that block.
     pub fn tell(&self, node: &Node, hash: ContentHash, size: usize) {
         let answer = self.post(
             node,
@@ -110,7 +110,7 @@ fn envelope(sender: NodeId, body: &Value) -> Value {
 }
 
 fn record(origin: NodeId, hash: ContentHash, size: usize) -> Value {
-    let content = json!({"payload": {"hash": hash, "sha256": "00".repeat(32), "size": size, "media_type": "text/plain", "kind": {"blob": {}}}});
+    let content = json!({"block": {"hash": hash, "sha256": "00".repeat(32), "size": size, "media_type": "text/plain", "kind": {"blob": {}}}});
     json!({"id": BLOB, "versions": [{"stamp": STAMP, "writer": origin, "content": content, "clock": {origin.to_string(): STAMP}}]})
 }
 
@@ -167,7 +167,7 @@ fn serve(
             "/gossip/partitions" => envelope(id, &json!({"partitions": [], "items": ""}))
                 .to_string()
                 .into_bytes(),
-            "/gossip/payload" | "/gossip/payloads" => manners.payload,
+            "/gossip/block" | "/gossip/blocks" => manners.payload,
             _ => envelope(id, &json!({})).to_string().into_bytes(),
         };
         let declared = answer.len() + if manners.cuts_short { 1000 } else { 0 };
@@ -219,7 +219,7 @@ fn wrong_bytes_are_never_served_and_are_counted() {
     let answer = node.get(&format!("/blobs/{BLOB}"));
     answer.problem(503);
     assert!(!answer.header("retry-after").is_empty());
-    assert_eq!(node.status()["payload_bytes"], 0);
+    assert_eq!(node.status()["block_bytes"], 0);
 
     fake.behave(Manners {
         payload: frame(b"what was promised"),
@@ -231,7 +231,7 @@ fn wrong_bytes_are_never_served_and_are_counted() {
 }
 
 #[test]
-fn wrong_bytes_of_a_large_payload_are_found_and_another_holder_is_asked() {
+fn wrong_bytes_of_a_large_block_are_found_and_another_holder_is_asked() {
     let node = Node::alone();
     let holder = Node::alone();
     let fake = FakePeer::start();
@@ -246,7 +246,7 @@ fn wrong_bytes_of_a_large_payload_are_found_and_another_holder_is_asked() {
     eventually("the wrong bytes are counted", || {
         counted(&node, "wrong_bytes") > 0
     });
-    assert_eq!(node.status()["payload_bytes"], 0);
+    assert_eq!(node.status()["block_bytes"], 0);
 
     holder.upload("same.bin", &bytes);
     node.introduce(&holder);
@@ -275,7 +275,7 @@ fn a_short_body_is_counted_and_nothing_of_it_is_served() {
             counted(&node, "short_body") + counted(&node, "wrong_bytes") > 0
         });
         node.get(&format!("/blobs/{BLOB}")).problem(503);
-        assert_eq!(node.status()["payload_bytes"], 0);
+        assert_eq!(node.status()["block_bytes"], 0);
     }
 }
 
@@ -455,7 +455,7 @@ fn the_next_version_is_understood_whatever_fields_it_adds() {
             "members",
             json!({"members": [fake.member()], "full": false}),
         ),
-        ("payloads", json!({"hashes": []})),
+        ("blocks", json!({"hashes": []})),
     ] {
         assert!(
             post(kind, VERSION + 2, body.clone())

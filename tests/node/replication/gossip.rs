@@ -290,7 +290,7 @@ fn an_upload_cut_short_publishes_nothing_and_leaves_nothing_behind() {
     eventually("no temporary file is left", || {
         temporary_files(&node.data) == 0
     });
-    eventually("no block is left", || node.status()["payloads"] == 0);
+    eventually("no block is left", || node.status()["blocks"] == 0);
     assert_eq!(
         node.get("/blobs").json()["blobs"].as_array().unwrap().len(),
         0

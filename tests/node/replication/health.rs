@@ -59,7 +59,7 @@ fn the_files_of_a_dead_node_are_unavailable_until_it_is_forgotten_and_lost_after
             .map(|node| node.placement("kept").as_u64().unwrap())
             .sum::<u64>()
     };
-    eventually("each payload is at its keeper only", || {
+    eventually("each block is at its replica only", || {
         kept(&network) <= 41 && files(&network.nodes[0])["replicated"] == 40
     });
     let healthy = run(at(&network.nodes[0]), &["doctor"]).expect(0);
@@ -141,7 +141,7 @@ fn a_file_in_the_cache_of_another_node_is_at_risk_and_not_lost() {
             201
         );
     }
-    eventually("some payloads are only kept by the last node", || {
+    eventually("some blocks are only kept by the last node", || {
         network.nodes[2].placement("kept") != 0 && network.total("kept") == 40
     });
     let gone = network.nodes.remove(2).id().to_owned();

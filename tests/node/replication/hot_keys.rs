@@ -104,7 +104,7 @@ fn overwrite_while_others_read(network: &Network) {
 }
 
 #[test]
-fn a_hot_key_is_read_without_errors_at_keepers_at_other_nodes_and_at_a_node_that_cannot_cache() {
+fn a_hot_key_is_read_without_errors_at_replicas_at_other_nodes_and_at_a_node_that_cannot_cache() {
     overwrite_while_others_read(&Network::placed(
         2,
         &[256 * MIB, 256 * MIB, 256 * MIB, 100_000],
@@ -117,8 +117,8 @@ fn a_hot_key_is_read_without_errors_where_every_node_keeps_everything() {
 }
 
 #[test]
-fn a_slow_download_outlives_an_overwrite_at_a_keeper_and_at_a_node_that_passes_it_on() {
-    // The payload is larger than the buffers between a node and its client.
+fn a_slow_download_outlives_an_overwrite_at_a_replica_and_at_a_node_that_passes_it_on() {
+    // The block is larger than the buffers between a node and its client.
     let network = Network::placed(1, &[1 << 50, MIB]);
     let old = noise(24 << 20, 1);
     assert_eq!(network.nodes[0].put(KEY, &old).status, 201);
@@ -200,10 +200,10 @@ fn overwritten_bytes_make_way_for_uploads() {
         eventually("the other node relays the version", || {
             network.nodes[1].get(KEY).body == version(number)
         });
-        assert!(network.nodes[0].status()["payload_bytes"].as_u64().unwrap() <= MIB);
+        assert!(network.nodes[0].status()["block_bytes"].as_u64().unwrap() <= MIB);
     }
     assert!(
-        network.nodes[0].status()["payload_bytes"].as_u64().unwrap() > 400_000,
+        network.nodes[0].status()["block_bytes"].as_u64().unwrap() > 400_000,
         "some have stayed"
     );
 }

@@ -141,7 +141,7 @@ fn two_clients_never_hold_a_lock_at_once_though_each_release_is_sent_twice() {
 fn a_minority_answers_503_and_changes_nothing_but_an_undecided_write_can_be_repeated_after_a_restart()
  {
     let mut network = Network::voting(3);
-    let payloads = [noise(10, 1), noise(300_000, 2)];
+    let blocks = [noise(10, 1), noise(300_000, 2)];
     for kept in [7, 9] {
         assert_eq!(
             network.nodes[0]
@@ -156,9 +156,9 @@ fn a_minority_answers_503_and_changes_nothing_but_an_undecided_write_can_be_repe
         .for_each(|node| node.server.signal("STOP"));
     let node = &network.nodes[0];
     // An upload is never submitted without its second copy. A delete has no bytes, so it is.
-    clients(3, |number| match payloads.get(number) {
-        Some(payload) => node
-            .put_with(&path(number), &[ONLY_NEW], payload)
+    clients(3, |number| match blocks.get(number) {
+        Some(block) => node
+            .put_with(&path(number), &[ONLY_NEW], block)
             .problem(503),
         None => send(
             "DELETE",
@@ -231,7 +231,7 @@ fn a_repeated_request_gets_its_first_answer_also_after_a_restart() {
         );
     }
     node.get(PATH).problem(410);
-    eventually("no bytes stay", || node.status()["payload_bytes"] == 0);
+    eventually("no bytes stay", || node.status()["block_bytes"] == 0);
 }
 
 #[test]

@@ -287,7 +287,7 @@ fn the_status_shows_what_is_under_way_and_how_often_each_signal_came() {
             since() == since()
         });
     }
-    let coordinated = [
+    let led = [
         "IncomingMessageArrived",
         "StartTransactionSent",
         "UpdateRemoteNodes",
@@ -298,7 +298,7 @@ fn the_status_shows_what_is_under_way_and_how_often_each_signal_came() {
         "UpdateReceived",
         "CommitReceived",
     ];
-    // Either node may have coordinated the commit. The second counts from its restart, while the
+    // Either node may have led the commit. The second counts from its restart, while the
     // first has already changed epochs.
     let second = nodes[1].status()["transaction"]["signals"]["CommitSent"].as_u64() > Some(0);
     let (one, other) = if second {
@@ -306,7 +306,7 @@ fn the_status_shows_what_is_under_way_and_how_often_each_signal_came() {
     } else {
         (&nodes[0], &nodes[1])
     };
-    for (node, signals) in [(one, &coordinated[..]), (other, &followed[..])] {
+    for (node, signals) in [(one, &led[..]), (other, &followed[..])] {
         let shown = &node.status()["transaction"]["signals"];
         assert_eq!(
             shown.as_object().map(serde_json::Map::len),
@@ -334,11 +334,11 @@ fn pending(node: &Node) -> Vec<Value> {
 fn an_ordered_message_of_another_node_is_shown_as_pending_too() {
     let (mut nodes, _bootstrap, _folder) = founded(5);
     assert_eq!(say(&nodes[0], "first", "?channel=ordered").status, 201);
-    let coordinator = nodes[0].status()["epoch"]["coordinator"]
+    let leader = nodes[0].status()["epoch"]["leader"]
         .as_str()
-        .expect("one coordinates")
+        .expect("one leads")
         .to_owned();
-    nodes.sort_by_key(|node| node.id() != coordinator);
+    nodes.sort_by_key(|node| node.id() != leader);
     nodes[2..].iter_mut().for_each(|node| node.server.kill());
     let said = say(&nodes[1], "waits", "?channel=ordered&timeout=0").json();
     let id = said["id"].as_str().expect("named");

@@ -25,8 +25,8 @@ fn every_node_shows_what_every_member_has_and_with_whom_it_exchanged() {
     network.nodes[1].delete(&path);
     network.converge();
     for node in &network.nodes {
-        eventually("the payload is there", || {
-            node.status()["payload_bytes"] == 1000
+        eventually("the block is there", || {
+            node.status()["block_bytes"] == 1000
         });
     }
     for at in &network.nodes {
@@ -39,7 +39,7 @@ fn every_node_shows_what_every_member_has_and_with_whom_it_exchanged() {
                     "version",
                     "blobs",
                     "records",
-                    "payload_bytes",
+                    "block_bytes",
                     "wanted",
                     "root",
                     "incarnation",
@@ -52,7 +52,7 @@ fn every_node_shows_what_every_member_has_and_with_whom_it_exchanged() {
             });
             let node = shown(at, of.id());
             assert_eq!(
-                (&node["blobs"], &node["records"], &node["payload_bytes"]),
+                (&node["blobs"], &node["records"], &node["block_bytes"]),
                 (&1.into(), &2.into(), &1000.into())
             );
             assert_eq!(node["self"] == true, of.id() == at.id(), "{node}");

@@ -108,7 +108,7 @@ fn a_small_node_serves_everything_within_its_space_and_caches_what_is_read() {
     network.converge();
     for (path, body) in &blobs {
         assert!(small.get(path).body == *body);
-        assert!(small.status()["payload_bytes"].as_u64().unwrap() <= MIB / 2);
+        assert!(small.status()["block_bytes"].as_u64().unwrap() <= MIB / 2);
     }
     for (path, _) in &blobs[..12] {
         eventually("it is cached", || {
@@ -164,7 +164,7 @@ fn ranges_of_a_block_are_passed_on_until_an_eighth_of_it_was_asked_for() {
             .windows(10)
             .any(|window| *window == large[*at..at + 10])
     }));
-    assert_eq!(reader.status()["transfers"]["payload_bytes_received"], 0);
+    assert_eq!(reader.status()["transfers"]["block_bytes_received"], 0);
     read(7_000_000..7_500_000);
     eventually("the first block is cached", || {
         reader.placement("cached_bytes") == 16 * MIB
@@ -265,7 +265,7 @@ fn a_repair_pauses_inside_a_blob_but_delays_neither_uploads_nor_readers() {
         "repair=1kB",
     ]);
     let received = || {
-        network.nodes[1].status()["transfers"]["payload_bytes_received"]
+        network.nodes[1].status()["transfers"]["block_bytes_received"]
             .as_u64()
             .unwrap()
     };

@@ -206,9 +206,7 @@ fn parts_count_for_the_space_and_end_with_their_bucket() {
             .text()
             .contains("NoSuchUpload")
     );
-    eventually("the parts are freed", || {
-        node.status()["payload_bytes"] == 0
-    });
+    eventually("the parts are freed", || node.status()["block_bytes"] == 0);
     // This object and its part together would exceed the space.
     let upload = begin_upload(&node);
     let completed = complete(&node, &upload, &put_part(url, &upload, 1, &bytes));
@@ -232,7 +230,7 @@ fn a_drain_names_unfinished_uploads_and_damaged_files() {
         put_part(url, &upload, 1, b"the node is not drained").status,
         200
     );
-    let files = walkdir::WalkDir::new(node.data.join("payloads"))
+    let files = walkdir::WalkDir::new(node.data.join("blocks"))
         .into_iter()
         .flatten()
         .filter(|entry| entry.file_type().is_file());

@@ -1,4 +1,4 @@
-//! Tests payload transfers between nodes, including when a sender or receiver is killed. Each byte
+//! Tests block transfers between nodes, including when a sender or receiver is killed. Each byte
 //! should be transferred about once, in few requests.
 
 use std::io::{Read, Write};
@@ -94,18 +94,18 @@ pub(crate) fn bytes() -> Vec<u8> {
 }
 
 pub(crate) fn counted(node: &Node, name: &str) -> u64 {
-    node.status()["transfers"][format!("payload_{name}")]
+    node.status()["transfers"][format!("block_{name}")]
         .as_u64()
         .unwrap()
 }
 
-/// Number of requests for payloads that a node has sent.
+/// Number of requests for blocks that a node has sent.
 fn fetches(node: &Node) -> u64 {
     node.status()["counters"]["fetches"].as_u64().unwrap()
 }
 
 pub(crate) fn holds(node: &Node) -> bool {
-    node.status()["payload_bytes"] == SIZE
+    node.status()["block_bytes"] == SIZE
 }
 
 /// The most bytes that may arrive when `missing` bytes are missing: 5 % more, and what was on the
@@ -121,7 +121,7 @@ fn a_newcomer_takes_each_byte_once_from_several_holders_though_one_is_killed() {
     // Two holders are asked for two blocks each, before a third one is sought.
     let size = 5 * BLOCK_SIZE;
     let bytes = noise(usize::try_from(size).unwrap(), 7);
-    let holds = |node: &Node| node.status()["payload_bytes"] == size;
+    let holds = |node: &Node| node.status()["block_bytes"] == size;
     let path = holders[0].upload("large.bin", &bytes);
     holders[0].introduce(&holders[1]);
     holders[0].introduce(&holders[2]);
@@ -249,18 +249,18 @@ fn many_readers_of_what_is_on_its_way_cost_one_transfer_of_each_block() {
 }
 
 #[test]
-fn a_flood_of_small_payloads_costs_requests_per_batch() {
+fn a_flood_of_small_blocks_costs_requests_per_batch() {
     const COUNT: usize = 600;
     let holder = Node::alone();
     let node = Node::alone();
     (0..COUNT).for_each(|n| drop(holder.upload("small.bin", &n.to_be_bytes())));
     node.introduce(&holder);
-    eventually("all are here", || node.status()["payloads"] == COUNT);
+    eventually("all are here", || node.status()["blocks"] == COUNT);
     let least = COUNT.div_ceil(MAX_BATCH) as u64;
     // The records come in several messages, and the node fetches at once what it knows of.
     assert!(
         fetches(&node) <= 10 * least,
-        "{} requests for {COUNT} payloads",
+        "{} requests for {COUNT} blocks",
         fetches(&node)
     );
     let kept = counted(&node, "bytes_kept");

@@ -137,7 +137,7 @@ fn a_later_run_copies_only_what_is_new_and_an_interrupted_one_spoils_nothing() {
     assert_eq!(
         last.len(),
         4 + 3,
-        "the payloads, the database, the manifest and the lock"
+        "the blocks, the database, the manifest and the lock"
     );
 }
 
@@ -370,7 +370,7 @@ fn a_run_that_lacks_contents_keeps_the_backup_before_it() {
     back_up(&node, &dir, &[]).expect(0);
     assert!(node.put(&path, &new).status < 300);
     node.server.terminate();
-    std::fs::remove_dir_all(node.data.join("payloads")).unwrap();
+    std::fs::remove_dir_all(node.data.join("blocks")).unwrap();
     node.restart();
     for _ in 0..2 {
         assert!(

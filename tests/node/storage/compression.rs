@@ -13,7 +13,7 @@ pub(crate) fn text(length: usize, seed: u64) -> Vec<u8> {
 }
 
 fn stored(node: &Node) -> u64 {
-    node.status()["payload_bytes"].as_u64().unwrap()
+    node.status()["block_bytes"].as_u64().unwrap()
 }
 
 #[test]

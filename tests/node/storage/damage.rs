@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use gossip_cdn_cluster::{Network, Node, eventually, node_command, noise};
 
-/// Size of a payload that is kept in a file, not in the database. It has many groups of 16 KiB.
+/// Size of a block that is kept in a file, not in the database. It has many groups of 16 KiB.
 const LARGE: usize = 3 << 20;
 
 /// Flips a bit of a file.
@@ -21,9 +21,9 @@ pub(super) fn flip(path: &Path, offset: u64) {
     file.write_all_at(&[byte[0] ^ 0x40], offset).unwrap();
 }
 
-/// The file of the only large payload of a node.
-pub(super) fn payload_file(node: &Node) -> PathBuf {
-    let shelves = std::fs::read_dir(node.data.join("payloads")).unwrap();
+/// The file of the only large block of a node.
+pub(super) fn block_file(node: &Node) -> PathBuf {
+    let shelves = std::fs::read_dir(node.data.join("blocks")).unwrap();
     let mut files = shelves
         .flat_map(|shelf| std::fs::read_dir(shelf.unwrap().path()).unwrap())
         .map(|file| file.unwrap().path());
@@ -61,14 +61,12 @@ pub(crate) fn metric(node: &Node, name: &str) -> u64 {
     line.trim().parse().unwrap()
 }
 
-pub(super) fn all_hold(nodes: &[Node], payloads: u64) -> bool {
-    nodes
-        .iter()
-        .all(|node| node.status()["payloads"] == payloads)
+pub(super) fn all_hold(nodes: &[Node], blocks: u64) -> bool {
+    nodes.iter().all(|node| node.status()["blocks"] == blocks)
 }
 
 #[test]
-fn damage_to_a_large_and_a_small_payload_reaches_no_reader_and_is_repaired_from_another_node() {
+fn damage_to_a_large_and_a_small_block_reaches_no_reader_and_is_repaired_from_another_node() {
     let mut network = Network::of(3);
     let large = noise(LARGE, 1);
     let small = noise(3000, 2);
@@ -80,12 +78,12 @@ fn damage_to_a_large_and_a_small_payload_reaches_no_reader_and_is_repaired_from_
     let node = &mut network.nodes[2];
     assert!(node.server.terminate().success());
     // The byte is deep inside, so the answer has begun when the node finds the damage.
-    flip(&payload_file(node), 2 << 20);
+    flip(&block_file(node), 2 << 20);
     // The database cannot correct two bits. The node refuses requests while it examines the
     // database.
     flip_in_database(node, &small, 2);
     node.restart();
-    eventually("it serves the small payload", || {
+    eventually("it serves the small block", || {
         let answer = node.get(&paths[1]);
         assert!(
             answer.status >= 500 || answer.body == small,
@@ -110,12 +108,12 @@ fn damage_to_a_large_and_a_small_payload_reaches_no_reader_and_is_repaired_from_
     assert_eq!([damage(node, "found"), damage(node, "missing")], [2, 0]);
     assert_eq!(
         [
-            metric(node, "gossip_cdn_payloads_found_damaged_total"),
-            metric(node, "gossip_cdn_payloads_replaced_total")
+            metric(node, "gossip_cdn_blocks_found_damaged_total"),
+            metric(node, "gossip_cdn_blocks_replaced_total")
         ],
         [2, 2]
     );
-    assert_eq!(metric(node, "gossip_cdn_payloads_damaged"), 0);
+    assert_eq!(metric(node, "gossip_cdn_blocks_damaged"), 0);
     assert_eq!(
         network.nodes[0].status()["misbehaviour"],
         serde_json::json!([]),
@@ -131,12 +129,12 @@ fn damage_to_a_large_and_a_small_payload_reaches_no_reader_and_is_repaired_from_
 }
 
 #[test]
-fn a_damaged_payload_that_nobody_else_has_is_missing_until_somebody_brings_it() {
+fn a_damaged_block_that_nobody_else_has_is_missing_until_somebody_brings_it() {
     let mut node = Node::alone();
     let bytes = noise(LARGE, 3);
     let path = node.upload("large.bin", &bytes);
     assert!(node.server.terminate().success());
-    flip(&payload_file(&node), 2 << 20);
+    flip(&block_file(&node), 2 << 20);
     node.restart();
     let part = node.get_with(&path, &[("range", "bytes=0-999999")]);
     assert!(
@@ -163,31 +161,31 @@ fn a_damaged_payload_that_nobody_else_has_is_missing_until_somebody_brings_it() 
 }
 
 #[test]
-fn payload_files_that_vanish_are_fetched_again_without_a_reader() {
+fn block_files_that_vanish_are_fetched_again_without_a_reader() {
     let mut network = Network::of(2);
     let bytes = noise(LARGE, 6);
     network.nodes[0].upload("large.bin", &bytes);
     eventually("both hold it", || all_hold(&network.nodes, 1));
     let node = &mut network.nodes[1];
-    std::fs::rename(node.data.join("payloads"), node.data.join("away")).unwrap();
+    std::fs::rename(node.data.join("blocks"), node.data.join("away")).unwrap();
     eventually("the running node has replaced it", || {
         damage(node, "replaced") == 1
     });
     assert!(node.server.terminate().success());
-    std::fs::remove_dir_all(node.data.join("payloads")).unwrap();
+    std::fs::remove_dir_all(node.data.join("blocks")).unwrap();
     node.restart();
     assert_eq!(damage(node, "found"), 1, "it knows from its start");
     eventually("the restarted node has replaced it", || {
         damage(node, "replaced") == 1
     });
-    assert!(std::fs::read(payload_file(node)).unwrap() == bytes);
+    assert!(std::fs::read(block_file(node)).unwrap() == bytes);
 }
 
 #[test]
-fn a_single_node_starts_without_its_payload_folder_and_takes_it_back() {
+fn a_single_node_starts_without_its_block_folder_and_takes_it_back() {
     let mut node = Node::alone();
     let bytes = noise(LARGE, 7);
-    let folder = node.data.join("payloads");
+    let folder = node.data.join("blocks");
     let away = node.data.join("away");
     let paths = [
         node.upload("large.bin", &bytes),
@@ -197,7 +195,7 @@ fn a_single_node_starts_without_its_payload_folder_and_takes_it_back() {
     std::fs::rename(&folder, &away).unwrap();
     node.restart();
     assert_eq!(
-        (damage(&node, "missing"), node.status()["payloads"].as_u64()),
+        (damage(&node, "missing"), node.status()["blocks"].as_u64()),
         (1, Some(1))
     );
     assert_eq!(node.get(&paths[1]).text(), "small");
@@ -312,10 +310,10 @@ fn a_scrub_reads_everything_once_finds_what_rotted_behind_the_nodes_back_and_has
         "{said}"
     );
     assert_eq!(
-        [&said["scrub"]["payloads"], &said["scrub"]["bytes"]],
+        [&said["scrub"]["blocks"], &said["scrub"]["bytes"]],
         [2, LARGE + 3000]
     );
-    flip(&payload_file(node), 1 << 20);
+    flip(&block_file(node), 1 << 20);
     let (code, said) = scrub(node);
     assert_eq!(
         (code, said["scrub"]["bad"].as_u64()),
@@ -338,7 +336,7 @@ fn a_scrub_reads_everything_once_finds_what_rotted_behind_the_nodes_back_and_has
 #[test]
 fn a_scrub_that_was_interrupted_goes_on_where_it_was() {
     let mut node = Node::start(&["--no-bootstrap", "--rate", "scrub=1KiB"]);
-    // The scrub pauses after its first payload to keep its pace, whichever payload that is.
+    // The scrub pauses after its first block to keep its pace, whichever block that is.
     for seed in 0..3 {
         node.upload("large.bin", &noise(LARGE, 10 + 2 * seed));
     }
@@ -355,7 +353,7 @@ fn a_scrub_that_was_interrupted_goes_on_where_it_was() {
     });
     let state = node.status()["scrub"].clone();
     assert_eq!(
-        [&state["begun"], &state["payloads"], &state["bad"]],
+        [&state["begun"], &state["blocks"], &state["bad"]],
         [&begun, &serde_json::json!(3), &serde_json::json!(0)]
     );
 }

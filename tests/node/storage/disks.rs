@@ -28,7 +28,7 @@ fn folders<const N: usize>() -> (TempDir, [String; N]) {
     (parent, paths)
 }
 
-fn payload_files(folder: impl AsRef<Path>) -> Vec<PathBuf> {
+fn block_files(folder: impl AsRef<Path>) -> Vec<PathBuf> {
     let all = walkdir::WalkDir::new(folder).into_iter().flatten();
     all.filter(|entry| entry.file_name().len() == 64)
         .map(walkdir::DirEntry::into_path)
@@ -49,7 +49,7 @@ fn network(peers: &Peers, disks: &[String]) -> (Vec<Node>, Vec<(String, Vec<u8>)
         assert_eq!(node.write(path, bytes).status, 201);
     }
     eventually("the first node has all", || {
-        nodes[0].status()["payloads"] == 6
+        nodes[0].status()["blocks"] == 6
     });
     (nodes, files)
 }
@@ -59,8 +59,8 @@ fn a_lost_disk_is_named_by_doctor_rebuilt_from_other_nodes_and_replaced() {
     let (_parent, disks) = folders::<2>();
     let (nodes, files) = network(&Peers::of(3), &disks);
     assert!(
-        payload_files(&nodes[0].data).is_empty()
-            && disks.iter().all(|disk| !payload_files(disk).is_empty())
+        block_files(&nodes[0].data).is_empty()
+            && disks.iter().all(|disk| !block_files(disk).is_empty())
     );
     fs::rename(&disks[0], format!("{}.away", disks[0])).unwrap();
     fs::create_dir(&disks[0]).unwrap();
@@ -81,7 +81,7 @@ fn a_lost_disk_is_named_by_doctor_rebuilt_from_other_nodes_and_replaced() {
         nodes[0]
             .read("/metrics")
             .text()
-            .contains("gossip_cdn_payload_disks_unusable 1")
+            .contains("gossip_cdn_block_disks_unusable 1")
     );
     assert!(run(at(&nodes[0]), &["status"]).text().contains("offline"));
     assert_eq!(fs::read_dir(&disks[0]).unwrap().count(), 0);
@@ -113,18 +113,18 @@ fn a_node_that_has_lost_only_its_data_folder_joins_again_and_fetches_none_of_its
     let on_disks = || {
         disks
             .iter()
-            .map(|disk| payload_files(disk).len())
+            .map(|disk| block_files(disk).len())
             .sum::<usize>()
     };
     eventually("it has its files, and not the deleted one", || {
-        nodes[0].status()["payloads"] == 5 && on_disks() == 5
+        nodes[0].status()["blocks"] == 5 && on_disks() == 5
     });
     assert!(
         files[1..]
             .iter()
             .all(|(path, bytes)| nodes[0].read(path).body == *bytes)
     );
-    assert_eq!(nodes[0].status()["transfers"]["payload_bytes_received"], 0);
+    assert_eq!(nodes[0].status()["transfers"]["block_bytes_received"], 0);
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn full_disks_with_an_empty_data_folder_found_no_network() {
             .problem(503)
             .contains(&format!("waits for {}", at_port(&nodes[0])))
     });
-    assert_eq!(payload_files(&disks[0]).len(), 6);
+    assert_eq!(block_files(&disks[0]).len(), 6);
 }
 
 fn at_port(node: &Node) -> &str {
@@ -220,7 +220,7 @@ fn a_backup_is_restored_onto_several_disks() {
         .unwrap();
     assert!(restored.status.success(), "{restored:?}");
     assert!(
-        payload_files(&data).is_empty() && disks.iter().all(|disk| !payload_files(disk).is_empty())
+        block_files(&data).is_empty() && disks.iter().all(|disk| !block_files(disk).is_empty())
     );
 
     let node = Node::start_in(Path::new(&data), &["--no-bootstrap"]);

@@ -38,7 +38,7 @@ fn a_node_killed_in_the_middle_of_500_writes_has_every_acknowledged_one() {
             scope.spawn(|| {
                 loop {
                     let n = next.fetch_add(1, Ordering::Relaxed);
-                    // Small and large payloads, so that the kill interrupts both ways to the disk.
+                    // Small and large blocks, so that the kill interrupts both ways to the disk.
                     let length = if n.is_multiple_of(10) {
                         200_000 + n
                     } else {

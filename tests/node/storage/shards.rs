@@ -7,7 +7,7 @@ use gossip_cdn_cluster::{Network, Node, alive, eventually, noise};
 
 use super::backup::{back_up, restore};
 use super::compression::text;
-use super::damage::{flip, metric, payload_file};
+use super::damage::{block_file, flip, metric};
 use crate::access::closed::{failure, run};
 use crate::commands::cli;
 use crate::replication::health::listed;
@@ -40,8 +40,8 @@ fn await_live(node: &Node, count: usize) {
     eventually(&format!("{count} nodes are live"), || live() == count);
 }
 
-fn payload_names(node: &Node) -> impl Iterator<Item = gossip_cdn_protocol::ContentHash> {
-    let entries = walkdir::WalkDir::new(node.data.join("payloads"))
+fn block_names(node: &Node) -> impl Iterator<Item = gossip_cdn_protocol::ContentHash> {
+    let entries = walkdir::WalkDir::new(node.data.join("blocks"))
         .into_iter()
         .flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
@@ -79,7 +79,7 @@ pub(super) fn empty_caches(network: &mut Network, bytes: &[u8]) {
         node.server.terminate();
         std::fs::remove_file(
             node.data
-                .join("payloads")
+                .join("blocks")
                 .join(name.get(..2).unwrap())
                 .join(&name),
         )
@@ -206,7 +206,7 @@ fn a_file_is_read_without_one_node_and_listed_as_lost_without_two() {
 fn a_rotten_shard_changes_no_answer_and_is_rebuilt() {
     let (mut network, bytes) = coded_network();
     empty_caches(&mut network, &bytes);
-    let files = Vec::from_iter(network.nodes.iter().map(payload_file));
+    let files = Vec::from_iter(network.nodes.iter().map(block_file));
     for (index, file) in files.iter().enumerate() {
         let intact = std::fs::read(file).unwrap();
         let node = &mut network.nodes[index];
@@ -250,10 +250,10 @@ fn a_drained_node_passes_its_shard_on_and_that_of_a_lost_node_is_rebuilt() {
     network.nodes.pop();
     run(&network.nodes[2], &["drain", "--undo"]);
     run(&network.nodes[2], &["settings", "away=1s"]);
-    // Until the lost node is given up, the returning one may take the place of a live keeper, and
+    // Until the lost node is given up, the returning one may take the place of a live replica, and
     // copy its shard.
     eventually("the lost shard is rebuilt", || {
-        let files = Vec::from_iter(network.nodes.iter().flat_map(payload_names));
+        let files = Vec::from_iter(network.nodes.iter().flat_map(block_names));
         files.len() == 3 && BTreeSet::from_iter(files).len() == 3
     });
     await_pieces(&network.nodes, 3, 0);

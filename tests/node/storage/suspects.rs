@@ -3,7 +3,7 @@
 
 use gossip_cdn_cluster::{Network, Node, eventually, noise};
 
-use super::damage::{all_hold, damage, flip, payload_file};
+use super::damage::{all_hold, block_file, damage, flip};
 use super::shards::{await_pieces, coded_network_with, empty_caches};
 use crate::commands::cli;
 
@@ -17,9 +17,9 @@ fn scrub(node: &Node) {
     });
 }
 
-/// Whether a node has no suspect, and each of its payload files has the hash in its name.
+/// Whether a node has no suspect, and each of its block files has the hash in its name.
 fn is_intact(node: &Node) -> bool {
-    let entries = walkdir::WalkDir::new(node.data.join("payloads"))
+    let entries = walkdir::WalkDir::new(node.data.join("blocks"))
         .into_iter()
         .flatten();
     let mut files = entries.filter(|entry| entry.file_name().len() == 64);
@@ -46,7 +46,7 @@ fn a_file_whose_shards_are_damaged_in_different_stripes_is_read_and_repaired() {
         let (mut network, bytes) = coded_network_with(size);
         empty_caches(&mut network, &bytes);
         for (node, offset) in network.nodes.iter().zip(offsets) {
-            flip(&payload_file(node), *offset);
+            flip(&block_file(node), *offset);
         }
         for node in &network.nodes {
             let answer = node.get("/app/file");
@@ -65,8 +65,8 @@ fn a_file_whose_copies_are_damaged_in_different_groups_is_repaired_whether_it_is
         let path = network.nodes[0].upload("file", &bytes);
         eventually("both hold it", || all_hold(&network.nodes, 1));
         // These neighbouring groups are in one stripe.
-        flip(&payload_file(&network.nodes[0]), 300_000);
-        flip(&payload_file(&network.nodes[1]), 320_000);
+        flip(&block_file(&network.nodes[0]), 300_000);
+        flip(&block_file(&network.nodes[1]), 320_000);
         if is_read {
             assert!(
                 network
@@ -86,7 +86,7 @@ fn a_single_node_serves_a_file_whose_tree_is_damaged_and_computes_the_tree_again
     let node = Node::alone();
     let bytes = noise(SIZE, 1);
     let path = node.upload("file", &bytes);
-    let tree = payload_file(&node).with_extension("obao");
+    let tree = block_file(&node).with_extension("obao");
     let intact = std::fs::read(&tree).unwrap();
     flip(&tree, 3);
     assert!(node.get(&path).body == bytes);
@@ -100,7 +100,7 @@ fn the_only_copy_of_a_file_serves_every_good_group_and_is_not_called_lost() {
     let bytes = noise(SIZE, 1);
     let path = node.upload("file", &bytes);
     let bad_group = (3 << 20) + 16_384..(3 << 20) + 32_768;
-    flip(&payload_file(&node), bad_group.start as u64);
+    flip(&block_file(&node), bad_group.start as u64);
     scrub(&node);
     for good in [0..100, 3_000_000..bad_group.start, bad_group.end..SIZE] {
         let answer = node.get_with(
@@ -132,7 +132,7 @@ fn the_only_copy_of_a_file_serves_every_good_group_and_is_not_called_lost() {
     );
 
     node.server.kill();
-    flip(&payload_file(&node), bad_group.start as u64);
+    flip(&block_file(&node), bad_group.start as u64);
     node.restart();
     eventually("the copy counts again", || is_intact(&node));
     assert!(node.get(&path).body == bytes);
@@ -146,7 +146,7 @@ fn the_command_line_names_the_damage_and_repairs_it_with_an_unchanged_file() {
     std::fs::write(folder.path().join("file"), &bytes).unwrap();
     let put = ["put", folder.path().to_str().unwrap(), "--to", "app"];
     cli::run(cli::at(&node), &put).expect(0);
-    flip(&payload_file(&node), 9);
+    flip(&block_file(&node), 9);
     scrub(&node);
     eventually("it counts as damaged", || {
         node.get("/-/health?fresh").json()["files"]["damaged"] == 1

@@ -245,7 +245,7 @@ fn join(number: u8, round: u8) -> Value {
     let join = Join {
         member,
         records: 1000,
-        payload_bytes: 5 << 30,
+        block_bytes: 5 << 30,
         root,
         wanted: 0,
         messages: 0,

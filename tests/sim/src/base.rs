@@ -2,7 +2,7 @@
 //! computed on demand from its number.
 //!
 //! A record needs only 24 bytes of memory, shared by all disks that use the set. All of the records
-//! are tombstones, so they have no payloads.
+//! are tombstones, so they have no blocks.
 
 use gossip_cdn_protocol::model::item::{Item, ItemHasher, KeyHash, RecordKey, StateHash};
 use gossip_cdn_protocol::{BlobId, Content, NodeId, Record, Stamp, VectorClock, Version};

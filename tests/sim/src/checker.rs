@@ -16,7 +16,7 @@
 //!    durably.
 //! 6. No node accepts an incarnation number for a member unless that member has stored it.
 //! 7. A page of a snapshot omits no record.
-//! 8. A node deletes a version's payload only when it has a covering version and that version's
+//! 8. A node deletes a version's block only when it has a covering version and that version's
 //!    last new block.
 //! 9. A node replaces its key only if another node shares the key or its disk has lost data. It
 //!    never writes with the old key again.
@@ -113,13 +113,13 @@ pub(crate) struct Checker {
     memory: Memory,
     orders: ordered::Orders,
     visible: Visible,
-    collection: floors::Collection,
-    /// The coordinator makes versions that no client has sent, because a bucket has versioning.
+    gc: floors::GarbageCollection,
+    /// The leader makes versions that no client has sent, because a bucket has versioning.
     /// The model of registers does not apply then.
     pub(crate) has_derived_versions: bool,
     /// Some disk has been at its reserve.
     pub(crate) was_short: bool,
-    /// The payloads that wild blobs have named. A node may keep them.
+    /// The blocks that wild blobs have named. A node may keep them.
     wild: BTreeSet<ContentHash>,
     now: u64,
     failure: Option<String>,
@@ -535,7 +535,7 @@ impl Checker {
     }
 
     /// Why a disk is not yet in its final state, with everything in `expected`. `here` names the
-    /// bytes that are on some disk. If payloads are placed, it need not have those itself.
+    /// bytes that are on some disk. If blocks are placed, it need not have those itself.
     pub(crate) fn gap(
         &self,
         host: usize,

@@ -1,14 +1,14 @@
 //! Simulates a node's disk as committed state plus a queue of writes that wait for the next fsync.
 //!
-//! 1. Storing a payload takes two steps: writing its file, then committing a database row for it.
-//!    Deleting a payload removes the row first and then the file. Storing a record is one commit.
+//! 1. Storing a block takes two steps: writing its file, then committing a database row for it.
+//!    Deleting a block removes the row first and then the file. Storing a record is one commit.
 //!    Steps become durable in queue order, and a crash keeps an arbitrary prefix of the queue.
-//! 2. Reads see only committed state. A payload is present once its row is committed.
-//! 3. [`retention`] decides which payloads are kept, as in the real store. A row that is garbage is
+//! 2. Reads see only committed state. A block is present once its row is committed.
+//! 3. [`retention`] decides which blocks are kept, as in the real store. A row that is garbage is
 //!    removed in the same commit. Files without a row are removed at startup.
-//! 4. Each block of a file is a payload of its own.
+//! 4. Each block of a file is a block of its own.
 //!
-//! Payload content is not stored. A small [`Bytes`] value represents it and determines its hash, so
+//! Block content is not stored. A small [`Bytes`] value represents it and determines its hash, so
 //! corruption can still be detected.
 
 mod damage;
@@ -44,7 +44,7 @@ pub(crate) use self::view::View;
 use crate::base::Base;
 use crate::plant::Plant;
 
-/// A stand-in for the bytes of a payload.
+/// A stand-in for the bytes of a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Bytes {
     pub(crate) seed: u64,
@@ -63,9 +63,9 @@ impl Bytes {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "most steps are persists")]
 pub(crate) enum Queued {
-    /// The file of a payload, under the hash by which it was requested.
+    /// The file of a block, under the hash by which it was requested.
     File { name: ContentHash, bytes: Bytes },
-    /// The row that says that a payload is here. A transfer or an upload may wait for it.
+    /// The row that says that a block is here. A transfer or an upload may wait for it.
     Row {
         name: ContentHash,
         size: u64,
@@ -101,7 +101,7 @@ pub(crate) struct Committed {
 pub(crate) struct HandedOff {
     pub(crate) hash: ContentHash,
     pub(crate) piece: Piece,
-    /// The versions that named its payload then.
+    /// The versions that named its block then.
     pub(crate) naming: Vec<(RecordKey, Version)>,
 }
 
@@ -119,21 +119,21 @@ pub(crate) struct Dropped {
 pub(crate) struct Platter {
     records: BTreeMap<RecordKey, (StateHash, Record)>,
     files: BTreeMap<ContentHash, Bytes>,
-    /// The size of every payload that is here.
+    /// The size of every block that is here.
     rows: BTreeMap<ContentHash, u64>,
     shards: BTreeMap<ContentHash, BTreeMap<Shard, ShardFile>>,
     /// Files whose rows are gone and that are to be unlinked.
     unclaimed: Vec<ContentHash>,
-    /// Size and live owners of every payload that a record names.
+    /// Size and live owners of every block that a record names.
     owners: BTreeMap<ContentHash, (u64, BTreeSet<RecordKey>)>,
     /// Covered versions whose bytes are kept until the covering version's bytes are here.
     retained: BTreeMap<RecordKey, Vec<Version>>,
     missing: BTreeMap<ContentHash, Missing>,
     /// The rows that are cache.
     cache: BTreeSet<ContentHash>,
-    /// Missing payloads whose kept copy was found rotten.
+    /// Missing blocks whose kept copy was found rotten.
     damaged: BTreeSet<ContentHash>,
-    /// Bytes for payloads; plenty if `None`.
+    /// Bytes for blocks; plenty if `None`.
     space: Option<u64>,
     layout: Layout,
     floors: Floors,
@@ -144,17 +144,17 @@ pub(crate) struct Platter {
     log: MemoryLog,
     /// The pins of undecided writes.
     pinned: BTreeMap<(ContentHash, RequestId), Pin>,
-    /// The payloads that the records of the present commit name.
+    /// The blocks that the records of the present commit name.
     committing: BTreeSet<ContentHash>,
-    /// The payloads whose collection is deferred.
+    /// The blocks whose garbage collection is deferred.
     deferred: BTreeSet<ContentHash>,
     /// The kept copies that have gone or become cache, until the world looks at them.
     released: Vec<ContentHash>,
     incarnation: u64,
-    /// Number of uploads that pin each payload; in memory only.
+    /// Number of uploads that pin each block; in memory only.
     pins: BTreeMap<ContentHash, usize>,
-    /// Bytes of all payloads.
-    payload_bytes: u64,
+    /// Bytes of all blocks.
+    block_bytes: u64,
     /// Records of a shared base that lies under those of this disk.
     base: Option<Rc<Base>>,
     /// Only the reserve is free.
@@ -184,9 +184,9 @@ impl Platter {
                     self.cache.remove(name);
                 }
                 let replaced = self.rows.insert(*name, *size);
-                self.payload_bytes += size - replaced.unwrap_or(0);
+                self.block_bytes += size - replaced.unwrap_or(0);
                 self.damaged.remove(name);
-                self.on_payload(*name);
+                self.on_block(*name);
             }
             Queued::Shard {
                 block, shard, file, ..
@@ -277,7 +277,7 @@ impl Platter {
         }
     }
 
-    /// Adds or removes a pin. Returns the payload of a pin that is removed.
+    /// Adds or removes a pin. Returns the block of a pin that is removed.
     fn change_pin(&mut self, change: PinChange) -> Option<ContentHash> {
         match change {
             PinChange::Add(pin) => {
@@ -289,7 +289,7 @@ impl Platter {
         }
     }
 
-    /// The payloads that undecided writes pin.
+    /// The blocks that undecided writes pin.
     pub(crate) fn pinned(&self) -> impl Iterator<Item = ContentHash> {
         self.pinned.keys().map(|(hash, _)| *hash)
     }
@@ -379,7 +379,7 @@ impl Platter {
                 keys.remove(&key);
             }
         }
-        if self.plant != Some(Plant::EarlyCollection) {
+        if self.plant != Some(Plant::EarlyGc) {
             let removed = retention::removed_versions(&old, &record).cloned();
             self.retained.entry(key).or_default().extend(removed);
         }
@@ -392,7 +392,7 @@ impl Platter {
         }
     }
 
-    fn on_payload(&mut self, hash: ContentHash) {
+    fn on_block(&mut self, hash: ContentHash) {
         let owners = self
             .owners
             .get(&hash)
@@ -458,7 +458,7 @@ impl Platter {
         }
     }
 
-    /// Decides whether a payload is missing, here, or without an owner.
+    /// Decides whether a block is missing, here, or without an owner.
     fn settle(&mut self, hash: ContentHash) {
         let owner = self
             .owners
@@ -487,7 +487,7 @@ impl Platter {
                     .filter(|_| self.references(hash).is_garbage())
                 {
                     self.rows.remove(&hash);
-                    self.payload_bytes -= size;
+                    self.block_bytes -= size;
                     self.cache.remove(&hash);
                     self.unclaimed.push(hash);
                     self.released.push(hash);
@@ -496,7 +496,7 @@ impl Platter {
         }
     }
 
-    /// Removes payloads without an owner and files without rows, as at a start.
+    /// Removes blocks without an owner and files without rows, as at a start.
     fn sweep(&mut self) {
         let all: Vec<ContentHash> = self.rows().chain(self.coded_blocks()).collect();
         all.into_iter().for_each(|hash| self.settle(hash));
@@ -530,22 +530,22 @@ impl Platter {
         &self.log
     }
 
-    /// The files of payloads.
+    /// The files of blocks.
     pub(crate) fn files(&self) -> &BTreeMap<ContentHash, Bytes> {
         &self.files
     }
 
-    /// The payloads that have a row.
+    /// The blocks that have a row.
     pub(crate) fn rows(&self) -> impl Iterator<Item = ContentHash> {
         self.rows.keys().copied()
     }
 
-    /// Whether a payload has a row.
+    /// Whether a block has a row.
     pub(crate) fn has_row(&self, hash: ContentHash) -> bool {
         self.rows.contains_key(&hash)
     }
 
-    /// Whether a payload is here with the right bytes.
+    /// Whether a block is here with the right bytes.
     pub(crate) fn is_sound(&self, hash: ContentHash) -> bool {
         self.has_row(hash)
             && self
@@ -554,7 +554,7 @@ impl Platter {
                 .is_some_and(|bytes| bytes.hash() == hash)
     }
 
-    /// A payload that has a row and no file.
+    /// A block that has a row and no file.
     pub(crate) fn unfounded(&self) -> Option<ContentHash> {
         self.rows
             .keys()
@@ -730,8 +730,8 @@ impl Disk {
         self.queue.push_back(queued);
     }
 
-    /// Queues a payload that arrived: its file, and then its row.
-    pub(crate) fn queue_payload(
+    /// Queues a block that arrived: its file, and then its row.
+    pub(crate) fn queue_block(
         &mut self,
         name: ContentHash,
         bytes: Bytes,
@@ -740,7 +740,7 @@ impl Disk {
         self.queue_copy(name, bytes, transfer, false);
     }
 
-    /// The same for a payload that may become cache.
+    /// The same for a block that may become cache.
     pub(crate) fn queue_copy(
         &mut self,
         name: ContentHash,
@@ -816,12 +816,12 @@ impl Disk {
         })
     }
 
-    /// An upload pins a payload, so that its row stays.
+    /// An upload pins a block, so that its row stays.
     pub(crate) fn pin(&self, hash: ContentHash) {
         *self.platter.borrow_mut().pins.entry(hash).or_default() += 1;
     }
 
-    /// An upload unpins a payload.
+    /// An upload unpins a block.
     pub(crate) fn unpin(&mut self, hash: ContentHash) {
         let mut platter = self.platter.borrow_mut();
         if let Some(pins) = platter.pins.get_mut(&hash) {
@@ -835,7 +835,7 @@ impl Disk {
             .extend(platter.unclaimed.drain(..).map(Queued::Unlink));
     }
 
-    /// The bytes of a payload that is here.
+    /// The bytes of a block that is here.
     pub(crate) fn bytes(&self, hash: ContentHash) -> Option<Bytes> {
         let platter = self.platter.borrow();
         platter
@@ -850,13 +850,13 @@ impl Disk {
         self.platter.borrow().record(key)
     }
 
-    /// Whether a payload is here or on its way to the disk.
+    /// Whether a block is here or on its way to the disk.
     pub(crate) fn expects(&self, hash: ContentHash) -> bool {
         let queued = |queued: &Queued| matches!(queued, Queued::Row { name, .. } if *name == hash);
         self.bytes(hash).is_some() || self.queue.iter().any(queued)
     }
 
-    /// The first missing payload at `after` or behind it.
+    /// The first missing block at `after` or behind it.
     pub(crate) fn lacks(&self, after: ContentHash) -> Option<Missing> {
         self.platter
             .borrow()

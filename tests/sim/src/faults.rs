@@ -71,13 +71,13 @@ pub enum FaultKind {
     RestoredDisk,
     /// A second node was started on a copy of a disk.
     CopiedDisk,
-    /// The bytes of a payload rotted on a disk, and a node found that.
+    /// The bytes of a block rotted on a disk, and a node found that.
     RottenByte,
     /// A node lied in its own name.
     Liar,
     /// A disk was lost for good, and its host came back as a new node.
     LostDisk,
-    /// A disk had no room for payloads, nor for the log.
+    /// A disk had no room for blocks, nor for the log.
     FullDisk,
     /// A store found a record damaged, and removed it.
     DamagedRecord,

@@ -167,8 +167,8 @@ fn spread(table: &mut Table) {
             "",
         );
         table.at_most(
-            "payload bytes for each one stored",
-            report.payload_received * 100 / report.payload_stored.max(1),
+            "block bytes for each one stored",
+            report.block_received * 100 / report.block_stored.max(1),
             105,
             |c| ratio(c, 100),
             "",
@@ -504,7 +504,7 @@ fn cut(table: &mut Table) {
         10_000,
     );
     table.time(
-        "payloads everywhere, after that",
+        "blocks everywhere, after that",
         here.saturating_sub(merged),
         10_000,
     );
@@ -513,8 +513,8 @@ fn cut(table: &mut Table) {
     }
     let report = world.report();
     table.at_most(
-        "payload bytes for each one stored",
-        report.payload_received * 100 / report.payload_stored.max(1),
+        "block bytes for each one stored",
+        report.block_received * 100 / report.block_stored.max(1),
         105,
         |c| ratio(c, 100),
         "",

@@ -45,7 +45,7 @@ struct Arguments {
     /// Close the network, and give up to a third of its nodes to a hostile owner.
     #[arg(long)]
     owners: bool,
-    /// Keep 1 to 3 copies of each payload, with every fault on, while disks fill and nodes are
+    /// Keep 1 to 3 copies of each block, with every fault on, while disks fill and nodes are
     /// drained.
     #[arg(long)]
     placement: bool,

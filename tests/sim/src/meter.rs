@@ -151,11 +151,11 @@ pub struct Report {
     pub needed: u64,
     /// Records received by running nodes, in any kind of message.
     pub copies: u64,
-    /// Bytes of payloads that arrived whole, wrong ones included. A payload whose transfer ended
+    /// Bytes of blocks that arrived whole, wrong ones included. A block whose transfer ended
     /// early does not count.
-    pub payload_received: u64,
-    /// Payload bytes that arrived and were stored on a disk that did not have them.
-    pub payload_stored: u64,
+    pub block_received: u64,
+    /// Block bytes that arrived and were stored on a disk that did not have them.
+    pub block_stored: u64,
     /// Time from a write until each other disk had its version.
     pub spread: Samples,
     /// Time from a process's death to the first suspicion.
@@ -188,8 +188,8 @@ impl Report {
         self.changes += other.changes;
         self.needed += other.needed;
         self.copies += other.copies;
-        self.payload_received += other.payload_received;
-        self.payload_stored += other.payload_stored;
+        self.block_received += other.block_received;
+        self.block_stored += other.block_stored;
         self.spread.merge(&other.spread);
         self.suspected.merge(&other.suspected);
         self.dead.merge(&other.dead);
@@ -264,8 +264,8 @@ impl fmt::Display for Report {
         )?;
         writeln!(
             f,
-            "payload bytes received for each one stored: {}",
-            ratio(self.payload_received, self.payload_stored)
+            "block bytes received for each one stored: {}",
+            ratio(self.block_received, self.block_stored)
         )?;
         writeln!(f, "spread: {}", self.spread)?;
         writeln!(f, "killed, then suspected: {}", self.suspected)?;

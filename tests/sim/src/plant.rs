@@ -16,7 +16,7 @@ use crate::traps::TRAPS;
 use crate::world::Settings;
 
 /// A planted bug must show within this many seeds. Nearly all do within ten. The rarest need a
-/// crash between the row of a payload and its file, or a Commit for a voter that missed its batch
+/// crash between the row of a block and its file, or a Commit for a voter that missed its batch
 /// and holds another: one seed in a hundred has them.
 pub const ENOUGH: u64 = 500;
 
@@ -84,21 +84,21 @@ pub enum Plant {
     DropTombstones,
     /// Tombstones are collected at the next start.
     CollectTombstones,
-    /// Payloads are reported as fetched without their bytes.
+    /// Blocks are reported as fetched without their bytes.
     FetchedWithoutBytes,
     /// Bytes from a holder are stored without looking at their hash.
     UnverifiedBytes,
     /// If two changes of one record wait for the disk together, the later one is lost.
     LostUpdate,
     /// The bytes of a covered version are deleted before those of the covering version are here.
-    EarlyCollection,
-    /// The store says that it holds every payload.
+    EarlyGc,
+    /// The store says that it holds every block.
     HoldsEverything,
     /// A node starts again with the incarnation it had.
     SameIncarnation,
-    /// A payload's row is durable before its file.
+    /// A block's row is durable before its file.
     RowBeforeFile,
-    /// If a transfer ends early, the part that arrived is taken for the whole payload.
+    /// If a transfer ends early, the part that arrived is taken for the whole block.
     PartTakenForWhole,
     /// After a core has ended because its key is used elsewhere, the next core has the same key.
     OldKey,
@@ -125,7 +125,7 @@ impl Plant {
         Self::FetchedWithoutBytes,
         Self::UnverifiedBytes,
         Self::LostUpdate,
-        Self::EarlyCollection,
+        Self::EarlyGc,
         Self::HoldsEverything,
         Self::SameIncarnation,
         Self::RowBeforeFile,
@@ -211,7 +211,7 @@ impl Plant {
             Self::FetchedWithoutBytes => "fetched-without-bytes",
             Self::UnverifiedBytes => "unverified-bytes",
             Self::LostUpdate => "lost-update",
-            Self::EarlyCollection => "early-collection",
+            Self::EarlyGc => "early-gc",
             Self::HoldsEverything => "holds-everything",
             Self::SameIncarnation => "same-incarnation",
             Self::RowBeforeFile => "row-before-file",

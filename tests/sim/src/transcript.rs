@@ -343,7 +343,7 @@ pub(crate) fn blob(blob: BlobId) -> String {
     format!("b{}", first(&blob.to_string(), 4))
 }
 
-/// The first digits of a payload's hash.
+/// The first digits of a block's hash.
 pub(crate) fn hash(hash: ContentHash) -> String {
     format!("p{}", first(&hash.to_string(), 4))
 }

@@ -170,7 +170,7 @@ pub const TRAPS: [Trap; 52] = [
     },
     Trap {
         plant: Plant::Core(Bug::CopyNotRecovered),
-        script: copies::only_the_lost_coordinator_has_applied_a_copy,
+        script: copies::only_the_lost_leader_has_applied_a_copy,
     },
     Trap {
         plant: Plant::Core(Bug::FirstBlockChecked),
@@ -278,7 +278,7 @@ impl Trap {
     }
 }
 
-/// Starts three voters with an empty strong bucket. The first one coordinates.
+/// Starts three voters with an empty strong bucket. The first one leads.
 pub fn three_voters(world: &mut World, retention: Retention) {
     world.retain(retention);
     world.founds(0);
@@ -351,7 +351,7 @@ fn placement_moves_bytes_that_a_request_pins(world: &mut World) {
     world.run_for(5 * SECOND);
 }
 
-/// The requester gets no answer from the coordinator, and orders its request itself.
+/// The requester gets no answer from the leader, and orders its request itself.
 fn a_copy_of_a_request_arrives_after_the_tail(world: &mut World) {
     three_voters(world, BRIEF);
     world.hold(0, Kind::Submit);
@@ -362,7 +362,7 @@ fn a_copy_of_a_request_arrives_after_the_tail(world: &mut World) {
     world.run_for(5 * SECOND);
 }
 
-/// A conditional release comes while the plain one waits for the coordinator's disk.
+/// A conditional release comes while the plain one waits for the leader's disk.
 fn a_crash_undoes_the_plain_release_of_a_lock(world: &mut World) {
     three_voters(world, Retention::default());
     let lock = client::key("lock");
@@ -491,7 +491,7 @@ fn the_old_majority_outlives_a_recovery(world: &mut World) {
     world.list_and_wait(1, &STRONG[0]);
 }
 
-/// The coordinator has accepted a delete alone, and the others have decided that slot otherwise.
+/// The leader has accepted a delete alone, and the others have decided that slot otherwise.
 fn a_survivor_holds_a_batch_that_has_lost(world: &mut World) {
     three_voters(world, Retention::default());
     put(world, 0, 0, 1);

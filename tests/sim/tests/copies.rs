@@ -1,4 +1,4 @@
-//! Tests copies between strong buckets, and the deferred collection that makes them safe.
+//! Tests copies between strong buckets, and the deferred garbage collection that makes them safe.
 
 use std::time::Duration;
 
@@ -7,16 +7,16 @@ use gossip_cdn_protocol::io::WriteError;
 use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::condition::{Condition, Rejection};
 use gossip_cdn_protocol::wire::Kind;
-use gossip_cdn_sim::traps::copies::{copy, rename, two_keepers};
+use gossip_cdn_sim::traps::copies::{copy, rename, two_replicas};
 use gossip_cdn_sim::world::Unsynced;
 use gossip_cdn_sim::{STRONG, World};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A network in which hosts 0 and 2 keep the payload of the first key, and that of the third.
+/// A network in which hosts 0 and 2 keep the block of the first key, and that of the third.
 fn network() -> World {
     let mut world = World::calm(1, false);
-    two_keepers(&mut world);
+    two_replicas(&mut world);
     for key in [0, 2] {
         world.write_and_wait(0, STRONG[0].put(key, key as u64));
     }
@@ -24,12 +24,12 @@ fn network() -> World {
     world
 }
 
-/// Whether a host has the payload that was uploaded to that key.
+/// Whether a host has the block that was uploaded to that key.
 fn has(world: &World, host: usize, key: usize) -> bool {
     STRONG[0]
         .put(key, key as u64)
         .hash()
-        .is_some_and(|hash| world.has_payload(host, hash))
+        .is_some_and(|hash| world.has_block(host, hash))
 }
 
 fn make_eventual(world: &mut World) {

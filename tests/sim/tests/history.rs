@@ -100,13 +100,13 @@ fn an_ordered_message_follows_the_causal_ones_before_it_though_there_was_no_log_
 }
 
 #[test]
-fn a_coordinator_without_room_on_its_disk_is_replaced_and_has_everything_when_there_is_room() {
+fn a_leader_without_room_on_its_disk_is_replaced_and_has_everything_when_there_is_room() {
     let mut world = voters(3);
     (0..3).for_each(|host| _ = say_all(&mut world, host));
     world.run_for(seconds(2));
-    let coordinator = world.coordinator().expect("somebody coordinates");
-    world.fill(coordinator, true);
-    let others = (0..3).filter(|host| *host != coordinator);
+    let leader = world.leader().expect("somebody leads");
+    world.fill(leader, true);
+    let others = (0..3).filter(|host| *host != leader);
     let calls: Vec<ClientCall> = others
         .flat_map(|host| {
             CHANNELS.map(|channel| {
@@ -131,7 +131,7 @@ fn a_coordinator_without_room_on_its_disk_is_replaced_and_has_everything_when_th
         );
     }
     assert!(world.history_gap().is_some(), "it lacks them");
-    world.fill(coordinator, false);
+    world.fill(leader, false);
     world.run_for(seconds(20));
     assert_all_alike(&world);
 }
@@ -218,18 +218,18 @@ fn among_forty_nodes_rumors_and_comparisons_bring_everything_everywhere() {
         ((8, 8), None),
         "everywhere, in hops of milliseconds or when it is told again"
     );
-    // Some nodes get no rumor, and a coordinator dies while others send messages.
+    // Some nodes get no rumor, and a leader dies while others send messages.
     let cut = world.split(NODES - 5..NODES);
-    let coordinator = world.coordinator().expect("somebody coordinates");
+    let leader = world.leader().expect("somebody leads");
     said_by_some(&mut world);
-    world.crash(coordinator, Unsynced::Keep(0));
+    world.crash(leader, Unsynced::Keep(0));
     world.run_for(seconds(5));
-    world.start(coordinator);
+    world.start(leader);
     world.mend(cut);
     world.run_for(seconds(120));
     assert_all_alike(&world);
     let (said, delivered) = world.messages();
-    // No client was told about the messages that the coordinator had just taken and did not have on
+    // No client was told about the messages that the leader had just taken and did not have on
     // disk.
     assert!(said > 16 && delivered + 2 >= said, "{delivered} of {said}");
 }
@@ -356,7 +356,7 @@ fn of_three_nodes_the_last_gets_a_message_soon_though_its_sender_died() {
         _ = world.say(0, channel, None);
         (0..after).for_each(|_| _ = world.step());
         world.crash(0, Unsynced::KeepAll);
-        // A voter waits some seconds before it decides what a dead coordinator proposed.
+        // A voter waits some seconds before it decides what a dead leader proposed.
         world.run_for(seconds(if channel == Channel::Causal { 3 } else { 7 }));
         // Perhaps only the sender had it.
         let gap = world
@@ -456,7 +456,7 @@ fn of_two_voters_one_may_stop_and_messages_go_on() {
     }
 }
 
-/// Of eight hosts one coordinates, six others vote, and one learns.
+/// Of eight hosts one leads, six others vote, and one learns.
 #[cfg_attr(feature = "long", test)]
 fn a_causal_message_follows_an_ordered_one_that_was_answered_just_before_a_crash() {
     let mut early = 0;

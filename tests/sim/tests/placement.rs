@@ -66,10 +66,7 @@ fn others_take_over_from_a_node_only_after_its_time_and_give_back_when_it_return
     world.crash(4, Unsynced::KeepAll);
     world.reset_report();
     world.run_for(seconds(50));
-    assert_eq!(
-        (copies(&world), world.report().payload_received),
-        ((2, 3), 0)
-    );
+    assert_eq!((copies(&world), world.report().block_received), ((2, 3), 0));
     world.run_for(seconds(40));
     assert_eq!(copies(&world), (3, 3));
     // The writer finds its part in its cache.
@@ -81,7 +78,7 @@ fn others_take_over_from_a_node_only_after_its_time_and_give_back_when_it_return
         (
             copies(&world),
             kept_at(&world, 4),
-            world.report().payload_received
+            world.report().block_received
         ),
         ((3, 3), had, fetched * 1000)
     );
@@ -96,7 +93,7 @@ fn a_newcomer_gets_its_share_and_nothing_else_moves() {
     world.run_for(seconds(30));
     assert!(kept_at(&world, newcomer) > 0);
     assert_eq!(
-        (copies(&world), world.report().payload_received),
+        (copies(&world), world.report().block_received),
         ((2, 2), kept_at(&world, newcomer) * 1000)
     );
 }
@@ -162,7 +159,7 @@ fn uploads_do_not_wait_for_the_repair_rate_when_a_node_is_full() {
     let mut world = network(4, 3);
     world.run_short(3, true);
     world.run_for(seconds(20));
-    // The first repair round of a payload comes after 400 ms.
+    // The first repair round of a block comes after 400 ms.
     (0..BLOBS).for_each(|n| _ = world.write(0, ClientRequest::put(Some(blob(n)), n, 1000)));
     world.run_for(Duration::from_millis(350));
     assert_eq!(copies(&world), (3, 3));

@@ -125,7 +125,7 @@ fn a_crash_between_the_steps_of_a_write_leaves_none_of_it() {
         assert_eq!(
             world.unsynced(0),
             3,
-            "the file of the payload, its row and, behind both, the record"
+            "the file of the block, its row and, behind both, the record"
         );
         world.crash(0, Unsynced::Keep(kept));
         world.run_for(seconds(1));

@@ -1,4 +1,4 @@
-//! Tests that a write waits for a second durable copy, provided that placement assigns the payload
+//! Tests that a write waits for a second durable copy, provided that placement assigns the block
 //! to another live node.
 
 use std::time::Duration;
@@ -56,7 +56,7 @@ fn replicated(world: &mut World, call: ClientCall, copies: usize) -> Duration {
 }
 
 #[test]
-fn another_node_keeps_the_payload_at_the_reply_whether_or_not_the_writer_is_a_keeper() {
+fn another_node_keeps_the_block_at_the_reply_whether_or_not_the_writer_is_a_replica() {
     for (nodes, copies) in [(2, 0), (3, 3), (6, 2)] {
         let mut world = network(nodes, copies);
         for n in 0..12 {
@@ -71,7 +71,7 @@ fn another_node_keeps_the_payload_at_the_reply_whether_or_not_the_writer_is_a_ke
 }
 
 #[test]
-fn nothing_is_awaited_if_no_other_node_would_keep_the_payload() {
+fn nothing_is_awaited_if_no_other_node_would_keep_the_block() {
     let mut draining = network(2, 3);
     let mut full = network(2, 3);
     let mut with_guest = World::calm(1, false);
@@ -99,7 +99,7 @@ fn nothing_is_awaited_if_no_other_node_would_keep_the_payload() {
 }
 
 #[test]
-fn another_node_takes_the_place_of_a_keeper_that_has_just_died() {
+fn another_node_takes_the_place_of_a_replica_that_has_just_died() {
     let mut world = network(3, 2);
     world.crash(1, Unsynced::KeepAll);
     let calls: Vec<_> = (0..12)
@@ -190,7 +190,7 @@ fn uploads_get_their_second_copy_again_soon_after_the_healing() {
 }
 
 #[test]
-fn the_last_peer_that_answers_takes_the_copies_of_keepers_that_are_cut_off() {
+fn the_last_peer_that_answers_takes_the_copies_of_replicas_that_are_cut_off() {
     for (nodes, copies) in [(3, 2), (6, 2), (6, 0)] {
         let mut world = network(nodes, copies);
         world.split([0, 1]);
@@ -242,7 +242,7 @@ fn a_peer_that_is_distant_or_has_a_slow_disk_or_a_long_transfer_still_gives_its_
 }
 
 #[test]
-fn the_wait_fails_if_a_live_peer_gets_no_copy_and_a_larger_payload_gets_more_time() {
+fn the_wait_fails_if_a_live_peer_gets_no_copy_and_a_larger_block_gets_more_time() {
     for (size, timeout) in [(1000, 20), (10 << 20, 30)] {
         let mut world = network(2, 0);
         // While the network keeps all copies, a node does not tell the others that it is full.

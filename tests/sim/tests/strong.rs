@@ -36,13 +36,13 @@ fn write(world: &mut World, host: usize, wish: ClientRequest) {
     );
 }
 
-/// Stores the payload with that number under a key.
+/// Stores the block with that number under a key.
 #[track_caller]
 fn put(world: &mut World, host: usize, key: usize, number: u64) {
     write(world, host, STRONG[0].put(key, number));
 }
 
-/// Asserts that a host lists the payloads with these numbers, key by key.
+/// Asserts that a host lists the blocks with these numbers, key by key.
 #[track_caller]
 fn assert_lists(world: &mut World, host: usize, numbers: [Option<u64>; 3]) {
     let expected = numbers.map(|number| STRONG[0].put(0, number?).hash());
@@ -507,7 +507,7 @@ fn a_slot_waits_a_moment_for_a_pin_that_is_nearly_back_from_a_distant_node() {
 #[test]
 fn nodes_rarely_reconcile_the_versions_that_the_log_is_bringing() {
     let mut world = distant_network();
-    // A learner hears of a slot only when the coordinator's disk has it, so its records always
+    // A learner hears of a slot only when the leader's disk has it, so its records always
     // differ.
     let learner = world.add();
     world.give_up_vote(learner);

@@ -99,7 +99,7 @@ fn a_node_does_not_wait_for_ever_for_an_archived_version_that_was_destroyed() {
     world.mend(cut);
     world.run_for(REST);
     assert_eq!(
-        [destroyed, kept].map(|written| world.has_payload(2, written.payload.unwrap().hash)),
+        [destroyed, kept].map(|written| world.has_block(2, written.payload.unwrap().hash)),
         [false, true]
     );
     assert!(world.roots_agree() && world.failure().is_none());

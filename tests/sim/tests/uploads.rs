@@ -51,7 +51,7 @@ fn seeds_pass_and_take_blocks_over_in_every_way() {
     );
 }
 
-/// Host 1 completes an upload, and host 0 coordinates. The victim crashes after so many events, or
+/// Host 1 completes an upload, and host 0 leads. The victim crashes after so many events, or
 /// when the client has its answer. Returns whether the client had it.
 fn crash_during_completion(victim: usize, events: usize, unsynced: Unsynced) -> bool {
     let mut world = World::calm(1, false);
@@ -135,7 +135,7 @@ fn a_part_whose_heir_was_lost_stays_until_its_holder_sweeps_it() {
     world.remove_parts(2, upload);
     world.run_for(10 * SECOND);
     assert!(
-        !world.has_payload(2, part.hash().unwrap()) && world.record(2, blob).versions().len() == 2
+        !world.has_block(2, part.hash().unwrap()) && world.record(2, blob).versions().len() == 2
     );
     assert_eq!(world.failure(), None);
 }

@@ -67,7 +67,7 @@ pub(crate) fn measure(count: usize, seconds: u64) -> Result<Report, Broken> {
     let least = written.paths.len() as u64;
     wait("all have all bytes", PATIENCE, || {
         clients.iter_mut().try_fold(true, |all, client| {
-            Ok(all && number(client, "payloads")? >= least && number(client, "wanted")? == 0)
+            Ok(all && number(client, "blocks")? >= least && number(client, "wanted")? == 0)
         })
     })?;
     report.note(

@@ -125,7 +125,7 @@ fn heal(places: &Places, clients: &mut [Client], scenario: &str) -> Result<Repor
 
     let fetched = wait("all have all bytes", PATIENCE, || settled(clients))?;
     report.row(
-        "payloads everywhere, from then",
+        "blocks everywhere, from then",
         Amount::Time(fetched),
         Amount::seconds(10),
     );

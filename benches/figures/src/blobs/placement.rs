@@ -40,7 +40,7 @@ fn received(network: &Network) -> u64 {
     network
         .nodes
         .iter()
-        .filter_map(|node| node.status()["transfers"]["payload_bytes_received"].as_u64())
+        .filter_map(|node| node.status()["transfers"]["block_bytes_received"].as_u64())
         .sum()
 }
 
@@ -114,7 +114,7 @@ pub(crate) fn repair(bytes: u64) -> Result<Report, Broken> {
     let blobs = stock(&network.nodes, bytes, bytes / 10)?;
     settle(&network)?;
     // The first round fills the caches with half of the blobs. The others are first read when a
-    // keeper is dead.
+    // replica is dead.
     let warm = &blobs[..blobs.len() / 2];
     traffic(&network, warm, &mut written, |_| true)?;
     let calm = traffic(&network, warm, &mut written, |rounds| rounds > 30)?;
@@ -184,7 +184,7 @@ pub(crate) fn small(bytes: u64) -> Result<Report, Broken> {
     let mut most = 0;
     for blob in &blobs {
         blob.check(&mut Client::new(&small.server.url)?)?;
-        most = most.max(small.status()["payload_bytes"].as_u64().unwrap_or(u64::MAX));
+        most = most.max(small.status()["block_bytes"].as_u64().unwrap_or(u64::MAX));
     }
     report.row(
         "most bytes at the small node after a read, of its space",
@@ -207,11 +207,11 @@ pub(crate) fn small(bytes: u64) -> Result<Report, Broken> {
             times.push(start.elapsed());
         }
     }
-    let [at_small, at_keeper] = times.map(|mut times| quantile(&mut times, 500));
+    let [at_small, at_replica] = times.map(|mut times| quantile(&mut times, 500));
     report.row(
-        "200 hot reads; the goal is 0.9 of a keeper's rate",
+        "200 hot reads; the goal is 0.9 of a replica's rate",
         Amount::Time(at_small),
-        Amount::Time(at_keeper * 10 / 9),
+        Amount::Time(at_replica * 10 / 9),
     );
     let mut lines = 0;
     for line in std::fs::read_to_string(&log)?.lines().skip(of_start) {
@@ -324,7 +324,7 @@ pub(crate) fn drain(bytes: u64) -> Result<Report, Broken> {
         })?;
     }
     report.note(
-        "payloads that the drained node still keeps while one node is silent",
+        "blocks that the drained node still keeps while one node is silent",
         &drained.placement("kept").to_string(),
     );
     network.nodes[2].server.signal("CONT");

@@ -1,4 +1,4 @@
-//! Checks that nodes have converged: the same records, the same payloads, and the same view of
+//! Checks that nodes have converged: the same records, the same blocks, and the same view of
 //! which nodes are alive.
 
 use std::collections::BTreeMap;
@@ -57,14 +57,14 @@ pub(crate) fn same_records(clients: &mut [Client]) -> Result<bool, Broken> {
     Ok(roots.windows(2).all(|pair| pair[0] == pair[1]))
 }
 
-/// Whether all nodes have the same records, and every payload that they name.
+/// Whether all nodes have the same records, and every block that they name.
 pub(crate) fn settled(clients: &mut [Client]) -> Result<bool, Broken> {
     let told = clients
         .iter_mut()
         .map(Client::status)
         .collect::<Result<Vec<Value>, _>>()?;
     let same = |name: &str| told.windows(2).all(|pair| pair[0][name] == pair[1][name]);
-    Ok(same("root") && same("payloads") && told.iter().all(|status| status["wanted"] == 0))
+    Ok(same("root") && same("blocks") && told.iter().all(|status| status["wanted"] == 0))
 }
 
 /// Waits until every node believes that `count` nodes are alive, itself included.

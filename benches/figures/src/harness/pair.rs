@@ -17,7 +17,7 @@ use crate::messages::histories::voters;
 /// The Ed25519 seed of the first node.
 pub(crate) const KEY: [u8; 32] = [78; 32];
 const PATIENCE: Duration = Duration::from_secs(900);
-/// How long the nodes are left alone before the measurement. By then members and payloads have
+/// How long the nodes are left alone before the measurement. By then members and blocks have
 /// spread.
 const SETTLING: Duration = Duration::from_secs(5);
 
@@ -49,7 +49,7 @@ impl Pair {
             .map(|place| place.client())
             .collect::<Result<Vec<_>, _>>()?;
         for client in &mut clients {
-            // The empty payload that all the records name.
+            // The empty block that all the records name.
             client.write(b"")?;
             Giver::stranger(client)?.give(client, 0..records)?;
         }

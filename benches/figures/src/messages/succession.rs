@@ -1,4 +1,4 @@
-//! Measures leader failover by repeatedly killing the coordinator (the Paxos leader) while clients
+//! Measures leader failover by repeatedly killing the leader (the Paxos leader) while clients
 //! send messages.
 
 use std::sync::atomic::Ordering;
@@ -16,7 +16,7 @@ use crate::messages::voices::{Manner, Tally, speak_all};
 
 const NODES: usize = 3;
 const CLIENTS: usize = 6;
-/// Seconds after which a message counts as blocked if it is not delivered once its coordinator has
+/// Seconds after which a message counts as blocked if it is not delivered once its leader has
 /// died.
 const BLOCKED: u64 = 60;
 
@@ -44,7 +44,7 @@ pub(crate) fn measure(rounds: u64) -> Result<Report, Broken> {
             let moment = |at: usize| {
                 Duration::from_millis(2 * u64::from(dice.get(at).copied().unwrap_or_default()))
             };
-            let victim = coordinator(&assembly, &urls)?;
+            let victim = leader(&assembly, &urls)?;
             pause(moment(0))?;
             assembly.nodes[victim].server.kill();
             killed[victim] += 1;
@@ -68,7 +68,7 @@ pub(crate) fn measure(rounds: u64) -> Result<Report, Broken> {
         .collect::<Result<Vec<_>, _>>()?;
     check(&histories, &posted)?;
     let what = format!(
-        "{NODES} nodes, {CLIENTS} clients, the coordinator of the moment killed with -9 and \
+        "{NODES} nodes, {CLIENTS} clients, the leader of the moment killed with -9 and \
          started again {rounds} times"
     );
     let unanswered = tally.unanswered.load(Ordering::Relaxed);
@@ -103,13 +103,13 @@ pub(crate) fn measure(rounds: u64) -> Result<Report, Broken> {
     Ok(report)
 }
 
-/// The coordinator, according to the first node that knows one.
-fn coordinator(assembly: &Assembly, urls: &[String]) -> Result<usize, Broken> {
+/// The leader, according to the first node that knows one.
+fn leader(assembly: &Assembly, urls: &[String]) -> Result<usize, Broken> {
     let mut found = None;
-    wait("somebody coordinates", PATIENCE, || {
+    wait("somebody leads", PATIENCE, || {
         for url in urls {
             let status = Client::new(url)?.status()?;
-            let told = status["epoch"]["coordinator"].as_str().unwrap_or_default();
+            let told = status["epoch"]["leader"].as_str().unwrap_or_default();
             found = assembly.nodes.iter().position(|node| node.id() == told);
             if found.is_some() {
                 return Ok(true);
@@ -117,7 +117,7 @@ fn coordinator(assembly: &Assembly, urls: &[String]) -> Result<usize, Broken> {
         }
         Ok(false)
     })?;
-    found.ok_or_else(|| Broken::new("nobody coordinates"))
+    found.ok_or_else(|| Broken::new("nobody leads"))
 }
 
 /// Sends an ordered message to that node and waits for its delivery.
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_lost_doubled_or_blocked_when_coordinators_die() {
+    fn nothing_is_lost_doubled_or_blocked_when_leaders_die() {
         measure(5).expect("the promises hold");
     }
 }

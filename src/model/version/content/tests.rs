@@ -249,7 +249,7 @@ fn versions() -> Vec<Version> {
                 key: BlobId::of_key(OWNER, "app", "key"),
                 stamp: Stamp(4),
             }),
-            coordinator: Some(writer),
+            leader: Some(writer),
             signature: Some(Box::new(signature)),
             more: [("name".to_owned(), "value".to_owned())].into(),
             ..plain

@@ -1,5 +1,5 @@
 //! Tracks the messages that other nodes have forwarded here to be ordered by Paxos. If this node is
-//! the leader (the coordinator), it appends them to the log. Otherwise it relays them to the
+//! the leader (the leader), it appends them to the log. Otherwise it relays them to the
 //! leader.
 //!
 //! 1. A node forwards a message repeatedly until the message is ordered. If no repetition arrives

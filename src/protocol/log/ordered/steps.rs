@@ -11,12 +11,12 @@ use crate::log::message::Message;
 use crate::log::outcome::Outcomes;
 use crate::model::ids::NodeId;
 
-/// The coordinator that proposes, and the round of its attempt. A greater ballot takes over.
+/// The leader that proposes, and the round of its attempt. A greater ballot takes over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
-    /// One more than any round that the coordinator had heard of.
+    /// One more than any round that the leader had heard of.
     pub round: u64,
-    /// The coordinator.
+    /// The leader.
     pub node: NodeId,
 }
 
@@ -95,7 +95,7 @@ impl Batch {
 }
 
 /// Whether an ordered message is the next one of its sender. If so, `last` moves on to it. Every
-/// node skips a message that is already in the order or that comes too early. No honest coordinator
+/// node skips a message that is already in the order or that comes too early. No honest leader
 /// puts a message into a batch too early.
 pub fn advance_if_next(last: &mut BTreeMap<NodeId, u64>, message: &Message) -> bool {
     let last = last.entry(message.id.sender).or_default();
@@ -115,15 +115,15 @@ pub struct Accepted {
     pub batch: Batch,
 }
 
-/// What a coordinator says to a voter.
+/// What a leader says to a voter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
     /// Prepare for `slot` and every later one.
     Start {
-        /// The coordinator's ballot.
+        /// The leader's ballot.
         ballot: Ballot,
-        /// The first slot that the coordinator does not know decided.
+        /// The first slot that the leader does not know decided.
         slot: u64,
     },
     /// Accept this batch.
@@ -144,7 +144,7 @@ pub enum Step {
         /// The slot.
         slot: u64,
     },
-    /// The coordinator gives this ballot up.
+    /// The leader gives this ballot up.
     Rollback {
         /// The ballot.
         ballot: Ballot,
@@ -177,7 +177,7 @@ pub enum Vote {
         /// That ballot.
         promised: Ballot,
     },
-    /// That slot is already decided. The coordinator must fetch the log first.
+    /// That slot is already decided. The leader must fetch the log first.
     Ahead {
         /// The last slot known decided.
         decided: u64,

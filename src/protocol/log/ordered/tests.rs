@@ -401,7 +401,7 @@ proptest! {
 }
 
 #[test]
-fn without_faults_a_coordinator_starts_once() {
+fn without_faults_a_leader_starts_once() {
     let mut net = Net::new(1, 3, 3);
     for sequence in 1..=5 {
         net.say(0, sequence);
@@ -415,7 +415,7 @@ fn without_faults_a_coordinator_starts_once() {
         .collect();
     assert!(
         rounds.into_iter().max() <= Some(2),
-        "the steady coordinator skips Start"
+        "the steady leader skips Start"
     );
 }
 
@@ -447,7 +447,7 @@ fn after_a_silence_a_message_is_handed_over_and_not_fought_for() {
         assert!(
             out.iter()
                 .all(|effect| matches!(effect, OrderedEffect::HandOver(to, _) if *to == id(0))),
-            "nothing but to the coordinator: {out:?}"
+            "nothing but to the leader: {out:?}"
         );
         out.iter()
             .flat_map(|effect| {
@@ -495,7 +495,7 @@ fn after_a_silence_a_message_is_handed_over_and_not_fought_for() {
 #[test]
 fn who_does_not_take_what_is_handed_over_is_followed_no_more() {
     let at = |millis: u64| Instant(millis * 1_000_000);
-    // A learner that follows a coordinator which is gone for good.
+    // A learner that follows a leader which is gone for good.
     let epoch = Epoch {
         number: 1,
         voters: (0..3).map(id).collect(),
@@ -531,7 +531,7 @@ fn who_does_not_take_what_is_handed_over_is_followed_no_more() {
         }
     }
     assert_eq!(asked, (0..3).map(id).collect());
-    // The next coordinator is followed, although a call to the one before it fails after that.
+    // The next leader is followed, although a call to the one before it fails after that.
     let ballot = Ballot {
         round: 2,
         node: id(1),
@@ -544,13 +544,13 @@ fn who_does_not_take_what_is_handed_over_is_followed_no_more() {
         &mut out,
     );
     machine.on_handed_over(at(30_001), id(0), false);
-    assert_eq!(machine.coordinator(), Some(id(1)));
+    assert_eq!(machine.leader(), Some(id(1)));
     machine.on_handed_over(at(30_002), id(1), false);
-    assert_eq!(machine.coordinator(), None);
+    assert_eq!(machine.leader(), None);
 }
 
 #[test]
-fn a_batch_that_a_majority_has_survives_its_coordinator() {
+fn a_batch_that_a_majority_has_survives_its_leader() {
     let mut net = Net::new(1, 3, 3);
     net.say(0, 1);
     // Runs until two nodes have the batch on disk, whatever others were told of it.
@@ -584,7 +584,7 @@ fn a_batch_that_a_majority_has_survives_its_coordinator() {
 }
 
 #[test]
-fn what_only_a_dead_coordinator_knew_to_be_decided_is_decided_without_another_message() {
+fn what_only_a_dead_leader_knew_to_be_decided_is_decided_without_another_message() {
     let mut net = Net::new(1, 3, 3);
     net.say(0, 1);
     while net.places[0].log.is_empty() {
@@ -608,25 +608,25 @@ fn the_epoch_changes_where_its_batch_stands() {
     let mut net = Net::new(1, 4, 3);
     net.say(0, 1);
     (0..5000).for_each(|_| net.step());
-    let coordinator = (0..3)
+    let leader = (0..3)
         .find(|place| {
             net.places[*place]
                 .machine
                 .as_ref()
-                .is_some_and(Ordered::is_coordinator)
+                .is_some_and(Ordered::is_leader)
         })
         .expect("one");
     let now = net.now;
-    net.with(coordinator, |machine, out| {
+    net.with(leader, |machine, out| {
         machine.propose_epoch(Some(machine.epoch.with(id(3))));
         machine.proceed(now, &any_frontier, out);
     });
     (0..5000).for_each(|_| net.step());
-    net.say(coordinator, if coordinator == 0 { 2 } else { 1 });
+    net.say(leader, if leader == 0 { 2 } else { 1 });
     (0..20_000).for_each(|_| net.step());
-    let machine = net.places[coordinator].machine.as_ref().expect("runs");
+    let machine = net.places[leader].machine.as_ref().expect("runs");
     assert_eq!((machine.epoch.number, machine.epoch.voters.len()), (2, 4));
-    assert_eq!(net.order(coordinator).len(), 2);
+    assert_eq!(net.order(leader).len(), 2);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
 
 impl Ordered {
-    /// Handles a coordinator's step.
+    /// Handles a leader's step.
     ///
     /// A voter's answers depend only on ballot numbers, never on its other activities, such as
     /// catching up.
@@ -183,24 +183,24 @@ impl Ordered {
             && (accepted.ballot == ballot || is_planted(Bug::CommitOfAnyBatch))
         {
             let batch = accepted.batch.clone();
-            // A voter becomes the coordinator when it is the only one with messages or writes. Old
+            // A voter becomes the leader when it is the only one with messages or writes. Old
             // slots that it fetches to catch up do not count.
             self.own_slots += u32::from(
                 batch.senders().next().is_some() && (self.has_writes || batch.outcomes().is_none()),
             );
             self.decide(now, self.decided + 1, batch, out);
         }
-        if self.own_slots >= TAKEOVER_SLOTS && self.coordinator.is_none() && self.may_start() {
+        if self.own_slots >= TAKEOVER_SLOTS && self.leader.is_none() && self.may_start() {
             self.start(now, out);
         }
     }
 
-    /// Another node coordinates with a ballot at least as great as any confirmed here.
+    /// Another node leads with a ballot at least as great as any confirmed here.
     pub(super) fn follow(&mut self, now: Instant, ballot: Ballot, out: &mut Vec<OrderedEffect>) {
         if self
-            .coordinator
+            .leader
             .as_ref()
-            .is_some_and(|coordinator| coordinator.ballot < ballot)
+            .is_some_and(|leader| leader.ballot < ballot)
         {
             self.roll_back(now, out);
         }

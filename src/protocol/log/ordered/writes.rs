@@ -19,7 +19,7 @@ impl Ordered {
         &self.accepted
     }
 
-    /// Sets whether the caller has outcomes to propose. If it has, this node seeks to coordinate
+    /// Sets whether the caller has outcomes to propose. If it has, this node seeks to lead
     /// when no other does. Returns whether that is a change.
     pub fn set_has_writes(&mut self, has_writes: bool, now: Instant) -> bool {
         if has_writes {
@@ -28,14 +28,12 @@ impl Ordered {
         std::mem::replace(&mut self.has_writes, has_writes) != has_writes
     }
 
-    /// Whether this node may propose a new batch for the next slot: it coordinates, knows all
+    /// Whether this node may propose a new batch for the next slot: it leads, knows all
     /// earlier slots, and no voter has reported a batch for that one.
     pub fn is_open(&self) -> bool {
-        self.coordinator.as_ref().is_some_and(|coordinator| {
-            let is_reported = coordinator.reported.contains_key(&(self.decided + 1));
-            coordinator.phase == Phase::Steady
-                && coordinator.epoch == self.epoch.number
-                && !is_reported
+        self.leader.as_ref().is_some_and(|leader| {
+            let is_reported = leader.reported.contains_key(&(self.decided + 1));
+            leader.phase == Phase::Steady && leader.epoch == self.epoch.number && !is_reported
         })
     }
 
@@ -68,7 +66,7 @@ impl Ordered {
         self.decide_committed(now, out);
     }
 
-    /// Stops coordinating, so that a voter that is able to judge writes takes over.
+    /// Stops leading, so that a voter that is able to judge writes takes over.
     pub fn step_down(&mut self, now: Instant, out: &mut Vec<OrderedEffect>) {
         self.roll_back(now, out);
     }

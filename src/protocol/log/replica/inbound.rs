@@ -81,7 +81,7 @@ impl Replica {
                 messages.into_iter().for_each(|message| {
                     _ = self.ordered.on_guest(from, message, world.now.instant)
                 });
-                Some(LogAnswer::Taken(self.ordered.coordinator()))
+                Some(LogAnswer::Taken(self.ordered.leader()))
             }
             Ask::Versions(theirs) => Some(LogAnswer::Versions(self.beyond(world, from, &theirs))),
             Ask::Link(theirs) => {
@@ -120,7 +120,7 @@ impl Replica {
                     self.seek_at = world.now.instant;
                 }
                 Some(LogAnswer::Taken(
-                    self.ordered.coordinator().filter(|node| *node != self.me),
+                    self.ordered.leader().filter(|node| *node != self.me),
                 ))
             }
             Ask::Seal(_) => {
@@ -195,7 +195,7 @@ impl Replica {
                     .on_timeout(Line::Asker, world.now.instant);
                 self.asking.on_page_failed(session, from);
             }
-            (LogPurpose::Promote, Some(LogAnswer::Taken(coordinator))) => self.usher = coordinator,
+            (LogPurpose::Promote, Some(LogAnswer::Taken(leader))) => self.usher = leader,
             (LogPurpose::Promote, _) => self.usher = None,
             (LogPurpose::Holdings(epoch), Some(LogAnswer::Holdings(holdings)))
                 if epoch == self.causal.epoch().number =>

@@ -12,7 +12,7 @@ use crate::log::rpc::{Ask, LogAnswer};
 use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 
-/// The nodes that the coordinator itself tells of a slot; `None` if the slot spreads as a rumor.
+/// The nodes that the leader itself tells of a slot; `None` if the slot spreads as a rumor.
 pub(super) fn notified_directly(world: &World<'_>, batch: &Batch) -> Option<Vec<NodeId>> {
     batch
         .outcomes()
@@ -183,7 +183,7 @@ impl Replica {
         out: &mut Vec<Effect>,
     ) {
         self.on_durable(slot);
-        if self.ordered.is_coordinator() {
+        if self.ordered.is_leader() {
             let mut learners = notified_directly(world, batch)
                 .unwrap_or_else(|| world.network.few(FAN_OUT, world.rng));
             // The clients of these nodes wait for the slot.

@@ -248,7 +248,7 @@ impl Replica {
         if !retires
             && self
                 .ordered
-                .coordinator()
+                .leader()
                 .is_some_and(|node| node != self.me && epoch.voters.contains(&node) && stays(node))
         {
             return;

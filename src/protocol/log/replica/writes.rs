@@ -145,7 +145,7 @@ impl Replica {
         self.is_synchronised() && self.progress.sees_majority
     }
 
-    /// Whether this node could judge writes if it coordinated.
+    /// Whether this node could judge writes if it led.
     pub(crate) fn may_judge(&self) -> bool {
         let is_able = self.is_complete() && !self.abstains() && !self.progress.is_full;
         is_able && !self.is_superseded() && self.voters().voters.contains(&self.me)
@@ -242,7 +242,7 @@ impl Replica {
         self.update_candidacy(world, out);
     }
 
-    /// Lets this node coordinate exactly if it is able to.
+    /// Lets this node lead exactly if it is able to.
     pub(super) fn update_candidacy(&mut self, world: &mut World<'_>, out: &mut Vec<Effect>) {
         let is_unable = self.abstains() || self.progress.is_full;
         self.ordered.set_silent(is_unable);

@@ -50,7 +50,7 @@ fn node() -> Node<MemoryStore> {
         identity,
         vec![member(2, 1, 2)],
         vec![],
-        MemoryStore::with_every_payload(),
+        MemoryStore::with_every_block(),
         [0; 32],
         at(0),
     )

@@ -82,7 +82,7 @@ fn the_likeliest_holder_is_asked_first_then_the_next_then_strangers_then_a_pause
 }
 
 #[test]
-fn small_payloads_travel_together_and_large_ones_alone() {
+fn small_blocks_travel_together_and_large_ones_alone() {
     let members = members(2);
     let mut transfers = Transfers::default();
     for n in 0..10 {
@@ -100,7 +100,7 @@ fn small_payloads_travel_together_and_large_ones_alone() {
     assert_eq!(sizes, [8, 1, 1]);
     assert!(
         transfers.due(Instant(0)).is_none(),
-        "each payload is fetched once at a time"
+        "each block is fetched once at a time"
     );
 }
 
@@ -110,7 +110,7 @@ fn start_due(transfers: &mut Transfers, members: &Membership) -> Vec<Fetch> {
 }
 
 #[test]
-fn the_size_of_payloads_decides_how_many_are_in_flight_from_one_peer_and_from_all() {
+fn the_size_of_blocks_decides_how_many_are_in_flight_from_one_peer_and_from_all() {
     for (size, from_one, from_all) in [
         (100 << 10, 16, 48),
         (1 << 20, 8, 24),
@@ -132,7 +132,7 @@ fn the_size_of_payloads_decides_how_many_are_in_flight_from_one_peer_and_from_al
 }
 
 #[test]
-fn a_busy_peer_is_asked_again_when_a_transfer_ends_and_smaller_payloads_do_not_overtake() {
+fn a_busy_peer_is_asked_again_when_a_transfer_ends_and_smaller_blocks_do_not_overtake() {
     let members = members(1);
     let mut transfers = Transfers::default();
     (0..20).for_each(|n| {
@@ -162,7 +162,7 @@ fn a_busy_peer_is_asked_again_when_a_transfer_ends_and_smaller_payloads_do_not_o
 }
 
 #[test]
-fn large_payloads_leave_room_for_smaller_ones_and_for_readers() {
+fn large_blocks_leave_room_for_smaller_ones_and_for_readers() {
     let members = members(1);
     let mut transfers = Transfers::default();
     (0..3).for_each(|n| _ = transfers.want(missing(n, MEDIUM + 1), &[node(1)], None, Instant(0)));
@@ -201,7 +201,7 @@ fn a_waiting_reader_comes_first_and_turns_to_strangers() {
 }
 
 #[test]
-fn a_record_that_lies_about_a_size_does_not_keep_the_payload_away() {
+fn a_record_that_lies_about_a_size_does_not_keep_the_block_away() {
     let members = members(1);
     let mut transfers = Transfers::default();
     transfers.want(missing(1, 10), &[node(1)], None, Instant(0));
@@ -230,7 +230,7 @@ fn what_a_transfer_does_not_report_is_asked_for_elsewhere() {
     assert_eq!(transfers.count(), 0);
 }
 
-/// The `n`th of many small payloads.
+/// The `n`th of many small blocks.
 fn one_of_many(n: usize) -> Missing {
     Missing {
         hash: ContentHash::of(&n.to_be_bytes()),
@@ -359,7 +359,7 @@ fn a_block_that_a_stranger_lacks_waits_for_its_busy_holder() {
 }
 
 #[test]
-fn repairs_leave_room_for_uploads_and_a_payload_that_others_want_is_not_throttled() {
+fn repairs_leave_room_for_uploads_and_a_block_that_others_want_is_not_throttled() {
     let members = members(5);
     let mut transfers = Transfers::default();
     let rate = NonZeroU64::MIN;
@@ -396,9 +396,9 @@ fn repairs_leave_room_for_uploads_and_a_payload_that_others_want_is_not_throttle
 fn one_repair_leaves_room_for_another_and_is_hurried_when_an_upload_wants_it() {
     let members = members(4);
     let mut transfers = Transfers::default();
-    let payload = missing(1, BLOCK_SIZE);
+    let block = missing(1, BLOCK_SIZE);
     transfers.want_as_repair(
-        payload.clone(),
+        block.clone(),
         &[1, 2, 3, 4].map(node),
         NonZeroU64::MIN,
         Instant(0),
@@ -416,7 +416,7 @@ fn one_repair_leaves_room_for_another_and_is_hurried_when_an_upload_wants_it() {
         Instant(0),
     );
     assert!(start(&mut transfers, &members, Instant(0)).is_some());
-    transfers.want(payload, &[], None, Instant(0));
+    transfers.want(block, &[], None, Instant(0));
     assert_eq!(transfers.take_hurried(), running);
     transfers.check();
 }

@@ -1,8 +1,8 @@
 //! Finds a second node that takes the bytes of an ordered write, and asks another one if it fails
 //! or is slow.
 //!
-//! The requester asks only trusted nodes. It prefers keepers of the payload, then nodes in another
-//! zone, then near ones. Small payloads for the same node share a call. A large one has its own,
+//! The requester asks only trusted nodes. It prefers replicas of the block, then nodes in another
+//! zone, then near ones. Small blocks for the same node share a call. A large one has its own,
 //! which the requester repeats while the transfer runs. The smallest ones travel within the call.
 
 use std::collections::BTreeMap;
@@ -23,8 +23,8 @@ use crate::writes::queue::Queue;
 use crate::writes::{Context, WritePurpose};
 
 /// Another node is asked too if an answer is this late. It is due after [`LONGEST_CALL`], or for a
-/// small payload after twice the usual time if that is sooner. If the silent node was the
-/// coordinator, an election follows this wait.
+/// small block after twice the usual time if that is sooner. If the silent node was the
+/// leader, an election follows this wait.
 const LATE: Duration = Duration::from_millis(300);
 /// A node that has failed is asked again after this time, if no other one is left.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -39,7 +39,7 @@ const DISTANT: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Attempt {
     Asked(Instant),
-    /// It is fetching a large payload.
+    /// It is fetching a large block.
     Pending,
     Held,
     NoRoom,
@@ -103,7 +103,7 @@ impl Requester {
         let Some(log) = cx.log_id() else {
             return self.to_ask.clear();
         };
-        // Each large payload is a batch of its own.
+        // Each large block is a batch of its own.
         let mut batches: BTreeMap<_, Vec<(ClientCall, WantedPin)>> = BTreeMap::new();
         for call in std::mem::take(&mut self.to_ask) {
             let Some(client) = self
@@ -191,7 +191,7 @@ impl Requester {
             let is_failing = self.round_trips.has_failed(node.id) || !cx.members.is_probed(node.id);
             (
                 is_failing,
-                !node.is_keeper,
+                !node.is_replica,
                 node.shares_zone,
                 self.round_trips.of(node.id),
             )

@@ -193,5 +193,5 @@ async fn the_database_reuses_the_room_of_slots_that_are_cut() {
         ],
         [tail; 3]
     );
-    assert_eq!(fixture.store.usage().payloads, 1);
+    assert_eq!(fixture.store.usage().blocks, 1);
 }

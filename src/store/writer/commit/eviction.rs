@@ -1,9 +1,9 @@
-//! Cache eviction: chooses the cached payloads to delete when space is short.
+//! Cache eviction: chooses the cached blocks to delete when space is short.
 //!
 //! It uses the CLOCK (second chance) algorithm, an approximation of LRU. A cursor (the clock's
-//! hand) cycles through the cached payloads in hash order. It evicts each payload that it reaches,
-//! unless a client has read the payload since the cursor last passed it. The read that brought a
-//! payload into the cache does not count, so a one-time scan evicts few popular payloads (scan
+//! hand) cycles through the cached blocks in hash order. It evicts each block that it reaches,
+//! unless a client has read the block since the cursor last passed it. The read that brought a
+//! block into the cache does not count, so a one-time scan evicts few popular blocks (scan
 //! resistance).
 
 use std::ops::Bound;
@@ -18,7 +18,7 @@ use crate::disks::removal::{Reason, Removal};
 use crate::space::{Excess, SpaceState};
 use crate::{Shared, tables};
 
-/// The hand passes at most so many payloads in a commit. In the second half of them it spares none.
+/// The hand passes at most so many blocks in a commit. In the second half of them it spares none.
 const MAX_PASSED: usize = 2048;
 
 impl Batch<'_> {
@@ -50,7 +50,7 @@ impl Batch<'_> {
         self.lose(hash, size)
     }
 
-    /// Condemns and removes payloads of a table of sizes, on one disk or on any. Returns how many
+    /// Condemns and removes blocks of a table of sizes, on one disk or on any. Returns how many
     /// of the bytes it did not find.
     fn turn_hand(
         &mut self,

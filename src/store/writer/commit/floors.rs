@@ -1,5 +1,5 @@
-//! What a commit does for the collection of tombstones: it keeps the floors, and the objects that a
-//! catch-up drops ([`crate::tables::dropped`]).
+//! What a commit does for the garbage collection of tombstones: it keeps the floors, and the
+//! objects that a catch-up drops ([`crate::tables::dropped`]).
 
 use gossip_cdn_protocol::io::RecordChange;
 use gossip_cdn_protocol::log::disk::LogChange;
@@ -12,7 +12,7 @@ use crate::tables::{self, KeyBytes, retained};
 
 /// About what a tombstone takes with its indexes.
 pub(super) const TOMBSTONE_BYTES: u64 = 400;
-/// Stands for the expiry of a dropped object in the rows that name the payload for which a version
+/// Stands for the expiry of a dropped object in the rows that name the block for which a version
 /// waits.
 const EXPIRY: ContentHash = ContentHash([0; 32]);
 

@@ -1,6 +1,6 @@
 //! Demotes a replica to a cached copy, or promotes a cached copy to a replica, when replica
 //! placement changes. Only cached copies can be evicted. This file also defers the collection of a
-//! payload. The rules are in [`retention`].
+//! block. The rules are in [`retention`].
 
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::layout::code::Piece;
@@ -9,7 +9,7 @@ use redb::Error;
 
 use super::Batch;
 use crate::tables;
-use crate::writer::queue::PayloadRow;
+use crate::writer::queue::BlockRow;
 
 impl Batch<'_> {
     pub(super) fn change_keeping(
@@ -72,7 +72,7 @@ impl Batch<'_> {
         self.remove_cache(hash, copy.size)
     }
 
-    /// Makes an unclaimed payload cache, if readers at other nodes may still need it. Returns
+    /// Makes an unclaimed block cache, if readers at other nodes may still need it. Returns
     /// whether it did.
     pub(super) fn keep_covered(&mut self, hash: ContentHash) -> Result<bool, Error> {
         let stays = self.pins.stays_as_cache(hash) && !self.is_only_offloaded(hash)?;
@@ -82,16 +82,16 @@ impl Batch<'_> {
         Ok(stays)
     }
 
-    /// Adds a payload that only readers want. It is kept if it replaces a kept copy or suspect, or
+    /// Adds a block that only readers want. It is kept if it replaces a kept copy or suspect, or
     /// if it is pinned.
-    pub(crate) fn cached_payload(&mut self, row: &PayloadRow) -> Result<(), Error> {
+    pub(crate) fn cached_block(&mut self, row: &BlockRow) -> Result<(), Error> {
         let hash = row.hash;
         let suspect = self.suspect(hash)?.map(|suspect| LocalCopy {
             size: suspect.size,
             is_kept: !suspect.is_cache,
         });
         let before = self.rows.copy(hash)?.or(suspect);
-        self.payload(hash, row.size, row.inline.as_ref(), row.location)?;
+        self.block(hash, row.size, row.inline.as_ref(), row.location)?;
         if retention::arrives_as_cache(before, self.is_pinned(hash)?) {
             self.mark_cache(hash)
         } else {
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_deferred_payload_outlives_its_claim_and_a_crash_until_it_is_collected() {
+    async fn a_deferred_block_outlives_its_claim_and_a_crash_until_it_is_collected() {
         let fixture = Fixture::new();
         let hash = ContentHash::of(BYTES);
         let stored = fixture.upload(BYTES).await;
@@ -213,7 +213,7 @@ mod tests {
         change(&fixture, KeepingChange::Collect).await;
         assert_eq!(
             (
-                fixture.store.usage().payloads,
+                fixture.store.usage().blocks,
                 fixture.store.deferred(None, 9).unwrap()
             ),
             (0, vec![])
@@ -274,7 +274,7 @@ mod tests {
         let state = || {
             (
                 fixture.store.awaits(ContentHash::of(BYTES)).unwrap(),
-                fixture.store.usage().payloads,
+                fixture.store.usage().blocks,
             )
         };
         assert_eq!(state(), (true, 1));

@@ -1,7 +1,7 @@
-//! Keeps the [`Location`] of each payload file, and the usage of each further disk.
+//! Keeps the [`Location`] of each block file, and the usage of each further disk.
 //!
-//! A payload has one location. If it gets a file on another disk, the earlier file becomes a stray.
-//! That is deleted in a later commit, when no write has pinned the payload, because such a write
+//! A block has one location. If it gets a file on another disk, the earlier file becomes a stray.
+//! That is deleted in a later commit, when no write has pinned the block, because such a write
 //! may be giving a new file the same name.
 
 use gossip_cdn_protocol::ContentHash;
@@ -13,7 +13,7 @@ use crate::disks::{DiskId, DiskUsage, Location};
 use crate::{Shared, tables};
 
 impl Batch<'_> {
-    /// Notes where the new file of a payload is. If it was here before, it must not be cache.
+    /// Notes where the new file of a block is. If it was here before, it must not be cache.
     pub(super) fn locate(
         &mut self,
         hash: ContentHash,
@@ -38,7 +38,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Forgets where the file of a payload is.
+    /// Forgets where the file of a block is.
     pub(super) fn unlocate(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         let disk = self.disk_of(hash)?;
         self.rows.remove(tables::LOCATIONS, &hash.0);
@@ -51,7 +51,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// The disk that has a payload. A small one is in the data folder.
+    /// The disk that has a block. A small one is in the data folder.
     pub(super) fn disk_of(&self, hash: ContentHash) -> Result<DiskId, Error> {
         if self.outcome.usage.disks.is_empty() {
             Ok(DiskId::FOLDER)
@@ -80,7 +80,7 @@ impl Batch<'_> {
         for &hash in hashes {
             let reason = match self.rows.file(hash)? {
                 Some((_, location)) if shared.online_disk(location.disk).is_none() => {
-                    // The payload is about to be missing, and a check then finds this file.
+                    // The block is about to be missing, and a check then finds this file.
                     online.chores.lock().needs_check = true;
                     continue;
                 }

@@ -1,4 +1,4 @@
-//! Records in the database which payloads have been offloaded to the external object store (the
+//! Records in the database which blocks have been offloaded to the external object store (the
 //! [remote tier](crate::remote)). Without a remote tier, this module does nothing.
 //!
 //! 1. Every replica file is either queued for upload or already offloaded. Cached copies are not
@@ -11,13 +11,13 @@ use redb::Error;
 
 use super::Batch;
 use crate::INLINE_MAX;
+use crate::blocks::damage::Evidence;
 use crate::disks::DiskId;
 use crate::disks::removal::{Reason, Removal};
-use crate::payloads::damage::Evidence;
 use crate::remote::{ObjectName, RemoteChange, RemoteUsage};
 use crate::tables::{self, StoreTable};
 
-/// How many payloads from before the remote tier one commit looks at.
+/// How many blocks from before the remote tier one commit looks at.
 const ADOPTED: usize = 512;
 
 impl Batch<'_> {
@@ -30,7 +30,7 @@ impl Batch<'_> {
                 };
                 let page = self
                     .rows
-                    .range(tables::PAYLOADS, &from.0..)?
+                    .range(tables::BLOCKS, &from.0..)?
                     .take(ADOPTED + 1);
                 let page: Vec<_> = page
                     .map(|row| Ok(ContentHash(*row?.0.value())))
@@ -85,7 +85,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Queues an offloaded payload again. Its object keeps its name, because backups of the data
+    /// Queues an offloaded block again. Its object keeps its name, because backups of the data
     /// folder have that name.
     pub(super) fn send_again(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         let Some(serial) = self.take(tables::OFFLOADED, hash)? else {
@@ -96,7 +96,7 @@ impl Batch<'_> {
         self.unmark_spare(hash)
     }
 
-    /// Queues a payload of that size, to be sent under that name.
+    /// Queues a block of that size, to be sent under that name.
     pub(super) fn queue_as(&mut self, name: ObjectName, size: u64) {
         self.remote().unsent_bytes += size;
         self.rows.insert(tables::UNSENT, &name.hash.0, name.serial);
@@ -108,7 +108,7 @@ impl Batch<'_> {
         self.remote().undeleted += 1;
     }
 
-    /// Schedules the deletion of a payload's object. An unsent one may exist too, if a crash came
+    /// Schedules the deletion of a block's object. An unsent one may exist too, if a crash came
     /// before its commit.
     pub(super) fn withdraw(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         let serial = if let Some(serial) = self.take(tables::UNSENT, hash)? {
@@ -125,7 +125,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Removes the file of an offloaded payload. The caller has condemned it.
+    /// Removes the file of an offloaded block. The caller has condemned it.
     pub(super) fn shed(&mut self, hash: ContentHash, size: u64) -> Result<(), Error> {
         self.remove_bytes(
             DiskId::FOLDER,
@@ -138,13 +138,13 @@ impl Batch<'_> {
         self.unmark_spare(hash)
     }
 
-    /// Whether the remote tier has a payload, and the disk does not.
+    /// Whether the remote tier has a block, and the disk does not.
     pub(super) fn is_only_offloaded(&self, hash: ContentHash) -> Result<bool, Error> {
         Ok(self.value(tables::OFFLOADED, hash)?.is_some()
             && !self.rows.has(tables::SPARE, &hash.0)?)
     }
 
-    /// Stops using the damaged one of file and object. Returns whether the payload is still here.
+    /// Stops using the damaged one of file and object. Returns whether the block is still here.
     /// `may_shed` says whether the remote tier can be relied on.
     pub(super) fn survives(
         &mut self,
@@ -162,7 +162,7 @@ impl Batch<'_> {
         // A spare file is cache, so this is an eviction, and follows the same rule.
         if !is_about_object && (may_shed || !has_file || matches!(evidence, Evidence::NoFile(_))) {
             if self.pins.condemn_files(hash) {
-                tracing::error!(%hash, "cannot use a payload file; reading the payload from the object store instead");
+                tracing::error!(%hash, "cannot use a block file; reading the block from the object store instead");
                 self.shed(hash, size)?;
             }
             return Ok(true);
@@ -175,14 +175,14 @@ impl Batch<'_> {
         Ok(is_about_object && has_file)
     }
 
-    /// The size of a payload, if that table gives its object that name.
+    /// The size of a block, if that table gives its object that name.
     pub(super) fn size_if_named(
         &self,
         table: ByHash,
         name: ObjectName,
     ) -> Result<Option<u64>, Error> {
         if self.value(table, name.hash)? == Some(name.serial) {
-            self.value(tables::PAYLOADS, name.hash)
+            self.value(tables::BLOCKS, name.hash)
         } else {
             Ok(None)
         }
@@ -237,5 +237,5 @@ impl Batch<'_> {
     }
 }
 
-/// A table with a number for each payload.
+/// A table with a number for each block.
 pub(super) type ByHash = StoreTable<&'static [u8; 32], u64>;

@@ -1,8 +1,8 @@
 //! Stores the pins of ordered writes that are not decided yet ([`Pin`]). Unlike the pins in memory
-//! ([`crate::payloads::pins`]), these survive a restart.
+//! ([`crate::blocks::pins`]), these survive a restart.
 //!
-//! 1. A pinned payload is never collected and never cache, although no record may name it.
-//! 2. A pin may come before its payload. The transfer then continues, whatever happens to records
+//! 1. A pinned block is never collected and never cache, although no record may name it.
+//! 2. A pin may come before its block. The transfer then continues, whatever happens to records
 //!    with the same bytes.
 
 use gossip_cdn_protocol::ContentHash;
@@ -43,7 +43,7 @@ impl Batch<'_> {
         }
     }
 
-    /// Ends the transfers of a payload, and discards what they brought, unless a pin still needs
+    /// Ends the transfers of a block, and discards what they brought, unless a pin still needs
     /// it.
     pub(super) fn stop_awaiting(&mut self, hash: ContentHash) -> Result<(), Error> {
         if !self.rows.is_pinned(hash)? {
@@ -99,7 +99,7 @@ mod tests {
         fixture.drain().await;
     }
 
-    /// Receives all parts of a large payload from `source`.
+    /// Receives all parts of a large block from `source`.
     async fn receive(incoming: &Incoming, source: &Fixture, hash: ContentHash) {
         while let Next::Part(part) = incoming.next() {
             let mut encoded = Vec::new();
@@ -113,7 +113,7 @@ mod tests {
         }
     }
 
-    /// Transfers a payload as the runtime does, from a store that has it only by a pin.
+    /// Transfers a block as the runtime does, from a store that has it only by a pin.
     async fn transfer(fixture: &Fixture, bytes: &[u8], is_cache: bool) {
         let hash = ContentHash::of(bytes);
         let size = bytes.len() as u64;
@@ -171,8 +171,8 @@ mod tests {
             assert_eq!(
                 (
                     fixture.store.pins().unwrap(),
-                    fixture.store.usage().payloads,
-                    fixture.files("payloads")
+                    fixture.store.usage().blocks,
+                    fixture.files("blocks")
                 ),
                 (vec![], 0, vec![])
             );
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_transfer_of_a_pinned_payload_is_kept_even_if_a_reader_asked_for_it() {
+    async fn a_transfer_of_a_pinned_block_is_kept_even_if_a_reader_asked_for_it() {
         for (bytes, is_cache) in SIZES
             .into_iter()
             .flat_map(|size| [(noise(size, 1), false), (noise(size, 1), true)])
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_payload_that_is_being_collected_does_not_count_as_here() {
+    async fn a_block_that_is_being_collected_does_not_count_as_here() {
         let fixture = Fixture::new();
         commit(&fixture, adding(pin(b"a", 1))).await;
         transfer(&fixture, b"a", false).await;

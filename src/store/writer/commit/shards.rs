@@ -62,7 +62,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// A payload has arrived, which may be a listed shard.
+    /// A block has arrived, which may be a listed shard.
     pub(super) fn on_shard_found(&mut self, file: ContentHash) -> Result<(), Error> {
         let Some(block) = self.block_of_shard(file)? else {
             return Ok(());
@@ -73,7 +73,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// A payload is lost, which may be a listed shard.
+    /// A block is lost, which may be a listed shard.
     pub(super) fn on_shard_lost(&mut self, file: ContentHash) -> Result<(), Error> {
         let Some(block) = self.block_of_shard(file)? else {
             return Ok(());
@@ -87,7 +87,7 @@ impl Batch<'_> {
         }
     }
 
-    /// The block of which a payload is a listed shard.
+    /// The block of which a block is a listed shard.
     pub(super) fn block_of_shard(&self, file: ContentHash) -> Result<Option<ContentHash>, Error> {
         if !self.lists_shards() {
             return Ok(None);

@@ -1,17 +1,17 @@
 //! Keeps the rows of [suspects](crate::suspects).
 //!
 //! 1. No report of damage removes a byte that this node has to keep.
-//! 2. A payload is never both here and a suspect.
-//! 3. A suspect has the same claims as a payload that is here, and is collected by the same rule.
+//! 2. A block is never both here and a suspect.
+//! 3. A suspect has the same claims as a block that is here, and is collected by the same rule.
 
 use gossip_cdn_protocol::ContentHash;
 use redb::Error;
 
 use super::Batch;
 use crate::INLINE_MAX;
+use crate::blocks::damage::Evidence;
 use crate::disks::Location;
 use crate::disks::removal::Removal;
-use crate::payloads::damage::Evidence;
 use crate::remote::ObjectName;
 use crate::suspects::SuspectRow;
 use crate::tables::{self, inline};
@@ -70,7 +70,7 @@ impl Batch<'_> {
         self.lose(hash, copy.size)
     }
 
-    /// Notes what a check has found out about a payload that does not count as here.
+    /// Notes what a check has found out about a block that does not count as here.
     fn update_suspect(&mut self, hash: ContentHash, evidence: &Evidence) -> Result<(), Error> {
         let Some(suspect) = self.suspect(hash)? else {
             if let Evidence::Unlisted(found) = *evidence
@@ -99,7 +99,7 @@ impl Batch<'_> {
         }
     }
 
-    /// Ends a suspect, because verified bytes of its payload are at that location now.
+    /// Ends a suspect, because verified bytes of its block are at that location now.
     pub(super) fn replace_suspect(
         &mut self,
         hash: ContentHash,

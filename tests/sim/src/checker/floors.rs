@@ -1,5 +1,5 @@
-//! Checks the collection of tombstones. A tombstone counts as **collected** once its log has chosen
-//! a floor above it.
+//! Checks the garbage collection of tombstones. A tombstone counts as **collected** once its log
+//! has chosen a floor above it.
 //!
 //! 1. A log decides no version at or below its floor.
 //! 2. A node may lose a version without having one that covers it only if a collected tombstone
@@ -18,7 +18,7 @@ use gossip_cdn_protocol::{BlobId, NodeId, Record, Stamp, Version, VersionId};
 use super::Checker;
 
 #[derive(Debug, Default)]
-pub(super) struct Collection {
+pub(super) struct GarbageCollection {
     /// The greatest floor that each log has chosen.
     chosen: BTreeMap<NodeId, Stamp>,
     /// The same with the floors that an only voter has decided, and that a crash may still undo.
@@ -27,7 +27,7 @@ pub(super) struct Collection {
     doubted: Stamp,
 }
 
-impl Collection {
+impl GarbageCollection {
     pub(super) fn on_decided(&mut self, outcomes: &Outcomes) {
         if let Some(Floor { log, stamp }) = outcomes.floor {
             let floor = self.decided.entry(log).or_default();
@@ -47,28 +47,28 @@ impl Collection {
 impl Checker {
     /// Checks rule 1 for a slot that is chosen.
     pub(super) fn check_floor(&mut self, log: NodeId, slot: u64, outcomes: &Outcomes) {
-        let floor = self.collection.chosen.get(&log).copied();
+        let floor = self.gc.chosen.get(&log).copied();
         let is_above = outcomes
             .versions()
             .all(|(_, version)| Some(version.stamp) > floor);
         self.require(is_above, || {
             format!("slot {slot} has a version below the floor")
         });
-        self.collection.chosen.extend(
+        self.gc.chosen.extend(
             outcomes
                 .floor
                 .map(|new| (log, new.stamp.max(floor.unwrap_or_default()))),
         );
-        self.collection.on_decided(outcomes);
+        self.gc.on_decided(outcomes);
     }
 
     /// A node asks its disk to keep these floors.
     pub(crate) fn on_floors(&mut self, host: usize, floors: &Floors) {
-        self.collection.doubted = self.collection.doubted.max(floors.doubted);
+        self.gc.doubted = self.gc.doubted.max(floors.doubted);
         let are_real = floors
             .stamps
             .iter()
-            .all(|(log, stamp)| self.collection.decided.get(log) >= Some(stamp));
+            .all(|(log, stamp)| self.gc.decided.get(log) >= Some(stamp));
         self.require(are_real, || {
             format!("n{host} has a floor that no log has decided")
         });
@@ -79,7 +79,7 @@ impl Checker {
         let versions = self
             .made
             .get(&blob)
-            .filter(|_| self.collection.decided.contains_key(&id.writer))
+            .filter(|_| self.gc.decided.contains_key(&id.writer))
             .into_iter()
             .flatten();
         let covering = versions.filter(move |(own, _)| {
@@ -87,14 +87,14 @@ impl Checker {
         });
         covering
             .map(|(_, made)| &made.version)
-            .filter(|version| self.collection.has_collected(version))
+            .filter(|version| self.gc.has_collected(version))
     }
 
     /// Whether a node may lack that version because of a floor. A recovery may have merged a
     /// version that its log has never decided, and that log's floor passes it too.
     pub(super) fn is_collected(&self, blob: BlobId, id: VersionId) -> bool {
         let is_passed = self
-            .collection
+            .gc
             .decided
             .get(&id.writer)
             .is_some_and(|floor| id.stamp <= *floor);
@@ -112,13 +112,12 @@ impl Checker {
             .versions()
             .iter()
             .filter(|held| !held.content.is_tombstone() && version.dominates(held));
-        self.is_collected(blob, version.id())
-            && older.all(|held| held.stamp <= self.collection.doubted)
+        self.is_collected(blob, version.id()) && older.all(|held| held.stamp <= self.gc.doubted)
     }
 
     /// Whether rule 3 allows a node with these floors to have a version that was deleted.
     pub(super) fn may_return(&self, blob: BlobId, version: &Version, floors: &Floors) -> bool {
-        let is_excused = version.stamp <= self.collection.doubted
+        let is_excused = version.stamp <= self.gc.doubted
             || version.content.is_tombstone()
             || self.is_doubted(version.writer);
         let graves = Vec::from_iter(self.graves(blob, version.id()));
@@ -128,6 +127,6 @@ impl Checker {
 
     /// Whether a node may show an older version although this one is the log's last.
     pub(super) fn may_be_undone(&self, last: &Version) -> bool {
-        self.collection.doubted > Stamp::default() && self.collection.has_collected(last)
+        self.gc.doubted > Stamp::default() && self.gc.has_collected(last)
     }
 }

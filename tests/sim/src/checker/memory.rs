@@ -7,12 +7,12 @@
 //! 1. A version is lost if, after a restore, no disk has it or a version that covers it. Until it
 //!    reappears on a disk, the checker expects the versions that it covered instead. Even an
 //!    acknowledged version can be lost, because `copies=1` promises only one disk.
-//! 2. A restore or bit rot can destroy a payload. The checker then expects the payload only while
+//! 2. A restore or bit rot can destroy a block. The checker then expects the block only while
 //!    some disk has it together with a surviving version that refers to it. Other disks may delete
-//!    their copies along with the versions that referred to them, even if they fetched the payload
+//!    their copies along with the versions that referred to them, even if they fetched the block
 //!    again for another blob.
 //! 3. An ack describes the disk at the time it was sent. It still counts as a copy for a waiting
-//!    write if the disk is later restored, the version is overwritten, or the payload is corrupted.
+//!    write if the disk is later restored, the version is overwritten, or the block is corrupted.
 //! 4. A node that replaces its key while a write waits for its ack may count as two copies, because
 //!    an ack identifies the node only by its id.
 //! 5. After a disk is copied or restored, its key's timestamps no longer prove causality from the

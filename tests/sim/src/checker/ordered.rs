@@ -13,7 +13,7 @@
 //! 5. An answer is an outcome of the request. After a 503, the attempt never takes effect.
 //! 6. A version is in no record before its slot is decided, unless a recovery has merged it from a
 //!    slot that its node has not applied.
-//! 7. **No key vanishes**: every payload that is stored under an object's GUID carries that
+//! 7. **No key vanishes**: every block that is stored under an object's GUID carries that
 //!    object's key.
 //!
 //! The model does not know a blob's value while a plain write or another log may have won there. It
@@ -108,7 +108,7 @@ impl Attempts {
     }
 }
 
-/// Whether the preconditions that simulated clients use hold for a blob with that payload.
+/// Whether the preconditions that simulated clients use hold for a blob with that block.
 pub(crate) fn holds(condition: &Condition, value: Option<ContentHash>) -> bool {
     condition.0.iter().all(|precondition| {
         let Precondition::HasTag(tags) = precondition else {
@@ -140,7 +140,7 @@ impl Checker {
             .map(|attempts| &attempts.request)
     }
 
-    /// The payload of a blob, `age` versions before the last one that the log has decided.
+    /// The block of a blob, `age` versions before the last one that the log has decided.
     pub(crate) fn value(&self, log_id: NodeId, blob: BlobId, age: usize) -> Option<ContentHash> {
         let (_, version) = self
             .orders
@@ -182,7 +182,7 @@ impl Checker {
 
     /// An only voter asks its disk to decide outcomes. A crash may still lose them.
     pub(crate) fn on_decided_alone(&mut self, host: usize, outcomes: &Outcomes) {
-        self.collection.on_decided(outcomes);
+        self.gc.on_decided(outcomes);
         outcomes
             .versions()
             .for_each(|(outcome, version)| self.add_ordered(host, outcome.request.blob, version));
@@ -210,7 +210,7 @@ impl Checker {
         }
     }
 
-    /// The coordinator's record cannot be seen from outside, so the clock of an ordered version
+    /// The leader's record cannot be seen from outside, so the clock of an ordered version
     /// tells what it covers.
     fn add_ordered(&mut self, host: usize, blob: BlobId, version: &Version) {
         if is_wild(blob) || self.is_known(blob, version) {
@@ -297,7 +297,7 @@ impl Checker {
     pub(super) fn is_certain(&self, log_id: NodeId, blob: BlobId, own: Option<&Version>) -> bool {
         let loses = |other: &Version, own: &Version| {
             own.dominates(other)
-                || !self.collection.has_collected(own)
+                || !self.gc.has_collected(own)
                     && other.writer.timeline() < log_id.timeline()
                     && other.clock.entry(log_id) < own.stamp
         };
@@ -313,7 +313,7 @@ impl Checker {
     /// A majority has accepted the outcomes of the next slot of that log.
     pub(crate) fn on_chosen(&mut self, log_id: NodeId, slot: u64, outcomes: &Outcomes) {
         if self.has_derived_versions {
-            return self.collection.on_decided(outcomes);
+            return self.gc.on_decided(outcomes);
         }
 
         for outcome in outcomes
@@ -448,7 +448,7 @@ impl Checker {
         {
             return Err("overwrites a version of a later timeline");
         }
-        // The coordinator may or may not have seen a version of its own that never became durable.
+        // The leader may or may not have seen a version of its own that never became durable.
         let winner = |all: bool| {
             let covered = self
                 .covered_by(blob, version)
@@ -550,13 +550,13 @@ impl Checker {
             Verdict::Rejected(Rejection::Unknown | Rejection::Deleted(_))
                 if log
                     .last(blob)
-                    .is_some_and(|last| self.collection.has_collected(last)) =>
+                    .is_some_and(|last| self.gc.has_collected(last)) =>
             {
                 request.content.is_tombstone()
             }
             // Only the clients of other blobs restore versions.
             Verdict::Rejected(Rejection::NoSuchVersion) => bucket.is_none(),
-            // Without its settings, the coordinator cannot know that the bucket of other clients is
+            // Without its settings, the leader cannot know that the bucket of other clients is
             // eventual.
             Verdict::Rejected(Rejection::NoBucket) if bucket.is_none() => blob.is_of_key(),
             Verdict::Rejected(rejection) => reasons.contains(&Some(*rejection)),

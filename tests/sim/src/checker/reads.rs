@@ -96,7 +96,7 @@ impl Checker {
                 .filter(|(slot, _)| *slot > visible)
                 .map(|(_, version)| version);
             let mut possible = later
-                .filter(|version| self.collection.has_collected(version))
+                .filter(|version| self.gc.has_collected(version))
                 .map(Some)
                 .chain([own]);
             certain.extend(
@@ -108,7 +108,7 @@ impl Checker {
         let shows = |record: &Record, version: Option<&Version>| {
             record.winner() == version
                 || !record.is_live()
-                    && version.is_some_and(|version| self.collection.has_collected(version))
+                    && version.is_some_and(|version| self.gc.has_collected(version))
         };
         let changes = certain
             .iter()

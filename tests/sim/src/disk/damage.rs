@@ -1,4 +1,4 @@
-//! Damage to the payloads and records of a simulated disk, and what the store does when it notices.
+//! Damage to the blocks and records of a simulated disk, and what the store does when it notices.
 
 use std::collections::BTreeMap;
 
@@ -11,21 +11,21 @@ use super::{Disk, Platter, hashes};
 use crate::plant::Plant;
 
 impl Platter {
-    /// Corrupts the bytes that are here of a payload.
+    /// Corrupts the bytes that are here of a block.
     fn rot(&mut self, hash: ContentHash) {
         if let Some(bytes) = self.files.get_mut(&hash) {
             bytes.seed ^= 1 << 61;
         }
     }
 
-    /// The payload turned out to be lost. Live versions that name it lack it now, and covered
+    /// The block turned out to be lost. Live versions that name it lack it now, and covered
     /// versions that have no other block are dropped.
     pub(super) fn lose(&mut self, hash: ContentHash) {
         if !self.cache.remove(&hash) {
             self.damaged.insert(hash);
         }
         self.files.remove(&hash);
-        self.payload_bytes -= self.rows.remove(&hash).unwrap_or(0);
+        self.block_bytes -= self.rows.remove(&hash).unwrap_or(0);
         for retained in self
             .retained
             .values_mut()
@@ -36,7 +36,7 @@ impl Platter {
         self.settle(hash);
     }
 
-    /// Payloads that have a row and wrong bytes.
+    /// Blocks that have a row and wrong bytes.
     fn rotten(&self) -> Vec<ContentHash> {
         let rotten = self
             .files
@@ -67,7 +67,7 @@ impl Disk {
         }
     }
 
-    /// Corrupts the bytes that are here of a payload, unless an upload pins them because it has
+    /// Corrupts the bytes that are here of a block, unless an upload pins them because it has
     /// just written them.
     pub(crate) fn rot(&mut self, hash: ContentHash) {
         let mut platter = self.platter.borrow_mut();
@@ -84,12 +84,12 @@ impl Disk {
         }
     }
 
-    /// Payloads whose bytes have rotted.
+    /// Blocks whose bytes have rotted.
     pub(crate) fn rotten(&self) -> Vec<ContentHash> {
         self.platter.borrow().rotten()
     }
 
-    /// A reader found that a payload is lost.
+    /// A reader found that a block is lost.
     pub(crate) fn lose(&mut self, hash: ContentHash) {
         if self.plant != Some(Plant::RotIgnored) {
             self.platter.borrow_mut().lose(hash);

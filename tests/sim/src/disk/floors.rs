@@ -1,4 +1,4 @@
-//! What the collection of tombstones changes on a simulated disk.
+//! What the garbage collection of tombstones changes on a simulated disk.
 
 use gossip_cdn_protocol::log::disk::LogChange;
 use gossip_cdn_protocol::model::item::RecordKey;

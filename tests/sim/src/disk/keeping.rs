@@ -1,4 +1,4 @@
-//! Tracks which payloads on a simulated disk are replicas and which are cache, following the rules
+//! Tracks which blocks on a simulated disk are replicas and which are cache, following the rules
 //! in [`gossip_cdn_protocol::model::layout::retention`].
 
 use gossip_cdn_protocol::model::item::RecordKey;
@@ -13,7 +13,7 @@ use crate::plant::Plant;
 const PLENTY: u64 = 3 << 30;
 
 impl Platter {
-    /// Begins the deferrals of a persist. This disk collects a payload at once, so they come before
+    /// Begins the deferrals of a persist. This disk collects a block at once, so they come before
     /// its other changes.
     pub(super) fn defer(&mut self, persist: &Persist) {
         let deferred = persist
@@ -88,7 +88,7 @@ impl Platter {
             .copied()
     }
 
-    /// The live versions that name a payload.
+    /// The live versions that name a block.
     pub(super) fn naming(&self, hash: ContentHash) -> Vec<(RecordKey, Version)> {
         let versions = self.keys_naming(hash).flat_map(|key| {
             self.records[&key]
@@ -132,7 +132,7 @@ impl Platter {
         let room = if self.is_short {
             0
         } else {
-            given.saturating_sub(self.payload_bytes - cached + self.shard_bytes())
+            given.saturating_sub(self.block_bytes - cached + self.shard_bytes())
         };
         Space {
             given,
@@ -143,7 +143,7 @@ impl Platter {
         }
     }
 
-    /// Whether a payload is here with the right bytes, and is not cache.
+    /// Whether a block is here with the right bytes, and is not cache.
     pub(crate) fn keeps(&self, hash: ContentHash) -> bool {
         !self.cache.contains(&hash) && self.is_sound(hash)
     }
@@ -156,12 +156,12 @@ fn waits_for(covered: &Version, successor: &Version, hash: ContentHash) -> bool 
 }
 
 impl Disk {
-    /// Sets the bytes for payloads; `None` for plenty.
+    /// Sets the bytes for blocks; `None` for plenty.
     pub(crate) fn give(&self, space: Option<u64>) {
         self.platter.borrow_mut().space = space;
     }
 
-    /// Whether a payload of that size fits into the space.
+    /// Whether a block of that size fits into the space.
     pub(crate) fn fits(&self, size: u64) -> bool {
         let platter = self.platter.borrow();
         platter.space.is_none() || platter.space().room >= size

@@ -204,8 +204,8 @@ impl Store for View {
         Ok(self.0.borrow().layout.clone())
     }
 
-    fn payload_bytes(&self) -> Result<u64, StoreError> {
-        Ok(self.0.borrow().payload_bytes)
+    fn block_bytes(&self) -> Result<u64, StoreError> {
+        Ok(self.0.borrow().block_bytes)
     }
 
     fn has_room(&self, _: usize) -> bool {

@@ -333,7 +333,7 @@ impl Arena {
         for want in fetch.wants {
             let comes = self.rng.random_ratio(1, 2);
             if comes {
-                self.hosts[number].disk.queue_payload(
+                self.hosts[number].disk.queue_block(
                     want.hash,
                     Bytes {
                         seed: 0,

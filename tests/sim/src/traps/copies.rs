@@ -8,8 +8,8 @@ use super::{SECOND, newcomer, put, three_voters};
 use crate::client::{ClientRequest, STRONG};
 use crate::world::World;
 
-/// Starts three voters, of which hosts 0 and 2 keep all payloads.
-pub fn two_keepers(world: &mut World) {
+/// Starts three voters, of which hosts 0 and 2 keep all blocks.
+pub fn two_replicas(world: &mut World) {
     world.max_voters(3);
     three_voters(world, Retention::default());
     world.set_copies(0, 2, 3600);
@@ -41,7 +41,7 @@ fn fall_behind(world: &mut World, host: usize) {
 
 /// Host 2 is settled by a read, and then falls behind.
 pub(super) fn gossip_brings_half_of_a_rename(world: &mut World) {
-    two_keepers(world);
+    two_replicas(world);
     put(world, 0, 0, 1);
     world.list_and_wait(2, &STRONG[0]);
     world.run_for(10 * SECOND);
@@ -54,7 +54,7 @@ pub(super) fn gossip_brings_half_of_a_rename(world: &mut World) {
 
 /// Host 2 has only a pin when it hears of the delete. Then it applies one slot after the other.
 pub(super) fn a_rename_overtakes_its_upload(world: &mut World) {
-    two_keepers(world);
+    two_replicas(world);
     fall_behind(world, 2);
     put(world, 0, 0, 1);
     rename(world);
@@ -66,7 +66,7 @@ pub(super) fn a_rename_overtakes_its_upload(world: &mut World) {
 /// The bytes move on from the second key to the third. Host 2 hears of the end of the second before
 /// any slot.
 pub(super) fn a_renamed_key_is_written_again_in_the_same_slot(world: &mut World) {
-    two_keepers(world);
+    two_replicas(world);
     put(world, 0, 0, 1);
     put(world, 0, 2, 2);
     world.run_for(10 * SECOND);
@@ -90,7 +90,7 @@ pub(super) fn a_renamed_key_is_written_again_in_the_same_slot(world: &mut World)
 
 /// Host 2 cannot settle and asks its peers. One of them is further behind than the upload.
 pub(super) fn a_peer_has_never_heard_of_the_source(world: &mut World) {
-    two_keepers(world);
+    two_replicas(world);
     let peer = newcomer(world);
     world.run_for(10 * SECOND);
     world.drain(peer, true);
@@ -112,7 +112,7 @@ pub(super) fn the_source_is_deleted_first(world: &mut World) {
 }
 
 /// The others have accepted the copy, and never hear that it is decided.
-pub(super) fn only_the_lost_coordinator_has_applied_a_copy(world: &mut World) {
+pub(super) fn only_the_lost_leader_has_applied_a_copy(world: &mut World) {
     three_voters(world, Retention::default());
     put(world, 0, 0, 1);
     world.run_for(SECOND);

@@ -1,5 +1,5 @@
-//! The traps for the collection of tombstones. In each, one host is away while a key is deleted and
-//! the floor passes.
+//! The traps for the garbage collection of tombstones. In each, one host is away while a key is
+//! deleted and the floor passes.
 
 use std::time::Duration;
 

@@ -36,7 +36,7 @@ impl World {
         self.change_key(number);
     }
 
-    /// Sets whether a host's disk has no room for payloads, nor for the log.
+    /// Sets whether a host's disk has no room for blocks, nor for the log.
     pub fn fill(&mut self, number: usize, is_full: bool) {
         self.hosts[number].full = is_full;
         self.hosts[number].disk.fill(is_full);

@@ -136,7 +136,7 @@ impl Event {
     }
 }
 
-/// A holder's answer for one payload.
+/// A holder's answer for one block.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Arrived {
     Bytes(Bytes),

@@ -185,7 +185,7 @@ impl World {
     }
 
     /// Some of the steps that wait for the disk get there. Then the host takes a new key, and a new
-    /// core starts. (No persist waits any more when a core ends this way, only payloads do.)
+    /// core starts. (No persist waits any more when a core ends this way, only blocks do.)
     pub(super) fn take_key(&mut self, number: usize) {
         let persists = self.hosts[number].disk.next_persist();
         self.checker.require(persists.is_none(), || {

@@ -2,7 +2,7 @@
 //! network.
 //!
 //! 1. The guest's hosts send false information ([`super::lying`]), mutate their messages at random
-//!    ([`crate::hostile`]), send corrupt payloads, and ignore requests.
+//!    ([`crate::hostile`]), send corrupt blocks, and ignore requests.
 //! 2. The guest has one extra node, the **adversary**, which does not run the protocol. It can read
 //!    its victim's state, and sends anything that the guest's keys can sign: membership claims,
 //!    suspicions, versions, acks, ordered writes and consensus messages.
@@ -349,7 +349,7 @@ impl World {
                 (
                     blob,
                     Version {
-                        coordinator: real.coordinator,
+                        leader: real.leader,
                         signature: real.signature,
                         ..forged
                     },
@@ -402,7 +402,7 @@ impl World {
     }
 
     /// An ordered write of an honest owner's blob or of a wild one, which names the adversary or an
-    /// honest node as its coordinator: as a request, a pin, a rumor or a decided slot. Or a call
+    /// honest node as its leader: as a request, a pin, a rumor or a decided slot. Or a call
     /// that stops the victim from voting.
     fn forge_ordered(&mut self, victim: usize) -> Option<Request> {
         let wild = BlobId::random(HOSTILE, std::array::from_fn(|n| WILD[n % WILD.len()]));
@@ -430,15 +430,15 @@ impl World {
             forged.kind.clone_from(&real.kind);
         }
         forger.credentials.sign_version(blob, &mut version);
-        let real_coordinator = held.winner().and_then(|winner| winner.coordinator);
-        let coordinators = [
+        let real_leader = held.winner().and_then(|winner| winner.leader);
+        let leaders = [
             Some(adversary),
             Some(adversary),
             Some(adversary),
             Some(writer),
-            real_coordinator,
+            real_leader,
         ];
-        version.coordinator = *coordinators.choose(&mut self.rng)?;
+        version.leader = *leaders.choose(&mut self.rng)?;
         let id = RequestId {
             blob,
             name: Uuid::from_u128(self.rng.random()),

@@ -30,7 +30,7 @@ const SECOND: i64 = 1_000_000;
 /// keeps its shell spinning.
 const MOST_HURRIES: u32 = 1000;
 
-/// A transfer whose payloads are on their way to the disk.
+/// A transfer whose blocks are on their way to the disk.
 #[derive(Debug)]
 pub(super) struct Landing {
     pub(super) from: Option<NodeId>,
@@ -40,7 +40,7 @@ pub(super) struct Landing {
     /// Whether it brings bytes for pins, which have a limit of their own.
     pub(super) is_for_pins: bool,
     pub(super) open: usize,
-    /// The payloads that become cache.
+    /// The blocks that become cache.
     pub(super) cache: Vec<ContentHash>,
     pub(super) results: Vec<(ContentHash, Result<(), FetchError>)>,
 }
@@ -101,7 +101,7 @@ pub(super) struct Host {
     pub(super) landings: BTreeMap<TransferId, Landing>,
     /// Requests that wait for their answer.
     pub(super) asked: BTreeMap<PeerCall, OpenRequest>,
-    /// Clients that wait, with the payload that their upload pins.
+    /// Clients that wait, with the block that their upload pins.
     pub(super) clients: BTreeMap<ClientCall, Option<ContentHash>>,
     /// Each record as the core last asked to persist it, until it is durable.
     pub(super) shadow: BTreeMap<RecordKey, Record>,
@@ -111,7 +111,7 @@ pub(super) struct Host {
     pub(super) lies: bool,
     /// Its disk takes so many times as long as usual.
     pub(super) slowdown: u64,
-    /// Its disk has no room for payloads.
+    /// Its disk has no room for blocks.
     pub(super) full: bool,
     /// It lies in its own name.
     pub(super) slanders: bool,
@@ -321,7 +321,7 @@ impl World {
         let (incarnation, members, contacts) = host.disk.open();
         let unfounded = host.disk.platter().unfounded();
         self.checker.require(unfounded.is_none(), || {
-            format!("n{number} starts with a row and without the file of a payload")
+            format!("n{number} starts with a row and without the file of a block")
         });
         let host = &mut self.hosts[number];
         host.generation += 1;

@@ -97,8 +97,8 @@ impl World {
         self.checker.require(holds, || what.to_owned());
     }
 
-    /// Whether the disk of a host has that payload.
-    pub fn has_payload(&self, host: usize, hash: ContentHash) -> bool {
+    /// Whether the disk of a host has that block.
+    pub fn has_block(&self, host: usize, hash: ContentHash) -> bool {
         self.hosts[host].disk.bytes(hash).is_some()
     }
 

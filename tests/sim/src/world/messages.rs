@@ -129,14 +129,14 @@ impl World {
         self.broadcasts.as_ref()
     }
 
-    /// The host that coordinates the ordered channel, if one does.
-    pub fn coordinator(&self) -> Option<usize> {
-        let coordinates = |host: &&super::Host| {
+    /// The host that leads the ordered channel, if one does.
+    pub fn leader(&self) -> Option<usize> {
+        let leads = |host: &&super::Host| {
             host.core
                 .as_ref()
-                .is_some_and(|core| core.log().coordinator() == Some(host.id))
+                .is_some_and(|core| core.log().leader() == Some(host.id))
         };
-        self.hosts.iter().find(coordinates).map(|host| host.number)
+        self.hosts.iter().find(leads).map(|host| host.number)
     }
 
     /// Why the histories of the running hosts differ, or lack a message that a node accepted or

@@ -35,7 +35,7 @@ pub struct Settings {
     pub locks: bool,
     /// Whether clients use strong buckets. [`Self::writes`] then counts all their requests.
     pub strong: bool,
-    /// Whether each payload is kept by only some nodes. Every kind of fault is on then.
+    /// Whether each block is kept by only some nodes. Every kind of fault is on then.
     pub placement: bool,
     /// Whether operators also set erasure codes, and one host has a faulty encoder. It needs
     /// [`Self::placement`].

@@ -8,7 +8,7 @@
 //!    address or incarnation number, and no false removal or expulsion;
 //! 2. never lets a node of the hostile guest vote;
 //! 3. treats all nodes of the hostile guest as one peer when it counts copies and when it fetches
-//!    payloads;
+//!    blocks;
 //! 4. stops responding to those nodes once it knows that the guest has been expelled.
 
 use gossip_cdn_protocol::model::admission::{Enrolment, OwnerKey, Scope};

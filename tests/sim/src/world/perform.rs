@@ -227,7 +227,7 @@ impl World {
         if let Some(bytes) = wish.bytes {
             let name = bytes.hash();
             self.hosts[number].disk.pin(name);
-            self.hosts[number].disk.queue_payload(name, bytes, None);
+            self.hosts[number].disk.queue_block(name, bytes, None);
             pinned = Some(name);
             self.sync(number);
         }

@@ -1,11 +1,11 @@
-//! Simulates and checks replica placement, where only some nodes store each payload.
+//! Simulates and checks replica placement, where only some nodes store each block.
 //!
-//! 1. When a node hands off a replica, N other disks must hold the intact payload and every live
+//! 1. When a node hands off a replica, N other disks must hold the intact block and every live
 //!    version that refers to it. N is the lowest `copies` setting so far. If there is a hostile
 //!    guest, N is one less, but at least 1. Copies that were corrupted after the node asked its
 //!    peers for confirmation are subtracted from N. The rule does not apply if a disk was restored
 //!    from a backup in that time.
-//! 2. After the network has converged, every payload has N replicas, or exactly the shards of its
+//! 2. After the network has converged, every block has N replicas, or exactly the shards of its
 //!    code.
 //!
 //! Shards count as the replicas that would survive as many losses, and a code as the setting that
@@ -81,7 +81,7 @@ impl Placed {
         self.losses.push((now, hash));
     }
 
-    /// How many copies of a payload may have been lost with a disk since then, or have rotted at
+    /// How many copies of a block may have been lost with a disk since then, or have rotted at
     /// any time.
     pub(super) fn losses_of(&self, hash: ContentHash, since: u64) -> usize {
         self.losses
@@ -173,7 +173,7 @@ impl World {
         self.ask(host, Command::Layout(LayoutChange::Drain(draining)));
     }
 
-    /// Sets the bytes that a host gives to payloads.
+    /// Sets the bytes that a host gives to blocks.
     pub fn give(&self, host: usize, space: u64) {
         self.hosts[host].disk.give(Some(space));
     }
@@ -455,7 +455,7 @@ impl World {
         }
     }
 
-    /// Why rule 2 does not hold yet. `here` are the payloads that some disk has.
+    /// Why rule 2 does not hold yet. `here` are the blocks that some disk has.
     pub(super) fn placement_gap(
         &self,
         running: &[&Host],

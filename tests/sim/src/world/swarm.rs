@@ -22,7 +22,7 @@ const YEAR: i64 = 365 * 86_400_000;
 /// A healed network must be at rest after this many microseconds. That is several of the core's
 /// longest pauses.
 pub(super) const HEALING: u64 = 120 * SECOND;
-/// Microseconds in which a healed network has a coordinator again, and a slow disk has finished its
+/// Microseconds in which a healed network has a leader again, and a slow disk has finished its
 /// queue.
 const RECOVERY: u64 = 10 * SECOND;
 /// The most hosts that join later.

@@ -1,4 +1,4 @@
-//! Simulates payload transfers from one host's disk to another's.
+//! Simulates block transfers from one host's disk to another's.
 
 use gossip_cdn_protocol::calls::TransferId;
 use gossip_cdn_protocol::io::{Fetch, FetchError};
@@ -121,7 +121,7 @@ impl World {
         }
     }
 
-    /// Adds the small payloads to a call for their pins, as a node's runtime does. A payload is its
+    /// Adds the small blocks to a call for their pins, as a node's runtime does. A block is its
     /// seed.
     pub(super) fn enclose(&mut self, number: usize, attacks: bool, pins: &mut PinRequest) {
         let lies = self.hosts[number].lies || attacks;
@@ -166,7 +166,7 @@ impl World {
         });
     }
 
-    /// A holder reads the payloads that it was asked for.
+    /// A holder reads the blocks that it was asked for.
     pub(super) fn serve(&mut self, from: usize, to: Generation, fetch: &Fetch) {
         if self.hosts[from].core.is_none() {
             return;
@@ -258,7 +258,7 @@ impl World {
         landing.results.clear();
         for (hash, arrived) in results {
             let full = self.hosts[to.0].full;
-            self.meter_payload(to.0, hash, arrived);
+            self.meter_block(to.0, hash, arrived);
             let result = match arrived {
                 Arrived::Bytes(bytes) if full || !self.hosts[to.0].disk.fits(bytes.size) => {
                     Err(FetchError::Local)
@@ -278,7 +278,7 @@ impl World {
                 }
                 Arrived::Short(bytes) if plant == Some(Plant::PartTakenForWhole) => {
                     landing.open += 1;
-                    self.hosts[to.0].disk.queue_payload(
+                    self.hosts[to.0].disk.queue_block(
                         hash,
                         Bytes {
                             size: bytes.size / 2,
@@ -302,18 +302,18 @@ impl World {
         self.landed(to.0, transfer);
     }
 
-    /// Counts the bytes of a payload that arrived whole.
-    fn meter_payload(&mut self, number: usize, hash: ContentHash, arrived: Arrived) {
+    /// Counts the bytes of a block that arrived whole.
+    fn meter_block(&mut self, number: usize, hash: ContentHash, arrived: Arrived) {
         let Arrived::Bytes(bytes) = arrived else {
             return;
         };
-        self.report.payload_received += bytes.size;
+        self.report.block_received += bytes.size;
         if bytes.hash() == hash && !self.hosts[number].disk.expects(hash) {
-            self.report.payload_stored += bytes.size;
+            self.report.block_stored += bytes.size;
         }
     }
 
-    /// A payload of a transfer is durable. When all are, the core gets the result.
+    /// A block of a transfer is durable. When all are, the core gets the result.
     pub(super) fn landed(&mut self, number: usize, transfer: TransferId) {
         let Some(landing) = self.hosts[number].landings.get_mut(&transfer) else {
             return;

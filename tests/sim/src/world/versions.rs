@@ -2,7 +2,7 @@
 //! fall behind. The clock of one node is a year ahead. In another scenario, the clients write to
 //! both sides of a rash recovery.
 //!
-//! The coordinator derives versions that no client has sent, so the model of registers does not
+//! The leader derives versions that no client has sent, so the model of registers does not
 //! apply. These rules are checked instead, from the answers that clients get:
 //!
 //! 1. **No acknowledged version is lost.** In the end every node has it, with its blocks, unless a
@@ -350,7 +350,7 @@ impl World {
             return;
         };
         let key = self.rng.random_range(0..KEYS.len());
-        let payload = self.fresh_payload();
+        let payload = self.fresh_block();
         let newest = if self.rng.random() { 2 } else { usize::MAX };
         let known = clients
             .versions
@@ -454,7 +454,7 @@ impl World {
     ) {
         let upload = self.new_upload(host, true);
         let parts = [1, 2].map(|number| {
-            ClientRequest::put(None, self.fresh_payload(), 1000).into_part(
+            ClientRequest::put(None, self.fresh_block(), 1000).into_part(
                 upload,
                 number,
                 STRONG[0].keys[key],

@@ -78,7 +78,7 @@ fn an_upload_gets_no_further_whole_copy_and_a_newcomer_copies_only_its_own_shard
     assert_kept_as(&world, Code::new(4, 2));
     assert!(kept_at(&world, newcomer) > 0);
     assert_eq!(
-        (world.take_shard_counts(), world.report().payload_received),
+        (world.take_shard_counts(), world.report().block_received),
         ([kept_at(&world, newcomer), 0], 0)
     );
 }
@@ -108,7 +108,7 @@ fn shards_of_the_old_code_are_rebuilt_while_a_change_cannot_finish() {
 }
 
 #[test]
-fn new_blocks_get_whole_copies_while_a_keeper_is_down_and_shards_when_it_returns() {
+fn new_blocks_get_whole_copies_while_a_replica_is_down_and_shards_when_it_returns() {
     let mut world = network(4, Code::new(2, 2));
     world.crash(3, Unsynced::KeepAll);
     world.run_for(seconds(30));

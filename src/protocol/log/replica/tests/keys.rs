@@ -163,7 +163,7 @@ fn what_was_withheld_under_an_earlier_key_keeps_to_its_node_whenever_that_is_kil
     }
 }
 
-/// Whether the parcel is a call of host 0 that contains a coordinator's step or one of its own
+/// Whether the parcel is a call of host 0 that contains a leader's step or one of its own
 /// messages.
 fn mentions_first(parcel: &Parcel) -> bool {
     let Parcel::Call { from: 0, call, .. } = parcel else {
@@ -267,7 +267,7 @@ fn what_a_disk_that_was_put_back_forgot_is_shown_by_the_answers_of_others() {
 }
 
 #[test]
-fn a_vote_that_was_forgotten_is_shown_by_its_coordinator() {
+fn a_vote_that_was_forgotten_is_shown_by_its_leader() {
     let mut net = cut_off(14);
     net.sides[2] = 0;
     let backup = net.hosts[2].disk.0.clone();
@@ -275,13 +275,13 @@ fn a_vote_that_was_forgotten_is_shown_by_its_coordinator() {
     net.until("all have it", |net| {
         net.histories().iter().all(|history| *history == said)
     });
-    let coordinator = net
+    let leader = net
         .replica(0)
-        .coordinator()
+        .leader()
         .map(place_of)
-        .expect("somebody coordinates");
-    assert_ne!(coordinator, 2, "or this seed shows nothing");
-    let traces = net.replica(coordinator).traces(id(2));
+        .expect("somebody leads");
+    assert_ne!(leader, 2, "or this seed shows nothing");
+    let traces = net.replica(leader).traces(id(2));
     let denied = |disk: &MemoryLog| {
         let known = Known {
             traces: Some(traces),

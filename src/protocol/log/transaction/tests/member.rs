@@ -249,7 +249,7 @@ fn sending_is_a_state_between_its_two_signals() {
 }
 
 #[test]
-fn of_several_things_under_way_the_coordinators_shows_first_and_the_senders_last() {
+fn of_several_things_under_way_the_leaders_shows_first_and_the_senders_last() {
     let mut transaction = Transaction::new(Instant(0));
     let lines = [
         (

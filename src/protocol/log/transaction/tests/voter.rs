@@ -135,7 +135,7 @@ impl Voter {
     }
 
     /// A voter in the state in which a row of the table begins.
-    fn coordinating(state: State) -> Self {
+    fn leading(state: State) -> Self {
         let mut voter = Self::new();
         voter.is_given(message(ME, Channel::Ordered, 1, &[]));
         if state != State::IncomingMessageReceived {
@@ -208,7 +208,7 @@ fn is_decided(did: &[OrderedEffect], of: &Batch) -> bool {
         .any(|effect| matches!(effect, OrderedEffect::Decided(1, batch) if batch == of))
 }
 
-const COORDINATING: [State; 3] = [
+const LEADING: [State; 3] = [
     State::IncomingMessageReceived,
     State::StartedTransaction,
     State::UpdatingRemote,
@@ -337,7 +337,7 @@ fn a_message_that_arrives_is_kept_for_the_update() {
 
 #[test]
 fn start_sent_awaits_confirmations() {
-    let mut voter = Voter::coordinating(State::IncomingMessageReceived);
+    let mut voter = Voter::leading(State::IncomingMessageReceived);
     let did = voter.waits();
     let start = Step::Start {
         ballot: ballot(1, ME),
@@ -358,7 +358,7 @@ fn start_sent_awaits_confirmations() {
 
 #[test]
 fn with_a_majority_of_confirmations_the_update_goes_out() {
-    let mut voter = Voter::coordinating(State::StartedTransaction);
+    let mut voter = Voter::leading(State::StartedTransaction);
     let did = voter.is_answered(OTHER, confirm(ballot(1, ME)));
     let update = update(ballot(1, ME), 1, batch(ME, 1));
     assert_eq!(did, to_both(&update));
@@ -367,7 +367,7 @@ fn with_a_majority_of_confirmations_the_update_goes_out() {
 
 #[test]
 fn what_somebody_who_confirms_knows_decided_is_learned_before_anything_is_proposed() {
-    let mut voter = Voter::coordinating(State::StartedTransaction);
+    let mut voter = Voter::leading(State::StartedTransaction);
     let did = voter.is_answered(
         OTHER,
         Vote::Confirm {
@@ -387,7 +387,7 @@ fn what_somebody_who_confirms_knows_decided_is_learned_before_anything_is_propos
 
 #[test]
 fn without_a_majority_in_time_it_rolls_back_and_tries_again_after_a_pause_that_grows() {
-    let mut voter = Voter::coordinating(State::UpdatingRemote);
+    let mut voter = Voter::leading(State::UpdatingRemote);
     let mut pauses = Vec::new();
     for round in 1..=6 {
         let did = voter.waits();
@@ -419,7 +419,7 @@ fn without_a_majority_in_time_it_rolls_back_and_tries_again_after_a_pause_that_g
 
 #[test]
 fn with_a_majority_of_acknowledgements_it_commits() {
-    let mut voter = Voter::coordinating(State::UpdatingRemote);
+    let mut voter = Voter::leading(State::UpdatingRemote);
     let did = voter.is_answered(
         OTHER,
         Vote::Received {
@@ -452,7 +452,7 @@ fn large(sequence: u64) -> Message {
 
 #[test]
 fn no_batch_is_longer_than_a_call_may_be() {
-    let mut voter = Voter::coordinating(State::UpdatingRemote);
+    let mut voter = Voter::leading(State::UpdatingRemote);
     (2..=40).for_each(|sequence| drop(voter.is_given(large(sequence))));
     let did = voter.is_answered(
         OTHER,
@@ -482,7 +482,7 @@ fn no_batch_is_longer_than_a_call_may_be() {
 }
 
 #[test]
-fn a_voter_whose_messages_stand_alone_coordinates_itself() {
+fn a_voter_whose_messages_stand_alone_leads_itself() {
     let takes = |voter: &mut Voter, slot, of: Batch| {
         voter.hears(OTHER, update(ballot(1, OTHER), slot, of));
         voter.hears(
@@ -503,21 +503,21 @@ fn a_voter_whose_messages_stand_alone_coordinates_itself() {
     takes(&mut voter, 102, batch(OTHER, 1));
     for slot in 103..=u64::from(TAKEOVER_SLOTS) + 102 {
         assert_eq!(
-            voter.machine.coordinator(),
+            voter.machine.leader(),
             Some(node(OTHER)),
             "another had one in between: {slot}"
         );
         takes(&mut voter, slot, batch(ME, slot - 1));
     }
     assert_eq!(
-        (voter.state(), voter.machine.coordinator()),
+        (voter.state(), voter.machine.leader()),
         (State::StartedTransaction, Some(node(ME)))
     );
 }
 
 #[test]
 fn the_commit_goes_along_with_the_next_batch_where_there_is_one() {
-    let mut voter = Voter::coordinating(State::UpdatingRemote);
+    let mut voter = Voter::leading(State::UpdatingRemote);
     voter.is_given(message(ME, Channel::Ordered, 2, &[]));
     let did = voter.is_answered(
         OTHER,
@@ -568,9 +568,9 @@ fn a_batch_that_brings_a_commit_decides_the_slot_before_if_that_is_the_one_held(
 }
 
 #[test]
-fn a_coordinator_gives_way_to_a_greater_ballot_and_hands_its_messages_over() {
-    for state in COORDINATING {
-        let mut voter = Voter::coordinating(state);
+fn a_leader_gives_way_to_a_greater_ballot_and_hands_its_messages_over() {
+    for state in LEADING {
+        let mut voter = Voter::leading(state);
         let did = voter.hears(
             OTHER,
             Step::Start {
@@ -630,12 +630,12 @@ fn a_participant_follows_a_greater_ballot_and_reports_what_it_accepted() {
 
 #[test]
 fn an_older_ballot_is_refused_in_every_state_and_changes_nothing() {
-    let coordinating = COORDINATING.into_iter().skip(1).map(Voter::coordinating);
+    let leading = LEADING.into_iter().skip(1).map(Voter::leading);
     let participating = PARTICIPATING.into_iter().skip(1).map(Voter::participating);
-    for mut voter in coordinating.chain(participating) {
+    for mut voter in leading.chain(participating) {
         let state = voter.state();
         let persisted = voter.persisted.len();
-        let promised = if COORDINATING.contains(&state) {
+        let promised = if LEADING.contains(&state) {
             ballot(1, ME)
         } else {
             ballot(1, OTHER)
@@ -711,7 +711,7 @@ fn a_commit_of_what_is_not_held_is_asked_for_in_every_state() {
 #[test]
 fn a_commit_of_another_ends_what_this_node_proposed_or_was_about_to() {
     for state in [State::IncomingMessageReceived, State::UpdatingRemote] {
-        let mut voter = Voter::coordinating(state);
+        let mut voter = Voter::leading(state);
         voter.with(|machine, now, _, out| machine.on_decided(now, 1, batch(OTHER, 1), out));
         assert_eq!(
             (voter.state(), voter.machine.waiting().count()),
@@ -723,7 +723,7 @@ fn a_commit_of_another_ends_what_this_node_proposed_or_was_about_to() {
 
 #[test]
 fn a_start_without_a_majority_is_rolled_back() {
-    let mut voter = Voter::coordinating(State::StartedTransaction);
+    let mut voter = Voter::leading(State::StartedTransaction);
     let did = voter.waits();
     assert!(did.contains(&OrderedEffect::Ask(
         node(OTHER),
@@ -737,7 +737,7 @@ fn a_start_without_a_majority_is_rolled_back() {
 #[test]
 fn a_refusal_is_a_rollback_and_the_next_ballot_is_greater() {
     for state in [State::StartedTransaction, State::UpdatingRemote] {
-        let mut voter = Voter::coordinating(state);
+        let mut voter = Voter::leading(state);
         voter.is_answered(
             OTHER,
             Vote::Refused {
@@ -760,7 +760,7 @@ fn a_refusal_is_a_rollback_and_the_next_ballot_is_greater() {
 }
 
 #[test]
-fn a_participant_whose_coordinator_is_silent_is_connected_again_and_still_bound() {
+fn a_participant_whose_leader_is_silent_is_connected_again_and_still_bound() {
     for state in [State::InTransaction, State::UpdatedByRemote] {
         let mut voter = Voter::participating(state);
         voter.waits();
@@ -796,7 +796,7 @@ fn a_participant_whose_coordinator_is_silent_is_connected_again_and_still_bound(
 
 #[test]
 fn a_confirmed_ballot_without_anything_to_propose_waits_for_nothing() {
-    let mut voter = Voter::coordinating(State::StartedTransaction);
+    let mut voter = Voter::leading(State::StartedTransaction);
     voter.with(|machine, now, _, out| machine.on_decided(now, 1, batch(ME, 1), out));
     voter.is_answered(OTHER, confirm(ballot(1, ME)));
     assert_eq!(
@@ -804,7 +804,7 @@ fn a_confirmed_ballot_without_anything_to_propose_waits_for_nothing() {
         (State::Connected, None)
     );
     assert!(
-        voter.machine.is_coordinator(),
+        voter.machine.is_leader(),
         "and is ready for the next message"
     );
 }

@@ -2,7 +2,7 @@
 //! 0048).
 //!
 //! A recovery, two logs that meet, and a late write from the eventual mode can each give a record a
-//! losing sibling that the coordinator has never judged. The next write would supersede it.
+//! losing sibling that the leader has never judged. The next write would supersede it.
 //!
 //! 1. Only a resolution supersedes such a loser. Every other write waits for that
 //!    ([`Stop::Conflict`]).

@@ -1,7 +1,7 @@
-//! Simulates bit rot in stored payloads.
+//! Simulates bit rot in stored blocks.
 //!
-//! 1. Corruption is detected when the payload is read, either for a peer or by a scrub.
-//! 2. The reader never receives the corrupt bytes. The host treats the payload as missing and
+//! 1. Corruption is detected when the block is read, either for a peer or by a scrub.
+//! 2. The reader never receives the corrupt bytes. The host treats the block as missing and
 //!    fetches it again.
 
 use gossip_cdn_protocol::ContentHash;
@@ -12,7 +12,7 @@ use crate::faults::FaultKind;
 use crate::world::{Event, SECOND, World};
 
 impl World {
-    /// A payload rots on the disk of a host, and a scrub follows later.
+    /// A block rots on the disk of a host, and a scrub follows later.
     pub(in crate::world) fn rot_by_dice(&mut self, number: usize) {
         let platter = self.hosts[number].disk.platter();
         let here: Vec<ContentHash> = platter.rows().chain(platter.coded_blocks()).collect();
@@ -25,7 +25,7 @@ impl World {
         }
     }
 
-    /// The bytes of a payload rot on the disk of a host.
+    /// The bytes of a block rot on the disk of a host.
     pub fn rot(&mut self, number: usize, hash: ContentHash) {
         self.placed.on_loss(self.now, Some(hash));
         self.spoil(number, |disk| disk.rot(hash));
@@ -39,7 +39,7 @@ impl World {
         self.read_shards(number, |_| true);
     }
 
-    /// Checks the bytes of a payload that are about to be read.
+    /// Checks the bytes of a block that are about to be read.
     pub(in crate::world) fn look_at(&mut self, number: usize, hash: ContentHash) {
         if self.hosts[number]
             .disk

@@ -1,5 +1,5 @@
-//! Wire messages for replicating payloads (file contents): acknowledging a write, asking whether a
-//! peer has a payload, and downloading it.
+//! Wire messages for replicating blocks (file contents): acknowledging a write, asking whether a
+//! peer has a block, and downloading it.
 
 use serde::{Deserialize, Serialize};
 
@@ -51,10 +51,10 @@ pub struct Acks {
     pub acks: Vec<Ack>,
 }
 
-/// Asks whether the receiver holds a payload.
+/// Asks whether the receiver holds a block.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holds {
-    /// The payload.
+    /// The block.
     pub hash: ContentHash,
     /// The record that lists its blocks, if it has several. The question is then about the
     /// receiver's share of them.
@@ -69,23 +69,23 @@ pub struct HoldsAnswer {
     pub holds: bool,
 }
 
-/// Asks a holder for a range of one payload, encoded with its hash tree. Answered by bytes, not
+/// Asks a holder for a range of one block, encoded with its hash tree. Answered by bytes, not
 /// JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PayloadRequest {
-    /// The payload.
+pub struct BlockRequest {
+    /// The block.
     pub hash: ContentHash,
     /// Where to begin, in bytes: a multiple of 16 KiB, the unit of verification.
     pub offset: u64,
-    /// Where to end: a multiple of it too, or the end of the payload.
+    /// Where to end: a multiple of it too, or the end of the block.
     pub end: u64,
 }
 
-/// Asks a holder for several small payloads. The answer has a frame for each, in the order asked:
-/// the length (4 bytes, big-endian; all ones if the holder lacks the payload), then the bytes.
+/// Asks a holder for several small blocks. The answer has a frame for each, in the order asked:
+/// the length (4 bytes, big-endian; all ones if the holder lacks the block), then the bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PayloadsRequest {
-    /// The payloads, at most [`crate::placement::transfer::MAX_BATCH`].
+pub struct BlocksRequest {
+    /// The blocks, at most [`crate::placement::transfer::MAX_BATCH`].
     pub hashes: Vec<ContentHash>,
 }
 

@@ -22,9 +22,9 @@ const ENTRIES: usize = 32 << 10;
 /// against its hash.
 const UNKNOWN: u32 = 0;
 
-/// The checksums of recently read payloads.
+/// The checksums of recently read blocks.
 pub(crate) struct Checksums {
-    /// The key is the payload and the number of the entry in it.
+    /// The key is the block and the number of the entry in it.
     entries: Cache<(ContentHash, u64), Box<[u32; GROUPS]>>,
 }
 
@@ -124,7 +124,7 @@ mod tests {
     use crate::fixture::noise;
 
     #[test]
-    fn only_the_same_bytes_at_the_same_place_of_the_same_payload_are_confirmed() {
+    fn only_the_same_bytes_at_the_same_place_of_the_same_block_are_confirmed() {
         let checksums = Checksums::default();
         let hash = ContentHash([1; 32]);
         // The groups cross the end of an entry, and the last one is short.

@@ -1,4 +1,4 @@
-//! Builds the BLAKE3 Merkle tree of a payload during an upload, and verifies byte ranges against
+//! Builds the BLAKE3 Merkle tree of a block during an upload, and verifies byte ranges against
 //! that tree.
 //!
 //! The tree is stored in a separate file, the *outboard*, in the format of the bao-tree crate:
@@ -11,7 +11,7 @@
 //! set bit in the number of groups so far. Two subtrees of equal size are merged as soon as more
 //! data shows that their parent is not the root.
 //!
-//! [`Tree::verified`] finds the valid groups of a partly transferred payload by checking them
+//! [`Tree::verified`] finds the valid groups of a partly transferred block by checking them
 //! against the tree. So there is no separate list of received ranges that a crash could leave out
 //! of date.
 
@@ -34,11 +34,11 @@ pub(crate) const BLOCK: BlockSize = BlockSize::from_chunk_log(4);
 /// Length of a group in bytes.
 pub(crate) const GROUP: usize = 16 << 10;
 
-/// Longest payload whose file has no tree beside it, in bytes. Hashing all of it when a tree is
+/// Longest block whose file has no tree beside it, in bytes. Hashing all of it when a tree is
 /// needed costs less than a second file at every upload.
 pub(crate) const TREELESS_MAX: usize = 1 << 20;
 
-/// Hashes a payload of several groups in one pass, and writes its outboard meanwhile.
+/// Hashes a block of several groups in one pass, and writes its outboard meanwhile.
 pub(crate) struct TreeHasher<W> {
     outboard: W,
     /// Groups on the stack.
@@ -74,7 +74,7 @@ impl<W: Write> TreeHasher<W> {
         Ok(())
     }
 
-    /// Returns the hash of the payload and the finished outboard.
+    /// Returns the hash of the block and the finished outboard.
     pub(crate) fn finish(mut self) -> io::Result<(ContentHash, W)> {
         self.close_group()?;
         loop {
@@ -143,7 +143,7 @@ impl TreeFile {
         Ok(())
     }
 
-    /// Returns the hash of a payload of several groups, and its finished outboard.
+    /// Returns the hash of a block of several groups, and its finished outboard.
     pub(crate) fn finish(self) -> io::Result<(ContentHash, TempFile)> {
         let (hash, nodes) = self.hasher.finish()?;
         self.outboard
@@ -152,7 +152,7 @@ impl TreeFile {
             .map(|()| (hash, self.outboard))
     }
 
-    /// Hashes a payload of `size` bytes and several groups. `on_block` gets each block with its
+    /// Hashes a block of `size` bytes and several groups. `on_block` gets each block with its
     /// offset.
     pub(crate) fn of(
         data: &dyn ReadAt,
@@ -168,7 +168,7 @@ impl TreeFile {
     }
 }
 
-/// Hashes a payload of `size` bytes and several groups. Returns its hash, and its outboard in
+/// Hashes a block of `size` bytes and several groups. Returns its hash, and its outboard in
 /// memory. Blocks.
 pub(crate) fn compute(data: &dyn ReadAt, size: u64) -> io::Result<(ContentHash, Vec<u8>)> {
     let mut hasher = TreeHasher::new(Vec::new());
@@ -196,7 +196,7 @@ pub(crate) fn chunks(range: &Range<u64>) -> ChunkRanges {
     ChunkRanges::from(ChunkNum(range.start >> 10)..ChunkNum(range.end.div_ceil(1 << 10)))
 }
 
-/// A payload and the outboard beside it.
+/// A block and the outboard beside it.
 #[derive(Clone, Copy)]
 pub(crate) struct Tree<'a> {
     pub(crate) hash: ContentHash,
@@ -205,7 +205,7 @@ pub(crate) struct Tree<'a> {
 }
 
 impl Tree<'_> {
-    /// Writes a range of the payload in bao encoding. Fails at a group that does not match the
+    /// Writes a range of the block in bao encoding. Fails at a group that does not match the
     /// hash, without writing it.
     pub(crate) fn encode(
         self,
@@ -233,7 +233,7 @@ impl Tree<'_> {
         )
     }
 
-    /// Finds the parts of a file of `length` bytes that match the payload, in order. Any part of
+    /// Finds the parts of a file of `length` bytes that match the block, in order. Any part of
     /// file and outboard may be missing.
     ///
     /// It reads little else: it skips a subtree whose pair is wrong.
@@ -263,7 +263,7 @@ impl Tree<'_> {
     }
 }
 
-/// Some groups of a payload.
+/// Some groups of a block.
 struct Excerpt<'a> {
     /// The offset of the first group.
     start: u64,
@@ -276,8 +276,8 @@ impl ReadAt for Excerpt<'_> {
     }
 }
 
-/// Writes a range of a payload without an outboard in bao encoding. Fails if `bytes` are not the
-/// whole payload.
+/// Writes a range of a block without an outboard in bao encoding. Fails if `bytes` are not the
+/// whole block.
 pub(crate) fn encode_whole(
     hash: ContentHash,
     bytes: &[u8],
@@ -296,7 +296,7 @@ pub(crate) fn encode_whole(
     )?)
 }
 
-/// The whole groups that a range of a payload touches. Only whole groups are encoded and decoded.
+/// The whole groups that a range of a block touches. Only whole groups are encoded and decoded.
 pub fn groups(range: &Range<u64>, size: u64) -> Range<u64> {
     let group = GROUP as u64;
     range.start / group * group..range.end.next_multiple_of(group).min(size)

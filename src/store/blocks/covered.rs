@@ -1,15 +1,15 @@
-//! Keeps the payload of an overwritten (*covered*) version for a short time, for readers at other
+//! Keeps the block of an overwritten (*covered*) version for a short time, for readers at other
 //! nodes.
 //!
-//! Another node may not know of the overwrite yet, or may be relaying the old payload to a client
+//! Another node may not know of the overwrite yet, or may be relaying the old block to a client
 //! range by range. A reader at this node needs no such help, because it has the file open.
 //!
-//! 1. A covered payload stays for [`GRACE`] after the overwrite, and after each request of a peer
+//! 1. A covered block stays for [`GRACE`] after the overwrite, and after each request of a peer
 //!    for it.
 //! 2. It stays as cache, so it is evicted when space is short. A restart removes it too.
-//! 3. Nothing stays at a node that no peer has asked for any payload within [`GRACE`]. The payload
+//! 3. Nothing stays at a node that no peer has asked for any block within [`GRACE`]. The block
 //!    of a deleted blob never stays, and neither does one that is only in the remote tier.
-//! 4. At most [`MOST_COVERED`] payloads stay. Beyond that the oldest one goes, preferably one that
+//! 4. At most [`MOST_COVERED`] blocks stay. Beyond that the oldest one goes, preferably one that
 //!    was not requested.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,32 +20,32 @@ use tokio::time::Instant;
 
 use crate::Store;
 
-/// How long a covered payload stays without a request. As long as a client may stall by default.
+/// How long a covered block stays without a request. As long as a client may stall by default.
 const GRACE: Duration = Duration::from_secs(30);
-/// Most covered payloads that stay. A guess: seconds of overwrites at a high rate, and at most 256
+/// Most covered blocks that stay. A guess: seconds of overwrites at a high rate, and at most 256
 /// MiB of the database.
 const MOST_COVERED: usize = 4096;
 
-/// How long a payload stays. The least lease is the first to be given up.
+/// How long a block stays. The least lease is the first to be given up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Lease {
     was_requested: bool,
     until: Instant,
 }
 
-/// The covered payloads that stay. None of this is on disk.
+/// The covered blocks that stay. None of this is on disk.
 #[derive(Default)]
 pub(crate) struct Covered {
     /// At most [`MOST_COVERED`].
     leases: BTreeMap<ContentHash, Lease>,
     /// The same leases, in order.
     ranked: BTreeSet<(Lease, ContentHash)>,
-    /// When a peer last asked for any payload.
+    /// When a peer last asked for any block.
     last_request: Option<Instant>,
 }
 
 impl Covered {
-    /// Notes that the version of a payload was overwritten. Returns the payload that has to make
+    /// Notes that the version of a block was overwritten. Returns the block that has to make
     /// way for it.
     pub(crate) fn on_covered(&mut self, hash: ContentHash, now: Instant) -> Option<ContentHash> {
         self.last_request.filter(|last| now < *last + GRACE)?;
@@ -64,7 +64,7 @@ impl Covered {
         Some(least)
     }
 
-    /// Notes a peer's request for any payload. Returns whether it is a covered one.
+    /// Notes a peer's request for any block. Returns whether it is a covered one.
     pub(crate) fn on_request(&mut self, hash: ContentHash, now: Instant) -> bool {
         self.last_request = Some(now);
         let is_covered = self.contains(hash);
@@ -90,7 +90,7 @@ impl Covered {
         }
     }
 
-    /// Removes and returns the payloads whose time is over.
+    /// Removes and returns the blocks whose time is over.
     pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<ContentHash> {
         let expired: Vec<_> = self
             .ranked
@@ -110,7 +110,7 @@ impl Covered {
 }
 
 impl Store {
-    /// Notes that a peer asks for a payload, whether it is here or not. If its version was
+    /// Notes that a peer asks for a block, whether it is here or not. If its version was
     /// overwritten, it stays longer.
     pub fn on_peer_request(&self, hash: ContentHash) {
         if self.shared.pins.on_peer_request(hash) {
@@ -118,7 +118,7 @@ impl Store {
         }
     }
 
-    /// Has the payloads of overwritten versions collected, if their time is over. Call it about
+    /// Has the blocks of overwritten versions collected, if their time is over. Call it about
     /// once a second.
     pub fn expire_covered(&self, now: Instant) {
         if self.shared.pins.expire_covered(now) {
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn each_request_extends_the_time_of_its_own_payload() {
+    fn each_request_extends_the_time_of_its_own_block() {
         let mut covered = Covered::default();
         let start = Instant::now();
         covered.on_request(hash(0), start);
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_payload_that_nobody_requested_makes_way() {
+    fn the_oldest_block_that_nobody_requested_makes_way() {
         let mut covered = Covered::default();
         let start = Instant::now();
         let at = |n: usize| start + Duration::from_micros(n as u64);
@@ -203,10 +203,10 @@ mod tests {
             for fixture in [fixture, crashed] {
                 fixture.drain().await;
                 assert_eq!(
-                    (fixture.store.usage().payloads, fixture.store.usage().cached),
+                    (fixture.store.usage().blocks, fixture.store.usage().cached),
                     (0, 0)
                 );
-                assert!(fixture.files("payloads").is_empty());
+                assert!(fixture.files("blocks").is_empty());
             }
         }
     }
@@ -228,6 +228,6 @@ mod tests {
                 .unwrap()
                 .is_some_and(|copy| copy.is_kept)
         );
-        assert_eq!(fixture.store.usage().payloads, 1);
+        assert_eq!(fixture.store.usage().blocks, 1);
     }
 }

@@ -1,16 +1,16 @@
-//! Decides when a node may collect a payload that an ordered write has released (proposal 0061).
+//! Decides when a node may collect a block that an ordered write has released (proposal 0061).
 //!
 //! A copy, a completion or a restore takes over the blocks of a live version without a pin. Gossip
 //! may bring a node the removal of that version before the version that has taken over, and the
 //! node must not delete the bytes then.
 //!
 //! A node is **settled** while its ordered versions are exactly those of one slot. A later version
-//! can then name a payload only with a pin, or by taking it over from a version that is live here.
+//! can then name a block only with a pin, or by taking it over from a version that is live here.
 //!
 //! 1. A node is unsettled after its start, while it is incomplete, and when it learns of a slot
 //!    outside the log. It settles by passing a barrier that began afterwards.
-//! 2. If a payload loses a claim or a pin at an unsettled node, its collection is **deferred**,
-//!    also across a restart.
+//! 2. If a block loses a claim or a pin at an unsettled node, its garbage collection is
+//!    **deferred**, also across a restart.
 //! 3. A settled node ends all deferrals.
 //! 4. A node may be unable to settle, for example because its disk is too full to apply the log. So
 //!    it also asks its peers. A peer answers when it is settled by a barrier that began after the
@@ -46,7 +46,7 @@ const MAX_COLLECTED: usize = 1024;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a node tries to settle before it asks a peer, and how long it pauses after asking about
-/// all its payloads.
+/// all its blocks.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a peer's question waits for the barrier. The peer gives up after
@@ -72,7 +72,7 @@ struct Question {
 
 /// Whether this node is settled, and what waits for that.
 #[derive(Debug, Default)]
-pub(super) struct Collection {
+pub(super) struct GarbageCollector {
     /// The last round of barriers that had begun when this node was last unsettled.
     unsettled_round: u64,
     /// Whether the store is known to have no deferrals, and to get none from the persists under
@@ -83,9 +83,9 @@ pub(super) struct Collection {
     check_at: Instant,
     /// When to ask a peer; `None` until this node has found itself unsettled.
     ask_at: Option<Instant>,
-    /// The payloads of the question under way, without those that were deferred again since.
+    /// The blocks of the question under way, without those that were deferred again since.
     asked: Option<BTreeSet<ContentHash>>,
-    /// The next question is about the payloads after this one.
+    /// The next question is about the blocks after this one.
     cursor: Option<ContentHash>,
     questions: Vec<Question>,
 }
@@ -94,7 +94,7 @@ fn is_ordered(version: &Version) -> bool {
     version.writer.is_log()
 }
 
-impl Collection {
+impl GarbageCollector {
     pub(super) fn deadline(&self) -> Option<Instant> {
         (!self.is_done || !self.questions.is_empty()).then_some(self.check_at)
     }
@@ -221,7 +221,7 @@ impl Collection {
         Ok(is_blocked || !self.questions.is_empty())
     }
 
-    /// Asks a trusted peer about the next deferred payloads.
+    /// Asks a trusted peer about the next deferred blocks.
     fn ask_peer(&mut self, cx: &mut Context<'_, impl Store>) -> Result<(), StoreError> {
         self.ask_at = Some(cx.now.instant + ASK_INTERVAL);
         let members = cx.members;
@@ -265,7 +265,7 @@ impl Collection {
         }
     }
 
-    /// A peer asks which of its deferred payloads are garbage.
+    /// A peer asks which of its deferred blocks are garbage.
     pub(super) fn on_question(
         &mut self,
         cx: &mut Context<'_, impl Store>,

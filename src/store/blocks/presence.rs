@@ -1,14 +1,14 @@
-//! Notices payload files that are gone, and files that have come back, without waiting for a reader
+//! Notices block files that are gone, and files that have come back, without waiting for a reader
 //! or a scrub.
 //!
-//! A check compares the names in a folder of payloads with the database, one subfolder (*shelf*) at
+//! A check compares the names in a folder of blocks with the database, one subfolder (*shelf*) at
 //! a time.
 //!
-//! 1. A payload whose file is gone counts as damaged ([`super::damage`]). At a start, a small store
+//! 1. A block whose file is gone counts as damaged ([`super::damage`]). At a start, a small store
 //!    notes that before the node serves anything.
 //! 2. A running node checks again whenever [`crate::disks::upkeep`] sees a reason. It also looks
 //!    for one file in the data folder each second, so it notices if most files are gone.
-//! 3. The file of a missing payload is never swept. If its bytes match its name, it counts as the
+//! 3. The file of a missing block is never swept. If its bytes match its name, it counts as the
 //!    node's copy again. So nothing is lost if the folder was only moved away for a while.
 //! 4. A tree that is gone is computed again from its file.
 //! 5. A further disk has too many files to read them all when it returns. There a file of the right
@@ -33,23 +33,23 @@ use crate::disks::disk::Disk;
 use crate::disks::{DiskId, Location, upkeep};
 use crate::suspects::SuspectRow;
 use crate::view::View;
-use crate::writer::queue::{PayloadRow, Request};
+use crate::writer::queue::{BlockRow, Request};
 use crate::{INLINE_MAX, Shared, reading, shards, tables};
 
-/// Most rows that are read to find a payload that has a file.
+/// Most rows that are read to find a block that has a file.
 const SAMPLED: usize = 64;
-/// Most payloads that one commit gives up.
+/// Most blocks that one commit gives up.
 pub(crate) const AT_ONCE: usize = 1024;
 
-/// A value that changes when a folder of payloads is replaced or loses a shelf.
+/// A value that changes when a folder of blocks is replaced or loses a shelf.
 pub(crate) type Fingerprint = [i128; 4];
 
 /// How a shelf differs from the database.
 #[derive(Default)]
 pub(crate) struct Differences {
-    /// Payloads that should have a file, and have none.
+    /// Blocks that should have a file, and have none.
     pub(crate) gone: Vec<(ContentHash, Evidence)>,
-    /// Files of missing payloads, and files without their tree.
+    /// Files of missing blocks, and files without their tree.
     incomplete: Vec<ContentHash>,
     /// Files and trees that the database does not list on this disk.
     strays: Vec<ContentHash>,
@@ -62,7 +62,7 @@ pub(crate) fn compare(shared: &Shared, disk: &Arc<Disk>, byte: u8) -> Result<Dif
     let has_other_disks = disk.is_further() || !shared.usage.lock().disks.is_empty();
     let [first, last] = [0, u8::MAX].map(|rest| tables::join::<32>(&[byte], &[rest; 31]));
     let mut found = Differences::default();
-    for row in view.range(tables::PAYLOADS, &first..=&last)? {
+    for row in view.range(tables::BLOCKS, &first..=&last)? {
         let (hash, size) = row.map(|(hash, size)| (ContentHash(*hash.value()), size.value()))?;
         if size <= INLINE_MAX as u64 || has_other_disks && view.location(hash)?.disk != disk.id {
             continue;
@@ -78,7 +78,7 @@ pub(crate) fn compare(shared: &Shared, disk: &Arc<Disk>, byte: u8) -> Result<Dif
         {
             // A listing may lack a file because the disk is unmounted, or has failed to read a part
             // of the folder.
-            match disk.open(disk.payload(hash)) {
+            match disk.open(disk.block(hash)) {
                 Ok(Some(_)) => {}
                 Ok(None) => found.gone.push((hash, Evidence::NoFile(location))),
                 Err(error) => found.gone.push((
@@ -105,18 +105,18 @@ pub(crate) fn compare(shared: &Shared, disk: &Arc<Disk>, byte: u8) -> Result<Dif
     Ok(found)
 }
 
-/// Whether a large payload should have a file: it is not only in the remote tier.
+/// Whether a large block should have a file: it is not only in the remote tier.
 fn is_local(view: &View, hash: ContentHash) -> Result<bool, Error> {
     Ok(!view.has(tables::OFFLOADED, &hash.0)? || view.has(tables::SPARE, &hash.0)?)
 }
 
-/// Whether the file of one of the first payloads from that shelf on is gone from the data folder.
+/// Whether the file of one of the first blocks from that shelf on is gone from the data folder.
 pub(crate) fn misses_sample(shared: &Shared, byte: u8) -> Result<bool, Error> {
     let view = shared.view()?;
     let first = tables::join::<32>(&[byte], &[0; 31]);
     for row in view
-        .range(tables::PAYLOADS, &first..)?
-        .chain(view.range(tables::PAYLOADS, ..&first)?)
+        .range(tables::BLOCKS, &first..)?
+        .chain(view.range(tables::BLOCKS, ..&first)?)
         .take(SAMPLED)
     {
         let hash = ContentHash(*row?.0.value());
@@ -125,24 +125,24 @@ pub(crate) fn misses_sample(shared: &Shared, byte: u8) -> Result<bool, Error> {
             .is_some_and(|(_, location)| location.disk == DiskId::FOLDER)
             && is_local(&view, hash)?
         {
-            return Ok(!shared.folder.disk.payload(hash).try_exists()?);
+            return Ok(!shared.folder.disk.block(hash).try_exists()?);
         }
     }
     Ok(false)
 }
 
-/// Makes a file that the disk has the node's copy of its payload, if it is that payload. Writes its
+/// Makes a file that the disk has the node's copy of its block, if it is that block. Writes its
 /// tree if necessary. Returns `None` if there is no such file, and fails with
 /// [`io::ErrorKind::InvalidData`] if it has other bytes. The caller queues the row. Blocks.
 pub(crate) fn recognise(
     shared: &Arc<Shared>,
     disk: &Arc<Disk>,
     hash: ContentHash,
-) -> io::Result<Option<PayloadRow>> {
+) -> io::Result<Option<BlockRow>> {
     let _pin = Pin::new(shared, hash);
     shared.pins.wait_until_spared(hash);
     disk.await_deletions()?;
-    let Some(file) = disk.open(disk.payload(hash))? else {
+    let Some(file) = disk.open(disk.block(hash))? else {
         return Ok(None);
     };
     let size = file.length()?;
@@ -188,13 +188,13 @@ pub(crate) fn recognise(
         }
     }
     let is_cache = suspect.is_some_and(|suspect| suspect.is_cache);
-    Ok(Some(PayloadRow {
+    Ok(Some(BlockRow {
         is_cache,
-        ..PayloadRow::of_file(shared, hash, size, shared.disks.locate(disk))
+        ..BlockRow::of_file(shared, hash, size, shared.disks.locate(disk))
     }))
 }
 
-/// Whether the disk has exactly this tree for a payload, and can read it.
+/// Whether the disk has exactly this tree for a block, and can read it.
 fn has_tree(disk: &Arc<Disk>, hash: ContentHash, outboard: &[u8]) -> bool {
     let Ok(Some(file)) = disk.open(disk.outboard(hash)) else {
         return false;
@@ -209,7 +209,7 @@ pub(crate) fn restore(shared: &Arc<Shared>, disk: &Arc<Disk>, hash: ContentHash)
         return Ok(());
     };
     Handle::current()
-        .block_on(shared.queue.ask(|reply| Request::Payload(row, Some(reply))))
+        .block_on(shared.queue.ask(|reply| Request::Block(row, Some(reply))))
         .map_err(io::Error::other)
 }
 
@@ -249,7 +249,7 @@ pub(crate) fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreE
         match recognise(shared, disk, hash) {
             Ok(None) => {}
             Ok(Some(row)) => {
-                Handle::current().block_on(shared.queue.send(Request::Payload(row, None)))?
+                Handle::current().block_on(shared.queue.send(Request::Block(row, None)))?
             }
             Err(error) => result = result.and(keep_as_suspect(shared, disk, hash, error)),
         }
@@ -258,7 +258,7 @@ pub(crate) fn check(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreE
     result.map_err(|error| StoreError(error.to_string()))
 }
 
-/// Makes the file of a missing payload a suspect, after [`recognise`] has failed with that error.
+/// Makes the file of a missing block a suspect, after [`recognise`] has failed with that error.
 /// Blocks.
 pub(crate) fn keep_as_suspect(
     shared: &Shared,
@@ -266,9 +266,9 @@ pub(crate) fn keep_as_suspect(
     hash: ContentHash,
     error: io::Error,
 ) -> io::Result<()> {
-    tracing::warn!(%hash, %error, "cannot use a file in the folder of payloads; it is kept, and will be checked again");
+    tracing::warn!(%hash, %error, "cannot use a file in the folder of blocks; it is kept, and will be checked again");
     let cause = cause_of(&error).ok_or(error)?.max(SuspectCause::ReadError);
-    let Some(file) = disk.open(disk.payload(hash))? else {
+    let Some(file) = disk.open(disk.block(hash))? else {
         return Ok(());
     };
     let suspect = SuspectRow {
@@ -285,12 +285,12 @@ pub(crate) fn keep_as_suspect(
 }
 
 fn list_as_shard(shared: &Arc<Shared>, disk: &Arc<Disk>, hash: ContentHash) -> io::Result<bool> {
-    disk.open(disk.payload(hash))?.map_or(Ok(false), |file| {
+    disk.open(disk.block(hash))?.map_or(Ok(false), |file| {
         shards::list_by_label(shared, hash, &file, file.length()?)
     })
 }
 
-/// Stops counting the payloads on an absent disk, unless it returns meanwhile. Blocks.
+/// Stops counting the blocks on an absent disk, unless it returns meanwhile. Blocks.
 pub(crate) fn give_up_disk(shared: &Shared, disk: DiskId) -> Result<(), StoreError> {
     for byte in (0..=u8::MAX).take_while(|_| shared.online_disk(disk).is_none()) {
         let [first, last] = [0, u8::MAX].map(|rest| tables::join::<32>(&[byte], &[rest; 31]));
@@ -319,7 +319,7 @@ fn give_up(shared: &Shared, gone: Noted) -> Result<(), StoreError> {
 }
 
 pub(crate) fn fingerprint(disk: &Arc<Disk>) -> io::Result<Fingerprint> {
-    let path = disk.payloads();
+    let path = disk.blocks();
     let folder = disk.run(move || path.metadata())?;
     Ok([
         folder.ino().into(),
@@ -336,7 +336,7 @@ mod tests {
     use super::*;
     use crate::fixture::{Fixture, blob, content, copy_dir, noise, write};
 
-    /// A store with a payload in the database, one in a file, and one in a file with a tree.
+    /// A store with a block in the database, one in a file, and one in a file with a tree.
     async fn filled() -> (Fixture, [Vec<u8>; 3]) {
         let fixture = Fixture::new();
         let all = [10, 100_000, TREELESS_MAX + 5].map(|size| noise(size, 1));
@@ -369,7 +369,7 @@ mod tests {
     async fn files_that_are_gone_at_a_start_are_missing_until_they_come_back() {
         let (fixture, all) = filled().await;
         let away = tempfile::tempdir().unwrap();
-        let folder = fixture.dir().join("payloads");
+        let folder = fixture.dir().join("blocks");
         copy_dir(&folder, away.path());
         std::fs::remove_dir_all(&folder).unwrap();
         let fixture = fixture.reopened();
@@ -390,7 +390,7 @@ mod tests {
                 .shared
                 .folder
                 .disk
-                .payload(ContentHash::of(&all[1])),
+                .block(ContentHash::of(&all[1])),
             noise(100_000, 2),
         )
         .unwrap();
@@ -425,7 +425,7 @@ mod tests {
                     .shared
                     .folder
                     .disk
-                    .payload(ContentHash::of(bytes)),
+                    .block(ContentHash::of(bytes)),
             )
             .unwrap()
         });
@@ -437,7 +437,7 @@ mod tests {
         let (fixture, all) = filled().await;
         let folder = &fixture.store.shared.folder;
         let hashes = all.each_ref().map(|bytes| ContentHash::of(bytes));
-        std::fs::remove_file(folder.disk.payload(hashes[1])).unwrap();
+        std::fs::remove_file(folder.disk.block(hashes[1])).unwrap();
         std::fs::remove_file(folder.disk.outboard(hashes[2])).unwrap();
         run_check(&fixture).await;
         assert_eq!(

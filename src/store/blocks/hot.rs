@@ -1,13 +1,13 @@
-//! An in-memory cache of frequently read payloads.
+//! An in-memory cache of frequently read blocks.
 //!
-//! File access accounts for a quarter of the time of a 64 KiB download. Serving the payload from
+//! File access accounts for a quarter of the time of a 64 KiB download. Serving the block from
 //! memory saves that time.
 //!
-//! 1. Payloads are content-addressed, so entries never need invalidation. Only verified bytes enter
+//! 1. Blocks are content-addressed, so entries never need invalidation. Only verified bytes enter
 //!    the cache, and they are not verified again.
-//! 2. The cache only serves reads. It is never used to decide whether a payload is on disk.
-//! 3. A payload is admitted on its second read, so a scan does not evict popular payloads. A
-//!    payload file is admitted only if its bytes are in the operating system's page cache, so no
+//! 2. The cache only serves reads. It is never used to decide whether a block is on disk.
+//! 3. A block is admitted on its second read, so a scan does not evict popular blocks. A
+//!    block file is admitted only if its bytes are in the operating system's page cache, so no
 //!    reader waits for the disk to fill this cache.
 
 use bytes::Bytes;
@@ -17,16 +17,16 @@ use quick_cache::sync::Cache;
 
 use super::tree::TREELESS_MAX;
 use crate::INLINE_MAX;
-use crate::payloads::PayloadReader;
+use crate::blocks::BlockReader;
 
-/// About how many bytes an entry takes besides the payload.
+/// About how many bytes an entry takes besides the block.
 const ENTRY_BYTES: u64 = 256;
 
-/// The cache of payloads.
+/// The cache of blocks.
 #[derive(Debug)]
 pub(crate) struct Hot {
-    /// `None`: the payload was read once.
-    payloads: Cache<ContentHash, Option<Bytes>, HotWeight>,
+    /// `None`: the block was read once.
+    blocks: Cache<ContentHash, Option<Bytes>, HotWeight>,
 }
 
 #[derive(Debug, Clone)]
@@ -42,40 +42,40 @@ impl Hot {
     /// A cache of at most `capacity` bytes.
     pub(crate) fn new(capacity: usize) -> Self {
         // With this number of expected entries, each shard of the cache has room for large
-        // payloads.
+        // blocks.
         Self {
-            payloads: Cache::with_weighter(capacity / INLINE_MAX, capacity as u64, HotWeight),
+            blocks: Cache::with_weighter(capacity / INLINE_MAX, capacity as u64, HotWeight),
         }
     }
 
-    /// All bytes of a payload, if they are cached.
+    /// All bytes of a block, if they are cached.
     pub(crate) fn get(&self, hash: ContentHash) -> Option<Bytes> {
-        self.payloads.get(&hash).flatten()
+        self.blocks.get(&hash).flatten()
     }
 
-    /// Notes that a payload is about to be read. From the second time on, caches its bytes and
+    /// Notes that a block is about to be read. From the second time on, caches its bytes and
     /// returns them, if the system has them in memory.
-    pub(crate) fn keep(&self, hash: ContentHash, reader: PayloadReader) -> PayloadReader {
+    pub(crate) fn keep(&self, hash: ContentHash, reader: BlockReader) -> BlockReader {
         let Some(length) = usize::try_from(reader.size())
             .ok()
             .filter(|length| *length <= TREELESS_MAX)
         else {
             return reader;
         };
-        if self.payloads.get(&hash).is_none() {
-            self.payloads.insert(hash, None);
+        if self.blocks.get(&hash).is_none() {
+            self.blocks.insert(hash, None);
             return reader;
         }
         let cached = match &reader {
-            PayloadReader::Inline(bytes) => Some(bytes.clone()),
-            PayloadReader::File(file) => file.read_if_cached(0, length),
+            BlockReader::Inline(bytes) => Some(bytes.clone()),
+            BlockReader::File(file) => file.read_if_cached(0, length),
         };
         // A copy, because these bytes may be a slice of a larger buffer.
         let Some(bytes) = cached.as_deref().map(Bytes::copy_from_slice) else {
             return reader;
         };
-        self.payloads.insert(hash, Some(bytes.clone()));
-        PayloadReader::Inline(bytes)
+        self.blocks.insert(hash, Some(bytes.clone()));
+        BlockReader::Inline(bytes)
     }
 }
 
@@ -87,7 +87,7 @@ mod tests {
     /// Offers these bytes to the cache. Returns whether the cache has kept them.
     fn offered(hot: &Hot, bytes: &[u8]) -> bool {
         let hash = ContentHash::of(bytes);
-        hot.keep(hash, PayloadReader::Inline(Bytes::copy_from_slice(bytes)));
+        hot.keep(hash, BlockReader::Inline(Bytes::copy_from_slice(bytes)));
         hot.get(hash).is_some()
     }
 
@@ -99,25 +99,25 @@ mod tests {
             let bytes = noise(size, 1);
             let stored = fixture.upload(&bytes).await;
             fixture.drain().await;
-            let reader = fixture.store.payload(stored.hash).unwrap().unwrap();
-            let PayloadReader::File(file) = hot.keep(stored.hash, reader) else {
+            let reader = fixture.store.block(stored.hash).unwrap().unwrap();
+            let BlockReader::File(file) = hot.keep(stored.hash, reader) else {
                 panic!("it was kept at once")
             };
             file.read(0, size).unwrap();
             // If the folder is on a disk that cannot tell what is in memory, nothing is cached.
             let is_to_be_kept = size <= TREELESS_MAX && file.read_if_cached(0, size).is_some();
-            hot.keep(stored.hash, PayloadReader::File(file));
+            hot.keep(stored.hash, BlockReader::File(file));
             assert!(hot.get(stored.hash) == is_to_be_kept.then(|| bytes.into()));
         }
     }
 
     #[test]
-    fn a_small_payload_is_kept_from_the_second_time_on() {
+    fn a_small_block_is_kept_from_the_second_time_on() {
         let hot = Hot::new(1 << 20);
         let bytes = Bytes::from("small");
         let hash = ContentHash::of(b"small");
         for expected in [None, Some(bytes.clone())] {
-            hot.keep(hash, PayloadReader::Inline(bytes.clone()));
+            hot.keep(hash, BlockReader::Inline(bytes.clone()));
             assert_eq!(hot.get(hash), expected);
         }
     }
@@ -132,7 +132,7 @@ mod tests {
         assert!(hot.get(ContentHash::of(&often)).is_some());
         for n in 1..=200 {
             offered(&hot, &noise(100_000, n));
-            assert!(hot.payloads.weight() <= capacity as u64);
+            assert!(hot.blocks.weight() <= capacity as u64);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The Paxos leader (proposer), here called the coordinator. It runs the leader election (prepare,
+//! The Paxos leader (proposer), here called the leader. It runs the leader election (prepare,
 //! or Start), proposes batches (accept, or Update), and counts the votes until it has a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,7 @@ use crate::model::ids::NodeId;
 use crate::model::time::Instant;
 use crate::planted::{Bug, is_planted};
 
-/// What a coordinator waits for.
+/// What a leader waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Phase {
     /// Start is sent. Holds the voters that confirmed.
@@ -29,7 +29,7 @@ pub(super) enum Phase {
 }
 
 #[derive(Debug)]
-pub(super) struct Coordinator {
+pub(super) struct Leader {
     pub(super) ballot: Ballot,
     /// The epoch whose voters confirmed or are asked to.
     pub(super) epoch: u64,
@@ -78,9 +78,9 @@ impl Ordered {
             Vote::Refused { promised } => {
                 self.seen = self.seen.max(Some(promised));
                 if self
-                    .coordinator
+                    .leader
                     .as_ref()
-                    .is_some_and(|coordinator| promised > coordinator.ballot)
+                    .is_some_and(|leader| promised > leader.ballot)
                 {
                     self.roll_back(now, out);
                 }
@@ -89,12 +89,12 @@ impl Ordered {
                 out.push(OrderedEffect::Behind(from, decided))
             }
             Vote::Behind => {
-                if let Some(coordinator) = self
-                    .coordinator
+                if let Some(leader) = self
+                    .leader
                     .as_mut()
                     .filter(|_| self.epoch.voters.contains(&from))
                 {
-                    coordinator.lagging.insert(from, now + LAG_PAUSE);
+                    leader.lagging.insert(from, now + LAG_PAUSE);
                 }
             }
             Vote::Ahead { .. } | Vote::Taken => {}
@@ -104,12 +104,12 @@ impl Ordered {
     /// Repeats the present step to the voters that were behind. Their votes may be needed for a
     /// majority.
     pub(super) fn ask_lagging_again(&mut self, now: Instant, out: &mut Vec<OrderedEffect>) {
-        let Some(Coordinator {
+        let Some(Leader {
             ballot,
             phase,
             lagging,
             ..
-        }) = &mut self.coordinator
+        }) = &mut self.leader
         else {
             return;
         };
@@ -140,22 +140,22 @@ impl Ordered {
         decided: u64,
     ) {
         self.on_voted(from, ballot, 0);
-        let Some(coordinator) = self
-            .coordinator
+        let Some(leader) = self
+            .leader
             .as_mut()
-            .filter(|coordinator| coordinator.ballot == ballot)
+            .filter(|leader| leader.ballot == ballot)
         else {
             return;
         };
-        let Phase::Starting(confirmed) = &mut coordinator.phase else {
+        let Phase::Starting(confirmed) = &mut leader.phase else {
             return;
         };
         confirmed.insert(from);
-        coordinator.decided = coordinator.decided.max(decided);
+        leader.decided = leader.decided.max(decided);
         for (slot, accepted) in accepted {
-            let known = coordinator.reported.get(&slot).map(|known| known.ballot);
+            let known = leader.reported.get(&slot).map(|known| known.ballot);
             if known.is_none_or(|known| known < accepted.ballot) {
-                coordinator.reported.insert(slot, accepted);
+                leader.reported.insert(slot, accepted);
             }
         }
     }
@@ -170,10 +170,10 @@ impl Ordered {
         out: &mut Vec<OrderedEffect>,
     ) {
         self.on_voted(from, ballot, of);
-        let Some(coordinator) = self
-            .coordinator
+        let Some(leader) = self
+            .leader
             .as_mut()
-            .filter(|coordinator| coordinator.ballot == ballot)
+            .filter(|leader| leader.ballot == ballot)
         else {
             return;
         };
@@ -181,7 +181,7 @@ impl Ordered {
             slot,
             batch,
             received,
-        } = &mut coordinator.phase
+        } = &mut leader.phase
         else {
             return;
         };
@@ -194,9 +194,9 @@ impl Ordered {
         }
         let slot = *slot;
         let batch = batch.clone();
-        self.step = self.step.max(now.since(coordinator.asked));
+        self.step = self.step.max(now.since(leader.asked));
         // Readers and writers at other nodes wait for the Commit of outcomes.
-        coordinator.unannounced = Some((
+        leader.unannounced = Some((
             slot,
             now + if batch.outcomes().is_some() {
                 Duration::ZERO
@@ -218,13 +218,13 @@ impl Ordered {
     /// A Commit is piggybacked on the next Update, or sent alone if no Update follows within
     /// `COMMIT_DELAY`.
     pub(super) fn send_commit(&mut self, out: &mut Vec<OrderedEffect>) {
-        let Some(coordinator) = &mut self.coordinator else {
+        let Some(leader) = &mut self.leader else {
             return;
         };
-        let Some((slot, _)) = coordinator.unannounced.take() else {
+        let Some((slot, _)) = leader.unannounced.take() else {
             return;
         };
-        let ballot = coordinator.ballot;
+        let ballot = leader.ballot;
         out.extend(
             self.epoch
                 .others(self.me)
@@ -241,7 +241,7 @@ impl Ordered {
         }
     }
 
-    /// The founder coordinates from the beginning, so that the first messages wait for no timeout.
+    /// The founder leads from the beginning, so that the first messages wait for no timeout.
     pub fn begin(&mut self, now: Instant, out: &mut Vec<OrderedEffect>) {
         if self.seen.is_none() && self.is_untouched() && self.may_start() {
             self.start(now, out);
@@ -261,7 +261,7 @@ impl Ordered {
         let decided = self.decided;
         let lagging = BTreeMap::new();
         let until = now + MAX_ELECTION_TIMEOUT;
-        self.coordinator = Some(Coordinator {
+        self.leader = Some(Leader {
             ballot,
             epoch,
             phase,
@@ -292,12 +292,12 @@ impl Ordered {
         ballot: Ballot,
         out: &mut Vec<OrderedEffect>,
     ) {
-        if let Some(coordinator) = self
-            .coordinator
+        if let Some(leader) = self
+            .leader
             .as_mut()
-            .filter(|coordinator| coordinator.ballot == ballot)
+            .filter(|leader| leader.ballot == ballot)
         {
-            (coordinator.asked, coordinator.until) = (now, now + self.silence * 2);
+            (leader.asked, leader.until) = (now, now + self.silence * 2);
             let slot = self.decided + 1;
             out.extend(
                 self.epoch
@@ -311,30 +311,30 @@ impl Ordered {
     /// Proposes a batch for the next slot, if there is anything to propose. Call this whenever this
     /// node took a message or delivered something.
     ///
-    /// A new coordinator proposes nothing until it has caught up: it must have every decided slot
+    /// A new leader proposes nothing until it has caught up: it must have every decided slot
     /// known to the voters that confirmed its ballot.
     pub fn proceed(&mut self, now: Instant, ready: Ready<'_>, out: &mut Vec<OrderedEffect>) {
         let slot = self.decided + 1;
-        let Some(coordinator) = &mut self.coordinator else {
+        let Some(leader) = &mut self.leader else {
             return;
         };
-        if matches!(&coordinator.phase, Phase::Starting(by) if self.epoch.is_majority(by) && coordinator.decided <= self.decided)
+        if matches!(&leader.phase, Phase::Starting(by) if self.epoch.is_majority(by) && leader.decided <= self.decided)
         {
-            coordinator.phase = Phase::Steady;
-            self.step = self.step.max(now.since(coordinator.asked));
+            leader.phase = Phase::Steady;
+            self.step = self.step.max(now.since(leader.asked));
         }
-        if coordinator.phase != Phase::Steady {
+        if leader.phase != Phase::Steady {
             return;
         }
-        if coordinator.epoch != self.epoch.number && !is_planted(Bug::StartSkipped) {
+        if leader.epoch != self.epoch.number && !is_planted(Bug::StartSkipped) {
             // A new epoch needs a Start from a node that votes in it.
-            self.coordinator = None;
+            self.leader = None;
             if self.epoch.voters.contains(&self.me) {
                 self.start(now, out);
             }
             return;
         }
-        let reported = coordinator
+        let reported = leader
             .reported
             .get(&slot)
             .map(|accepted| accepted.batch.clone());
@@ -351,22 +351,22 @@ impl Ordered {
 
     /// Asks the voters to accept a batch for the next slot.
     pub(super) fn propose(&mut self, now: Instant, batch: Batch, out: &mut Vec<OrderedEffect>) {
-        let Some(coordinator) = &mut self.coordinator else {
+        let Some(leader) = &mut self.leader else {
             return;
         };
-        let ballot = coordinator.ballot;
+        let ballot = leader.ballot;
         let slot = self.decided + 1;
-        let commit = coordinator
+        let commit = leader
             .unannounced
             .take()
             .is_some_and(|(unannounced, _)| unannounced + 1 == slot);
-        coordinator.phase = Phase::Updating {
+        leader.phase = Phase::Updating {
             slot,
             batch: batch.clone(),
             received: BTreeSet::new(),
         };
-        (coordinator.asked, coordinator.until) = (now, now + self.silence.max(self.step) * 2);
-        coordinator.lagging.clear();
+        (leader.asked, leader.until) = (now, now + self.silence.max(self.step) * 2);
+        leader.lagging.clear();
         self.transaction.on_signal(Signal::UpdateRemoteNodes, now);
         let accepted = Accepted {
             ballot,
@@ -419,13 +419,14 @@ impl Ordered {
     /// Gives up this node's ballot. Its messages are proposed or handed over again later.
     pub(super) fn roll_back(&mut self, now: Instant, out: &mut Vec<OrderedEffect>) {
         self.send_commit(out);
-        let Some(coordinator) = self.coordinator.take() else {
+        let Some(leader) = self.leader.take() else {
             return;
         };
-        let ballot = coordinator.ballot;
+        let ballot = leader.ballot;
         self.transaction.on_signal(Signal::RollbackSent, now);
         // If the ballot is not on disk yet, no other node has heard of it.
-        let unheard = matches!(&coordinator.phase, Phase::Starting(confirmed) if !confirmed.contains(&self.me));
+        let unheard =
+            matches!(&leader.phase, Phase::Starting(confirmed) if !confirmed.contains(&self.me));
         let receivers = self.epoch.others(self.me).into_iter().filter(|_| !unheard);
         out.extend(receivers.map(|voter| OrderedEffect::Ask(voter, Step::Rollback { ballot })));
         self.silence = (self.silence * 2).min(MAX_ELECTION_TIMEOUT);

@@ -1,9 +1,9 @@
-//! Reads ranges of a payload from other nodes, without storing them.
+//! Reads ranges of a block from other nodes, without storing them.
 //!
 //! 1. Each range is verified before any of its bytes are returned.
 //! 2. A read that has begun outlasts the restart of a holder or a relay, because its client can no
 //!    longer be told to try again.
-//! 3. If a holder has only shards, the payload is read from those of all holders.
+//! 3. If a holder has only shards, the block is read from those of all holders.
 //! 4. If a read has begun and no holder can continue it, the good parts of their suspect pieces are
 //!    combined.
 
@@ -17,7 +17,7 @@ use awc::http::{Method, StatusCode};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use gossip_cdn_protocol::io::CallError;
-use gossip_cdn_protocol::wire::{Envelope, MAX_BODY, PayloadRequest};
+use gossip_cdn_protocol::wire::{BlockRequest, Envelope, MAX_BODY};
 use gossip_cdn_protocol::{Block, Member};
 use gossip_cdn_store::{ReceiveError, Store, Stripe, decode, groups};
 use tokio::time::Instant;
@@ -35,9 +35,9 @@ const ONCE_BEGUN: Duration = Duration::from_secs(15);
 /// The pause between two rounds.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A payload that other nodes hold.
+/// A block that other nodes hold.
 #[derive(Clone)]
-pub struct RemotePayload {
+pub struct RemoteBlock {
     peers: Peers,
     /// The head of this node's messages.
     head: Envelope<()>,
@@ -48,8 +48,8 @@ pub struct RemotePayload {
     shards: Rc<ShardReader>,
 }
 
-impl RemotePayload {
-    /// A payload of which nothing has been read yet.
+impl RemoteBlock {
+    /// A block of which nothing has been read yet.
     pub fn new(
         peers: Peers,
         head: Envelope<()>,
@@ -95,7 +95,7 @@ impl RemotePayload {
                 Err(patience) if began.elapsed() < patience => tokio::time::sleep(PAUSE).await,
                 Err(_) => {
                     return Err(io::Error::other(
-                        "cannot fetch the payload from any node that holds it",
+                        "cannot fetch the block from any node that holds it",
                     ));
                 }
             }
@@ -137,7 +137,7 @@ impl RemotePayload {
                     tracing::warn!(holder = %holder.id, hash = %self.block.hash, "a node sent corrupt data: {fault}")
                 }
                 Err(fault) => {
-                    tracing::debug!(holder = %holder.id, "cannot fetch part of a payload from a peer: {fault:?}");
+                    tracing::debug!(holder = %holder.id, "cannot fetch part of a block from a peer: {fault:?}");
                     patience = patience.max(if fault == CallError::Busy {
                         WHILE_BUSY
                     } else {
@@ -178,7 +178,7 @@ impl RemotePayload {
 
     /// The encoding of a range; `None` if the holder has only shards.
     async fn ask(&self, holder: &Member, range: &Range<u64>) -> Result<Option<Bytes>, CallError> {
-        let request = self.head.saying(PayloadRequest {
+        let request = self.head.saying(BlockRequest {
             hash: self.block.hash,
             offset: range.start,
             end: range.end,
@@ -187,7 +187,7 @@ impl RemotePayload {
             Method::POST,
             self.head.sender,
             &holder.target(),
-            "/gossip/payload",
+            "/gossip/block",
         );
         let http = http.content_type("application/json").no_decompress();
         let Answered {

@@ -1,4 +1,4 @@
-//! Provides one interface for reading a large payload, whether it is a local file or in an external
+//! Provides one interface for reading a large block, whether it is a local file or in an external
 //! object store.
 
 use std::io;

@@ -1,4 +1,4 @@
-//! Kills the coordinator (the Paxos leader) at each step of a round. No accepted message may be
+//! Kills the leader (the Paxos leader) at each step of a round. No accepted message may be
 //! lost or ordered twice, and no client may be blocked.
 
 use std::time::Duration;
@@ -15,7 +15,7 @@ fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// Three voters, with the founder as their coordinator.
+/// Three voters, with the founder as their leader.
 fn voters() -> World {
     let mut world = World::calm(1, false);
     let hosts: Vec<usize> = (0..VOTERS).map(|_| world.add()).collect();
@@ -27,7 +27,7 @@ fn voters() -> World {
         "{:?}",
         world.failure()
     );
-    assert_eq!(world.coordinator(), Some(hosts[0]));
+    assert_eq!(world.leader(), Some(hosts[0]));
     world
 }
 
@@ -103,7 +103,7 @@ fn at_every_event(prepared: impl Fn() -> World, victim: impl Fn(&World) -> usize
 }
 
 #[cfg_attr(feature = "long", test)]
-fn a_steady_coordinator_dies_at_every_event() {
+fn a_steady_leader_dies_at_every_event() {
     let events = at_every_event(voters, |_| 0);
     assert!(events > 20, "only {events} events were tried");
 }
@@ -116,7 +116,7 @@ fn who_takes_over_dies_at_every_event() {
         world.run_for(seconds(5));
         world
     };
-    let events = at_every_event(prepared, |world| world.coordinator().unwrap_or(1));
+    let events = at_every_event(prepared, |world| world.leader().unwrap_or(1));
     assert!(events > 20, "only {events} events were tried");
 }
 

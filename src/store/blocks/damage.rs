@@ -1,7 +1,7 @@
 //! Holds the reports of copies that failed a read or a check, until the next commit makes them
 //! [suspects](crate::suspects).
 //!
-//! 1. As soon as a copy is reported here, readers, peers and transfers treat the payload as
+//! 1. As soon as a copy is reported here, readers, peers and transfers treat the block as
 //!    missing.
 //! 2. Before the store's writer acts on a report, it checks that the reported copy is still the
 //!    stored copy ([`Evidence`]). A good copy may have replaced the corrupt copy in the meantime.
@@ -31,7 +31,7 @@ pub(crate) enum Evidence {
     NoFile(Location),
     /// This object of the remote tier, or its tree.
     Object(ObjectName),
-    /// This file of a missing payload, which the database does not list.
+    /// This file of a missing block, which the database does not list.
     Unlisted(SuspectRow),
 }
 
@@ -50,9 +50,9 @@ impl Evidence {
 /// Counts of the damage found and repaired since the start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DamageCounts {
-    /// Payloads whose copy here was found damaged.
-    pub payloads: u64,
-    /// Damaged payloads that were replaced by a good copy, whenever the damage was found.
+    /// Blocks whose copy here was found damaged.
+    pub blocks: u64,
+    /// Damaged blocks that were replaced by a good copy, whenever the damage was found.
     pub replaced: u64,
     /// Suspects that came back after the repair had finished without them.
     pub late_returns: u64,
@@ -77,14 +77,14 @@ pub(crate) struct Damages {
 }
 
 impl Damages {
-    /// Notes that the copy of a payload is damaged.
+    /// Notes that the copy of a block is damaged.
     pub(crate) fn note(&self, hash: ContentHash, evidence: Evidence) {
         let mut noted = self.noted.lock();
         noted.insert(hash, evidence);
         self.any.store(true, Ordering::Release);
     }
 
-    /// Whether the copy of that payload was found damaged and still has its rows.
+    /// Whether the copy of that block was found damaged and still has its rows.
     pub(crate) fn is_noted(&self, hash: ContentHash) -> bool {
         self.any.load(Ordering::Acquire) && self.noted.lock().contains_key(&hash)
     }
@@ -94,7 +94,7 @@ impl Damages {
         self.any.load(Ordering::Acquire)
     }
 
-    /// Why the copy of that payload is about to become a suspect.
+    /// Why the copy of that block is about to become a suspect.
     pub(crate) fn cause(&self, hash: ContentHash) -> Option<SuspectCause> {
         self.noted.lock().get(&hash)?.cause()
     }

@@ -1,4 +1,4 @@
-//! Tests which payloads a node downloads when it lacks more payloads than its download queue can
+//! Tests which blocks a node downloads when it lacks more blocks than its download queue can
 //! hold.
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use gossip_cdn_protocol::{
     Payload, PublicKey, Record, Sha256Digest, Stamp, VectorClock, Version,
 };
 
-/// Payloads that are missing.
+/// Blocks that are missing.
 const MISSING: u64 = 8000;
 
 fn member(n: u8) -> Member {
@@ -28,7 +28,7 @@ fn member(n: u8) -> Member {
     }
 }
 
-/// The hash of the payload with that number.
+/// The hash of the block with that number.
 fn hash(n: u64) -> ContentHash {
     let mut hash = [0; 32];
     hash[..8].copy_from_slice(&n.to_be_bytes());
@@ -39,7 +39,7 @@ fn number(hash: ContentHash) -> u64 {
     u64::from_be_bytes(hash.0[..8].try_into().expect("eight bytes"))
 }
 
-/// A store in which every record names a payload, and none is here.
+/// A store in which every record names a block, and none is here.
 fn bereft() -> MemoryStore {
     let key = |n| RecordKey {
         hash: KeyHash(n),
@@ -72,7 +72,7 @@ fn bereft() -> MemoryStore {
     store
 }
 
-/// How many different payloads a core asks another node for in ten seconds. The other node has one
+/// How many different blocks a core asks another node for in ten seconds. The other node has one
 /// in `each`, or none.
 fn asked_for(each: Option<u64>) -> usize {
     let config = Config::new("c", member(1).address);
@@ -129,7 +129,7 @@ fn asked_for(each: Option<u64>) -> usize {
 }
 
 #[test]
-fn payloads_that_nobody_has_are_sought_a_page_a_second_and_others_without_a_pause() {
+fn blocks_that_nobody_has_are_sought_a_page_a_second_and_others_without_a_pause() {
     let in_vain = asked_for(None);
     let partly = asked_for(Some(100));
     assert!((1..=10 * 512).contains(&in_vain), "{in_vain}");

@@ -1,4 +1,4 @@
-//! A buffer pool that reuses memory when payloads are read.
+//! A buffer pool that reuses memory when blocks are read.
 //!
 //! Allocating a new buffer costs more than reading into it, because the operating system has to
 //! provide and clear every page.

@@ -1,7 +1,7 @@
-//! Reads payloads (blob contents) for clients and for other nodes. Reads verify the content hash to
+//! Reads blocks (blob contents) for clients and for other nodes. Reads verify the content hash to
 //! detect bit rot.
 //!
-//! 1. Every byte is verified each time that it is read from the disk: a small payload against its
+//! 1. Every byte is verified each time that it is read from the disk: a small block against its
 //!    hash, and a large one by its [`FileReader`].
 //! 2. A copy that fails verification no longer counts, and stays as a [suspect](crate::suspects).
 //!    So does a copy whose file has the wrong length, or gives an I/O error.
@@ -38,17 +38,17 @@ use super::disks::Location;
 use super::view::View;
 use super::{Shared, Store, reading, tables};
 
-/// A payload that is here.
+/// A block that is here.
 #[derive(Debug, Clone)]
-pub enum PayloadReader {
+pub enum BlockReader {
     /// All its bytes, checked.
     Inline(Bytes),
     /// Its file, or its object in the remote tier.
     File(FileReader),
 }
 
-impl PayloadReader {
-    /// Length of the payload in bytes.
+impl BlockReader {
+    /// Length of the block in bytes.
     pub fn size(&self) -> u64 {
         match self {
             Self::Inline(bytes) => bytes.len() as u64,
@@ -57,37 +57,37 @@ impl PayloadReader {
     }
 }
 
-/// Why a payload from a peer was not stored.
+/// Why a block from a peer was not stored.
 #[derive(Debug, thiserror::Error)]
 pub enum PutError {
     /// Its bytes do not match the hash: the sender misbehaves.
-    #[error("the received data does not match the payload's hash")]
+    #[error("the received data does not match the block's hash")]
     WrongBytes,
     /// Larger than [`super::INLINE_MAX`]: it has to come as an [`super::Incoming`].
-    #[error("the payload is too large to be stored in the database")]
+    #[error("the block is too large to be stored in the database")]
     TooLarge,
     /// Not all bytes are here yet, or their disk has failed.
-    #[error("the payload has not been received completely")]
+    #[error("the block has not been received completely")]
     Incomplete,
     /// A file cannot be written.
-    #[error("cannot write the payload to disk: {0}")]
+    #[error("cannot write the block to disk: {0}")]
     Local(#[from] io::Error),
     /// The database cannot be written.
     #[error("{0}")]
     Store(#[from] StoreError),
 }
 
-/// How often to look for a payload: it may be collected and come back between the look-up and the
+/// How often to look for a block: it may be collected and come back between the look-up and the
 /// opening of its file.
 const LOOKS: usize = 3;
 
-/// Opens a payload without waiting for a further disk. Looks for it in `snapshot` first, if that is
+/// Opens a block without waiting for a further disk. Looks for it in `snapshot` first, if that is
 /// given. `None` if it is not here or its copy is damaged.
 pub(super) fn open(
     shared: &Arc<Shared>,
     snapshot: Option<View>,
     hash: ContentHash,
-) -> Result<Option<PayloadReader>, StoreError> {
+) -> Result<Option<BlockReader>, StoreError> {
     open_with(shared, snapshot, hash, false)
 }
 
@@ -95,7 +95,7 @@ pub(super) fn open(
 pub(super) fn open_now(
     shared: &Arc<Shared>,
     hash: ContentHash,
-) -> Result<Option<PayloadReader>, StoreError> {
+) -> Result<Option<BlockReader>, StoreError> {
     open_with(shared, None, hash, true)
 }
 
@@ -104,7 +104,7 @@ fn open_with(
     mut snapshot: Option<View>,
     hash: ContentHash,
     waits: bool,
-) -> Result<Option<PayloadReader>, StoreError> {
+) -> Result<Option<BlockReader>, StoreError> {
     if shared.damages.is_noted(hash) {
         return Ok(None);
     }
@@ -115,8 +115,8 @@ fn open_with(
         let (size, location) =
             match reading(|| look(&snapshot.map_or_else(|| shared.view(), Ok)?, hash))? {
                 None => return Ok(None),
-                Some(PayloadPlace::Inline(bytes)) => return Ok(small(shared, hash, bytes)),
-                Some(PayloadPlace::File(size, location)) => (size, location),
+                Some(BlockPlace::Inline(bytes)) => return Ok(small(shared, hash, bytes)),
+                Some(BlockPlace::File(size, location)) => (size, location),
             };
         missed = location;
         let Some(disk) = shared.online_disk(location.disk) else {
@@ -126,15 +126,15 @@ fn open_with(
             shared.note_damage(hash, shared.evidence_of_absent_disk(location));
             return Ok(None);
         };
-        let reader = |files| PayloadReader::File(FileReader::new(shared, hash, size, files));
+        let reader = |files| BlockReader::File(FileReader::new(shared, hash, size, files));
         if disk.is_further() && !waits {
             return Ok(Some(reader(None)));
         }
-        let medium = match disk.open(disk.payload(hash)) {
+        let medium = match disk.open(disk.block(hash)) {
             Ok(Some(file)) => Ok(Medium::File(file, location)),
             Ok(None) => match shared.object(hash, size)? {
                 Some(object) => Ok(Medium::Object(object)),
-                // The payload was collected or moved between the look-up and the opening: look
+                // The block was collected or moved between the look-up and the opening: look
                 // again.
                 None => continue,
             },
@@ -144,7 +144,7 @@ fn open_with(
             Ok(files) => return Ok(files.map(Some).map(reader)),
             Err(error) => {
                 let cause = cause_of(&error).ok_or_else(|| {
-                    StoreError(format!("cannot open the file of payload {hash}: {error}"))
+                    StoreError(format!("cannot open the file of block {hash}: {error}"))
                 })?;
                 shared.note_damage(hash, Evidence::File(location, cause));
                 return Ok(None);
@@ -158,50 +158,50 @@ fn open_with(
     Ok(None)
 }
 
-/// A small payload, if its bytes match its hash.
-fn small(shared: &Shared, hash: ContentHash, bytes: Bytes) -> Option<PayloadReader> {
+/// A small block, if its bytes match its hash.
+fn small(shared: &Shared, hash: ContentHash, bytes: Bytes) -> Option<BlockReader> {
     if ContentHash::of(&bytes) != hash {
         shared.note_damage(hash, Evidence::Inline);
         return None;
     }
-    Some(PayloadReader::Inline(bytes))
+    Some(BlockReader::Inline(bytes))
 }
 
-enum PayloadPlace {
+enum BlockPlace {
     Inline(Bytes),
     File(u64, Location),
 }
 
-fn look(view: &View, hash: ContentHash) -> Result<Option<PayloadPlace>, Error> {
-    // Look for small payloads first: they need no other look-up.
+fn look(view: &View, hash: ContentHash) -> Result<Option<BlockPlace>, Error> {
+    // Look for small blocks first: they need no other look-up.
     if let Some(bytes) = tables::inline::get(view, hash)? {
-        return Ok(Some(PayloadPlace::Inline(bytes)));
+        return Ok(Some(BlockPlace::Inline(bytes)));
     }
-    let size = view.get(tables::PAYLOADS, &hash.0)?.map(|row| row.value());
-    size.map(|size| Ok(PayloadPlace::File(size, view.location(hash)?)))
+    let size = view.get(tables::BLOCKS, &hash.0)?.map(|row| row.value());
+    size.map(|size| Ok(BlockPlace::File(size, view.location(hash)?)))
         .transpose()
 }
 
-/// A payload that is open for a peer. Garbage collection does not affect it any more.
+/// A block that is open for a peer. Garbage collection does not affect it any more.
 pub struct Encoder {
     shared: Arc<Shared>,
     hash: ContentHash,
-    payload: PayloadReader,
+    block: BlockReader,
 }
 
 impl Store {
-    /// Opens a payload and its tree for a peer; `None` if the payload is not here.
+    /// Opens a block and its tree for a peer; `None` if the block is not here.
     pub fn encoder(&self, hash: ContentHash) -> io::Result<Option<Encoder>> {
-        let payload = self.payload(hash).map_err(io::Error::other)?;
-        Ok(payload.map(|payload| Encoder {
+        let block = self.block(hash).map_err(io::Error::other)?;
+        Ok(block.map(|block| Encoder {
             shared: Arc::clone(&self.shared),
             hash,
-            payload,
+            block,
         }))
     }
 
-    /// Opens a payload and encodes a range of it ([`Encoder::encode`]). Returns false if the
-    /// payload is not here.
+    /// Opens a block and encodes a range of it ([`Encoder::encode`]). Returns false if the
+    /// block is not here.
     pub fn encode(
         &self,
         hash: ContentHash,
@@ -215,12 +215,12 @@ impl Store {
 }
 
 impl Encoder {
-    /// Length of the payload in bytes.
+    /// Length of the block in bytes.
     pub fn size(&self) -> u64 {
-        self.payload.size()
+        self.block.size()
     }
 
-    /// Writes a range of the payload in bao encoding. The range must begin and end between groups.
+    /// Writes a range of the block in bao encoding. The range must begin and end between groups.
     /// Blocks.
     ///
     /// Every group is checked before it is written, so a damaged copy ends the stream with
@@ -229,29 +229,28 @@ impl Encoder {
         let &Self {
             ref shared,
             hash,
-            ref payload,
+            ref block,
         } = self;
-        let bounds =
-            |offset: &u64| offset.is_multiple_of(GROUP as u64) || *offset == payload.size();
+        let bounds = |offset: &u64| offset.is_multiple_of(GROUP as u64) || *offset == block.size();
         if range.start > range.end
-            || range.end > payload.size()
+            || range.end > block.size()
             || ![range.start, range.end].iter().all(bounds)
         {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
-                "the byte range is outside the payload or not aligned to 16 KiB",
+                "the byte range is outside the block or not aligned to 16 KiB",
             ));
         }
         if range.is_empty() {
             return Ok(());
         }
-        let size = payload.size();
+        let size = block.size();
         let Files {
             medium,
             tree: outboard,
-        } = match payload {
-            PayloadReader::Inline(bytes) => return tree::encode_whole(hash, bytes, &range, sink),
-            PayloadReader::File(file) => file.files().map_err(io::Error::other)?.clone(),
+        } = match block {
+            BlockReader::Inline(bytes) => return tree::encode_whole(hash, bytes, &range, sink),
+            BlockReader::File(file) => file.files().map_err(io::Error::other)?.clone(),
         };
         let encoded = if let Some(outboard) = &outboard {
             Tree {
@@ -294,7 +293,7 @@ mod tests {
     use super::tree::TREELESS_MAX;
     use super::*;
 
-    async fn with_payload(bytes: &[u8]) -> (Fixture, ContentHash) {
+    async fn with_block(bytes: &[u8]) -> (Fixture, ContentHash) {
         let fixture = Fixture::new();
         let stored = fixture.upload(bytes).await;
         let record = write(&Record::default(), 1, 5, content(bytes, None));
@@ -304,7 +303,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_not_here_or_not_asked_for_at_a_group_is_not_encoded() {
-        let (fixture, hash) = with_payload(&noise(100_000, 1)).await;
+        let (fixture, hash) = with_block(&noise(100_000, 1)).await;
         let group = GROUP as u64;
         assert!(
             !fixture
@@ -337,14 +336,14 @@ mod tests {
                 .encode(hash, 6 * group..100_000, Vec::new())
                 .unwrap()
         );
-        let (fixture, hash) = with_payload(b"").await;
+        let (fixture, hash) = with_block(b"").await;
         assert!(fixture.store.encode(hash, 0..0, Vec::new()).unwrap());
     }
 
     #[tokio::test]
-    async fn a_payload_that_is_open_for_a_peer_is_sent_although_it_is_collected() {
+    async fn a_block_that_is_open_for_a_peer_is_sent_although_it_is_collected() {
         let bytes = noise(70 * GROUP, 1);
-        let (fixture, hash) = with_payload(&bytes).await;
+        let (fixture, hash) = with_block(&bytes).await;
         let encoder = fixture.store.encoder(hash).unwrap().unwrap();
         let record = fixture.store.blob(blob(1)).unwrap().unwrap();
         fixture
@@ -354,7 +353,7 @@ mod tests {
             )])
             .await;
         fixture.drain().await;
-        assert!(fixture.files("payloads").is_empty());
+        assert!(fixture.files("blocks").is_empty());
         let size = encoder.size();
         let mut sent = Vec::new();
         encoder.encode(0..size, &mut sent).unwrap();
@@ -365,10 +364,10 @@ mod tests {
     async fn a_damaged_group_is_never_sent() {
         for groups in [10, 70] {
             let bytes = noise(groups * GROUP, 1);
-            let (fixture, hash) = with_payload(&bytes).await;
+            let (fixture, hash) = with_block(&bytes).await;
             let file = std::fs::OpenOptions::new()
                 .write(true)
-                .open(fixture.store.shared.folder.disk.payload(hash))
+                .open(fixture.store.shared.folder.disk.block(hash))
                 .unwrap();
             file.write_all_at(b"damaged", 5 * GROUP as u64).unwrap();
             let mut sent = Vec::new();
@@ -379,15 +378,15 @@ mod tests {
             assert_eq!(error.kind(), io::ErrorKind::InvalidData);
             assert!(sent.len() < 6 * GROUP && !sent.windows(7).any(|window| window == b"damaged"));
             assert!(
-                fixture.store.payload(hash).unwrap().is_none(),
+                fixture.store.block(hash).unwrap().is_none(),
                 "it counts as missing at once"
             );
         }
     }
 
-    /// Restarts a store with a payload and its record, after `spoil` changed its folder.
+    /// Restarts a store with a block and its record, after `spoil` changed its folder.
     async fn restarted(bytes: &[u8], spoil: impl FnOnce(&Fixture)) -> (Fixture, ContentHash) {
-        let (fixture, hash) = with_payload(bytes).await;
+        let (fixture, hash) = with_block(bytes).await;
         let record = fixture.store.blob(blob(1)).unwrap().unwrap();
         fixture.persist(&[(blob(2), &record)]).await;
         fixture.fill_tables().await;
@@ -396,20 +395,20 @@ mod tests {
     }
 
     fn file_reader(fixture: &Fixture, hash: ContentHash) -> FileReader {
-        match fixture.store.payload(hash).unwrap() {
-            Some(PayloadReader::File(file)) => file,
+        match fixture.store.block(hash).unwrap() {
+            Some(BlockReader::File(file)) => file,
             other => panic!("not a file but {other:?}"),
         }
     }
 
     async fn assert_missing(fixture: &Fixture, hash: ContentHash) {
         assert!(
-            fixture.store.payload(hash).unwrap().is_none() && !fixture.store.holds(hash).unwrap(),
+            fixture.store.block(hash).unwrap().is_none() && !fixture.store.holds(hash).unwrap(),
             "it counts as missing at once"
         );
         fixture.drain().await;
         assert!(
-            fixture.store.payload(hash).unwrap().is_none() && !fixture.store.holds(hash).unwrap()
+            fixture.store.block(hash).unwrap().is_none() && !fixture.store.holds(hash).unwrap()
         );
         assert_eq!(
             fixture
@@ -424,14 +423,14 @@ mod tests {
         assert_eq!(
             (
                 fixture.store.usage().damaged,
-                fixture.store.usage().payload_bytes
+                fixture.store.usage().block_bytes
             ),
             (1, 0)
         );
         assert_eq!(
             fixture.store.damage(),
             DamageCounts {
-                payloads: 1,
+                blocks: 1,
                 ..DamageCounts::default()
             }
         );
@@ -472,7 +471,7 @@ mod tests {
             (70 * GROUP, true),
         ] {
             let bytes = noise(size, 1);
-            let (fixture, hash) = with_payload(&bytes).await;
+            let (fixture, hash) = with_block(&bytes).await;
             let file = file_reader(&fixture, hash);
             if was_read {
                 assert_eq!(file.read(0, size).unwrap(), bytes);
@@ -483,7 +482,7 @@ mod tests {
                 );
             }
             flip(
-                &fixture.store.shared.folder.disk.payload(hash),
+                &fixture.store.shared.folder.disk.block(hash),
                 6 * GROUP as u64,
             );
             assert_eq!(file.read_if_cached(6 * GROUP as u64 + 9, 1), None);
@@ -498,7 +497,7 @@ mod tests {
     #[tokio::test]
     async fn of_a_damaged_copy_no_bad_group_is_read_and_it_stays_until_another_is_fetched() {
         let bytes = noise(70 * GROUP, 1);
-        let (holder, _) = with_payload(&bytes).await;
+        let (holder, _) = with_block(&bytes).await;
         let spoil = |fixture: &Fixture| {
             flip(
                 &fixture
@@ -506,7 +505,7 @@ mod tests {
                     .shared
                     .folder
                     .disk
-                    .payload(ContentHash::of(&bytes)),
+                    .block(ContentHash::of(&bytes)),
                 5 * GROUP as u64 + 7,
             )
         };
@@ -518,13 +517,10 @@ mod tests {
             Err(ReadError::Damaged)
         ));
         assert_missing(&fixture, hash).await;
-        // The payload is still missing after a restart, and still has its file and its tree.
+        // The block is still missing after a restart, and still has its file and its tree.
         let fixture = fixture.reopened();
         assert_eq!(
-            (
-                fixture.store.usage().damaged,
-                fixture.files("payloads").len()
-            ),
+            (fixture.store.usage().damaged, fixture.files("blocks").len()),
             (1, 2)
         );
         let incoming = fixture.store.incoming(hash, bytes.len() as u64).unwrap();
@@ -556,11 +552,11 @@ mod tests {
     #[tokio::test]
     async fn a_copy_whose_files_are_gone_or_cut_is_missing() {
         let spoils: [fn(&Folder, ContentHash, u64); 4] = [
-            |folder, hash, _| std::fs::remove_file(folder.disk.payload(hash)).unwrap(),
+            |folder, hash, _| std::fs::remove_file(folder.disk.block(hash)).unwrap(),
             |folder, hash, size| {
                 File::options()
                     .write(true)
-                    .open(folder.disk.payload(hash))
+                    .open(folder.disk.block(hash))
                     .unwrap()
                     .set_len(size - 1)
                     .unwrap()
@@ -568,7 +564,7 @@ mod tests {
             |folder, hash, size| {
                 File::options()
                     .write(true)
-                    .open(folder.disk.payload(hash))
+                    .open(folder.disk.block(hash))
                     .unwrap()
                     .set_len(size + 1)
                     .unwrap()
@@ -587,7 +583,7 @@ mod tests {
                     spoil(&fixture.store.shared.folder, hash, size as u64)
                 })
                 .await;
-                assert!(fixture.store.payload(hash).unwrap().is_none());
+                assert!(fixture.store.block(hash).unwrap().is_none());
                 assert_missing(&fixture, hash).await;
             }
         }
@@ -625,7 +621,7 @@ mod tests {
         );
         for offset in [0, 7 * GROUP as u64, 10 * GROUP as u64 + 4] {
             let (fixture, hash) = restarted(&bytes, |fixture| {
-                flip(&fixture.store.shared.folder.disk.payload(hash), offset)
+                flip(&fixture.store.shared.folder.disk.block(hash), offset)
             })
             .await;
             assert!(matches!(
@@ -664,11 +660,11 @@ mod tests {
             fixture.persist(&[(blob(n), &deleted)]).await;
         }
         fixture.drain().await;
-        assert!(fixture.files("payloads").is_empty());
+        assert!(fixture.files("blocks").is_empty());
     }
 
     #[tokio::test]
-    async fn a_small_payload_that_is_not_what_its_name_says_is_missing_until_a_peer_has_it() {
+    async fn a_small_block_that_is_not_what_its_name_says_is_missing_until_a_peer_has_it() {
         let bytes = noise(500, 1);
         let hash = ContentHash::of(&bytes);
         let spoil = |fixture: &Fixture| {
@@ -718,7 +714,7 @@ mod tests {
         let bytes = noise(100_000, 1);
         let hash = ContentHash::of(&bytes);
         let (fixture, _) = restarted(&bytes, |fixture| {
-            flip(&fixture.store.shared.folder.disk.payload(hash), 7)
+            flip(&fixture.store.shared.folder.disk.block(hash), 7)
         })
         .await;
         let first = file_reader(&fixture, hash);
@@ -729,9 +725,9 @@ mod tests {
         fixture.drain().await;
         assert!(fixture.bytes(hash).as_ref() == Some(&bytes) && fixture.store.usage().damaged == 0);
         drop(stored);
-        // While the payload is pinned, nothing is unlinked.
+        // While the block is pinned, nothing is unlinked.
         let (fixture, _) = restarted(&bytes, |fixture| {
-            flip(&fixture.store.shared.folder.disk.payload(hash), 7)
+            flip(&fixture.store.shared.folder.disk.block(hash), 7)
         })
         .await;
         let pin = super::super::Pin::new(&fixture.store.shared, hash);
@@ -740,7 +736,7 @@ mod tests {
             Err(ReadError::Damaged)
         ));
         assert_missing(&fixture, hash).await;
-        assert_eq!(fixture.files("payloads").len(), 1);
+        assert_eq!(fixture.files("blocks").len(), 1);
         drop(fixture.upload(&bytes).await);
         drop(pin);
         fixture.drain().await;

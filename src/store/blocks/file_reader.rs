@@ -1,4 +1,4 @@
-//! The one reader of large payloads. It verifies every byte that it returns, and the store hands
+//! The one reader of large blocks. It verifies every byte that it returns, and the store hands
 //! out no open file.
 //!
 //! 1. The unit of verification is a group of 16 KiB. A group is compared with its BLAKE3 hash when
@@ -17,7 +17,7 @@ use bao_tree::io::sync::ReadAt as _;
 use bytes::Bytes;
 use gossip_cdn_protocol::ContentHash;
 
-use super::PayloadReader;
+use super::BlockReader;
 use super::buffers::Buffer;
 use super::checksums::Checksums;
 use super::medium::Medium;
@@ -31,16 +31,16 @@ use crate::remote::object::RemoteObject;
 /// Why bytes cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The bytes are not those of the payload, or the disk cannot read them. It has to come from
+    /// The bytes are not those of the block, or the disk cannot read them. It has to come from
     /// another node.
-    #[error("this node's copy of the payload is corrupt or unreadable")]
+    #[error("this node's copy of the block is corrupt or unreadable")]
     Damaged,
     /// The operating system refuses the read.
-    #[error("cannot read the payload: {0}")]
+    #[error("cannot read the block: {0}")]
     Local(#[from] io::Error),
 }
 
-/// Reads a payload from its file, or from its object in the remote tier.
+/// Reads a block from its file, or from its object in the remote tier.
 #[derive(Clone)]
 pub struct FileReader {
     /// Is told of damage. Weak, so that a slow reader does not keep the store from being closed.
@@ -51,17 +51,17 @@ pub struct FileReader {
     files: Arc<OnceLock<Files>>,
 }
 
-/// A payload that is open.
+/// A block that is open.
 #[derive(Clone)]
 pub(super) struct Files {
     pub(super) medium: Medium,
-    /// `None` if the payload is so short that it has no tree. Then its hash is compared with all of
+    /// `None` if the block is so short that it has no tree. Then its hash is compared with all of
     /// it.
     pub(super) tree: Option<DiskFile>,
 }
 
 impl Files {
-    /// Adds the tree on that disk to the file or object of a payload. Returns `None` and notes the
+    /// Adds the tree on that disk to the file or object of a block. Returns `None` and notes the
     /// damage if the tree is gone or the file has another length.
     pub(super) fn with_tree(
         shared: &Shared,
@@ -140,14 +140,14 @@ impl FileReader {
             return Ok(files);
         }
         let shared = self.shared.upgrade().ok_or(ReadError::Damaged)?;
-        let Some(PayloadReader::File(opened)) =
+        let Some(BlockReader::File(opened)) =
             super::open_now(&shared, self.hash).map_err(io::Error::other)?
         else {
             return Err(ReadError::Damaged);
         };
         let files = opened.files.get().cloned().ok_or(ReadError::Damaged)?;
         // The cache could not look at the file before it was open.
-        shared.hot.keep(self.hash, PayloadReader::File(opened));
+        shared.hot.keep(self.hash, BlockReader::File(opened));
         Ok(self.files.get_or_init(|| files))
     }
 
@@ -182,7 +182,7 @@ impl FileReader {
         self.object().is_some()
     }
 
-    /// Length of the payload in bytes.
+    /// Length of the block in bytes.
     pub fn size(&self) -> u64 {
         self.size
     }
@@ -237,7 +237,7 @@ impl FileReader {
     fn range(&self, offset: u64, length: usize) -> io::Result<Range<u64>> {
         let end = offset.saturating_add(length as u64);
         if end > self.size || length == 0 {
-            let why = "the requested byte range is empty or extends past the end of the payload";
+            let why = "the requested byte range is empty or extends past the end of the block";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
         Ok(offset..end)

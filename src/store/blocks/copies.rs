@@ -1,4 +1,4 @@
-//! Answers the queries that replica placement needs: which payloads (blob contents) this node
+//! Answers the queries that replica placement needs: which blocks (blob contents) this node
 //! stores, and which blobs refer to them.
 
 use std::ops::Bound;
@@ -15,7 +15,7 @@ use crate::view::View;
 
 impl View {
     pub(crate) fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, Error> {
-        let Some(size) = self.get(tables::PAYLOADS, &hash.0)? else {
+        let Some(size) = self.get(tables::BLOCKS, &hash.0)? else {
             return Ok(None);
         };
         Ok(Some(LocalCopy {
@@ -24,11 +24,11 @@ impl View {
         }))
     }
 
-    /// The size and the location of a payload that is here and is not small. The remote tier may
+    /// The size and the location of a block that is here and is not small. The remote tier may
     /// have taken its file.
     pub(crate) fn file(&self, hash: ContentHash) -> Result<Option<(u64, Location)>, Error> {
         let size = self
-            .get(tables::PAYLOADS, &hash.0)?
+            .get(tables::BLOCKS, &hash.0)?
             .map(|row| row.value())
             .filter(|size| *size > INLINE_MAX as u64);
         size.map(|size| Ok((size, self.location(hash)?)))
@@ -45,7 +45,7 @@ impl View {
             .unwrap_or_default())
     }
 
-    /// Whether an undecided write has pinned a payload.
+    /// Whether an undecided write has pinned a block.
     pub(crate) fn is_pinned(&self, hash: ContentHash) -> Result<bool, Error> {
         let (first, last) = tables::pins_of(hash);
         Ok(self
@@ -55,7 +55,7 @@ impl View {
             .is_some())
     }
 
-    /// The records from `from` on in which a live version names a payload.
+    /// The records from `from` on in which a live version names a block.
     pub(crate) fn naming(
         &self,
         hash: ContentHash,
@@ -86,7 +86,7 @@ impl View {
         })
     }
 
-    /// Costs one seek for each payload, however many records claim it.
+    /// Costs one seek for each block, however many records claim it.
     pub(crate) fn claimed(
         &self,
         after: Option<ContentHash>,

@@ -1,19 +1,19 @@
-//! Pins: temporary references that protect a payload (blob content) from garbage collection. For
-//! example, an upload pins its payload until a blob refers to it.
+//! Pins: temporary references that protect a block (blob content) from garbage collection. For
+//! example, an upload pins its block until a blob refers to it.
 //!
-//! A payload is *condemned* while the garbage collector removes its row and unlinks its file.
+//! A block is *condemned* while the garbage collector removes its row and unlinks its file.
 //!
-//! 1. A pinned payload is never condemned.
-//! 2. An upload or transfer of a condemned payload waits until the old file is gone
+//! 1. A pinned block is never condemned.
+//! 2. An upload or transfer of a condemned block waits until the old file is gone
 //!    ([`Pins::wait_until_spared`]). Files are named by their hash, so the pending unlink would
 //!    otherwise delete the new file.
-//! 3. If garbage collection skipped a payload only because of a pin, the store's writer checks the
-//!    payload again when its last pin is dropped.
+//! 3. If garbage collection skipped a block only because of a pin, the store's writer checks the
+//!    block again when its last pin is dropped.
 //! 4. The bytes of a small upload are held here, in memory, until a record or a stored pin refers
 //!    to them. This puts the bytes and the reference into one commit. Without such a reference, the
 //!    bytes are discarded when the last pin is dropped.
-//! 5. During a [`Pause`], every payload counts as pinned.
-//! 6. A *cache pin* lets its payload be handed off. It may last for months, and must not hold up a
+//! 5. During a [`Pause`], every block counts as pinned.
+//! 6. A *cache pin* lets its block be handed off. It may last for months, and must not hold up a
 //!    drain.
 //!
 //! Memory is bounded by the running uploads and transfers, and by [`MOST_WAITING`] and
@@ -30,30 +30,30 @@ use tokio::time::Instant;
 use super::covered::Covered;
 use crate::{Booking, Shared};
 
-/// Most payloads that wait for their records. Further ones are queued at once. As many as the
+/// Most blocks that wait for their records. Further ones are queued at once. As many as the
 /// writer's queue has places.
 const MOST_WAITING: usize = 2048;
-/// Most bytes of these payloads. A form keeps the bytes of its files until the form ends, however
+/// Most bytes of these blocks. A form keeps the bytes of its files until the form ends, however
 /// slowly it arrives.
 const WAITING_BYTES: usize = 16 << 20;
 
 #[derive(Default)]
 struct PinState {
-    /// How many pins a payload has. Payloads without pins are absent.
+    /// How many pins a block has. Blocks without pins are absent.
     counts: BTreeMap<ContentHash, usize>,
     /// How many of those are cache pins.
     cache_counts: BTreeMap<ContentHash, usize>,
-    /// Payloads that are being collected.
+    /// Blocks that are being collected.
     condemned: BTreeSet<ContentHash>,
-    /// Unclaimed payloads that are here only because they are pinned.
+    /// Unclaimed blocks that are here only because they are pinned.
     spared: BTreeSet<ContentHash>,
-    /// Spared payloads whose last pin is gone. The writer looks at them next.
+    /// Spared blocks whose last pin is gone. The writer looks at them next.
     released: BTreeSet<ContentHash>,
-    /// The bytes of pinned payloads that are nowhere else yet.
+    /// The bytes of pinned blocks that are nowhere else yet.
     waiting: BTreeMap<ContentHash, Bytes>,
     /// Total length of the waiting bytes.
     waiting_bytes: usize,
-    /// Unclaimed payloads that stay for readers at other nodes.
+    /// Unclaimed blocks that stay for readers at other nodes.
     covered: Covered,
     /// How many [`Pause`]s there are.
     pauses: usize,
@@ -71,7 +71,7 @@ impl PinState {
     }
 }
 
-/// Which payloads are pinned, and which are condemned.
+/// Which blocks are pinned, and which are condemned.
 #[derive(Default)]
 pub(crate) struct Pins {
     state: Mutex<PinState>,
@@ -79,7 +79,7 @@ pub(crate) struct Pins {
 }
 
 impl Pins {
-    /// Lets the bytes of a pinned payload wait for a record that claims them. Gives them back if
+    /// Lets the bytes of a pinned block wait for a record that claims them. Gives them back if
     /// too many wait.
     pub(crate) fn await_record(&self, hash: ContentHash, bytes: Bytes) -> Result<(), Bytes> {
         let mut state = self.state.lock();
@@ -105,7 +105,7 @@ impl Pins {
         self.state.lock().waiting.get(&hash).cloned()
     }
 
-    /// Condemns a payload that no record claims, unless it is pinned. Returns whether it did.
+    /// Condemns a block that no record claims, unless it is pinned. Returns whether it did.
     pub(crate) fn condemn(&self, hash: ContentHash) -> bool {
         let mut state = self.state.lock();
         let pinned = state.protects(hash);
@@ -118,7 +118,7 @@ impl Pins {
         !pinned
     }
 
-    /// Condemns the files of a payload that has no row or loses it, unless it is pinned: then a
+    /// Condemns the files of a block that has no row or loses it, unless it is pinned: then a
     /// good copy may be taking their names. Returns whether it did.
     pub(crate) fn condemn_files(&self, hash: ContentHash) -> bool {
         let mut state = self.state.lock();
@@ -133,7 +133,7 @@ impl Pins {
         self.state.lock().counts.contains_key(&hash)
     }
 
-    /// Whether the payload has other pins than cache pins.
+    /// Whether the block has other pins than cache pins.
     pub(crate) fn forbid_handoff(&self, hash: ContentHash) -> bool {
         let state = self.state.lock();
         state.counts.get(&hash) > state.cache_counts.get(&hash)
@@ -143,7 +143,7 @@ impl Pins {
         self.state.lock().condemned.contains(&hash)
     }
 
-    /// Notes that a record claims the payload.
+    /// Notes that a record claims the block.
     pub(crate) fn claimed(&self, hash: ContentHash) {
         let mut state = self.state.lock();
         state.spared.remove(&hash);
@@ -151,19 +151,19 @@ impl Pins {
         state.covered.remove(hash);
     }
 
-    /// Notes that the version of a payload was overwritten.
+    /// Notes that the version of a block was overwritten.
     pub(crate) fn on_covered(&self, hash: ContentHash) {
         let mut state = self.state.lock();
         let displaced = state.covered.on_covered(hash, Instant::now());
         state.released.extend(displaced);
     }
 
-    /// Notes a peer's request. Returns whether it is for a covered payload.
+    /// Notes a peer's request. Returns whether it is for a covered block.
     pub(crate) fn on_peer_request(&self, hash: ContentHash) -> bool {
         self.state.lock().covered.on_request(hash, Instant::now())
     }
 
-    /// Whether an unclaimed payload is to stay as cache. A pinned one is not, because a record may
+    /// Whether an unclaimed block is to stay as cache. A pinned one is not, because a record may
     /// be about to name it.
     pub(crate) fn stays_as_cache(&self, hash: ContentHash) -> bool {
         let state = self.state.lock();
@@ -179,7 +179,7 @@ impl Pins {
         is_pinned || state.covered.contains(hash)
     }
 
-    /// Releases the covered payloads whose time is over. Returns whether the writer has any payload
+    /// Releases the covered blocks whose time is over. Returns whether the writer has any block
     /// to look at.
     pub(crate) fn expire_covered(&self, now: Instant) -> bool {
         let mut state = self.state.lock();
@@ -188,7 +188,7 @@ impl Pins {
         !state.released.is_empty()
     }
 
-    /// Ends the collection of these payloads, whether it succeeded or not.
+    /// Ends the garbage collection of these blocks, whether it succeeded or not.
     pub(crate) fn spare(&self, hashes: &[ContentHash]) {
         let mut state = self.state.lock();
         for hash in hashes {
@@ -203,12 +203,12 @@ impl Pins {
         self.changed.notify_all();
     }
 
-    /// Takes the unclaimed payloads whose last pin went since the last call.
+    /// Takes the unclaimed blocks whose last pin went since the last call.
     pub(crate) fn take_released(&self) -> BTreeSet<ContentHash> {
         std::mem::take(&mut self.state.lock().released)
     }
 
-    /// Takes over all unclaimed payloads of a reopened store. The writer looks at those without
+    /// Takes over all unclaimed blocks of a reopened store. The writer looks at those without
     /// pins next, and at the others when their pins are dropped.
     pub(crate) fn release_unpinned(&self, unclaimed: Vec<ContentHash>) {
         let mut state = self.state.lock();
@@ -218,7 +218,7 @@ impl Pins {
         (state.spared, state.released) = (spared, released);
     }
 
-    /// Blocks while the payload is being collected, at most for a commit and an unlink. The caller
+    /// Blocks while the block is being collected, at most for a commit and an unlink. The caller
     /// must have pinned it.
     pub(crate) fn wait_until_spared(&self, hash: ContentHash) {
         let mut state = self.state.lock();
@@ -228,12 +228,12 @@ impl Pins {
     }
 }
 
-/// Keeps all payloads from being collected or evicted until it is dropped.
+/// Keeps all blocks from being collected or evicted until it is dropped.
 pub(crate) struct Pause<'a>(&'a Shared);
 
 impl Shared {
     /// Begins a pause, and blocks until the collections under way have ended.
-    pub(crate) fn pause_collection(&self) -> Pause<'_> {
+    pub(crate) fn pause_gc(&self) -> Pause<'_> {
         let mut state = self.pins.state.lock();
         state.pauses += 1;
         self.pins
@@ -260,7 +260,7 @@ impl Drop for Pause<'_> {
     }
 }
 
-/// Keeps a payload from being collected until it is dropped.
+/// Keeps a block from being collected until it is dropped.
 pub struct Pin {
     shared: Arc<Shared>,
     hash: ContentHash,
@@ -336,7 +336,7 @@ mod tests {
     use gossip_cdn_protocol::{Content, Record};
 
     use super::*;
-    use crate::PayloadReader;
+    use crate::BlockReader;
     use crate::fixture::{Fixture, blob, content, noise, write};
 
     #[tokio::test]
@@ -350,13 +350,13 @@ mod tests {
             .persist(&[(blob(1), &write(&first, 1, 6, Content::Tombstone))])
             .await;
         fixture.drain().await;
-        let Some(PayloadReader::File(file)) = fixture.store.payload(stored.hash).unwrap() else {
+        let Some(BlockReader::File(file)) = fixture.store.block(stored.hash).unwrap() else {
             panic!("it is pinned")
         };
         let hash = stored.hash;
         drop(stored);
         fixture.drain().await;
-        assert!(fixture.bytes(hash).is_none() && fixture.files("payloads").is_empty());
+        assert!(fixture.bytes(hash).is_none() && fixture.files("blocks").is_empty());
         assert!(
             file.read(0, bytes.len()).unwrap() == bytes,
             "who has it open reads on"
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_payload_pinned_again_before_its_collection_is_spared() {
+    async fn a_block_pinned_again_before_its_collection_is_spared() {
         let fixture = Fixture::new();
         let bytes = noise(100_000, 1);
         let stored = fixture.upload(&bytes).await;

@@ -1,4 +1,4 @@
-//! Measures how two new nodes fetch a large payload while one source node is killed and one new
+//! Measures how two new nodes fetch a large block while one source node is killed and one new
 //! node restarts.
 
 use std::fs::File;
@@ -36,7 +36,7 @@ pub(crate) fn measure(mebibytes: u64) -> Result<Report, Broken> {
     acquainted(&mut clients, HOLDERS as u64)?;
     let path = clients[0].write_from(&mut file, size)?;
     wait("all holders hold it", PATIENCE, || {
-        Ok(settled(&mut clients)? && number(&mut clients[0], "payload_bytes")? == size)
+        Ok(settled(&mut clients)? && number(&mut clients[0], "block_bytes")? == size)
     })?;
 
     let mut newcomers = (HOLDERS..places.all().len())
@@ -77,7 +77,7 @@ pub(crate) fn measure(mebibytes: u64) -> Result<Report, Broken> {
     arriving[1] = places.all()[HOLDERS + 1].client()?;
     let rest = wait("both newcomers have it", PATIENCE, || {
         arriving.iter_mut().try_fold(true, |all, client| {
-            Ok(all && number(client, "payload_bytes")? == size)
+            Ok(all && number(client, "block_bytes")? == size)
         })
     })?;
 
@@ -87,7 +87,7 @@ pub(crate) fn measure(mebibytes: u64) -> Result<Report, Broken> {
         .collect::<Vec<_>>()
         .join(", ");
     report.note(
-        "sent by the three holders until one was killed, of the payload",
+        "sent by the three holders until one was killed, of the block",
         &shares,
     );
     report.note(
@@ -97,16 +97,16 @@ pub(crate) fn measure(mebibytes: u64) -> Result<Report, Broken> {
     for (number, place) in places.all()[HOLDERS..].iter().enumerate() {
         let factor = received(place)? as f64 / size as f64;
         let what = format!(
-            "received by newcomer {}, all HTTP, per byte of the payload",
+            "received by newcomer {}, all HTTP, per byte of the block",
             number + 1
         );
         report.row(&what, Amount::Factor(factor), Amount::Factor(1.05));
     }
-    let resumed = arriving[1].status()?["transfers"]["payload_bytes_resumed"]
+    let resumed = arriving[1].status()?["transfers"]["block_bytes_resumed"]
         .as_u64()
         .unwrap_or_default();
     report.note(
-        "newcomer 2 was killed and started again: found on its disk, of the payload",
+        "newcomer 2 was killed and started again: found on its disk, of the block",
         &percent(resumed, size),
     );
     for client in &mut arriving {
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_payload_reaches_two_newcomers_though_the_busiest_holder_dies_and_one_of_them_too() {
+    fn a_block_reaches_two_newcomers_though_the_busiest_holder_dies_and_one_of_them_too() {
         measure(64).expect("both have it");
     }
 }
