@@ -22,6 +22,7 @@ use gossip_cdn_model::grant::Secret;
 use gossip_cdn_model::{ContentHash, NodeId};
 
 use crate::clock;
+use crate::file::remove_if_present;
 
 /// The name of the file in the data folder.
 pub const FILE_NAME: &str = "admin-key";
@@ -29,10 +30,12 @@ pub const FILE_NAME: &str = "admin-key";
 /// admin key.
 pub const PROTOCOL: &[u8] = b"gossip-cdn-admin";
 const ID_PREFIX: &str = "admin-";
-/// The maximum number of bytes that are read from a file that claims to hold an admin key.
+/// The maximum number of bytes that are read from a file that is said to hold an admin key.
 const MAX_LENGTH: u64 = 256;
 /// The length of the secret: 256 bits in hexadecimal.
 const SECRET_LENGTH: usize = 64;
+/// The permission bits that give access to the file's group and to other users.
+const GROUP_AND_OTHERS: u32 = 0o077;
 
 /// A key that has every right on one node.
 #[derive(Debug, Clone)]
@@ -49,61 +52,60 @@ pub struct AdminKey {
 
 impl AdminKey {
     /// Loads the key of the node with the TLS key `node` from its data folder. Writes a new key if
-    /// the file is missing, belongs to another TLS key, or could be read by other users. Also
-    /// returns whether the key is new.
+    /// the file is missing, belongs to another TLS key, or could be read by other users. The
+    /// returned flag is true if the key is new.
     pub fn load_or_create(folder: &Path, node: NodeId) -> io::Result<(Self, bool)> {
-        let file = std::path::absolute(folder.join(FILE_NAME))?;
-        let is_private = fs::symlink_metadata(&file)
-            .is_ok_and(|metadata| metadata.permissions().mode() & 0o077 == 0);
-        if let Some(key) = Self::read(&file).filter(|key| is_private && key.node == node) {
+        let path = std::path::absolute(folder.join(FILE_NAME))?;
+        let is_private = fs::symlink_metadata(&path)
+            .is_ok_and(|metadata| metadata.permissions().mode() & GROUP_AND_OTHERS == 0);
+        if let Some(key) = Self::read(&path)
+            && is_private
+            && key.node == node
+        {
             return Ok((key, false));
         }
+
         let key = Self {
             id: format!("{ID_PREFIX}{node}"),
             secret: Secret::new(ContentHash(clock::entropy()?).to_string()),
             node,
-            file,
+            file: path,
         };
         // An existing file may have other permissions, or be a symbolic link.
-        fs::remove_file(&key.file).or_else(|error| {
-            if error.kind() == io::ErrorKind::NotFound {
-                Ok(())
-            } else {
-                Err(error)
-            }
-        })?;
+        remove_if_present(&key.file)?;
         let mut file = File::options()
             .write(true)
             .create_new(true)
             .mode(0o600)
             .open(&key.file)?;
         writeln!(file, "{}:{}", key.id, key.secret.reveal())?;
-        file.sync_all().map(|()| (key, true))
+        file.sync_all()?;
+        Ok((key, true))
     }
 
-    /// Reads a key. Returns `None` if the file cannot be read or holds something else.
-    pub fn read(file: &Path) -> Option<Self> {
-        let is_plausible = file.ends_with(FILE_NAME) && file.is_file();
+    /// Reads the key in the file at `path`. Returns `None` if the file is not named [`FILE_NAME`],
+    /// cannot be read, or holds something else.
+    pub fn read(path: &Path) -> Option<Self> {
+        if !path.ends_with(FILE_NAME) || !path.is_file() {
+            return None;
+        }
+        let file = File::open(path).ok()?;
         let mut text = String::new();
-        is_plausible
-            .then(|| File::open(file))?
-            .ok()?
-            .take(MAX_LENGTH)
-            .read_to_string(&mut text)
-            .ok()?;
-        let (id, secret) = text
-            .trim()
-            .split_once(':')
-            .filter(|(_, secret)| secret.len() == SECRET_LENGTH)?;
+        file.take(MAX_LENGTH).read_to_string(&mut text).ok()?;
+
+        let (id, secret) = text.trim().split_once(':')?;
+        if secret.len() != SECRET_LENGTH {
+            return None;
+        }
         Some(Self {
             id: id.to_owned(),
             secret: Secret::new(secret),
             node: Self::node_of(id)?,
-            file: file.to_owned(),
+            file: path.to_owned(),
         })
     }
 
-    /// The fingerprint in the id of an admin key; `None` for the id of any other key.
+    /// Returns the fingerprint in the id of an admin key, or `None` for the id of any other key.
     pub fn node_of(id: &str) -> Option<NodeId> {
         id.strip_prefix(ID_PREFIX)?.parse().ok()
     }

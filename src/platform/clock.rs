@@ -5,14 +5,14 @@ use std::time::SystemTime;
 use gossip_cdn_model::{Instant, Now, WallTime};
 use rand::TryRng;
 
-/// The two clocks of this process. Copies share their start.
+/// The monotonic clock and the wall clock of this process. Copies have the same starting point.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
     start: std::time::Instant,
 }
 
 impl Clock {
-    /// A clock whose monotonic part begins now.
+    /// Creates a clock whose monotonic time starts at zero now.
     #[expect(
         clippy::new_without_default,
         reason = "a clock that starts by default would hide that time is read here"
@@ -27,7 +27,7 @@ impl Clock {
         }
     }
 
-    /// The current time.
+    /// Returns the current monotonic time and wall-clock time.
     #[expect(
         clippy::disallowed_methods,
         reason = "this is the place that reads OS time"
@@ -47,22 +47,22 @@ impl Clock {
         Instant(u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX))
     }
 
-    /// How long until `instant`; zero if it has passed.
+    /// Returns the time left until `instant`, or zero if it has passed.
     pub fn until(&self, instant: Instant) -> std::time::Duration {
         instant.since(self.instant())
     }
 }
 
-/// 32 bytes from the operating system's generator: a key or a seed.
+/// Returns 32 random bytes from the operating system, for a key or a seed.
 pub fn entropy() -> std::io::Result<[u8; 32]> {
     random_bytes()
 }
 
-/// `N` bytes from the operating system's generator.
+/// Returns `N` random bytes from the operating system.
 pub fn random_bytes<const N: usize>() -> std::io::Result<[u8; N]> {
     let mut bytes = [0; N];
     rand::rngs::SysRng
         .try_fill_bytes(&mut bytes)
-        .map_err(|fault| std::io::Error::other(format!("cannot get random bytes: {fault}")))?;
+        .map_err(|error| std::io::Error::other(format!("cannot get random bytes: {error}")))?;
     Ok(bytes)
 }

@@ -6,31 +6,38 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-/// Replaces or creates `path` as a file with these bytes that only this user can read. Returns it,
-/// open at its end.
+/// Replaces or creates `path` as a file with these bytes that only this user can read. Returns the
+/// open file, positioned at its end.
 ///
 /// The bytes are first written to `draft`, which must be on the same file system, and which nobody
-/// else may be using. It blocks. After an error, `path` has its old or its new bytes, and the draft
-/// is removed.
+/// else may be using. This function blocks. After an error, `path` has its old or its new bytes,
+/// and the draft is removed.
 pub fn replace(path: &Path, draft: &Path, bytes: &[u8]) -> io::Result<File> {
     // A draft that a crash has left may have other permissions.
-    match fs::remove_file(draft) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
+    remove_if_present(draft)?;
     let mut file = File::options()
         .write(true)
         .create_new(true)
         .mode(0o600)
         .open(draft)?;
+
     let written = file
         .write_all(bytes)
         .and_then(|()| publish(&file, draft, path));
-    if written.is_err() {
+    if let Err(error) = written {
         // The first error is the one to report.
         fs::remove_file(draft).ok();
+        return Err(error);
     }
-    written.map(|()| file)
+    Ok(file)
+}
+
+/// Removes a file. A missing file is not an error.
+pub(crate) fn remove_if_present(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
 }
 
 /// Syncs a file that was written at `draft`, renames it to `path`, and syncs the folder, which
@@ -38,10 +45,11 @@ pub fn replace(path: &Path, draft: &Path, bytes: &[u8]) -> io::Result<File> {
 pub fn publish(file: &File, draft: &Path, path: &Path) -> io::Result<()> {
     file.sync_all()?;
     fs::rename(draft, path)?;
-    let folder = path
-        .parent()
-        .filter(|folder| !folder.as_os_str().is_empty())
-        .unwrap_or(Path::new("."));
+    // The parent of a bare file name is the empty path, which cannot be opened.
+    let folder = match path.parent() {
+        Some(folder) if !folder.as_os_str().is_empty() => folder,
+        Some(_) | None => Path::new("."),
+    };
     File::open(folder)?.sync_all()
 }
 

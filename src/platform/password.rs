@@ -10,22 +10,23 @@ use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 
 use crate::clock::random_bytes;
 
-/// The least costs that OWASP recommends: 19 MiB, and two passes.
+/// The beginning of every hash. It names the lowest costs that OWASP recommends: 19 MiB, and two
+/// passes.
 const PREFIX: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
 const MEMORY_KIB: u32 = 19_456;
 const PASSES: u32 = 2;
 
-/// Turns `USER:PASSWORD` into `USER:HASH`. A login that is hashed already stays as it is. It takes
-/// about 30 ms.
+/// Turns `USER:PASSWORD` into `USER:HASH`. A login that is already hashed is returned unchanged.
+/// Hashing takes about 30 ms.
 ///
-/// Fails if either part is empty. The error does not repeat the login.
+/// Fails if the user or the password is empty. The error does not repeat the login.
 pub fn hash_login(login: &str) -> io::Result<String> {
-    let parts = login
-        .split_once(':')
-        .filter(|(user, password)| !user.is_empty() && !password.is_empty());
-    let (user, password) =
-        parts.ok_or_else(|| io::Error::other("write a login as USER:PASSWORD"))?;
-    if parse(password).is_some() {
+    let (user, password) = login.split_once(':').unwrap_or_default();
+    if user.is_empty() || password.is_empty() {
+        return Err(io::Error::other("write a login as USER:PASSWORD"));
+    }
+    let is_hashed = parse_hash(password).is_some();
+    if is_hashed {
         return Ok(login.to_owned());
     }
     Ok(format!("{user}:{}", hash(password)?))
@@ -43,31 +44,35 @@ pub fn hash(password: &str) -> io::Result<String> {
     ))
 }
 
-/// Whether a password is the one that was hashed. It takes about 30 ms.
+/// Returns whether `hash` was made from `password`. This takes about 30 ms.
 pub fn verify(password: &str, hash: &str) -> bool {
-    // This type is compared in constant time.
-    parse(hash).is_some_and(|(salt, hash)| {
-        derive(password, &salt).is_some_and(|found| blake3::Hash::from(found) == hash)
-    })
+    let Some((salt, expected)) = parse_hash(hash) else {
+        return false;
+    };
+    let Some(actual) = derive(password, &salt) else {
+        return false;
+    };
+    // `blake3::Hash` is used only because it compares in constant time.
+    blake3::Hash::from(actual) == expected
 }
 
-/// A number that is equal for equal texts, and from which a password in the text is slow to guess.
-/// It takes about 30 ms.
+/// Returns a fingerprint that is equal for equal texts. It is computed with Argon2id, so that a
+/// password in `text` is slow to guess from it. This takes about 30 ms.
 pub fn fingerprint(text: &str) -> Option<u64> {
-    Some(u64::from_be_bytes(
-        *derive(text, b"gossip-cdn fingerprint")?.first_chunk()?,
-    ))
+    let output = derive(text, b"gossip-cdn fingerprint")?;
+    Some(u64::from_be_bytes(*output.first_chunk()?))
 }
 
-/// The salt and the output in a hash.
-fn parse(hash: &str) -> Option<(Vec<u8>, [u8; 32])> {
+/// Splits a hash into its salt and the output of Argon2id. Returns `None` if it is malformed or has
+/// other costs.
+fn parse_hash(hash: &str) -> Option<(Vec<u8>, [u8; 32])> {
     let (salt, output) = hash.strip_prefix(PREFIX)?.split_once('$')?;
-    Some((
-        BASE64.decode(salt).ok()?,
-        BASE64.decode(output).ok()?.try_into().ok()?,
-    ))
+    let salt = BASE64.decode(salt).ok()?;
+    let output = BASE64.decode(output).ok()?;
+    Some((salt, output.try_into().ok()?))
 }
 
+/// Runs Argon2id on a password and a salt. Returns `None` if Argon2id refuses them.
 fn derive(password: &str, salt: &[u8]) -> Option<[u8; 32]> {
     let mut output = [0; 32];
     let argon2 = Argon2::new(

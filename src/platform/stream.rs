@@ -12,14 +12,14 @@ use tokio_rustls::TlsStream;
 /// A connection, of a server or a client.
 #[derive(Debug)]
 pub enum Stream {
-    /// Anybody on the way can read it.
+    /// An unencrypted connection.
     Plain(TcpStream),
-    /// Only the two ends can read it.
+    /// An encrypted connection.
     Tls(Box<TlsStream<TcpStream>>),
 }
 
 impl Stream {
-    /// The socket.
+    /// Returns the underlying socket.
     pub fn tcp(&self) -> &TcpStream {
         match self {
             Self::Plain(tcp) => tcp,
@@ -38,16 +38,19 @@ impl Stream {
         }
     }
 
-    /// What the two ends agreed on; `None` if the connection is plain.
+    /// Returns the state of the TLS session, or `None` if the connection is plain.
     pub fn tls(&self) -> Option<&CommonState> {
-        if let Self::Tls(tls) = self {
-            Some(tls.get_ref().1)
-        } else {
-            None
+        match self {
+            Self::Plain(_) => None,
+            Self::Tls(tls) => {
+                let (_socket, session) = tls.get_ref();
+                Some(session)
+            }
         }
     }
 
-    fn bytes(self: Pin<&mut Self>) -> Pin<&mut dyn Bytes> {
+    /// Returns the stream to read from and write to, whichever kind it is.
+    fn inner(self: Pin<&mut Self>) -> Pin<&mut dyn ReadWrite> {
         match self.get_mut() {
             Self::Plain(tcp) => Pin::new(tcp),
             Self::Tls(tls) => Pin::new(&mut **tls),
@@ -55,9 +58,9 @@ impl Stream {
     }
 }
 
-trait Bytes: AsyncRead + AsyncWrite + Unpin {}
+trait ReadWrite: AsyncRead + AsyncWrite + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Unpin> Bytes for T {}
+impl<T: AsyncRead + AsyncWrite + Unpin> ReadWrite for T {}
 
 impl AsyncRead for Stream {
     fn poll_read(
@@ -65,7 +68,7 @@ impl AsyncRead for Stream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.bytes().poll_read(context, buffer)
+        self.inner().poll_read(context, buffer)
     }
 }
 
@@ -75,7 +78,7 @@ impl AsyncWrite for Stream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.bytes().poll_write(context, bytes)
+        self.inner().poll_write(context, bytes)
     }
 
     fn poll_write_vectored(
@@ -83,7 +86,7 @@ impl AsyncWrite for Stream {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.bytes().poll_write_vectored(context, slices)
+        self.inner().poll_write_vectored(context, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -94,11 +97,11 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.bytes().poll_flush(context)
+        self.inner().poll_flush(context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.bytes().poll_shutdown(context)
+        self.inner().poll_shutdown(context)
     }
 }
 

@@ -32,67 +32,68 @@ use crate::stream::Stream;
 
 /// The name of HTTP/1.1 in a TLS handshake.
 pub const HTTP: &[u8] = b"http/1.1";
-/// What stands before the 32 bytes of an Ed25519 public key in its DER form (RFC 8410 section 4).
-const PUBLIC: [u8; 12] = [
+/// The prefix before the 32 bytes of an Ed25519 public key in its DER form (RFC 8410 section 4).
+const PUBLIC_KEY_PREFIX: [u8; 12] = [
     0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00,
 ];
-/// What stands before the 32 bytes of an Ed25519 seed in its DER form (RFC 8410 section 7).
-const SECRET: [u8; 16] = [
+/// The prefix before the 32 bytes of an Ed25519 seed in its DER form (RFC 8410 section 7).
+const SEED_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
-/// The key of this node, as it is when it is asked for.
+/// The identity key of this node. It is read again for each use, because it can be rotated.
 #[derive(Clone)]
 pub struct OwnKey(Arc<dyn Fn() -> [u8; 32] + Send + Sync>);
 
 impl OwnKey {
-    /// `seed` returns the Ed25519 seed of this node.
+    /// Creates a key that calls `seed` for the current Ed25519 seed of this node.
     pub fn new(seed: impl Fn() -> [u8; 32] + Send + Sync + 'static) -> Self {
         Self(Arc::new(seed))
     }
 
-    /// The public half; `None` only if ring cannot use the key.
+    /// Returns the current public key, or `None` if ring cannot use the seed.
     pub fn public(&self) -> Option<PublicKey> {
-        key_in(self.certified()?.cert.first()?)
+        parse_public_key(self.certified_key()?.cert.first()?)
     }
 
-    /// The settings with which this node answers others.
+    /// Returns the TLS configuration with which this node accepts connections from other nodes.
     pub fn server(&self) -> ServerConfig {
         let provider = Arc::new(provider());
-        let others = Arc::new(AnyNode(provider.signature_verification_algorithms));
-        let versions =
-            ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
-        let known = versions
+        let verifier = Arc::new(AnyNode(provider.signature_verification_algorithms));
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&TLS13])
             .expect("ring supports TLS 1.3")
-            .with_client_cert_verifier(others);
-        let mut config = known.with_cert_resolver(Arc::new(self.clone()));
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(Arc::new(self.clone()));
+        // A resumed session would skip the proof of the private key.
         config.send_tls13_tickets = 0;
         config
     }
 
-    /// The settings with which this node calls others.
+    /// Returns the TLS configuration with which this node connects to other nodes.
     pub fn client(&self) -> ClientConfig {
         let provider = Arc::new(provider());
-        let others = Arc::new(AnyNode(provider.signature_verification_algorithms));
-        let versions =
-            ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
-        let known = versions
+        let verifier = Arc::new(AnyNode(provider.signature_verification_algorithms));
+        let mut config = ClientConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&TLS13])
             .expect("ring supports TLS 1.3")
             .dangerous()
-            .with_custom_certificate_verifier(others);
-        let mut config = known.with_client_cert_resolver(Arc::new(self.clone()));
+            .with_custom_certificate_verifier(verifier)
+            .with_client_cert_resolver(Arc::new(self.clone()));
+        // A resumed session would skip the proof of the private key.
         config.resumption = Resumption::disabled();
         config.enable_sni = false;
         config
     }
 
-    fn certified(&self) -> Option<Arc<CertifiedKey>> {
-        let secret = ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(
-            [&SECRET[..], &(self.0)()].concat(),
-        ))
-        .ok()?;
-        let public = CertificateDer::from(secret.public_key()?.to_vec());
-        Some(Arc::new(CertifiedKey::new(vec![public], secret)))
+    /// Returns the current key in the form that rustls signs with. The raw public key takes the
+    /// place of a certificate.
+    fn certified_key(&self) -> Option<Arc<CertifiedKey>> {
+        let seed = (self.0)();
+        let der = PrivatePkcs8KeyDer::from([&SEED_PREFIX[..], &seed].concat());
+        let private_key = ring::sign::any_eddsa_type(&der).ok()?;
+        let public_key = CertificateDer::from(private_key.public_key()?.to_vec());
+        Some(Arc::new(CertifiedKey::new(vec![public_key], private_key)))
     }
 }
 
@@ -104,7 +105,7 @@ impl fmt::Debug for OwnKey {
 
 impl ResolvesServerCert for OwnKey {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.certified()
+        self.certified_key()
     }
 
     fn only_raw_public_keys(&self) -> bool {
@@ -114,7 +115,7 @@ impl ResolvesServerCert for OwnKey {
 
 impl ResolvesClientCert for OwnKey {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        self.certified()
+        self.certified_key()
     }
 
     fn only_raw_public_keys(&self) -> bool {
@@ -127,30 +128,40 @@ impl ResolvesClientCert for OwnKey {
 }
 
 /// Whether the signature of a handshake is valid.
-type Verdict = Result<HandshakeSignatureValid, Error>;
+type SignatureResult = Result<HandshakeSignatureValid, Error>;
 
 /// Accepts every Ed25519 key whose secret the other end has.
 #[derive(Debug)]
 struct AnyNode(WebPkiSupportedAlgorithms);
 
 impl AnyNode {
+    /// Checks that `signature` was made over `message` with the raw public key `key`.
     fn verify(
         &self,
-        said: &[u8],
+        message: &[u8],
         key: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Verdict {
+        signature: &DigitallySignedStruct,
+    ) -> SignatureResult {
         verify_tls13_signature_with_raw_key(
-            said,
+            message,
             &SubjectPublicKeyInfoDer::from(key.as_ref()),
-            signed,
+            signature,
             &self.0,
         )
     }
 }
 
-/// Nodes speak TLS 1.3 only, so there is no signature of an older version.
-fn outdated() -> Error {
+/// Fails unless `key` is an Ed25519 public key. The signature of the handshake, which is checked
+/// separately, proves that the other end has the private key.
+fn check_node_key(key: &CertificateDer<'_>) -> Result<(), Error> {
+    match parse_public_key(key) {
+        Some(_) => Ok(()),
+        None => Err(Error::InvalidCertificate(CertificateError::BadEncoding)),
+    }
+}
+
+/// Returns the error for a TLS 1.2 signature. Nodes use only TLS 1.3, so none should arrive.
+fn unexpected_tls12() -> Error {
     Error::General("received a TLS 1.2 signature on a TLS 1.3 connection".to_owned())
 }
 
@@ -163,9 +174,8 @@ impl ServerCertVerifier for AnyNode {
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        key_in(key)
-            .map(|_| ServerCertVerified::assertion())
-            .ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))
+        check_node_key(key)?;
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -173,17 +183,17 @@ impl ServerCertVerifier for AnyNode {
         _: &[u8],
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
-    ) -> Verdict {
-        Err(outdated())
+    ) -> SignatureResult {
+        Err(unexpected_tls12())
     }
 
     fn verify_tls13_signature(
         &self,
-        said: &[u8],
+        message: &[u8],
         key: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Verdict {
-        self.verify(said, key, signed)
+        signature: &DigitallySignedStruct,
+    ) -> SignatureResult {
+        self.verify(message, key, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -206,9 +216,8 @@ impl ClientCertVerifier for AnyNode {
         _: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        key_in(key)
-            .map(|_| ClientCertVerified::assertion())
-            .ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))
+        check_node_key(key)?;
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -216,17 +225,17 @@ impl ClientCertVerifier for AnyNode {
         _: &[u8],
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
-    ) -> Verdict {
-        Err(outdated())
+    ) -> SignatureResult {
+        Err(unexpected_tls12())
     }
 
     fn verify_tls13_signature(
         &self,
-        said: &[u8],
+        message: &[u8],
         key: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Verdict {
-        self.verify(said, key, signed)
+        signature: &DigitallySignedStruct,
+    ) -> SignatureResult {
+        self.verify(message, key, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -238,8 +247,9 @@ impl ClientCertVerifier for AnyNode {
     }
 }
 
-/// The algorithms of ring without the curve P-384. A server that knows it makes clients begin again
-/// with it, and it takes five times as long (findings/rustls-server-asks-again-for-p-384.sh).
+/// Returns the algorithms of ring without the curve P-384. A server that supports this curve makes
+/// clients repeat their hello with it, and the handshake takes five times as long
+/// (findings/rustls-server-asks-again-for-p-384.sh).
 pub fn provider() -> CryptoProvider {
     let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1];
     #[expect(
@@ -254,39 +264,39 @@ pub fn provider() -> CryptoProvider {
     }
 }
 
-/// The certificate authorities that this machine trusts, or only those in the file that
+/// Returns the certificate authorities that this machine trusts, or only those in the file that
 /// `SSL_CERT_FILE` names.
 pub fn authorities_here() -> RootCertStore {
     let mut authorities = RootCertStore::empty();
-    // Without any, connections fail with an error that says so, and nodes without TLS can still be
-    // reached.
+    // Errors are ignored. Without any authority, TLS connections fail with an error that says so,
+    // and nodes without TLS can still be reached.
     authorities.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     authorities
 }
 
-/// The settings for calls to servers with certificates. They trust the [`authorities_here`].
+/// Returns the TLS configuration for connections to servers with ordinary certificates. It trusts
+/// the authorities that [`authorities_here`] returns.
 pub fn trusted_here() -> Arc<ClientConfig> {
-    let authorities = authorities_here();
-    let versions = ClientConfig::builder_with_provider(Arc::new(provider()))
-        .with_safe_default_protocol_versions();
-    let mut config = versions
+    let mut config = ClientConfig::builder_with_provider(Arc::new(provider()))
+        .with_safe_default_protocol_versions()
         .expect("ring supports the default TLS versions")
-        .with_root_certificates(authorities)
+        .with_root_certificates(authorities_here())
         .with_no_client_auth();
     config.alpn_protocols = vec![HTTP.to_vec()];
     Arc::new(config)
 }
 
-/// The key that one end has shown.
-fn key_in(shown: &CertificateDer<'_>) -> Option<PublicKey> {
-    Some(PublicKey(shown.strip_prefix(&PUBLIC)?.try_into().ok()?))
+/// Parses the DER form of an Ed25519 public key, which nodes present instead of a certificate.
+fn parse_public_key(der: &CertificateDer<'_>) -> Option<PublicKey> {
+    let bytes = der.strip_prefix(&PUBLIC_KEY_PREFIX)?;
+    Some(PublicKey(bytes.try_into().ok()?))
 }
 
-/// The node at the other end; `None` if that is another program.
+/// Returns the id of the node at the other end, or `None` if that end has presented no node key.
 pub fn peer(stream: &Stream) -> Option<NodeId> {
-    Some(NodeId::from_public_key(
-        &key_in(stream.tls()?.peer_certificates()?.first()?)?.0,
-    ))
+    let presented = stream.tls()?.peer_certificates()?.first()?;
+    let PublicKey(key) = parse_public_key(presented)?;
+    Some(NodeId::from_public_key(&key))
 }
 
 #[cfg(test)]
