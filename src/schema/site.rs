@@ -21,6 +21,7 @@ pub mod redirects;
 pub mod requests;
 pub mod traffic;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_model::bucket::site::{OriginSettings, RELEASE_PREFIX};
@@ -45,6 +46,7 @@ pub const MAX_PREVIEWS: usize = 200;
 const KEPT_RELEASES: usize = 10;
 /// The most files that an index carries along.
 const MAX_CARRIED: usize = 30_000;
+/// A day in milliseconds.
 const DAY: u64 = 86_400_000;
 /// For how many milliseconds a file is carried along after its release has ended.
 const CARRIED_FOR: u64 = 7 * DAY;
@@ -60,7 +62,7 @@ pub enum Series {
     Previews,
 }
 
-/// What a site shows, and what it can go back to.
+/// The releases and the previews that a site has.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteHead {
     /// The number of the last change, so that no two heads have the same entity tag.
@@ -76,7 +78,7 @@ pub struct SiteHead {
 pub struct Release {
     /// The serial of the head that introduced it.
     pub number: u64,
-    /// The attempt that has sent its index.
+    /// The id of the publishing attempt that uploaded its index.
     pub upload: Uuid,
     /// When it was published, by the publisher's clock.
     pub created: WallTime,
@@ -95,7 +97,7 @@ pub struct Release {
     pub message: Option<String>,
 }
 
-/// Asks for a login under some paths.
+/// A rule that requires a login for some paths.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Password {
     /// The text of a [`Glob`].
@@ -104,7 +106,7 @@ pub struct Password {
     pub logins: Vec<String>,
 }
 
-/// What a parser has to say about a line of a rule file.
+/// An error or a warning about a line of a rule file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Remark {
     /// The number of the line, from 1.
@@ -130,7 +132,7 @@ pub struct Index {
 /// A file of a release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct File {
-    /// The attempt that has sent it.
+    /// The id of the publishing attempt that uploaded it.
     pub upload: Uuid,
     /// BLAKE3 of its bytes.
     pub hash: ContentHash,
@@ -148,7 +150,7 @@ pub struct Rules {
 }
 
 impl Series {
-    /// The series of the live release, or of a preview.
+    /// Returns the series of a preview if one is named, and otherwise that of the live release.
     pub fn of(preview: Option<&str>) -> Self {
         if preview.is_some() {
             Self::Previews
@@ -157,7 +159,7 @@ impl Series {
         }
     }
 
-    /// The prefix of all its keys.
+    /// Returns the prefix of all keys of the series.
     pub fn prefix(self) -> &'static str {
         match self {
             Self::Releases => RELEASE_PREFIX,
@@ -165,7 +167,8 @@ impl Series {
         }
     }
 
-    /// The prefixes of the paths at an origin to which its proxy rules may lead.
+    /// Returns the prefixes of the paths at `origin` to which the proxy rules of the series may
+    /// lead.
     pub fn proxy_paths(self, origin: &OriginSettings) -> &[String] {
         match self {
             Self::Releases => &origin.proxy_paths,
@@ -173,19 +176,19 @@ impl Series {
         }
     }
 
-    /// The key of its head.
+    /// Returns the key of the series' head.
     pub fn head(self) -> String {
         format!("{}head", self.prefix())
     }
 
-    /// The prefix of the keys of its indexes and files.
+    /// Returns the prefix of the keys of the series' indexes and files.
     pub fn files(self) -> String {
         format!("{}files/", self.prefix())
     }
 }
 
 impl Remark {
-    /// A line that must be corrected.
+    /// Creates a remark about a line that must be corrected.
     pub fn error(line: usize, why: String) -> Self {
         Self {
             line,
@@ -194,7 +197,7 @@ impl Remark {
         }
     }
 
-    /// A line that is left out, or may not do what its author expects.
+    /// Creates a remark about a line that is left out, or may not do what its author expects.
     pub fn warning(line: usize, why: String) -> Self {
         Self {
             line,
@@ -205,42 +208,52 @@ impl Remark {
 }
 
 impl Rules {
-    /// Parses the texts of the [`RULE_FILES`]. The error starts with the file and the line, as in
-    /// `_headers:3:`.
-    pub fn parse([redirects, headers]: &[String; 2]) -> Result<Self, String> {
-        let mut remarks = [Vec::new(), Vec::new()];
-        let rules = Self {
-            redirects: Redirects::parse(redirects, &mut remarks[0]),
-            headers: HeaderRules::parse(headers, &mut remarks[1]),
-        };
-        for (file, remarks) in RULE_FILES.iter().zip(remarks) {
-            if let Some(Remark { line, why, .. }) = remarks.iter().find(|remark| remark.is_error) {
-                return Err(format!("{file}:{line}: {why}"));
-            }
-        }
-        Ok(rules)
+    /// Parses the texts of the [`RULE_FILES`]. Fails with the first error, which starts with the
+    /// file and the line, as in `_headers:3:`.
+    pub fn parse(texts: &[String; 2]) -> Result<Self, String> {
+        let [redirects_file, headers_file] = RULE_FILES;
+        let [redirects_text, headers_text] = texts;
+
+        let mut remarks = Vec::new();
+        let redirects = Redirects::parse(redirects_text, &mut remarks);
+        fail_on_error(redirects_file, &remarks)?;
+
+        let mut remarks = Vec::new();
+        let headers = HeaderRules::parse(headers_text, &mut remarks);
+        fail_on_error(headers_file, &remarks)?;
+        Ok(Self { redirects, headers })
     }
 }
 
-/// The lines of a file with rules that are neither empty nor comments, with their numbers.
+/// Fails with the first error among the `remarks` about `file`, if there is one.
+fn fail_on_error(file: &str, remarks: &[Remark]) -> Result<(), String> {
+    match remarks.iter().find(|remark| remark.is_error) {
+        Some(Remark { line, why, .. }) => Err(format!("{file}:{line}: {why}")),
+        None => Ok(()),
+    }
+}
+
+/// Returns the trimmed lines of a rule file with their numbers, except for empty lines and
+/// comments.
 fn rule_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
+    const BYTE_ORDER_MARK: char = '\u{feff}';
+    let numbered_lines = (1..).zip(text.trim_start_matches(BYTE_ORDER_MARK).lines());
     // A lone carriage return ends a line too, or a comment would hide the rules after it.
-    lines
-        .flat_map(|(number, line)| line.split('\r').map(move |part| (number, part.trim())))
+    numbered_lines
+        .flat_map(|(number, line)| line.split('\r').map(move |line| (number, line.trim())))
         .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }
 
-/// Whether a path is that of a page. Pages name other files, so they are sent last.
+/// Returns whether `path` is that of an HTML page. Pages refer to other files, so they are uploaded
+/// last.
 pub fn is_page(path: &str) -> bool {
-    path.rsplit_once('.').is_some_and(|(_, extension)| {
-        ["html", "htm"]
-            .iter()
-            .any(|known| extension.eq_ignore_ascii_case(known))
-    })
+    let Some((_, extension)) = path.rsplit_once('.') else {
+        return false;
+    };
+    extension.eq_ignore_ascii_case("html") || extension.eq_ignore_ascii_case("htm")
 }
 
-/// Whether a text can name a preview, which is a label of a host name.
+/// Returns whether `text` is a valid name for a preview, which becomes a label of a host name.
 pub fn is_preview_name(text: &str) -> bool {
     (1..=63).contains(&text.len())
         && text
@@ -248,58 +261,70 @@ pub fn is_preview_name(text: &str) -> bool {
             .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
 }
 
-/// Whether a page that is already open may still ask for a file. Next.js keeps the data of its
-/// pages in text files.
+/// Returns whether a page that is already open in a browser may still request the file at `path`.
+/// Next.js keeps the data of its pages in text files below `_next/`.
 fn is_needed_by_open_tabs(path: &str) -> bool {
     is_static(path) || path.ends_with(".json") || path.starts_with("_next/")
 }
 
+/// Returns whether any URL path that leads to `file` may match one of the `protected` patterns.
+fn is_protected(file: &str, protected: &[Glob]) -> bool {
+    Spellings::of_file(file)
+        .iter()
+        .any(|path| protected.iter().any(|glob| glob.may_match(path)))
+}
+
 impl SiteHead {
-    /// The live release, or the preview of that name.
+    /// Returns the preview with the name `preview` unless it has expired, or the live release if no
+    /// preview is named.
     pub fn shown(&self, preview: Option<&str>, now: WallTime) -> Option<&Release> {
-        preview.map_or(self.releases.first(), |name| {
-            self.previews
-                .get(name)
-                .filter(|release| !release.is_expired_preview(now))
-        })
+        let Some(name) = preview else {
+            return self.releases.first();
+        };
+        self.previews
+            .get(name)
+            .filter(|release| !release.is_expired_preview(now))
     }
 
-    /// All releases and previews.
+    /// Returns all releases and previews.
     pub fn all(&self) -> impl Iterator<Item = &Release> {
         self.releases.iter().chain(self.previews.values())
     }
 
-    /// The release that a rollback goes to: the one that was live before the live files were first
-    /// published.
+    /// Returns the release that a rollback goes to: the one that was live before the live files
+    /// were first published.
     pub fn previous(&self) -> Option<&Release> {
-        let live = self.releases.first()?.original();
-        self.releases.iter().find(|release| release.number < live)
+        let live_number = self.releases.first()?.original();
+        self.releases
+            .iter()
+            .find(|release| release.number < live_number)
     }
 
-    /// The passwords for files that are older than the live release: its own, and those of the
-    /// releases that `is_later` selects. For each path, the newest one counts.
+    /// Returns the passwords that protect files older than the live release: those of the live
+    /// release, and those of the earlier releases that `is_later` selects. If several of these
+    /// releases protect a path, only the newest one's passwords count.
     pub fn passwords_since(&self, is_later: impl Fn(&Release) -> bool) -> Vec<Password> {
         let mut passwords = Vec::new();
-        let mut paths = BTreeSet::new();
-        for (_, release) in self
-            .releases
-            .iter()
-            .enumerate()
-            .filter(|(at, release)| *at == 0 || is_later(release))
-        {
-            passwords.extend(
-                release
-                    .passwords
-                    .iter()
-                    .filter(|old| !paths.contains(&old.path))
-                    .cloned(),
-            );
-            paths.extend(release.passwords.iter().map(|password| &password.path));
+        let mut paths_of_newer_releases = BTreeSet::new();
+        for (position, release) in self.releases.iter().enumerate() {
+            let is_live = position == 0;
+            if !is_live && !is_later(release) {
+                continue;
+            }
+            for password in &release.passwords {
+                if !paths_of_newer_releases.contains(&password.path) {
+                    passwords.push(password.clone());
+                }
+            }
+            paths_of_newer_releases.extend(release.passwords.iter().map(|password| &password.path));
         }
         passwords
     }
 
-    /// The next head. The release must have its serial as its number.
+    /// Returns the head that follows this one when `release` is published, as the named preview or
+    /// else as the live release. Expired previews and the oldest releases are dropped.
+    ///
+    /// The number of `release` becomes the serial of the new head.
     pub fn with(&self, release: Release, preview: Option<&str>) -> Self {
         let mut head = Self {
             serial: release.number,
@@ -307,9 +332,10 @@ impl SiteHead {
         };
         head.previews
             .retain(|_, old| !old.is_expired_preview(release.created));
-        match preview {
-            Some(name) => drop(head.previews.insert(name.to_owned(), release)),
-            None => head.releases.insert(0, release),
+        if let Some(name) = preview {
+            head.previews.insert(name.to_owned(), release);
+        } else {
+            head.releases.insert(0, release);
         }
         head.releases.truncate(1 + KEPT_RELEASES);
         head
@@ -317,12 +343,13 @@ impl SiteHead {
 }
 
 impl Release {
-    /// The key of its index.
+    /// Returns the key of the release's index.
     pub fn index_key(&self, series: Series) -> String {
         format!("{}{}.json", series.files(), self.upload)
     }
 
-    /// The number of the release that first had its files.
+    /// Returns the number of the release that first published these files. It differs from `number`
+    /// for a rollback.
     pub fn original(&self) -> u64 {
         self.rollback_of.unwrap_or(self.number)
     }
@@ -333,65 +360,69 @@ impl Release {
 }
 
 impl File {
-    /// The key of its object. Whatever an index says, that is among the files of its series.
+    /// Returns the key of the file's object. It is always below [`Series::files`], whatever the
+    /// index says.
     pub fn key(&self, series: Series, path: &str) -> String {
         format!("{}{}/{path}", series.files(), self.upload)
     }
 }
 
 impl Index {
-    /// The file at a path, whether it is of this release or carried along.
+    /// Returns the file at `path`, whether it belongs to this release or is carried along.
     pub fn find(&self, path: &str) -> Option<&File> {
-        self.files
-            .get(path)
-            .or_else(|| self.carried.get(path).map(|(file, _)| file))
+        if let Some(file) = self.files.get(path) {
+            return Some(file);
+        }
+        let (file, _until) = self.carried.get(path)?;
+        Some(file)
     }
 
-    /// Whether a file of an earlier release is still to be served.
+    /// Returns whether `path` is a file of an earlier release that is still served at `now`.
     pub fn carries(&self, path: &str, now: WallTime) -> bool {
         self.carried
             .get(path)
             .is_some_and(|(_, until)| *until > now)
     }
 
-    /// The keys of all its files.
+    /// Returns the keys of all files of the release, including those that it carries along.
     pub fn keys(&self, series: Series) -> impl Iterator<Item = String> {
+        let carried = self.carried.iter().map(|(path, (file, _))| (path, file));
         self.files
             .iter()
-            .chain(self.carried.iter().map(|(path, (file, _))| (path, file)))
+            .chain(carried)
             .map(move |(path, file)| file.key(series, path))
     }
 
-    /// Carries along what the pages of the release before this one, and of its recent predecessors,
-    /// may ask for. A file that one of its `passwords` has protected is left behind.
-    pub fn carry_from(&mut self, before: &Self, passwords: &[Password], now: WallTime) {
-        let globs = Vec::from_iter(passwords.iter().map(|password| Glob::new(&password.path)));
-        let is_protected = |path: &str| {
-            Spellings::of_file(path)
-                .iter()
-                .any(|name| globs.iter().any(|glob| glob.may_match(name)))
-        };
-        let ended = before
-            .files
+    /// Fills [`Self::carried`] with the files of the `previous` release, and of its recent
+    /// predecessors, that pages in open browser tabs may still request.
+    ///
+    /// A file is left out if this release has its path, or if one of the `passwords` has protected
+    /// it.
+    pub fn carry_from(&mut self, previous: &Self, passwords: &[Password], now: WallTime) {
+        let mut candidates = Vec::new();
+        for (path, file) in &previous.files {
+            if is_needed_by_open_tabs(path) {
+                candidates.push((path, *file, WallTime(now.0 + CARRIED_FOR)));
+            }
+        }
+        for (path, (file, until)) in &previous.carried {
+            candidates.push((path, *file, *until));
+        }
+
+        let protected: Vec<Glob> = passwords
             .iter()
-            .filter(|(path, _)| is_needed_by_open_tabs(path))
-            .map(|(path, file)| (path, (*file, WallTime(now.0 + CARRIED_FOR))));
-        let all = ended.chain(
-            before
-                .carried
-                .iter()
-                .map(|(path, carried)| (path, *carried)),
-        );
-        let mut carried: Vec<_> = all
-            .filter(|(path, (_, until))| {
-                *until > now && !self.files.contains_key(*path) && !is_protected(path)
-            })
+            .map(|password| Glob::new(&password.path))
             .collect();
-        carried.sort_by_key(|(_, (_, until))| std::cmp::Reverse(*until));
-        self.carried = carried
+        candidates.retain(|(path, _, until)| {
+            *until > now && !self.files.contains_key(*path) && !is_protected(path, &protected)
+        });
+
+        // If there are too many files, those that expire last are kept.
+        candidates.sort_by_key(|(_, _, until)| Reverse(*until));
+        candidates.truncate(MAX_CARRIED);
+        self.carried = candidates
             .into_iter()
-            .take(MAX_CARRIED)
-            .map(|(path, carried)| (path.clone(), carried))
+            .map(|(path, file, until)| (path.clone(), (file, until)))
             .collect();
     }
 }
@@ -437,8 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_carried_along_for_a_week_after_their_release_but_pages_documents_and_protected_files_are_not()
-     {
+    fn files_are_carried_along_for_a_week_except_pages_documents_and_protected_files() {
         let mut live = index(&[
             "a.js",
             "old.HTML",

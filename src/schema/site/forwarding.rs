@@ -1,11 +1,11 @@
-//! The request headers that an origin believes. Visitors and the rules of releases are held to the
+//! The request headers that an origin trusts. Visitors and the rules of releases are held to the
 //! same lists.
 //!
 //! All functions take a header's name in lowercase.
 
 use std::borrow::Cow;
 
-/// The headers in which a proxy describes the client or its connection. An origin believes them, so
+/// The headers in which a proxy describes the client or its connection. An origin trusts them, so
 /// a client cannot send them. The same holds for all of `X-Forwarded-*`, and for the names with one
 /// of the [`CLIENT_ADDRESS_ENDINGS`].
 const FROM_PROXY: &[&str] = &[
@@ -40,7 +40,7 @@ const CLIENT_ADDRESS_ENDINGS: &[&str] = &[
     "true-ip",
 ];
 
-/// A part of a request that some servers take from a header instead, if the request has that
+/// A component of a request that some servers take from a header instead, if the request has that
 /// header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Override {
@@ -55,7 +55,7 @@ pub enum Override {
 }
 
 impl Override {
-    /// What a header of that name overrides.
+    /// Returns what the header `name` overrides, or `None` for an ordinary header.
     pub fn of(name: &str) -> Option<Self> {
         match &*as_gateways_read(name) {
             "x-host" | "x-http-host-override" | "x-original-host" => Some(Self::Host),
@@ -70,7 +70,8 @@ impl Override {
     }
 }
 
-/// Whether only a proxy may send a header.
+/// Returns whether the header `name` describes the client or its connection, so that only a proxy
+/// may send it.
 pub fn is_from_proxy(name: &str) -> bool {
     let name = &*as_gateways_read(name);
     FROM_PROXY.contains(&name)
@@ -80,8 +81,8 @@ pub fn is_from_proxy(name: &str) -> bool {
             .any(|ending| name.ends_with(ending))
 }
 
-/// Gateways such as CGI do not distinguish a hyphen from an underscore, and some not from other
-/// punctuation either.
+/// Replaces all punctuation in a header name with hyphens. Gateways such as CGI do not distinguish
+/// a hyphen from an underscore, and some not from other punctuation either.
 pub fn as_gateways_read(name: &str) -> Cow<'_, str> {
     let is_like_hyphen = |letter: char| letter != '-' && !letter.is_ascii_alphanumeric();
     if name.contains(is_like_hyphen) {

@@ -1,5 +1,5 @@
-//! Parses `_headers`. All blocks that match a path apply, in their order. The values of a header
-//! within one block add up, and replace those of earlier blocks, as in Netlify's development
+//! Parses `_headers`. All sections that match a path apply, in their order. The values of a header
+//! within one section add up, and replace those of earlier sections, as in Netlify's development
 //! server. `+` keeps those, and `!` removes them.
 //!
 //! ```text
@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 
 use super::forwarding::{Override, as_gateways_read, is_from_proxy};
 use super::pattern::{
-    Asked, MAX_PLACEHOLDERS, Pattern, SplitUrl, count_placeholders, fill, split_url,
+    Asked, MAX_PLACEHOLDERS, Pattern, SplitUrl, count_placeholders, escape_captures, fill,
+    split_url,
 };
 use super::{MAX_RULES, Remark, rule_lines};
-use crate::keys::escaped;
 
 /// The most bytes of all names and values in a file.
 const MAX_BYTES: usize = 64 << 10;
@@ -53,17 +53,26 @@ const INSTRUCTIONS: [&str; 4] = ["netlify", "xaccelredirect", "xsendfile", "xlit
 /// What a line does to one header.
 #[derive(Debug)]
 struct Line {
-    /// In lowercase.
+    /// The header's name, in lowercase.
     name: String,
     /// Whether the values that the header has so far are dropped.
     replaces: bool,
-    /// The value that is added.
+    /// The value that is added; `None` if the line removes the header.
     value: Option<String>,
     /// How many placeholders that value has.
     placeholders: usize,
 }
 
-/// The blocks in a `_headers` file.
+/// What became of a valid header line.
+enum LineOutcome {
+    Added,
+    /// The header is among the [`SKIPPED`] ones.
+    Skipped {
+        name: String,
+    },
+}
+
+/// The sections of a `_headers` file: each pattern, with the lines below it.
 #[derive(Debug, Default)]
 pub struct HeaderRules(Vec<(Pattern, Vec<Line>)>);
 
@@ -71,182 +80,183 @@ pub struct HeaderRules(Vec<(Pattern, Vec<Line>)>);
 pub struct PlainPassword {
     /// The number of the line.
     pub line: usize,
-    /// The pattern of its block, without a host name, because a file is protected under every name.
+    /// The pattern of its section, without a host name, because a file is protected under every
+    /// name.
     pub path: String,
     /// Each as `USER:PASSWORD`.
     pub logins: Vec<String>,
 }
 
 impl HeaderRules {
-    /// Leaves out the lines about which it adds a remark. A password is an error: see
-    /// [`take_passwords`].
+    /// Parses a `_headers` file. Each line that it cannot use is left out, and gets an entry in
+    /// `remarks`. A password is an error: see [`take_passwords`].
     pub fn parse(text: &str, remarks: &mut Vec<Remark>) -> Self {
         let mut rules = Self::default();
-        let mut bytes = 0;
+        let mut header_bytes = 0;
         let mut placeholders = 0;
-        let mut is_below_wrong_path = false;
+        let mut is_below_invalid_pattern = false;
         for (number, line) in rule_lines(text) {
-            bytes += if is_pattern(line) { 0 } else { line.len() };
-            is_below_wrong_path = if is_pattern(line) {
-                Pattern::parse(line).is_err()
+            if is_pattern(line) {
+                let pattern = Pattern::parse(line);
+                is_below_invalid_pattern = pattern.is_err();
+                match pattern {
+                    Ok(pattern) => rules.0.push((pattern, Vec::new())),
+                    Err(why) => remarks.push(Remark::error(number, why)),
+                }
             } else {
-                is_below_wrong_path
-            };
-            if is_below_wrong_path && !is_pattern(line) {
-                continue;
+                header_bytes += line.len();
+                // Otherwise the header would be added to the pattern before the invalid one.
+                if is_below_invalid_pattern {
+                    continue;
+                }
+                match rules.add_header(line, &mut placeholders) {
+                    Ok(LineOutcome::Added) => {}
+                    Ok(LineOutcome::Skipped { name }) => {
+                        let why = format!("{name} has no effect here, and is left out");
+                        remarks.push(Remark::warning(number, why));
+                    }
+                    Err(why) => remarks.push(Remark::error(number, why)),
+                }
             }
-            match rules.add(line, &mut placeholders) {
-                Ok(None) => {}
-                Ok(Some(name)) => remarks.push(Remark::warning(
-                    number,
-                    format!("{name} has no effect here, and is left out"),
-                )),
-                Err(why) => remarks.push(Remark::error(number, why)),
-            }
-            if rules.0.len() > MAX_RULES || bytes > MAX_BYTES {
-                remarks.push(Remark::error(
-                    number,
-                    format!(
-                        "a site can have at most {MAX_RULES} paths, and {MAX_BYTES} bytes of \
-                         headers"
-                    ),
-                ));
+
+            if rules.0.len() > MAX_RULES || header_bytes > MAX_BYTES {
+                let why = format!(
+                    "a site can have at most {MAX_RULES} paths, and {MAX_BYTES} bytes of headers"
+                );
+                remarks.push(Remark::error(number, why));
                 break;
             }
         }
         rules
     }
 
-    /// Returns the name of a header that it has skipped.
-    fn add(&mut self, line: &str, all_placeholders: &mut usize) -> Result<Option<String>, String> {
-        if is_pattern(line) {
-            return Pattern::parse(line)
-                .map(|pattern| self.0.push((pattern, Vec::new())))
-                .map(|()| None);
-        }
-        let (is_addition, line) = line
-            .strip_prefix('+')
-            .map_or((false, line), |rest| (true, rest));
-        let removal = line.strip_prefix('!').map(|name| (name, None));
-        let (name, value) = removal
-            .or_else(|| {
-                line.split_once(':')
-                    .map(|(name, value)| (name, Some(value.trim())))
-            })
-            .unwrap_or_default();
+    /// Adds a line of the form `Name: value`, `+ Name: value` or `! Name` to the last pattern.
+    /// `total_placeholders` counts the placeholders in the whole file.
+    fn add_header(
+        &mut self,
+        line: &str,
+        total_placeholders: &mut usize,
+    ) -> Result<LineOutcome, String> {
+        let has_plus = line.starts_with('+');
+        let (name, value) = split_header(line.strip_prefix('+').unwrap_or(line));
         let name = name.trim().to_ascii_lowercase();
-        if ["http", "https"].contains(&name.as_str()) {
+        // A pattern such as `HTTPS://example.org/` is not recognized, and looks like a header.
+        if name == "http" || name == "https" {
             return Err("write the scheme of a URL in lowercase".to_owned());
         }
         if SKIPPED.contains(&name.as_str()) {
-            return Ok(Some(name));
+            return Ok(LineOutcome::Skipped { name });
         }
         check_response_header(&name, value.unwrap_or_default())?;
+
         let (pattern, lines) = self.0.last_mut().ok_or("a header needs a path above it")?;
-        let placeholders =
-            count_placeholders(value.unwrap_or_default(), &Vec::from_iter(pattern.names()));
-        *all_placeholders += placeholders;
-        if placeholders > 0 && *all_placeholders > MAX_PLACEHOLDERS {
+        let placeholder_names: Vec<&str> = pattern.names().collect();
+        let placeholders = count_placeholders(value.unwrap_or_default(), &placeholder_names);
+        *total_placeholders += placeholders;
+        if placeholders > 0 && *total_placeholders > MAX_PLACEHOLDERS {
             return Err(format!(
                 "the headers of a site can have at most {MAX_PLACEHOLDERS} placeholders in their \
                  values"
             ));
         }
-        let is_list = !["content-type", "content-encoding"].contains(&name.as_str());
-        let adds = value.is_some()
-            && is_list
-            && (is_addition || lines.iter().any(|earlier| earlier.name == name));
+
+        let is_removal = value.is_none();
+        let is_single_valued = name == "content-type" || name == "content-encoding";
+        let is_appended = has_plus || lines.iter().any(|earlier| earlier.name == name);
         lines.push(Line {
             name,
-            replaces: !adds,
+            replaces: is_removal || is_single_valued || !is_appended,
             value: value.map(str::to_owned),
             placeholders,
         });
-        Ok(None)
+        Ok(LineOutcome::Added)
     }
 
-    /// The host names to which blocks are limited.
+    /// Returns the host names to which patterns are limited.
     pub fn hosts(&self) -> impl Iterator<Item = &str> {
         self.0.iter().filter_map(|(pattern, _)| pattern.host())
     }
 
-    /// The values of each header that the rules name for a decoded path without its first slash.
-    /// They replace the node's own, so an empty list removes the header.
-    pub fn of(&self, asked: &Asked<'_>, path: &str) -> BTreeMap<&str, Vec<String>> {
+    /// Returns the values of each header that the rules set for `path`, which is decoded and lacks
+    /// its first slash. They replace the node's own values, so an empty list removes the header.
+    pub fn of(&self, request: &Asked<'_>, path: &str) -> BTreeMap<&str, Vec<String>> {
         let mut headers = BTreeMap::<_, Vec<_>>::new();
-        let url = LazyCell::new(|| SplitUrl::new(asked, path));
+        let url = LazyCell::new(|| SplitUrl::new(request, path));
         for (pattern, lines) in &self.0 {
             let Some(captures) = pattern.matches(&url) else {
                 continue;
             };
-            let captures = LazyCell::new(|| {
-                Vec::from_iter(
-                    captures
-                        .into_iter()
-                        .map(|(name, text)| (name, escaped(text))),
-                )
-            });
-            for Line {
-                name,
-                replaces,
-                value,
-                placeholders,
-            } in lines
-            {
-                let values = headers.entry(name.as_str()).or_default();
-                if *replaces {
+            let replacements = LazyCell::new(|| escape_captures(captures));
+            for line in lines {
+                let values = headers.entry(line.name.as_str()).or_default();
+                if line.replaces {
                     values.clear();
                 }
-                values.extend(value.as_ref().map(|value| {
-                    if *placeholders == 0 {
-                        value.clone()
-                    } else {
-                        fill(value, &captures)
-                    }
-                }));
+                match &line.value {
+                    None => {}
+                    Some(value) if line.placeholders == 0 => values.push(value.clone()),
+                    Some(value) => values.push(fill(value, &replacements)),
+                }
             }
         }
         headers
     }
 }
 
-/// Whether a line, without its indentation, begins a block.
+/// Splits `Name: value` into its name and its value. A removal, `! Name`, has no value. Any other
+/// text gets an empty name, which is invalid.
+fn split_header(line: &str) -> (&str, Option<&str>) {
+    if let Some(name) = line.strip_prefix('!') {
+        return (name, None);
+    }
+    match line.split_once(':') {
+        Some((name, value)) => (name, Some(value.trim())),
+        None => ("", None),
+    }
+}
+
+/// Returns whether a line, without its indentation, is a pattern and not a header.
 pub fn is_pattern(line: &str) -> bool {
     line.starts_with(['/', '*', '=']) || split_url(line).is_some()
 }
 
-/// Takes the `Basic-Auth` lines out of a `_headers` file. The other rules keep their numbers, and
-/// comments are dropped, because they may hold an old password.
+/// Takes the `Basic-Auth` lines out of a `_headers` file. Returns the remaining text and the
+/// passwords.
+///
+/// The other rules keep their line numbers. Comments are dropped, because they may hold an old
+/// password.
 pub fn take_passwords(text: &str) -> (String, Vec<PlainPassword>) {
-    let mut kept = String::new();
+    let mut remaining = String::new();
+    let mut remaining_lines = 0;
     let mut passwords = Vec::new();
-    let mut pattern = None;
-    let mut length = 0;
+    let mut current_path = None;
     for (number, line) in rule_lines(text) {
         if is_pattern(line) {
-            // A password protects a path with and without its final slash.
-            let inexact = line.trim_start_matches('=');
-            pattern = Some(split_url(inexact).map_or(inexact, |(_, path)| path));
+            // A password protects a path with and without its final slash, so `=` is ignored.
+            let pattern = line.trim_start_matches('=');
+            let (_host, path) = split_url(pattern).unwrap_or(("", pattern));
+            current_path = Some(path);
         }
-        let value = line
-            .split_once(':')
-            .filter(|(name, _)| name.trim().eq_ignore_ascii_case("basic-auth"));
-        if let Some((path, (_, logins))) = pattern.zip(value) {
+
+        if let Some(path) = current_path
+            && let Some((name, logins)) = line.split_once(':')
+            && name.trim().eq_ignore_ascii_case("basic-auth")
+        {
             passwords.push(PlainPassword {
                 line: number,
                 path: path.to_owned(),
                 logins: logins.split_whitespace().map(Into::into).collect(),
             });
-        } else {
-            kept.extend(std::iter::repeat_n(
-                '\n',
-                (number - 1).saturating_sub(length),
-            ));
-            kept.extend([line, "\n"]);
-            length = number;
+            continue;
         }
+
+        // Empty lines take the place of those that were left out.
+        let left_out = (number - 1).saturating_sub(remaining_lines);
+        remaining.extend(std::iter::repeat_n('\n', left_out));
+        remaining.extend([line, "\n"]);
+        remaining_lines = number;
     }
-    (kept, passwords)
+    (remaining, passwords)
 }
 
 /// Checks a header that a rule sets in responses. The error does not repeat the value.
@@ -259,10 +269,8 @@ pub fn check_response_header(name: &str, value: &str) -> Result<(), String> {
         );
     }
     check_header(name, value)?;
-    if INSTRUCTIONS
-        .iter()
-        .any(|start| letters_of(name).starts_with(start))
-    {
+    let letters = letters_of(name);
+    if INSTRUCTIONS.iter().any(|start| letters.starts_with(start)) {
         return Err(format!(
             "{name} is an instruction to another host, and is not supported; remove it"
         ));
@@ -274,18 +282,18 @@ pub fn check_response_header(name: &str, value: &str) -> Result<(), String> {
 pub fn check_request_header(name: &str, value: &str) -> Result<(), String> {
     check_header(name, value)?;
     let lowercase = name.to_ascii_lowercase();
-    let read = &*as_gateways_read(&lowercase);
-    if ["host", "cdn-loop", "expect", "range"].contains(&read)
-        || RESERVED.contains(&read)
-        || read.starts_with("if-")
-    {
+    let normalized = &*as_gateways_read(&lowercase);
+    let is_set_by_node = ["host", "cdn-loop", "expect", "range"].contains(&normalized)
+        || RESERVED.contains(&normalized)
+        || normalized.starts_with("if-");
+    if is_set_by_node {
         return Err(format!("only the node can set {name}; remove it"));
     }
     Ok(())
 }
 
-/// Checks a header that a proxy rule of a release sets. Its publisher may tell a server no more
-/// than a visitor may.
+/// Checks a header that a proxy rule of a release sets. A publisher may send a server only the
+/// headers that a visitor may send.
 pub(super) fn check_proxy_rule_header(name: &str, value: &str) -> Result<(), String> {
     check_request_header(name, value)?;
     let lowercase = name.to_ascii_lowercase();
@@ -301,34 +309,36 @@ pub(super) fn check_proxy_rule_header(name: &str, value: &str) -> Result<(), Str
     Ok(())
 }
 
+/// Checks the syntax of a header in a rule, and refuses the names that only the node may set.
 fn check_header(name: &str, value: &str) -> Result<(), String> {
-    let is_token = !name.is_empty()
+    let is_valid_name = !name.is_empty()
         && name
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-    if !is_token || value.contains(|letter: char| letter.is_control() && letter != '\t') {
+    let has_control_character =
+        value.contains(|letter: char| letter.is_control() && letter != '\t');
+    if !is_valid_name || has_control_character {
         return Err(
             "expected a header with a name such as X-Frame-Options, and a value of one line"
                 .to_owned(),
         );
     }
-    if RESERVED
-        .iter()
-        .chain(&SKIPPED)
-        .any(|known| name.eq_ignore_ascii_case(known))
-    {
+
+    let mut set_by_node = RESERVED.iter().chain(&SKIPPED);
+    if set_by_node.any(|reserved| name.eq_ignore_ascii_case(reserved)) {
         return Err(format!("only the node can set {name}; remove it"));
     }
     Ok(())
 }
 
-/// Whether a line with that name, in any spelling, is meant to ask visitors for a password.
+/// Returns whether a header with that name, in any spelling, is meant to ask visitors for a
+/// password.
 pub fn is_password_rule(name: &str) -> bool {
     let letters = letters_of(name);
     PASSWORD_RULES.iter().any(|rule| letters.contains(rule))
 }
 
-/// The letters of a name in lowercase, without hyphens or anything else between them.
+/// Returns the letters of a name in lowercase, without hyphens or anything else between them.
 fn letters_of(name: &str) -> String {
     name.chars()
         .filter(char::is_ascii_alphabetic)

@@ -1,5 +1,6 @@
 //! Why a request was not answered from the cache, and what an operator can do about it.
 
+/// Defines [`MissReason`] from rows of a variant, its name, its meaning and any advice.
 macro_rules! reasons {
     ($($variant:ident $name:literal $meaning:literal $advice:expr;)*) => {
         /// The reason for a miss.
@@ -9,14 +10,14 @@ macro_rules! reasons {
         }
 
         impl MissReason {
-            /// Its name in statistics and logs.
+            /// Returns the reason's name in statistics and logs.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Self::$variant => $name,)*
                 }
             }
 
-            /// A sentence about the reason of that name, and perhaps one of advice.
+            /// Returns the meaning of the reason called `name`, and any advice about it.
             pub fn explain(name: &str) -> Option<(&'static str, Option<&'static str>)> {
                 match name {
                     $($name => Some(($meaning, $advice)),)*
@@ -39,13 +40,17 @@ reasons! {
     Rule "rule" "A rule of the site bypasses the cache." None;
     PrivateCookie "private-cookie" "The request has a private cookie." None;
     Credentials "credentials" "The request has a cookie or `Authorization`."
-        Some("Name the cookies of your login in `private_cookies`, so that all others are ignored.");
-    UnknownHeader "unknown-header" "The response has no lifetime, and a header may identify the visitor."
+        Some("Name the cookies of your login in `private_cookies`, so that all others are \
+              ignored.");
+    UnknownHeader "unknown-header"
+        "The response has no lifetime, and a header may identify the visitor."
         Some("If a proxy adds that header, list it in `anonymous_headers`.");
     NoLifetime "no-lifetime" "The response has no lifetime."
-        Some("If these pages are the same for everybody, give them one by `Cache-Control` or by a rule.");
+        Some("If these pages are the same for everybody, give them one by `Cache-Control` or by \
+              a rule.");
     Private "private" "The response is `private` or `no-store`."
-        Some("If these pages are the same for everybody, change their `Cache-Control` at the origin.");
+        Some("If these pages are the same for everybody, change their `Cache-Control` at the \
+              origin.");
     SetCookie "set-cookie" "The response sets a cookie."
         Some("Let the application start a session only when a visitor needs one.");
     Unstorable "unstorable" "The status or a header of the response does not allow sharing it."

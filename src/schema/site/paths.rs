@@ -31,6 +31,7 @@ pub struct Glob {
     /// What every path that matches begins with. With `end`, it rules out most paths at little
     /// cost.
     start: String,
+    /// What every path that matches ends with.
     end: String,
 }
 
@@ -45,127 +46,143 @@ pub struct Spellings {
 }
 
 impl Glob {
-    /// Any text is a pattern.
+    /// Parses a pattern. Any text is valid.
     pub fn new(text: &str) -> Self {
         let decoded = decode(text);
-        let is_placeholder = |segment: &str| {
-            segment
-                .strip_prefix(':')
-                .is_some_and(|name| !name.is_empty())
-        };
-        let pattern = join(decoded.split('/').map(|segment| {
-            if is_placeholder(segment) {
-                "*"
-            } else {
-                segment
-            }
-        }));
-        let start = pattern
-            .split('*')
-            .next()
-            .unwrap_or_default()
-            .trim_end_matches('/')
-            .to_owned();
-        let end = pattern.rsplit('*').next().unwrap_or_default().to_owned();
+        let segments = decoded.split('/').map(|segment| {
+            let is_placeholder = segment.starts_with(':') && segment != ":";
+            if is_placeholder { "*" } else { segment }
+        });
+        let pattern = join_segments(segments);
+
+        let before_first_star = pattern.split('*').next().unwrap_or_default();
+        let after_last_star = pattern.rsplit('*').next().unwrap_or_default();
         Self {
+            // Without its slash, the start of `/admin/*` also admits `/admin`.
+            start: before_first_star.trim_end_matches('/').to_owned(),
+            end: after_last_star.to_owned(),
             pattern,
-            start,
-            end,
         }
     }
 
-    /// Whether it matches the usual reading of a path.
+    /// Returns whether the pattern matches the usual reading of `path`.
     pub fn matches(&self, path: &Spellings) -> bool {
         self.matches_text(&path.plain)
     }
 
-    /// Whether it matches any reading of a path.
+    /// Returns whether the pattern matches any way in which a server may read `path`.
     pub fn may_match(&self, path: &Spellings) -> bool {
         self.matches_text(&path.plain) || path.loose.iter().any(|loose| self.matches_text(loose))
     }
 
+    /// Returns whether the pattern matches one spelling of a path.
     fn matches_text(&self, path: &str) -> bool {
-        let is_its_folder = || {
-            self.pattern
-                .strip_suffix("/*")
-                .is_some_and(|folder| matches_wildcards(folder, path))
-        };
-        path.starts_with(&self.start)
-            && path.ends_with(&self.end)
-            && (matches_wildcards(&self.pattern, path) || is_its_folder())
+        if !path.starts_with(&self.start) || !path.ends_with(&self.end) {
+            return false;
+        }
+        if matches_wildcards(&self.pattern, path) {
+            return true;
+        }
+        // `/admin/*` also matches `/admin`.
+        self.pattern
+            .strip_suffix("/*")
+            .is_some_and(|folder| matches_wildcards(folder, path))
     }
 }
 
 impl Spellings {
-    /// The spellings of a path as it was sent, without its query. `None` if some server may read a
-    /// segment as `..`, or if it is encoded too often.
+    /// Returns the spellings of a path as it was sent, without its query. Returns `None` if the
+    /// path is unsafe: it lacks its first slash, some server may read a segment as `..`, or it is
+    /// encoded too often.
     pub fn of_request(path: &str) -> Option<Self> {
-        let plain = decode(path);
-        let full = decode_completely(&plain);
-        let leads_up = full
+        let decoded_once = decode(path);
+        let fully_decoded = decode_repeatedly(&decoded_once);
+        let leads_up = fully_decoded
             .split(['/', '\\'])
             .any(|segment| without_parameters(segment).trim() == "..");
-        if !path.starts_with('/') || leads_up || full.contains('%') && decode(&full) != full {
+        let is_still_encoded =
+            fully_decoded.contains('%') && decode(&fully_decoded) != fully_decoded;
+        if !path.starts_with('/') || leads_up || is_still_encoded {
             return None;
         }
-        let mut loose = vec![loosely(&full)];
-        if full.contains(';') {
-            // A parameter may be removed before a slash in it is decoded.
-            let early = |text: &str| {
-                loosely(&decode_completely(&fold(&join(
-                    text.split('/').map(without_parameters),
-                ))))
-            };
-            loose.extend([path, &plain].map(early));
+
+        let mut loose = vec![normalize_loosely(&fully_decoded)];
+        if fully_decoded.contains(';') {
+            // A server may remove a parameter before a slash in it is decoded.
+            for spelling in [path, decoded_once.as_str()] {
+                let stripped = join_segments(spelling.split('/').map(without_parameters));
+                let decoded = decode_repeatedly(&fold_case(&stripped));
+                loose.push(normalize_loosely(&decoded));
+            }
         }
-        let script = |path: &String| {
-            SCRIPTS
-                .iter()
-                .filter_map(|end| path.get(..path.find(end)? + end.len() - 1))
-                .min()
-                .map(str::to_owned)
-        };
-        loose.extend(Vec::from_iter(loose.iter().filter_map(script)));
+        let scripts: Vec<String> = loose
+            .iter()
+            .filter_map(|path| script_in(path))
+            .map(str::to_owned)
+            .collect();
+        loose.extend(scripts);
+
         Some(Self {
-            plain: join(plain.split('/')),
+            plain: join_segments(decoded_once.split('/')),
             loose,
         })
     }
 
-    /// The spellings of all paths that lead to a file of a release.
+    /// Returns the spellings of all URL paths that lead to a file of a release. For example,
+    /// `a/index.html` is also served as `a/index` and as `a/`.
     pub fn of_file(file: &str) -> Vec<Self> {
-        let folder = file
-            .strip_suffix("index.html")
-            .filter(|folder| is_folder(folder));
-        let names = [Some(file), file.strip_suffix(".html"), folder]
-            .into_iter()
-            .flatten()
-            .map(fold);
-        names
-            .map(|name| Self {
-                plain: join(name.split('/')),
-                loose: vec![loosely(&name)],
-            })
-            .collect()
+        let mut spellings = vec![Self::of_decoded(file)];
+        if let Some(without_extension) = file.strip_suffix(".html") {
+            spellings.push(Self::of_decoded(without_extension));
+        }
+        if let Some(folder) = file.strip_suffix("index.html")
+            && is_folder(folder)
+        {
+            spellings.push(Self::of_decoded(folder));
+        }
+        spellings
+    }
+
+    /// Returns the spellings of a path that has no percent-encoding.
+    fn of_decoded(path: &str) -> Self {
+        let lowercase = fold_case(path);
+        Self {
+            plain: join_segments(lowercase.split('/')),
+            loose: vec![normalize_loosely(&lowercase)],
+        }
     }
 }
 
+/// Returns the path of the script that a server would run for `path`, such as `/a.php` for
+/// `/a.php/b`. Returns `None` unless the path goes on after the name of a script.
+fn script_in(path: &str) -> Option<&str> {
+    let slashes_after_scripts = SCRIPTS.iter().filter_map(|ending| {
+        let start = path.find(ending)?;
+        Some(start + ending.len() - 1)
+    });
+    path.get(..slashes_after_scripts.min()?)
+}
+
+/// Removes one layer of percent-encoding, and converts the result to lowercase.
 fn decode(text: &str) -> String {
-    fold(&percent_decode_str(text).decode_utf8_lossy())
+    fold_case(&percent_decode_str(text).decode_utf8_lossy())
 }
 
-fn decode_completely(text: &str) -> String {
-    (0..MAX_DECODINGS).fold(text.to_owned(), |text, _| {
-        if text.contains('%') {
-            decode(&text)
-        } else {
-            text
+/// Removes up to [`MAX_DECODINGS`] layers of percent-encoding.
+fn decode_repeatedly(text: &str) -> String {
+    let mut decoded = text.to_owned();
+    for _ in 0..MAX_DECODINGS {
+        if !decoded.contains('%') {
+            break;
         }
-    })
+        decoded = decode(&decoded);
+    }
+    decoded
 }
 
-/// Lowercase, in which a letter does not depend on its place in a word.
-fn fold(text: &str) -> String {
+/// Converts text to lowercase for comparisons. The Greek sigma gets one form, although its
+/// lowercase depends on its place in a word.
+fn fold_case(text: &str) -> String {
     if text.is_ascii() {
         text.to_ascii_lowercase()
     } else {
@@ -173,57 +190,72 @@ fn fold(text: &str) -> String {
     }
 }
 
-/// Java's servers end a segment at `;`, and others at a control character, or at a `?` or `#` that
-/// was decoded too early.
+/// Cuts a segment at the first character at which some server ends it. Java's servers end a segment
+/// at `;`, and others at a control character, or at a `?` or `#` that was decoded too early.
 fn without_parameters(segment: &str) -> &str {
-    segment
-        .split(|letter: char| matches!(letter, ';' | '?' | '#') || letter.is_control())
-        .next()
-        .unwrap_or_default()
+    let ends_segment = |letter: char| matches!(letter, ';' | '?' | '#') || letter.is_control();
+    segment.split(ends_segment).next().unwrap_or_default()
 }
 
-/// Windows ignores dots and spaces at the end of a name.
-fn loosely(path: &str) -> String {
-    join(path.split(['/', '\\']).map(|segment| {
+/// Normalizes a path as the most lenient server would. Backslashes count as slashes, and each
+/// segment loses its parameters, its leading whitespace, and the dots and spaces at its end, which
+/// Windows ignores.
+fn normalize_loosely(path: &str) -> String {
+    let segments = path.split(['/', '\\']).map(|segment| {
         without_parameters(segment)
             .trim_start()
             .trim_end_matches(['.', ' '])
-    }))
+    });
+    join_segments(segments)
 }
 
-fn join<'a>(segments: impl Iterator<Item = &'a str>) -> String {
-    segments
-        .filter(|segment| !["", "."].contains(segment))
-        .flat_map(|segment| ["/", segment])
-        .collect()
+/// Joins segments into a path, with a slash before each. Empty segments and `.` are left out.
+fn join_segments<'a>(segments: impl Iterator<Item = &'a str>) -> String {
+    let mut path = String::new();
+    for segment in segments {
+        if !segment.is_empty() && segment != "." {
+            path.push('/');
+            path.push_str(segment);
+        }
+    }
+    path
 }
 
-/// Whether a pattern, in which each `*` stands for any text, matches all of a text.
+/// Returns whether `pattern`, in which each `*` stands for any text, matches all of `text`.
 pub fn matches_wildcards(pattern: &str, text: &str) -> bool {
-    let Some((start, rest)) = pattern.split_once('*') else {
+    let Some((prefix, after_first_star)) = pattern.split_once('*') else {
         return pattern == text;
     };
-    let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let inner = text
-        .strip_prefix(start)
-        .and_then(|text| text.strip_suffix(end));
-    inner
-        .and_then(|inner| {
-            middle
-                .split('*')
-                .try_fold(inner, |inner, part| Some(inner.split_once(part)?.1))
-        })
-        .is_some()
+    let (middle, suffix) = after_first_star
+        .rsplit_once('*')
+        .unwrap_or(("", after_first_star));
+    let Some(after_prefix) = text.strip_prefix(prefix) else {
+        return false;
+    };
+    let Some(mut unmatched) = after_prefix.strip_suffix(suffix) else {
+        return false;
+    };
+
+    // The texts between the stars must occur in order. Taking the first occurrence of each leaves
+    // the most room for the others.
+    for literal in middle.split('*') {
+        let Some((_, after_literal)) = unmatched.split_once(literal) else {
+            return false;
+        };
+        unmatched = after_literal;
+    }
+    true
 }
 
-/// Whether a path, which may have a query, is that of a static file, by its extension.
+/// Returns whether `path`, which may have a query, has the extension of a static file.
 pub fn is_static(path: &str) -> bool {
-    let path = path.split_once('?').map_or(path, |(path, _)| path);
-    path.rsplit_once('.').is_some_and(|(_, extension)| {
-        STATIC
-            .iter()
-            .any(|known| known.eq_ignore_ascii_case(extension))
-    })
+    let without_query = path.split('?').next().unwrap_or_default();
+    let Some((_, extension)) = without_query.rsplit_once('.') else {
+        return false;
+    };
+    STATIC
+        .iter()
+        .any(|known| known.eq_ignore_ascii_case(extension))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@
 
 use percent_encoding::percent_decode_str;
 
-use crate::keys::is_folder;
+use crate::keys::{escaped, is_folder};
 
 /// The most placeholders in a rule, and in all headers of a site. Each may repeat a visitor's whole
 /// path.
@@ -25,9 +25,17 @@ pub(super) struct Pattern {
     pub(super) is_plain_only: bool,
     /// The segments before the one with the `*`, or all of them.
     segments: Vec<String>,
-    /// The text in its segment before the `*`, and all text after it.
-    splat: Option<(String, String)>,
+    splat: Option<Splat>,
     final_slash: FinalSlash,
+}
+
+/// The `*` of a pattern, with the text around it.
+#[derive(Debug)]
+struct Splat {
+    /// The text before the `*` in its segment.
+    prefix: String,
+    /// All text after the `*`, without final slashes.
+    suffix: String,
 }
 
 /// What a pattern demands of the end of a path.
@@ -49,7 +57,7 @@ pub struct Asked<'a> {
     pub is_https: bool,
     /// The decoded path without its first slash.
     pub path: &'a str,
-    /// The same as it was sent.
+    /// The path without its first slash, percent-encoded as it was sent.
     pub encoded_path: &'a str,
     /// The query as it was sent.
     pub query: &'a str,
@@ -60,28 +68,28 @@ pub struct Asked<'a> {
 }
 
 /// A path without its first slash, or a host name, with the positions of its separators.
-struct Parts<'a> {
+struct Separated<'a> {
     text: &'a str,
     separators: Vec<usize>,
 }
 
-/// What patterns are compared with.
+/// The URL of a request, split once for the comparison with many patterns.
 pub(super) struct SplitUrl<'a> {
     is_https: bool,
-    host: Parts<'a>,
-    path: Parts<'a>,
+    host: Separated<'a>,
+    path: Separated<'a>,
     /// How many slashes the path ends with.
     final_slashes: usize,
 }
 
 impl<'a> SplitUrl<'a> {
-    /// A path without its first slash, under the scheme and the host name of a request.
-    pub(super) fn new(asked: &Asked<'a>, path: &'a str) -> Self {
+    /// Splits `path`, which lacks its first slash, and the host name of `request`.
+    pub(super) fn new(request: &Asked<'a>, path: &'a str) -> Self {
         let final_slashes = path.len() - path.trim_end_matches('/').len();
         Self {
-            is_https: asked.is_https,
-            host: Parts::new(asked.host, '.'),
-            path: Parts::new(path, '/'),
+            is_https: request.is_https,
+            host: Separated::new(request.host, '.'),
+            path: Separated::new(path, '/'),
             final_slashes,
         }
     }
@@ -90,15 +98,35 @@ impl<'a> SplitUrl<'a> {
 /// The names of the placeholders and what they have matched. That of the `*` is `splat`.
 pub(super) type Captures<'a> = Vec<(&'a str, &'a str)>;
 
-/// The scheme with the host, and the rest, if the text is a URL of the web.
+/// Percent-encodes the captured texts, so that [`fill`] can put them into a URL or a header.
+pub(super) fn escape_captures(captures: Captures<'_>) -> Vec<(&str, String)> {
+    captures
+        .into_iter()
+        .map(|(name, text)| (name, escaped(text)))
+        .collect()
+}
+
+/// Splits an HTTP or HTTPS URL after its host, such as into `https://example.org` and `/a?b`.
+/// Returns `None` for any other text.
 pub fn split_url(text: &str) -> Option<(&str, &str)> {
-    let rest = text
+    let after_scheme = text
         .strip_prefix("https://")
         .or_else(|| text.strip_prefix("http://"))?;
-    Some(text.split_at(text.len() - rest.len() + rest.find(['/', '?', '#']).unwrap_or(rest.len())))
+    let scheme_length = text.len() - after_scheme.len();
+    let host_length = after_scheme
+        .find(['/', '?', '#'])
+        .unwrap_or(after_scheme.len());
+    Some(text.split_at(scheme_length + host_length))
+}
+
+/// Removes the percent-encoding of a text.
+pub(super) fn decode(text: &str) -> String {
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 impl Pattern {
+    /// Parses a path or a URL, which may begin with `=`. The error is a message for the rule's
+    /// author.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         // The error does not quote the rest of such a line, which may be a password.
         if text.contains(char::is_whitespace) {
@@ -108,11 +136,10 @@ impl Pattern {
                 .to_owned(),
             );
         }
-        let (is_exact, text) = text
-            .strip_prefix('=')
-            .map_or((false, text), |rest| (true, rest));
-        let (base, path) = split_url(text).unwrap_or(("", text));
-        if base.is_empty() && !path.starts_with(['/', '*', ':']) {
+        let is_exact = text.starts_with('=');
+        let text = text.strip_prefix('=').unwrap_or(text);
+        let (base_url, path) = split_url(text).unwrap_or(("", text));
+        if base_url.is_empty() && !path.starts_with(['/', '*', ':']) {
             return Err(format!("{text:?} must start with / or with https://"));
         }
         if path.contains('?') {
@@ -128,46 +155,31 @@ impl Pattern {
                  segment"
             ));
         }
-        let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
-        let (fixed, splat) = match path.split_once('*') {
-            Some((before, after)) => {
-                let (fixed, start) = before.rsplit_once('/').unwrap_or(("", before));
-                (
-                    fixed,
-                    Some((decode(start), decode(after.trim_end_matches('/')))),
-                )
-            }
-            None => (path, None),
-        };
-        if splat
-            .as_ref()
-            .is_some_and(|(start, end)| start.starts_with(':') || end.contains("/:"))
-        {
+
+        let (before_splat, splat) = Splat::split_off(path);
+        if splat.as_ref().is_some_and(Splat::has_placeholder) {
             return Err(format!(
                 "{text:?} cannot have a placeholder in or after the segment with the *; move it \
                  before that"
             ));
         }
-        let segments = fixed
-            .split('/')
-            .filter(|segment| !segment.is_empty())
-            .map(decode)
-            .collect();
-        let host = base
-            .split_once("://")
-            .map(|(_, host)| host.to_ascii_lowercase());
-        let final_slash = match path.chars().last() {
-            _ if !is_exact => FinalSlash::Optional,
-            Some('/') | None => FinalSlash::Required,
-            Some('*') => FinalSlash::BeforeSplat,
-            Some(_) => FinalSlash::Forbidden,
-        };
+
         let pattern = Self {
-            host,
-            is_plain_only: base.starts_with("http:"),
-            segments,
+            host: base_url
+                .split_once("://")
+                .map(|(_, host)| host.to_ascii_lowercase()),
+            is_plain_only: base_url.starts_with("http:"),
+            segments: before_splat
+                .split('/')
+                .filter(|segment| !segment.is_empty())
+                .map(decode)
+                .collect(),
             splat,
-            final_slash,
+            final_slash: if is_exact {
+                FinalSlash::of_exact(path)
+            } else {
+                FinalSlash::Optional
+            },
         };
         if pattern.names().count() > MAX_PLACEHOLDERS {
             return Err(format!(
@@ -177,59 +189,97 @@ impl Pattern {
         Ok(pattern)
     }
 
-    /// The host name to which it is limited.
+    /// Returns the host name to which the pattern is limited.
     pub(super) fn host(&self) -> Option<&str> {
         self.host.as_deref()
     }
 
-    /// The names that [`Self::matches`] captures.
+    /// Returns the names of the placeholders in the path and the host name, and `splat` if the
+    /// pattern has a `*`.
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
-        let parts = self
-            .segments
-            .iter()
-            .map(String::as_str)
-            .chain(self.host.iter().flat_map(|host| host.split('.')));
-        parts
-            .filter_map(|part| part.strip_prefix(':'))
-            .chain(self.splat.as_ref().map(|_| "splat"))
+        let segments = self.segments.iter().map(String::as_str);
+        let labels = self.host().unwrap_or_default().split('.');
+        let placeholders = segments
+            .chain(labels)
+            .filter_map(|text| text.strip_prefix(':'));
+        placeholders.chain(self.splat.is_some().then_some("splat"))
     }
 
-    /// What its placeholders stand for, if it matches.
+    /// Matches `url` against the pattern. Returns the text that each placeholder has captured, or
+    /// `None` if the URL does not match.
     pub(super) fn matches<'a>(&'a self, url: &SplitUrl<'a>) -> Option<Captures<'a>> {
-        let path = url.path.text;
-        let has_right_end = match self.final_slash {
-            FinalSlash::Optional => true,
-            FinalSlash::Required => is_folder(path),
-            FinalSlash::Forbidden => !is_folder(path),
-            FinalSlash::BeforeSplat => url.path.separators.len() >= self.segments.len(),
-        };
-        if !has_right_end {
+        if !self.allows_ending_of(&url.path) {
             return None;
         }
+
         let mut captures = Vec::new();
         if let Some(host) = &self.host {
-            let rest = url.host.strip(host.split('.'), &mut captures)?;
-            if !rest.is_empty() || self.is_plain_only && url.is_https {
+            let further_labels = url.host.strip_prefix(host.split('.'), &mut captures)?;
+            let has_wrong_scheme = self.is_plain_only && url.is_https;
+            if !further_labels.is_empty() || has_wrong_scheme {
                 return None;
             }
         }
-        let path = url
-            .path
-            .strip(self.segments.iter().map(String::as_str), &mut captures)?;
-        let Some((start, end)) = &self.splat else {
-            return path.is_empty().then_some(captures);
+
+        let segments = self.segments.iter().map(String::as_str);
+        let mut rest = url.path.strip_prefix(segments, &mut captures)?;
+        let Some(Splat { prefix, suffix }) = &self.splat else {
+            return rest.is_empty().then_some(captures);
         };
-        let rest = if end.is_empty() {
-            path
-        } else {
-            path.get(..path.len().saturating_sub(url.final_slashes))?
-        };
-        captures.push(("splat", rest.strip_prefix(start)?.strip_suffix(end)?));
+        if !suffix.is_empty() {
+            // The suffix is stored without final slashes, so those of the path are ignored too.
+            rest = rest.get(..rest.len().saturating_sub(url.final_slashes))?;
+        }
+        let captured = rest.strip_prefix(prefix)?.strip_suffix(suffix)?;
+        captures.push(("splat", captured));
         Some(captures)
+    }
+
+    /// Returns whether `path` has or lacks a final slash as the pattern demands.
+    fn allows_ending_of(&self, path: &Separated<'_>) -> bool {
+        match self.final_slash {
+            FinalSlash::Optional => true,
+            FinalSlash::Required => is_folder(path.text),
+            FinalSlash::Forbidden => !is_folder(path.text),
+            // Each segment before the `*` must be followed by a slash.
+            FinalSlash::BeforeSplat => path.separators.len() >= self.segments.len(),
+        }
     }
 }
 
-impl<'a> Parts<'a> {
+impl FinalSlash {
+    /// Returns what a pattern that begins with `=` demands, by the last character of its path.
+    fn of_exact(path: &str) -> Self {
+        match path.chars().last() {
+            Some('/') | None => Self::Required,
+            Some('*') => Self::BeforeSplat,
+            Some(_) => Self::Forbidden,
+        }
+    }
+}
+
+impl Splat {
+    /// Splits the path of a pattern into the segments before the one with the `*`, and the splat.
+    /// Without a `*`, it returns the whole path.
+    fn split_off(path: &str) -> (&str, Option<Self>) {
+        let Some((before_star, after_star)) = path.split_once('*') else {
+            return (path, None);
+        };
+        let (segments, prefix) = before_star.rsplit_once('/').unwrap_or(("", before_star));
+        let splat = Self {
+            prefix: decode(prefix),
+            suffix: decode(after_star.trim_end_matches('/')),
+        };
+        (segments, Some(splat))
+    }
+
+    /// Returns whether the segment with the `*`, or a later one, begins with a colon.
+    fn has_placeholder(&self) -> bool {
+        self.prefix.starts_with(':') || self.suffix.contains("/:")
+    }
+}
+
+impl<'a> Separated<'a> {
     fn new(text: &'a str, separator: char) -> Self {
         Self {
             text,
@@ -237,66 +287,83 @@ impl<'a> Parts<'a> {
         }
     }
 
-    /// Matches the first segments of a path or labels of a host name. Returns the text after them.
-    fn strip(
+    /// Matches the first segments of a path, or the first labels of a host name, against those of a
+    /// pattern. Adds the text under each placeholder to `captures`.
+    ///
+    /// Returns the text after the matched segments, or `None` if they do not match.
+    fn strip_prefix(
         &self,
         pattern: impl Iterator<Item = &'a str>,
         captures: &mut Captures<'a>,
     ) -> Option<&'a str> {
         let mut start = 0;
-        for (index, wanted) in pattern.enumerate() {
+        for (index, expected) in pattern.enumerate() {
             let end = self
                 .separators
                 .get(index)
                 .copied()
                 .unwrap_or(self.text.len());
-            let part = self.text.get(start..end)?;
-            match wanted.strip_prefix(':') {
-                Some(name) if !part.is_empty() => captures.push((name, part)),
-                None if wanted == part => {}
-                Some(_) | None => return None,
+            let segment = self.text.get(start..end)?;
+            if let Some(name) = expected.strip_prefix(':') {
+                if segment.is_empty() {
+                    return None;
+                }
+                captures.push((name, segment));
+            } else if segment != expected {
+                return None;
             }
-            start = self.text.len().min(end + 1);
+            start = (end + 1).min(self.text.len());
         }
         self.text.get(start..)
     }
 }
 
-/// How many placeholders with these names [`fill`] would replace in a text.
+/// Counts the placeholders with these names that [`fill`] would replace in `text`.
 pub(super) fn count_placeholders(text: &str, names: &[&str]) -> usize {
+    let begins_with_name = |text: &str| {
+        names
+            .iter()
+            .any(|name| !name.is_empty() && text.starts_with(name))
+    };
     text.split(':')
         .skip(1)
-        .filter(|piece| {
-            names
-                .iter()
-                .any(|name| !name.is_empty() && piece.starts_with(name))
-        })
+        .filter(|after_colon| begins_with_name(after_colon))
         .count()
 }
 
-/// Replaces the placeholders in a text. Any other colon stays, as in `/wiki/Special:Search`.
+/// Replaces each placeholder `:name` in `text` with the value of that name. Any other colon stays,
+/// as in `/wiki/Special:Search`.
 pub(super) fn fill(text: &str, values: &[(&str, String)]) -> String {
-    let mut pieces = text.split(':');
-    let mut filled = pieces.next().unwrap_or_default().to_owned();
-    for piece in pieces {
-        let found = values
-            .iter()
-            .filter(|(name, _)| !name.is_empty())
-            .filter_map(|(name, value)| Some((piece.strip_prefix(name)?, value)));
-        match found.min_by_key(|(rest, _)| rest.len()) {
-            Some((rest, value)) => {
-                // With a further slash at its start, the text could name another host.
-                filled += value.trim_start_matches('/');
-                filled += if filled.ends_with('/') {
-                    rest.trim_start_matches('/')
-                } else {
-                    rest
-                };
-            }
-            None => filled.extend([":", piece]),
+    let mut chunks = text.split(':');
+    let mut filled = chunks.next().unwrap_or_default().to_owned();
+    for after_colon in chunks {
+        let Some((value, after_name)) = longest_placeholder(after_colon, values) else {
+            filled.extend([":", after_colon]);
+            continue;
+        };
+        // Neither the value nor the text after it may double a slash: a target that begins with
+        // `//` names another host.
+        filled += value.trim_start_matches('/');
+        if filled.ends_with('/') {
+            filled += after_name.trim_start_matches('/');
+        } else {
+            filled += after_name;
         }
     }
     filled
+}
+
+/// Finds the longest name among `values` with which `text` begins. Returns its value, and the text
+/// after the name.
+fn longest_placeholder<'a>(
+    text: &'a str,
+    values: &'a [(&str, String)],
+) -> Option<(&'a str, &'a str)> {
+    values
+        .iter()
+        .filter(|(name, _)| !name.is_empty())
+        .filter_map(|(name, value)| Some((value.as_str(), text.strip_prefix(name)?)))
+        .min_by_key(|(_, after_name)| after_name.len())
 }
 
 #[cfg(test)]

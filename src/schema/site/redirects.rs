@@ -1,12 +1,18 @@
 //! Parses `_redirects` as Netlify does, and finds what a path of a site leads to.
 //!
 //! ```text
-//! /old/*             /new/:splat                         a redirect, 301 by default
-//! /beta              /app.html                   200!    a rewrite, even if the path has a file
-//! /api/*             https://api.example/:splat  200     a proxy rule
-//! /store  id=:id     /blog/:id                           only with exactly this parameter
-//! /                  /de/                302!  Language=de
-//! /*                 /index.html                 200     the fallback of a single-page application
+//! # A redirect, 301 by default
+//! /old/*          /new/:splat
+//! # A rewrite, even if the path has a file
+//! /beta           /app.html                   200!
+//! # A proxy rule
+//! /api/*          https://api.example/:splat  200
+//! # Only with exactly this parameter
+//! /store  id=:id  /blog/:id
+//! # Only for this language
+//! /               /de/                        302!  Language=de
+//! # The fallback of a single-page application
+//! /*              /index.html                 200
 //! ```
 
 mod request;
@@ -54,32 +60,39 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// The path without the query.
+    /// Returns the path without the query.
     pub fn bare_path(&self) -> &str {
-        self.path
-            .split_once('?')
-            .map_or(&self.path, |(path, _)| path)
+        self.path.split('?').next().unwrap_or_default()
+    }
+
+    /// Creates the request of a proxy rule to the URL `target`, whose fragment is dropped.
+    fn new(target: &str, headers: Vec<(String, String)>) -> Self {
+        let without_fragment = target.split('#').next().unwrap_or_default();
+        let (server, path) = split_url(without_fragment).unwrap_or_default();
+        Self {
+            server: server.to_owned(),
+            path: format!("/{}", path.strip_prefix('/').unwrap_or(path)),
+            headers,
+        }
     }
 }
 
 impl Redirects {
-    /// Leaves out the lines about which it adds an error to `remarks`.
+    /// Parses a `_redirects` file, and adds its errors and warnings to `remarks`. Lines with errors
+    /// are left out.
     pub fn parse(text: &str, remarks: &mut Vec<Remark>) -> Self {
         let mut rules = Vec::new();
         for (number, line) in rule_lines(text) {
             if rules.len() == MAX_RULES {
-                remarks.push(Remark::error(
-                    number,
-                    format!("a site can have at most {MAX_RULES} redirects"),
-                ));
+                let why = format!("a site can have at most {MAX_RULES} redirects");
+                remarks.push(Remark::error(number, why));
                 break;
             }
             match Rule::parse(line) {
                 Ok(rule) => {
-                    remarks.extend(
-                        rule.warning
-                            .map(|why| Remark::warning(number, why.to_owned())),
-                    );
+                    if let Some(why) = rule.warning {
+                        remarks.push(Remark::warning(number, why.to_owned()));
+                    }
                     rules.push(rule);
                 }
                 Err(why) => remarks.push(Remark::error(number, why)),
@@ -88,113 +101,124 @@ impl Redirects {
         Self(rules)
     }
 
-    /// For each proxy rule, the longest URL prefix that has all its targets. The server is in
-    /// lowercase.
+    /// Returns, for each proxy rule, the longest URL prefix that contains all its targets. The
+    /// server is in lowercase.
     pub fn proxy_targets(&self) -> impl Iterator<Item = String> {
-        self.0
-            .iter()
-            .filter(|rule| rule.action == Action::Proxy)
-            .filter_map(|rule| {
-                let (server, rest) = split_url(&rule.to)?;
-                let path = rest.split(['?', '#']).next()?;
-                // A colon may begin a placeholder, and an allowed prefix cannot have the other two
-                // characters.
-                let fixed = String::from_iter(
-                    path.split_inclusive('/')
-                        .skip(1)
-                        .take_while(|segment| !segment.contains([':', '*', ','])),
-                );
-                Some(format!("{}/{fixed}", server.to_ascii_lowercase()))
-            })
+        let proxy_rules = self.0.iter().filter(|rule| rule.action == Action::Proxy);
+        proxy_rules.filter_map(|rule| fixed_prefix(&rule.to))
     }
 
-    /// The host names to which rules are limited.
+    /// Returns the host names to which rules are limited.
     pub fn hosts(&self) -> impl Iterator<Item = &str> {
         self.0.iter().filter_map(|rule| rule.from.host())
     }
 
-    /// Whether the route of a path may depend on the visitor's language or cookies.
-    pub fn has_conditions_for(&self, asked: &Asked<'_>) -> bool {
-        let request = ParsedRequest::new(asked);
+    /// Returns whether the route of the request's path may depend on the visitor's language or
+    /// cookies.
+    pub fn has_conditions_for(&self, request: &Asked<'_>) -> bool {
+        let parsed = ParsedRequest::new(request);
         self.0
             .iter()
-            .any(|rule| rule.has_conditions() && rule.from.matches(request.url()).is_some())
+            .any(|rule| rule.has_conditions() && rule.from.matches(parsed.url()).is_some())
     }
 
-    /// Routes a request. It gets the first of: a forced rule; its file; a redirect; a file that is
-    /// carried along from an earlier release; a rewrite or a proxy rule.
+    /// Routes a request. The first of these that exists wins: a forced rule; the path's own file; a
+    /// redirect; a file that is carried along from an earlier release; a rewrite or a proxy rule.
+    ///
+    /// `has_file` returns whether the release has a file, and `is_carried` whether it carries one
+    /// along.
     pub fn route(
         &self,
-        asked: &Asked<'_>,
+        request: &Asked<'_>,
         has_file: impl Fn(&str) -> bool,
         is_carried: impl Fn(&str) -> bool,
     ) -> Route {
-        let own = own_route(asked, &has_file);
-        let carried = || is_carried(asked.path).then(|| Route::File(asked.path.to_owned()));
-        let Some((rule, target)) = self.first_match(asked, own.is_some()) else {
-            return own.or_else(carried).unwrap_or(Route::NotFound);
+        let file_route = route_to_file(request, &has_file);
+        let Some((rule, target)) = self.first_match(request, file_route.is_some()) else {
+            return match file_route {
+                Some(route) => route,
+                None if is_carried(request.path) => Route::File(request.path.to_owned()),
+                None => Route::NotFound,
+            };
         };
-        let ruled = match rule.action {
-            Action::Redirect(status) => return Route::Redirect(target, status),
-            Action::Rewrite(status) => file_of(&target, &has_file)
-                .map_or(Route::NotFound, |file| Route::Rewrite(file, status)),
-            Action::Proxy => {
-                let (server, path) =
-                    split_url(target.split('#').next().unwrap_or_default()).unwrap_or_default();
-                let path = format!("/{}", path.strip_prefix('/').unwrap_or(path));
-                Route::Proxy(Proxy {
-                    server: server.to_owned(),
-                    path,
-                    headers: rule.headers.clone(),
-                })
+
+        match rule.action {
+            Action::Redirect(status) => Route::Redirect(target, status),
+            Action::Rewrite(_) | Action::Proxy if !rule.is_forced && is_carried(request.path) => {
+                Route::File(request.path.to_owned())
             }
-        };
-        carried().filter(|_| !rule.is_forced).unwrap_or(ruled)
+            Action::Rewrite(status) => match find_rewritten_file(&target, &has_file) {
+                Some(file) => Route::Rewrite(file, status),
+                None => Route::NotFound,
+            },
+            Action::Proxy => Route::Proxy(Proxy::new(&target, rule.headers.clone())),
+        }
     }
 
-    /// The rule that applies, with its target. A rule for `https://` serves plain HTTP only if none
-    /// for `http://` does.
-    fn first_match(&self, asked: &Asked<'_>, has_own_file: bool) -> Option<(&Rule, String)> {
-        let request = ParsedRequest::new(asked);
-        let rules = || self.0.iter().filter(|rule| rule.is_forced || !has_own_file);
-        let has_plain_rule = LazyCell::new(|| {
-            rules().any(|rule| rule.from.is_plain_only && rule.target(&request).is_some())
+    /// Returns the first rule that applies to a request, with its target. If the path has a file of
+    /// its own, only forced rules apply.
+    fn first_match(&self, request: &Asked<'_>, has_own_file: bool) -> Option<(&Rule, String)> {
+        let parsed = ParsedRequest::new(request);
+        let candidates = self.0.iter().filter(|rule| rule.is_forced || !has_own_file);
+        let matches_http_rule = LazyCell::new(|| {
+            candidates
+                .clone()
+                .any(|rule| rule.from.is_plain_only && rule.target(&parsed).is_some())
         });
-        let mut matches = rules().filter_map(|rule| Some((rule, rule.target(&request)?)));
-        matches.find(|(rule, _)| {
-            asked.is_https
-                || rule.from.host().is_none()
-                || rule.from.is_plain_only
-                || !*has_plain_rule
-        })
+
+        for rule in candidates.clone() {
+            let Some(target) = rule.target(&parsed) else {
+                continue;
+            };
+            // A rule for `https://` serves plain HTTP only if no rule for `http://` does.
+            let is_https_rule = rule.from.host().is_some() && !rule.from.is_plain_only;
+            if is_https_rule && !request.is_https && *matches_http_rule {
+                continue;
+            }
+            return Some((rule, target));
+        }
+        None
     }
 }
 
-/// Whether a path or a URL without a query begins with a prefix, by whole segments: `/api` has
-/// `/api/a` but not `/apis`. The comparison is byte by byte, because a server may read another
-/// spelling as another path.
+/// Returns the server of the URL `target` in lowercase, and the segments of its path up to the
+/// first one that may vary.
+fn fixed_prefix(target: &str) -> Option<String> {
+    let (server, after_server) = split_url(target)?;
+    let path = after_server.split(['?', '#']).next()?;
+    // A colon may begin a placeholder, and an allowed prefix cannot have the other two characters.
+    let fixed_segments: String = path
+        .split_inclusive('/')
+        .skip(1)
+        .take_while(|segment| !segment.contains([':', '*', ',']))
+        .collect();
+    Some(format!("{}/{fixed_segments}", server.to_ascii_lowercase()))
+}
+
+/// Returns whether a path, or a URL without a query, begins with `prefix` by whole segments: `/api`
+/// contains `/api/a` but not `/apis`. The comparison is byte by byte, because a server may read
+/// another spelling as another path.
 pub fn is_within(path: &str, prefix: &str) -> bool {
-    path.strip_prefix(prefix)
-        .is_some_and(|rest| prefix.ends_with('/') || rest.is_empty() || rest.starts_with('/'))
+    let Some(rest) = path.strip_prefix(prefix) else {
+        return false;
+    };
+    prefix.ends_with('/') || rest.is_empty() || rest.starts_with('/')
 }
 
-/// The file that the target of a rewrite names.
-fn file_of(target: &str, has_file: impl Fn(&str) -> bool) -> Option<String> {
-    let target =
-        percent_decode_str(target.split(['?', '#']).next().unwrap_or_default()).decode_utf8_lossy();
-    let target = target.trim_matches('/');
-    [
-        target.to_owned(),
-        format!("{target}.html"),
-        index_of(target),
-    ]
-    .into_iter()
-    .find(|file| has_file(file))
+/// Returns the file that the target of a rewrite names. For the path `P`, it tries `P`, `P.html`
+/// and `P/index.html`.
+fn find_rewritten_file(target: &str, has_file: impl Fn(&str) -> bool) -> Option<String> {
+    let encoded_path = target.split(['?', '#']).next().unwrap_or_default();
+    let decoded_path = percent_decode_str(encoded_path).decode_utf8_lossy();
+    let path = decoded_path.trim_matches('/');
+    let candidates = [path.to_owned(), format!("{path}.html"), index_of(path)];
+    candidates.into_iter().find(|file| has_file(file))
 }
 
-/// Adds a query to a target that has none of its own.
+/// Adds `query` to `target`, before any fragment, unless the target has a query of its own.
 fn with_query(target: String, query: &str) -> String {
-    let (url, fragment) = target.split_at(target.find('#').unwrap_or(target.len()));
+    let fragment_start = target.find('#').unwrap_or(target.len());
+    let (url, fragment) = target.split_at(fragment_start);
     if query.is_empty() || url.contains('?') {
         target
     } else {
@@ -202,6 +226,7 @@ fn with_query(target: String, query: &str) -> String {
     }
 }
 
+/// Returns the path of the `index.html` in `folder`, which may lack its final slash.
 fn index_of(folder: &str) -> String {
     if is_folder(folder) {
         format!("{folder}index.html")
@@ -210,29 +235,39 @@ fn index_of(folder: &str) -> String {
     }
 }
 
-/// `P.html` comes before the folder `P/`, because Next.js writes both. A page's relative links need
-/// the right form of its path, so the other form is redirected. The target is relative, so that no
-/// path leads to another host.
-fn own_route(asked: &Asked<'_>, has_file: impl Fn(&str) -> bool) -> Option<Route> {
-    let path = asked.path;
-    let redirect = |target| Route::Redirect(with_query(target, asked.query), 302);
-    let found = |file: String| has_file(&file).then_some(file);
+/// Routes a request to the file that its path names, without any rule. Returns `None` if there is
+/// no such file.
+///
+/// A page's relative links work only under the right form of its path, so a missing or surplus
+/// final slash is redirected. The target is relative, so that no path can lead to another host.
+fn route_to_file(request: &Asked<'_>, has_file: impl Fn(&str) -> bool) -> Option<Route> {
+    let path = request.path;
     if is_folder(path) {
-        let name = path.strip_suffix('/').filter(|name| !is_folder(name));
-        let without_slash = || {
-            name.filter(|name| has_file(&format!("{name}.html")))
-                .map(|name| format!("../{}", escaped(base_name(name))))
-        };
-        return found(index_of(path))
-            .map(Route::File)
-            .or_else(|| without_slash().map(redirect));
+        let index = index_of(path);
+        if has_file(&index) {
+            return Some(Route::File(index));
+        }
+        let without_slash = path.strip_suffix('/')?;
+        if !is_folder(without_slash) && has_file(&format!("{without_slash}.html")) {
+            let target = format!("../{}", escaped(base_name(without_slash)));
+            return Some(Route::Redirect(with_query(target, request.query), 302));
+        }
+        return None;
     }
-    let with_slash =
-        || found(index_of(path)).map(|_| redirect(format!("./{}/", escaped(base_name(path)))));
-    found(path.to_owned())
-        .or_else(|| found(format!("{path}.html")))
-        .map(Route::File)
-        .or_else(with_slash)
+
+    if has_file(path) {
+        return Some(Route::File(path.to_owned()));
+    }
+    // `P.html` comes before the folder `P/`, because Next.js writes both.
+    let page = format!("{path}.html");
+    if has_file(&page) {
+        return Some(Route::File(page));
+    }
+    if has_file(&index_of(path)) {
+        let target = format!("./{}/", escaped(base_name(path)));
+        return Some(Route::Redirect(with_query(target, request.query), 302));
+    }
+    None
 }
 
 #[cfg(test)]
@@ -241,8 +276,10 @@ mod tests {
 
     #[test]
     fn a_path_gets_a_forced_rule_its_file_a_redirect_an_old_file_or_a_rewrite() {
-        let rules = "# comment\n/a.txt /x\n/beta /about 200!\n/old/* /:splat\n/u/:id https://example.org:8443/?user=:id 302 # why\n\
-                     /gone /missing 410\n/moved.js /x\n/find /ü/Special:Search\n/* /index.html 200";
+        let rules = "# comment\n/a.txt /x\n/beta /about 200!\n/old/* /:splat\n\
+                     /u/:id https://example.org:8443/?user=:id 302 # why\n\
+                     /gone /missing 410\n/moved.js /x\n/find /ü/Special:Search\n\
+                     /* /index.html 200";
         let files = [
             "index.html",
             "a.txt",

@@ -21,7 +21,7 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// The name of its site or bucket.
+    /// Returns the name of the site or the bucket, if the subject is one.
     pub fn name(&self) -> Option<&str> {
         match self {
             Self::All | Self::Blobs => None,
@@ -29,7 +29,7 @@ impl Subject {
         }
     }
 
-    /// The name of its variant.
+    /// Returns the name of the variant, in lowercase.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::All => "all",
@@ -43,7 +43,10 @@ impl Subject {
 impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.kind())?;
-        self.name().map_or(Ok(()), |name| write!(f, " {name}"))
+        if let Some(name) = self.name() {
+            write!(f, " {name}")?;
+        }
+        Ok(())
     }
 }
 

@@ -1,23 +1,22 @@
-//! A request as the lines of `_redirects` read it. Each part is parsed at most once, however many
-//! lines there are.
+//! A request as the lines of `_redirects` read it. Each component is parsed at most once, however
+//! many lines there are.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use percent_encoding::percent_decode_str;
-
-use crate::site::pattern::{Asked, SplitUrl};
+use crate::site::pattern::{Asked, SplitUrl, decode};
 
 pub(super) struct ParsedRequest<'a> {
-    pub(super) asked: Asked<'a>,
+    pub(super) raw: Asked<'a>,
     url: OnceCell<SplitUrl<'a>>,
     query: OnceCell<Query<'a>>,
-    /// In lowercase.
+    /// The names of the visitor's cookies, in lowercase.
     cookie_names: OnceCell<BTreeSet<String>>,
     /// The visitor's first language in lowercase, with and without its region.
     languages: OnceCell<[String; 2]>,
 }
 
+/// The parameters in the query of a request.
 pub(super) struct Query<'a> {
     /// The first value of each parameter, decoded.
     pub(super) values: BTreeMap<&'a str, String>,
@@ -26,9 +25,9 @@ pub(super) struct Query<'a> {
 }
 
 impl<'a> ParsedRequest<'a> {
-    pub(super) fn new(asked: &Asked<'a>) -> Self {
+    pub(super) fn new(request: &Asked<'a>) -> Self {
         Self {
-            asked: *asked,
+            raw: *request,
             url: OnceCell::new(),
             query: OnceCell::new(),
             cookie_names: OnceCell::new(),
@@ -36,56 +35,64 @@ impl<'a> ParsedRequest<'a> {
         }
     }
 
+    /// Returns the request's URL, split for the comparison with patterns.
     pub(super) fn url(&self) -> &SplitUrl<'a> {
         self.url
-            .get_or_init(|| SplitUrl::new(&self.asked, self.asked.path))
+            .get_or_init(|| SplitUrl::new(&self.raw, self.raw.path))
     }
 
+    /// Returns the parameters in the request's query, which is parsed on the first call.
     pub(super) fn query(&self) -> &Query<'a> {
         self.query.get_or_init(|| {
             let mut query = Query {
                 values: BTreeMap::new(),
                 count: 0,
             };
-            for pair in self.asked.query.split('&').filter(|pair| !pair.is_empty()) {
+            for pair in self.raw.query.split('&').filter(|pair| !pair.is_empty()) {
                 let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-                query
-                    .values
-                    .entry(name)
-                    .or_insert_with(|| percent_decode_str(value).decode_utf8_lossy().into_owned());
+                query.values.entry(name).or_insert_with(|| decode(value));
                 query.count += 1;
             }
             query
         })
     }
 
-    /// `name` is in lowercase.
+    /// Returns whether the visitor has the cookie `name`, which must be in lowercase.
     pub(super) fn has_cookie(&self, name: &str) -> bool {
-        self.cookie_names
-            .get_or_init(|| {
-                self.cookies()
-                    .map(|(name, _)| name.to_ascii_lowercase())
-                    .collect()
-            })
-            .contains(name)
-    }
-
-    /// Whether the visitor's first language is this one, which is in lowercase.
-    pub(super) fn prefers(&self, language: &str) -> bool {
-        let languages = self.languages.get_or_init(|| {
-            // Pages that were written for Netlify store the visitor's choice in this cookie.
-            let chosen = self
-                .cookies()
-                .find(|(name, _)| *name == "nf_lang")
-                .map_or(self.asked.languages, |(_, value)| value);
-            let first = chosen.split([',', ';']).next().unwrap_or_default().trim();
-            [first, first.split('-').next().unwrap_or_default()].map(str::to_ascii_lowercase)
+        let names = self.cookie_names.get_or_init(|| {
+            self.cookies()
+                .map(|(name, _)| name.to_ascii_lowercase())
+                .collect()
         });
-        languages.iter().any(|preferred| preferred == language)
+        names.contains(name)
     }
 
+    /// Returns whether the visitor's first language is `language`, which must be in lowercase.
+    pub(super) fn prefers(&self, language: &str) -> bool {
+        let spellings = self.languages.get_or_init(|| self.first_language());
+        spellings.iter().any(|spelling| spelling == language)
+    }
+
+    /// Returns the visitor's first language in lowercase, with and without its region, such as
+    /// `de-ch` and `de`.
+    fn first_language(&self) -> [String; 2] {
+        // Pages that were written for Netlify store the visitor's choice in this cookie.
+        let languages = match self.cookies().find(|(name, _)| *name == "nf_lang") {
+            Some((_, choice)) => choice,
+            None => self.raw.languages,
+        };
+        let with_region = languages
+            .split([',', ';'])
+            .next()
+            .unwrap_or_default()
+            .trim();
+        let without_region = with_region.split('-').next().unwrap_or_default();
+        [with_region, without_region].map(str::to_ascii_lowercase)
+    }
+
+    /// Returns the name and the value of each of the visitor's cookies.
     fn cookies(&self) -> impl Iterator<Item = (&'a str, &'a str)> {
-        self.asked
+        self.raw
             .cookies
             .split(';')
             .filter_map(|cookie| cookie.trim().split_once('='))
