@@ -65,7 +65,7 @@ pub enum KeyState {
 }
 
 impl KeyState {
-    /// Its name in JSON.
+    /// Returns the state's name in JSON.
     pub fn name(self) -> &'static str {
         match self {
             Self::Valid => "valid",

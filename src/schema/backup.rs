@@ -5,7 +5,7 @@
 //! a piece, and so is the dump of the node's database.
 //!
 //! ```text
-//! DIR/backup.lock       marks the folder as a backup; locked while the backup is written or restored
+//! DIR/backup.lock       marks the folder as a backup; locked while it is written or restored
 //! DIR/backup.json       the manifest of the last run that came to its end
 //! DIR/previous.json     while runs lack contents: the manifest from before the first of them
 //! DIR/pieces/ab/<hash>  the pieces, by the first byte of their hash; they never change
@@ -27,9 +27,9 @@ pub const MANIFEST: &str = "backup.json";
 pub const PREVIOUS: &str = "previous.json";
 /// The name of the folder of pieces.
 pub const PIECES: &str = "pieces";
-/// Most bytes in a [`Frame::Data`].
+/// The most bytes in a [`Frame::Data`].
 pub const MAX_DATA: usize = 1 << 20;
-/// Most hashes in a [`Frame::Keep`].
+/// The most hashes in a [`Frame::Keep`].
 pub const MAX_KEPT: usize = 4096;
 
 /// A frame begins with its kind (1 byte) and the length of its content (4 bytes, big-endian).
@@ -67,16 +67,17 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// Parses the result of reading the manifest's file; `None` if there is no such file.
-    pub fn parse(file: io::Result<Vec<u8>>) -> io::Result<Option<Self>> {
-        match file {
+    /// Parses the result of reading the manifest's file. Returns `None` if there is no such file.
+    pub fn parse(contents: io::Result<Vec<u8>>) -> io::Result<Option<Self>> {
+        match contents {
+            Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            file => Ok(Some(serde_json::from_slice(&file?)?)),
+            Err(error) => Err(error),
         }
     }
 }
 
-/// The path of a piece of the backup in `dir`.
+/// Returns the path of a piece of the backup in `dir`.
 pub fn piece_path(dir: &Path, hash: ContentHash) -> PathBuf {
     dir.join(PIECES)
         .join(format!("{:02x}", hash.0[0]))
@@ -103,7 +104,8 @@ pub enum Frame {
 }
 
 impl Frame {
-    /// The frame as it is sent.
+    /// Encodes the frame as its kind, its length and its content. Data is sent as it is, and any
+    /// other frame as JSON.
     pub fn encode(&self) -> io::Result<Bytes> {
         let (kind, content) = if let Self::Data(bytes) = self {
             (RAW, bytes.clone())
@@ -111,18 +113,22 @@ impl Frame {
             (JSON, serde_json::to_vec(self)?.into())
         };
         let length = u32::try_from(content.len()).map_err(io::Error::other)?;
-        Ok([&[kind][..], &length.to_be_bytes(), &content]
-            .concat()
-            .into())
+
+        let mut frame = Vec::with_capacity(HEAD + content.len());
+        frame.push(kind);
+        frame.extend_from_slice(&length.to_be_bytes());
+        frame.extend_from_slice(&content);
+        Ok(frame.into())
     }
 
-    /// Takes the first frame from `buffer`; `None` if it has not arrived completely.
+    /// Removes the first frame from `buffer` and decodes it. Returns `None`, and leaves `buffer`
+    /// unchanged, if the frame has not arrived completely.
     pub fn decode(buffer: &mut BytesMut) -> io::Result<Option<Self>> {
-        let Some(&[kind, a, b, c, d]) = buffer.first_chunk::<HEAD>() else {
+        let Some(&[kind, length_bytes @ ..]) = buffer.first_chunk::<HEAD>() else {
             return Ok(None);
         };
-        let length = u32::from_be_bytes([a, b, c, d]) as usize;
-        if length > MAX_DATA || ![RAW, JSON].contains(&kind) {
+        let length = u32::from_be_bytes(length_bytes) as usize;
+        if length > MAX_DATA || !matches!(kind, RAW | JSON) {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 "a frame has an invalid header",
@@ -131,13 +137,15 @@ impl Frame {
         if buffer.len() < HEAD + length {
             return Ok(None);
         }
+
         buffer.advance(HEAD);
         let content = buffer.split_to(length).freeze();
-        Ok(Some(if kind == RAW {
+        let frame = if kind == RAW {
             Self::Data(content)
         } else {
             serde_json::from_slice(&content)?
-        }))
+        };
+        Ok(Some(frame))
     }
 }
 

@@ -181,8 +181,8 @@ pub struct Holder {
 }
 
 impl BlobResponse {
-    /// Describes one version of a blob. `base_url` is the base of its link, and `now` the latest
-    /// date that it shows.
+    /// Describes one version of a blob. `payload` is `None` if the version is a deletion. The
+    /// blob's URL begins with `base_url`, and a date after `now` is shown as `now`.
     pub fn new(
         base_url: &str,
         blob: BlobId,
@@ -190,6 +190,7 @@ impl BlobResponse {
         payload: Option<&Payload>,
         now: WallTime,
     ) -> Self {
+        let object = payload.and_then(Payload::object);
         Self {
             id: blob.to_string(),
             url: link_of(base_url, blob, payload),
@@ -197,9 +198,9 @@ impl BlobResponse {
             etag: payload.map(etag_of),
             size: payload.map(|payload| payload.size),
             media_type: payload.map(|payload| payload.media_type.clone()),
-            file_name: payload.and_then(|payload| payload.file_name().map(str::to_owned)),
-            bucket: payload.and_then(|payload| Some(payload.object()?.bucket.clone())),
-            key: payload.and_then(|payload| Some(payload.object()?.key.clone())),
+            file_name: payload.and_then(Payload::file_name).map(str::to_owned),
+            bucket: object.map(|object| object.bucket.clone()),
+            key: object.map(|object| object.key.clone()),
             blake3: payload
                 .and_then(Payload::blake3)
                 .map(|hash| hash.to_string()),
@@ -215,35 +216,33 @@ impl BlobResponse {
         }
     }
 
-    /// Describes a version with any content. The settings of a bucket and a delete marker have no
-    /// size, but are not deleted.
+    /// Describes a version with any kind of content. Unlike [`Self::new`], this does not report the
+    /// settings of a bucket or a delete marker as deleted, although they have no payload.
     pub fn of_version(base_url: &str, blob: BlobId, version: &Version, now: WallTime) -> Self {
-        let (bucket, key) = version
-            .content
-            .place()
-            .map(|(bucket, key)| (bucket.to_owned(), key.to_owned()))
-            .unzip();
+        let place = version.content.place();
         Self {
-            bucket,
-            key,
+            bucket: place.map(|(bucket, _)| bucket.to_owned()),
+            key: place.map(|(_, key)| key.to_owned()),
             created: written(version.date().time, now),
             deleted: version.content.is_tombstone(),
             ..Self::new(base_url, blob, version.id(), version.content.payload(), now)
         }
     }
 
-    /// Describes the winner of a blob. Every stored record has one.
+    /// Describes the current version of a blob. Returns `None` only for an empty record, which is
+    /// never stored.
     pub fn of_record(base_url: &str, blob: BlobId, record: &Record, now: WallTime) -> Option<Self> {
         let winner = record.winner()?;
-        Some(Self::of_version(base_url, blob, winner, now).conflict(record.versions().len() > 1))
+        let has_conflict = record.versions().len() > 1;
+        Some(Self::of_version(base_url, blob, winner, now).conflict(has_conflict))
     }
 
-    /// Sets whether it has concurrent versions.
+    /// Sets whether the blob has concurrent versions.
     pub fn conflict(self, conflict: bool) -> Self {
         Self { conflict, ..self }
     }
 
-    /// Its file name or key, or else its id.
+    /// Returns the blob's file name, or else its key, or else its id.
     pub fn name(&self) -> &str {
         self.file_name
             .as_ref()
@@ -253,7 +252,7 @@ impl BlobResponse {
 }
 
 impl LiveVersion {
-    /// Describes a live version of `blob`. `now` is the latest date that it shows.
+    /// Describes a live version of `blob`. A date after `now` is shown as `now`.
     pub fn new(blob: BlobId, live: &Version, now: WallTime) -> Self {
         let BlobResponse {
             version,
@@ -274,28 +273,12 @@ impl LiveVersion {
             .iter()
             .map(|(node, stamp)| (node.to_string(), stamp.to_string()))
             .collect();
-        let stamp = live.stamp.to_string();
-        let writer = live.writer.to_string();
-        let listed = live
-            .content
-            .payload()
-            .filter(|payload| payload.only_block().is_none());
-        let listed = listed
-            .into_iter()
-            .flat_map(|payload| payload.list.as_slice())
-            .map(|segment| segment.plain);
-        let blocks = listed
-            .map(|block| BlockResponse {
-                blake3: block.hash.to_string(),
-                size: block.size,
-            })
-            .collect();
         Self {
             version,
             clock,
-            stamp,
+            stamp: live.stamp.to_string(),
             created,
-            writer,
+            writer: live.writer.to_string(),
             deleted,
             size,
             etag,
@@ -305,13 +288,27 @@ impl LiveVersion {
             key,
             blake3,
             sha256,
-            blocks,
+            blocks: live.content.payload().map(list_blocks).unwrap_or_default(),
         }
     }
 }
 
-/// When a version was written, in the format of RFC 3339. Never later than now, even if the clock
-/// of another node is ahead.
+/// Lists the uncompressed blocks of a payload. The list is empty for a payload of a single block.
+fn list_blocks(payload: &Payload) -> Vec<BlockResponse> {
+    if payload.only_block().is_some() {
+        return Vec::new();
+    }
+    let segments = payload.list.as_slice().iter();
+    segments
+        .map(|segment| BlockResponse {
+            blake3: segment.plain.hash.to_string(),
+            size: segment.plain.size,
+        })
+        .collect()
+}
+
+/// Formats the date of a version in RFC 3339. The result is never later than `now`, even if the
+/// clock of another node is ahead.
 pub fn written(date: WallTime, now: WallTime) -> String {
     rfc3339(date.min(now))
 }

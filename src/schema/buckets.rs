@@ -17,7 +17,7 @@ pub enum Consistency {
 }
 
 impl Consistency {
-    /// Its name in JSON and in queries.
+    /// Returns the mode's name in JSON and in queries.
     pub fn name(self) -> &'static str {
         match self {
             Self::Strong => "strong",
@@ -74,7 +74,7 @@ pub struct BucketResponse {
 }
 
 impl BucketResponse {
-    /// Whether everybody may read under a prefix.
+    /// Returns whether everybody may read the objects under `prefix`.
     pub fn is_public(&self, prefix: &str) -> bool {
         self.public
             || self

@@ -17,32 +17,24 @@ pub const IGNORES_ACLS: &str = "x-amz-gossip-ignores-acls";
 /// The header of a successful upload whose bytes are known to be on only one disk.
 pub const ONE_COPY: (&str, &str) = ("Durable-Copies", "1");
 
-/// A picture of at most so many bytes is its own thumbnail. A guess: a screen full of them is still
-/// below a megabyte.
+/// A picture of at most this many bytes is its own thumbnail. A guess: a screen full of them is
+/// still below a megabyte.
 pub const SMALL_PICTURE: u64 = 16 << 10;
 
-/// The `ETag` of a payload, at both APIs.
+/// Returns the `ETag` of a payload, which is the same in both APIs.
 pub fn etag_of(payload: &Payload) -> String {
     format!("\"{}\"", payload.entity_tag())
 }
 
-/// The entity tag of a payload that no S3 client has uploaded.
+/// Returns the entity tag of a payload that no S3 client has uploaded: `b3-` and the first 16 bytes
+/// of its hash in hexadecimal, in quotation marks.
 pub fn entity_tag(hash: &ContentHash) -> String {
-    let mut tag = String::with_capacity(38);
-    tag.push_str("\"b3-");
-    let digit = |nibble: u8| char::from_digit(u32::from(nibble), 16);
-    tag.extend(
-        hash.0
-            .iter()
-            .take(16)
-            .flat_map(|byte| [digit(byte >> 4), digit(byte & 15)])
-            .flatten(),
-    );
-    tag.push('"');
-    tag
+    let mut first_half = [0; 16];
+    first_half.copy_from_slice(&hash.0[..16]);
+    format!("\"b3-{:032x}\"", u128::from_be_bytes(first_half))
 }
 
-/// The type and subtype of a media type, in lowercase and without parameters.
+/// Returns the type and subtype of a media type, in lowercase and without parameters.
 pub fn essence(media_type: &str) -> Cow<'_, str> {
     let essence = media_type.split(';').next().unwrap_or_default().trim();
     if essence.bytes().any(|letter| letter.is_ascii_uppercase()) {

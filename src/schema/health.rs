@@ -75,21 +75,23 @@ pub struct AtRiskPage {
 }
 
 impl Storage {
-    /// The losses that the files survive and the progress of a conversion, as sentences that each
-    /// begin with a space.
+    /// Describes how many nodes the network may lose, and the progress of a conversion. Each
+    /// sentence begins with a space, so that the text can be appended to [`FileCounts::summary`].
     pub fn summary(&self) -> String {
         let mut text = String::new();
-        if let Some(nodes @ 1..) = self.may_lose_nodes {
+        if let Some(nodes) = self.may_lose_nodes
+            && nodes > 0
+        {
             text += &format!(
                 " The network may lose {} without losing a file.",
                 counted(nodes, "more node")
             );
         }
         if self.converting_bytes > 0 {
-            let done = u128::from(self.bytes.saturating_sub(self.converting_bytes)) * 100
-                / u128::from(self.bytes.max(1));
+            let converted_bytes = self.bytes.saturating_sub(self.converting_bytes);
+            let percent = u128::from(converted_bytes) * 100 / u128::from(self.bytes.max(1));
             text += &format!(
-                " {done}% of the data is stored as the settings ask, and the rest awaits \
+                " {percent}% of the data is stored as the settings ask, and the rest awaits \
                  conversion."
             );
         }
@@ -98,31 +100,33 @@ impl Storage {
 }
 
 impl FileCounts {
-    /// The number of files that are lost, damaged or unavailable.
+    /// Returns the number of files that are lost, damaged or unavailable.
     pub fn unreadable(&self) -> u64 {
         self.lost + self.damaged + self.unavailable
     }
 
-    /// Whether there are more files in the worst state in which the two differ. New files do not
-    /// count.
+    /// Returns whether these counts are worse than `other`. The number of lost files decides first,
+    /// then those of damaged, unavailable and under-replicated files. Files that are still being
+    /// copied do not count.
     pub fn is_worse_than(&self, other: &Self) -> bool {
-        (
+        // Arrays compare lexicographically.
+        self.worst_first() > other.worst_first()
+    }
+
+    fn worst_first(&self) -> [u64; 4] {
+        [
             self.lost,
             self.damaged,
             self.unavailable,
             self.under_replicated,
-        ) > (
-            other.lost,
-            other.damaged,
-            other.unavailable,
-            other.under_replicated,
-        )
+        ]
     }
 
-    /// The counts in one sentence, the worst state first.
+    /// Describes the counts in one sentence, the worst state first.
     pub fn summary(&self) -> String {
         let total = self.replicated + self.copying + self.under_replicated + self.unreadable();
-        let states = [
+        // Each state has its count, and a phrase in the singular and in the plural.
+        let mut states = vec![
             (self.lost, "is lost", "are lost"),
             (self.damaged, "is damaged", "are damaged"),
             (
@@ -146,18 +150,20 @@ impl FileCounts {
                 "have all their copies",
             ),
         ];
-        let states = Vec::from_iter(states.into_iter().filter(|(count, ..)| *count > 0));
-        let describe = |(count, one, many): &(u64, &str, &str)| {
-            format!("{count} {}", if *count == 1 { one } else { many })
-        };
+        states.retain(|(count, ..)| *count > 0);
+
         match states[..] {
             [] => "No files are stored.".to_owned(),
-            [(1, one, _)] => format!("The only file {one}."),
-            [(_, _, many)] => format!("All {total} files {many}."),
-            _ => format!(
-                "Of {total} files, {}.",
-                Vec::from_iter(states.iter().map(describe)).join(", ")
-            ),
+            [(1, singular, _)] => format!("The only file {singular}."),
+            [(_, _, plural)] => format!("All {total} files {plural}."),
+            _ => {
+                let mut clauses = Vec::new();
+                for (count, singular, plural) in states {
+                    let phrase = if count == 1 { singular } else { plural };
+                    clauses.push(format!("{count} {phrase}"));
+                }
+                format!("Of {total} files, {}.", clauses.join(", "))
+            }
         }
     }
 }

@@ -28,43 +28,49 @@ const MINIO: &str = "minio";
 /// The characters of a key that a path escapes.
 const ESCAPED: &AsciiSet = &SEGMENT.remove(b'/');
 
-/// Splits a path into the owner's name, the bucket and the percent-encoded key; `None` if it leads
-/// into no bucket.
+/// Splits a path into the owner's name, the bucket and the percent-encoded key. The owner is `None`
+/// unless the path names one. Returns `None` if the path leads into no bucket.
 pub fn split(path: &str) -> Option<(Option<&str>, &str, &str)> {
     if let Some(rest) = path.strip_prefix("/-/buckets/") {
-        return rest
-            .split_once('/')
-            .map(|(bucket, key)| (None, bucket, key));
+        let (bucket, key) = rest.split_once('/')?;
+        return Some((None, bucket, key));
     }
     if EXACT_ROUTES.contains(&path) {
         return None;
     }
-    let (owner, rest) = match ["/~", "/%7E", "/%7e"]
+
+    let after_tilde = ["/~", "/%7E", "/%7e"]
         .iter()
-        .find_map(|tilde| path.strip_prefix(tilde))
-    {
-        Some(rest) => rest
-            .split_once('/')
-            .map(|(owner, rest)| (Some(owner), rest))?,
+        .find_map(|tilde| path.strip_prefix(tilde));
+    let (owner, bucket_and_key) = match after_tilde {
+        Some(after_tilde) => {
+            let (owner, rest) = after_tilde.split_once('/')?;
+            (Some(owner), rest)
+        }
         None => (None, path.strip_prefix('/')?),
     };
-    let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
-    ((owner.is_some() || !ROUTE_TREES.contains(&bucket)) && is_bucket_name(bucket))
-        .then_some((owner, bucket, key))
+    let (bucket, key) = bucket_and_key
+        .split_once('/')
+        .unwrap_or((bucket_and_key, ""));
+    let is_route = owner.is_none() && ROUTE_TREES.contains(&bucket);
+    if is_route || !is_bucket_name(bucket) {
+        return None;
+    }
+    Some((owner, bucket, key))
 }
 
-/// Whether `/BUCKET/KEY` leads to the object for every key. Only such a bucket may be public,
-/// because programs build the URLs of public objects in that form.
+/// Returns whether `/BUCKET/KEY` leads to the object for every key. Only such a bucket may be
+/// public, because programs build the URLs of public objects in that form.
 pub fn has_plain_urls(bucket: &str) -> bool {
     !ROUTE_TREES.contains(&bucket) && bucket != MINIO
 }
 
-/// Whether a key is that of a folder.
+/// Returns whether `key` names a folder: it is empty or ends in a slash.
 pub fn is_folder(key: &str) -> bool {
     key.is_empty() || key.ends_with('/')
 }
 
-/// The last segment of a key.
+/// Returns the last segment of a key.
 pub fn base_name(key: &str) -> &str {
     key.rsplit('/').next().unwrap_or(key)
 }
@@ -74,15 +80,12 @@ pub fn escaped(key: &str) -> String {
     utf8_percent_encode(key, ESCAPED).to_string()
 }
 
-/// The shortest path of a key at the nodes of its owner.
+/// Returns the shortest URL path of an object at the nodes of its owner.
 pub fn path_of(bucket: &str, key: &str) -> String {
-    format!(
-        "{}/{bucket}/{}",
-        if has_plain_urls(bucket) {
-            ""
-        } else {
-            "/-/buckets"
-        },
-        escaped(key)
-    )
+    let prefix = if has_plain_urls(bucket) {
+        ""
+    } else {
+        "/-/buckets"
+    };
+    format!("{prefix}/{bucket}/{}", escaped(key))
 }

@@ -9,51 +9,55 @@ use percent_encoding::utf8_percent_encode;
 
 use crate::keys::{self, SEGMENT};
 
-/// What a blob has besides its payload. No link ends in such a name.
-const BESIDE: [&str; 3] = ["holders", "qr", "versions"];
+/// The routes below `/blobs/GUID/`. A link never ends in a file name that equals one of them.
+const SUBRESOURCES: [&str; 3] = ["holders", "qr", "versions"];
 
-/// The link of a blob, with the name of its file if it has one.
+/// Returns the URL of a blob. It ends in `file_name`, unless that is the name of a subresource such
+/// as `versions`.
 pub fn link(base_url: &str, blob: BlobId, file_name: Option<&str>) -> String {
-    match file_name.filter(|name| !BESIDE.contains(name)) {
-        Some(name) => format!(
+    match file_name {
+        Some(name) if !SUBRESOURCES.contains(&name) => format!(
             "{base_url}/blobs/{blob}/{}",
             utf8_percent_encode(name, SEGMENT)
         ),
-        None => format!("{base_url}/blobs/{blob}"),
+        Some(_) | None => format!("{base_url}/blobs/{blob}"),
     }
 }
 
-/// The link of a version: by its key if it has one, which must be of this node's owner.
+/// Returns the URL of a version: by its bucket and key if it is an object other than a folder, and
+/// otherwise by its GUID. The bucket must belong to this node's owner.
 pub fn link_of(base_url: &str, blob: BlobId, payload: Option<&Payload>) -> String {
-    match payload
-        .and_then(|payload| payload.object())
-        .filter(|object| !keys::is_folder(&object.key))
+    if let Some(object) = payload.and_then(Payload::object)
+        && !keys::is_folder(&object.key)
     {
-        Some(object) => format!("{base_url}{}", keys::path_of(&object.bucket, &object.key)),
-        None => link(
-            base_url,
-            blob,
-            payload.and_then(|payload| payload.file_name()),
-        ),
+        return format!("{base_url}{}", keys::path_of(&object.bucket, &object.key));
     }
+    link(base_url, blob, payload.and_then(Payload::file_name))
 }
 
-/// The GUID in a path below `/blobs/`. The access check and the routes both use this result, so
-/// they cannot disagree.
+/// Parses the GUID in a path of the form `/blobs/GUID/...`. Returns `None` for any other path. The
+/// access check and the routes both use this result, so they cannot disagree.
 pub fn blob_in(path: &str) -> Result<Option<BlobId>, NameError> {
-    let id = path
-        .strip_prefix("/blobs/")
-        .and_then(|rest| rest.split('/').next());
-    id.filter(|id| !id.is_empty()).map(str::parse).transpose()
+    let Some(rest) = path.strip_prefix("/blobs/") else {
+        return Ok(None);
+    };
+    let id = rest.split('/').next().unwrap_or_default();
+    if id.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(id.parse()?))
 }
 
-/// Whether a path is that of a payload, with or without a name.
+/// Returns whether `path` names the content of a blob, as `/blobs/GUID` and `/blobs/GUID/NAME` do,
+/// and not a subresource such as its versions.
 pub fn is_content_path(path: &str) -> bool {
     let Some(rest) = path.strip_prefix("/blobs/") else {
         return false;
     };
-    rest.split_once('/')
-        .is_none_or(|(_, name)| !name.is_empty() && !BESIDE.contains(&name))
+    match rest.split_once('/') {
+        Some((_, name)) => !name.is_empty() && !SUBRESOURCES.contains(&name),
+        None => true,
+    }
 }
 
 #[cfg(test)]

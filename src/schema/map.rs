@@ -100,14 +100,14 @@ pub struct Exchange {
 }
 
 impl Map {
-    /// The member with that id.
+    /// Returns the member with the node id `id`.
     pub fn node(&self, id: &str) -> Option<&NodeView> {
         self.nodes.iter().find(|node| node.member.id == id)
     }
 }
 
 impl MemberView {
-    /// A member that was last heard at that time.
+    /// Describes `member`. `last_seen` is the time of the last contact with it, if there was any.
     pub fn new(member: &Member, last_seen: Option<WallTime>) -> Self {
         Self {
             id: member.id.to_string(),
@@ -121,7 +121,7 @@ impl MemberView {
 }
 
 impl Exchange {
-    /// An exchange that was noted at that time.
+    /// Describes an exchange between two nodes that was recorded at `last_seen`.
     pub fn new(from: NodeId, to: NodeId, last_seen: WallTime) -> Self {
         Self {
             from: from.to_string(),

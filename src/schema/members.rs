@@ -12,18 +12,18 @@ pub struct Members {
 }
 
 impl Members {
-    /// The entry of the node that sent the list.
+    /// Returns the entry of the node that sent the list.
     pub fn own_entry(&self) -> Option<&MemberResponse> {
         self.members.iter().find(|member| member.is_self)
     }
 
-    /// Whether a member has the same owner as the node that sent the list.
+    /// Returns whether `member` has the same owner as the node that sent the list.
     pub fn is_own(&self, member: &MemberResponse) -> bool {
         self.own_entry()
             .is_some_and(|own| own.owner_number == member.owner_number)
     }
 
-    /// The members that have been neither forgotten nor expelled.
+    /// Returns the members that have been neither forgotten nor expelled.
     pub fn current(&self) -> impl Iterator<Item = &MemberResponse> {
         self.members.iter().filter(|member| {
             !matches!(
@@ -33,7 +33,7 @@ impl Members {
         })
     }
 
-    /// How many members have the key of the node's owner.
+    /// Counts the current members that have the owner key of the node that sent the list.
     pub fn key_holders(&self) -> usize {
         self.current()
             .filter(|member| member.has_owner_key && self.is_own(member))
@@ -61,7 +61,7 @@ pub enum MemberStatus {
 }
 
 impl MemberStatus {
-    /// Its name in JSON.
+    /// Returns the state's name in JSON.
     pub fn name(self) -> &'static str {
         match self {
             Self::Alive => "alive",
@@ -76,8 +76,10 @@ impl MemberStatus {
 
 impl From<&Member> for MemberStatus {
     fn from(member: &Member) -> Self {
+        if member.is_expelled() {
+            return Self::Expelled;
+        }
         match member.state {
-            _ if member.is_expelled() => Self::Expelled,
             MemberState::Alive => Self::Alive,
             MemberState::Suspect => Self::Suspect,
             MemberState::Dead => Self::Dead,

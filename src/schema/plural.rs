@@ -2,10 +2,8 @@
 
 use std::fmt::Display;
 
-/// A number with its noun, such as "1 file" or "2 files".
+/// Formats a number with its noun, such as "1 file" or "2 files".
 pub fn counted<N: Display + PartialEq + From<u8>>(number: N, noun: &str) -> String {
-    format!(
-        "{number} {noun}{}",
-        if number == 1.into() { "" } else { "s" }
-    )
+    let ending = if number == 1.into() { "" } else { "s" };
+    format!("{number} {noun}{ending}")
 }

@@ -81,66 +81,73 @@ enum Comparison {
 }
 
 impl Preconditions {
-    /// Reads the lines of a request's headers, whose names are in lowercase. Lines with the same
-    /// name form one list.
+    /// Extracts the preconditions from the header lines of a request, whose names must be in
+    /// lowercase. Lines with the same name form one list.
     pub fn parse<'a>(lines: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Self {
-        const NAMES: [&str; 5] = [
-            "if-match",
-            "if-none-match",
-            "if-unmodified-since",
-            "if-modified-since",
-            "if-range",
-        ];
-        let mut values = [const { None::<String> }; NAMES.len()];
+        let mut if_match = None;
+        let mut if_none_match = None;
+        let mut if_unmodified_since = None;
+        let mut if_modified_since = None;
+        let mut if_range = None;
         for (name, value) in lines {
-            let Some(index) = NAMES.iter().position(|known| *known == name) else {
-                continue;
+            let header: &mut Option<String> = match name {
+                "if-match" => &mut if_match,
+                "if-none-match" => &mut if_none_match,
+                "if-unmodified-since" => &mut if_unmodified_since,
+                "if-modified-since" => &mut if_modified_since,
+                "if-range" => &mut if_range,
+                _ => continue,
             };
             let value = String::from_utf8_lossy(value.trim_ascii());
-            values[index] = Some(match values[index].take() {
-                Some(earlier) => earlier + ", " + &value,
-                None => value.into_owned(),
-            });
+            *header = match header.take() {
+                Some(earlier) => Some(earlier + ", " + &value),
+                None => Some(value.into_owned()),
+            };
         }
-        let [
-            if_match,
-            if_none_match,
-            if_unmodified_since,
-            if_modified_since,
-            if_range,
-        ] = values;
+
+        // A header with entity tags overrides its counterpart with a date.
+        if if_match.is_some() {
+            if_unmodified_since = None;
+        }
+        if if_none_match.is_some() {
+            if_modified_since = None;
+        }
         Self {
-            if_unmodified_since: if_unmodified_since
-                .filter(|_| if_match.is_none())
-                .map(|text| Date::parse(&text)),
-            if_modified_since: if_modified_since
-                .filter(|_| if_none_match.is_none())
-                .map(|text| Date::parse(&text)),
             if_match: if_match.map(|text| Tags::parse(&text, Comparison::Strong)),
             if_none_match: if_none_match.map(|text| Tags::parse(&text, Comparison::Weak)),
+            if_unmodified_since: if_unmodified_since.map(|text| Date::parse(&text)),
+            if_modified_since: if_modified_since.map(|text| Date::parse(&text)),
             if_range,
         }
     }
 
-    /// Whether an operation that evaluates no preconditions has to refuse the request. A read may
-    /// disregard those that could only save the client a transfer.
+    /// Returns whether the request has a precondition that must not be ignored. An operation that
+    /// evaluates no preconditions has to refuse such a request.
+    ///
+    /// A read may ignore `If-None-Match` and `If-Modified-Since`, because they could only save the
+    /// client a transfer.
     pub fn must_be_evaluated(&self, is_read: bool) -> bool {
-        let has_demand = self.if_match.is_some() || self.if_unmodified_since.is_some();
-        let has_copy = self.if_none_match.is_some() || self.if_modified_since.is_some();
-        has_demand || has_copy && !is_read
+        if self.if_match.is_some() || self.if_unmodified_since.is_some() {
+            return true;
+        }
+        !is_read && (self.if_none_match.is_some() || self.if_modified_since.is_some())
     }
 
-    /// Whether the request has `If-Match`, which nothing satisfies unless it exists.
+    /// Returns whether the request has `If-Match`, which a missing resource never satisfies.
     pub fn has_if_match(&self) -> bool {
         self.if_match.is_some()
     }
 
-    /// Whether `If-None-Match` lists that entity tag. `*` lists none.
+    /// Returns whether `If-None-Match` lists `etag` by name. `*` lists no tag.
     pub fn lists_copy(&self, etag: &str) -> bool {
-        matches!(&self.if_none_match, Some(Tags::Of(tags)) if tags.iter().any(|tag| tag == opaque(etag)))
+        let Some(Tags::Of(tags)) = &self.if_none_match else {
+            return false;
+        };
+        tags.iter().any(|tag| tag == opaque_tag(etag))
     }
 
-    /// Evaluates a read of a payload that was uploaded with that stamp, at that date.
+    /// Evaluates the preconditions for a read of `payload`. `written` is the stamp of its upload,
+    /// and `date` is the time that it reports as `Last-Modified`.
     pub fn of_read(
         &self,
         payload: &Payload,
@@ -148,93 +155,104 @@ impl Preconditions {
         date: WallTime,
         now: WallTime,
     ) -> ReadOutcome {
-        self.evaluate(
-            |tag| to_model(tag).names(payload),
-            Some(last_modified(date, now)),
-            is_second_over(written, now),
-        )
+        let is_current_tag = |tag: &str| parse_tag(tag).names(payload);
+        let modified = last_modified(date, now);
+        let is_date_final = is_second_over(written, now);
+        self.evaluate(is_current_tag, Some(modified), is_date_final)
     }
 
-    /// Evaluates a read of a response with these values of `ETag` and `Last-Modified`.
+    /// Evaluates the preconditions for a read of a response with these values of `ETag` and
+    /// `Last-Modified`.
     pub fn of_response(&self, etag: Option<&str>, modified: Option<SystemTime>) -> ReadOutcome {
-        if matches!(self.if_match, Some(Tags::Of(_)))
-            && etag.is_some_and(|etag| etag.starts_with("W/"))
-        {
+        // `If-Match` uses strong comparison, so no listed tag can match a weak `ETag`.
+        let is_weak = etag.is_some_and(|etag| etag.starts_with("W/"));
+        if is_weak && matches!(self.if_match, Some(Tags::Of(_))) {
             return ReadOutcome::Failed;
         }
-        self.evaluate(
-            |tag| etag.is_some_and(|etag| opaque(etag) == tag),
-            modified,
-            true,
-        )
+
+        let is_current_tag = |tag: &str| etag.is_some_and(|etag| opaque_tag(etag) == tag);
+        let is_date_final = true;
+        self.evaluate(is_current_tag, modified, is_date_final)
     }
 
-    /// Follows the order of RFC 9110 section 13.2.2. A date confirms a client's copy only if it is
-    /// final.
+    /// Evaluates the preconditions of a read in the order of RFC 9110 section 13.2.2.
+    /// `is_current_tag` returns whether an entity tag names the current content.
+    ///
+    /// `is_date_final` is false while another write could still get the date `modified`. Such a
+    /// date cannot confirm the client's cached copy.
     fn evaluate(
         &self,
-        is_own: impl Fn(&str) -> bool,
+        is_current_tag: impl Fn(&str) -> bool,
         modified: Option<SystemTime>,
         is_date_final: bool,
     ) -> ReadOutcome {
-        let matches = |tags: &Option<Tags>| tags.as_ref().map(|tags| tags.matches(&is_own));
-        let is_unmodified = |date: Option<Date>| match date? {
-            Date::At(since) => Some(modified? <= since),
-            Date::Malformed => None,
-        };
-        if matches(&self.if_match) == Some(false)
-            || is_unmodified(self.if_unmodified_since) == Some(false)
+        if let Some(tags) = &self.if_match
+            && !tags.matches(&is_current_tag)
         {
-            ReadOutcome::Failed
-        } else if matches(&self.if_none_match) == Some(true)
-            || is_date_final && is_unmodified(self.if_modified_since) == Some(true)
-        {
-            ReadOutcome::NotModified
-        } else {
-            ReadOutcome::Proceed
+            return ReadOutcome::Failed;
         }
+        if let Some(Date::At(since)) = self.if_unmodified_since
+            && modified.is_some_and(|modified| modified > since)
+        {
+            return ReadOutcome::Failed;
+        }
+        if let Some(tags) = &self.if_none_match
+            && tags.matches(&is_current_tag)
+        {
+            return ReadOutcome::NotModified;
+        }
+        if let Some(Date::At(since)) = self.if_modified_since
+            && is_date_final
+            && modified.is_some_and(|modified| modified <= since)
+        {
+            return ReadOutcome::NotModified;
+        }
+        ReadOutcome::Proceed
     }
 
-    /// Whether the request's `Range` applies to that payload of a record, because `If-Range` is
-    /// absent or names it.
+    /// Returns whether the request's `Range` applies to `payload`, a version of `record`. It does
+    /// if `If-Range` is absent, or has the payload's entity tag or the record's date.
     pub fn allows_range(&self, payload: &Payload, record: &Record, now: WallTime) -> bool {
-        let Some(held) = &self.if_range else {
+        let Some(validator) = &self.if_range else {
             return true;
         };
-        *held == etag_of(payload)
-            || strong_date(record, now).is_some_and(|date| Date::parse(held) == Date::At(date))
+        if *validator == etag_of(payload) {
+            return true;
+        }
+        strong_date(record, now).is_some_and(|date| Date::parse(validator) == Date::At(date))
     }
 
-    /// The condition of a write.
+    /// Converts the preconditions into the condition of a write. Fails if one of them is malformed
+    /// or is defined only for reads.
     pub fn of_write(&self) -> Result<Condition, PreconditionError> {
         if self.if_modified_since.is_some() {
             return Err(PreconditionError::ModifiedSince);
         }
-        let mut all = Vec::new();
-        if let Some(tags) = &self.if_match {
-            all.push(
-                tags.list()?
-                    .map_or(Precondition::Exists, Precondition::HasTag),
-            );
+
+        let mut preconditions = Vec::new();
+        match &self.if_match {
+            None => {}
+            Some(Tags::Any) => preconditions.push(Precondition::Exists),
+            Some(Tags::Of(tags)) => preconditions.push(Precondition::HasTag(parse_tags(tags))),
+            Some(Tags::Malformed) => return Err(PreconditionError::MalformedTags),
         }
-        if let Some(date) = self.if_unmodified_since {
-            let Date::At(since) = date else {
-                return Err(PreconditionError::MalformedDate);
-            };
-            all.push(Precondition::UnmodifiedSince(
-                since
+        match self.if_unmodified_since {
+            None => {}
+            Some(Date::At(date)) => {
+                let since_epoch = date
                     .duration_since(SystemTime::UNIX_EPOCH)
-                    .unwrap_or_default()
-                    .as_secs(),
-            ));
+                    .unwrap_or_default();
+                preconditions.push(Precondition::UnmodifiedSince(since_epoch.as_secs()));
+            }
+            Some(Date::Malformed) => return Err(PreconditionError::MalformedDate),
         }
-        if let Some(tags) = &self.if_none_match {
-            all.push(
-                tags.list()?
-                    .map_or(Precondition::Absent, Precondition::LacksTag),
-            );
+        match &self.if_none_match {
+            None => {}
+            Some(Tags::Any) => preconditions.push(Precondition::Absent),
+            Some(Tags::Of(tags)) => preconditions.push(Precondition::LacksTag(parse_tags(tags))),
+            Some(Tags::Malformed) => return Err(PreconditionError::MalformedTags),
         }
-        Ok(Condition(all))
+        Ok(Condition(preconditions))
     }
 }
 
@@ -256,46 +274,43 @@ impl fmt::Display for PreconditionError {
 }
 
 impl Tags {
+    /// Parses `*` or a comma-separated list of entity tags. With strong comparison, weak tags
+    /// (`W/`) are left out, because they can never match.
     fn parse(text: &str, comparison: Comparison) -> Self {
         // Empty elements are allowed: `"a", , "b"`.
         const SEPARATORS: [char; 3] = [',', ' ', '\t'];
         if text == "*" {
             return Self::Any;
         }
+
         let mut tags = Vec::new();
         let mut rest = text.trim_start_matches(SEPARATORS);
         loop {
-            let strong = rest.strip_prefix("W/").unwrap_or(rest);
-            let Some((tag, behind)) = split_tag(strong) else {
+            let is_weak = rest.starts_with("W/");
+            let Some((tag, after_tag)) = split_tag(rest.strip_prefix("W/").unwrap_or(rest)) else {
                 return Self::Malformed;
             };
-            if strong.len() == rest.len() || comparison == Comparison::Weak {
+            if !is_weak || comparison == Comparison::Weak {
                 tags.push(tag.to_owned());
             }
-            rest = behind.trim_start_matches(SEPARATORS);
+
+            rest = after_tag.trim_start_matches(SEPARATORS);
             if rest.is_empty() {
                 return Self::Of(tags);
             }
-            if !behind.trim_start().starts_with(',') {
+            let is_followed_by_comma = after_tag.trim_start().starts_with(',');
+            if !is_followed_by_comma {
                 return Self::Malformed;
             }
         }
     }
 
-    fn matches(&self, is_own: impl Fn(&str) -> bool) -> bool {
+    /// Returns whether the header matches existing content, whose tags `is_current_tag` recognizes.
+    fn matches(&self, is_current_tag: impl Fn(&str) -> bool) -> bool {
         match self {
             Self::Any => true,
-            Self::Of(tags) => tags.iter().any(|tag| is_own(tag)),
+            Self::Of(tags) => tags.iter().any(|tag| is_current_tag(tag)),
             Self::Malformed => false,
-        }
-    }
-
-    /// The tags for a write; `None` for `*`.
-    fn list(&self) -> Result<Option<Vec<Tag>>, PreconditionError> {
-        match self {
-            Self::Any => Ok(None),
-            Self::Of(tags) => Ok(Some(tags.iter().map(|tag| to_model(tag)).collect())),
-            Self::Malformed => Err(PreconditionError::MalformedTags),
         }
     }
 }
@@ -306,61 +321,68 @@ impl Date {
     }
 }
 
-/// Splits a tag off the front, and removes its quotation marks if it has any.
+/// Splits `text` into its first entity tag, without quotation marks, and the text after that tag.
+/// Returns `None` if `text` does not begin with a tag.
 fn split_tag(text: &str) -> Option<(&str, &str)> {
-    if let Some(open) = text.strip_prefix('"') {
-        return open.split_once('"');
+    if let Some(after_quote) = text.strip_prefix('"') {
+        return after_quote.split_once('"');
     }
-    let end = text
-        .find(|letter: char| !letter.is_ascii_graphic() || "\",*".contains(letter))
-        .unwrap_or(text.len());
-    (end > 0).then(|| text.split_at(end))
+    // As in S3, a tag may lack its quotation marks.
+    let ends_tag = |letter: char| !letter.is_ascii_graphic() || matches!(letter, '"' | ',' | '*');
+    let length = text.find(ends_tag).unwrap_or(text.len());
+    (length > 0).then(|| text.split_at(length))
 }
 
-/// The value of an `ETag` without `W/` and quotation marks.
-fn opaque(etag: &str) -> &str {
+/// Returns the value of an `ETag` without `W/` and quotation marks.
+fn opaque_tag(etag: &str) -> &str {
     etag.trim_start_matches("W/").trim_matches('"')
 }
 
-/// Recognises a tag that names a payload by its hash. Only lowercase does, because tags are
-/// compared byte by byte.
-fn to_model(tag: &str) -> Tag {
-    let is_hash = |digits: &&str| {
-        digits.len() == 32
-            && digits
-                .bytes()
-                .all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
-    };
-    match tag
-        .strip_prefix("b3-")
-        .filter(is_hash)
-        .and_then(|digits| u128::from_str_radix(digits, 16).ok())
-    {
-        Some(hash) => Tag::Content(hash.to_be_bytes()),
-        None => Tag::S3(tag.to_owned()),
-    }
+fn parse_tags(tags: &[String]) -> Vec<Tag> {
+    tags.iter().map(|tag| parse_tag(tag)).collect()
 }
 
-/// When a version was written, in whole seconds like HTTP dates. Never later than now, even if the
-/// clock of another node is ahead (RFC 9110 section 8.8.2.1).
+/// Parses an entity tag without quotation marks. `b3-` and 32 hexadecimal digits name a payload by
+/// its hash, and anything else is a tag of S3. The digits must be in lowercase, because tags are
+/// compared byte by byte.
+fn parse_tag(tag: &str) -> Tag {
+    if let Some(digits) = tag.strip_prefix("b3-")
+        && digits.len() == 32
+        && digits
+            .bytes()
+            .all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
+        && let Ok(hash) = u128::from_str_radix(digits, 16)
+    {
+        return Tag::Content(hash.to_be_bytes());
+    }
+    Tag::S3(tag.to_owned())
+}
+
+/// Returns the `Last-Modified` of a version with that date, in whole seconds like HTTP dates. It is
+/// never later than `now`, even if the clock of another node is ahead (RFC 9110 section 8.8.2.1).
 pub fn last_modified(date: WallTime, now: WallTime) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(date.min(now).0 / 1000)
 }
 
-/// Until the second of a version is over, another write may get the same date. The stamp decides:
-/// if it lies ahead of the date, an earlier version may have had a later date.
+/// Returns whether the second in which a version was written has ended. Until then, another write
+/// may get the same HTTP date.
+///
+/// This uses the version's stamp instead of its date: if the stamp is ahead of the date, an earlier
+/// version may have had a later date.
 fn is_second_over(written: Stamp, now: WallTime) -> bool {
     written.wall().0 / 1000 < now.0 / 1000
 }
 
-/// The date of a blob's winner if it is a strong validator (RFC 9110 section 8.8.2.2): no other
-/// version known here has that date, and none will.
+/// Returns the date of a blob's current version if it is a strong validator (RFC 9110 section
+/// 8.8.2.2): no other version known here has that date, and none will get it.
 fn strong_date(record: &Record, now: WallTime) -> Option<SystemTime> {
-    let [only] = record.versions() else {
+    let [version] = record.versions() else {
         return None;
     };
-    (is_second_over(only.written(), now) && !only.shares_second)
-        .then(|| last_modified(only.date().time, now))
+    if version.shares_second || !is_second_over(version.written(), now) {
+        return None;
+    }
+    Some(last_modified(version.date().time, now))
 }
 
 #[cfg(test)]

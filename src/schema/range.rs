@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-/// Most ranges that are answered as parts.
+/// The most ranges in a header that is not ignored.
 const MAX_RANGES: usize = 16;
 
 /// What a `Range` header selects of a payload.
@@ -23,82 +23,96 @@ pub enum Selection {
     Unsatisfiable,
 }
 
-/// Reads a `Range` header for a payload of `size` bytes.
+/// Parses a `Range` header, and returns what it selects of a payload of `size` bytes.
 pub fn select(header: &str, size: u64) -> Selection {
-    let Some((unit, ranges)) = header.split_once('=') else {
+    let Some((unit, list)) = header.split_once('=') else {
         return Selection::Whole;
     };
     if !unit.eq_ignore_ascii_case("bytes") {
         return Selection::Whole;
     }
-    let ranges: Vec<&str> = ranges
+    let entries: Vec<&str> = list
         .split(',')
         .map(str::trim)
-        .filter(|range| !range.is_empty())
+        .filter(|entry| !entry.is_empty())
         .take(MAX_RANGES + 1)
         .collect();
-    if ranges.len() > MAX_RANGES {
+    if entries.is_empty() || entries.len() > MAX_RANGES {
         return Selection::Whole;
     }
-    let Some(parts) = ranges
-        .iter()
-        .map(|range| one(range, size))
-        .collect::<Option<Vec<_>>>()
-    else {
-        return Selection::Whole;
-    };
-    let mut parts = coalesced(parts.into_iter().filter(|part| !part.is_empty()).collect());
-    match parts.len() {
-        0 if ranges.is_empty() => Selection::Whole,
+
+    let mut ranges = Vec::new();
+    for entry in entries {
+        let Some(range) = parse_range(entry, size) else {
+            return Selection::Whole;
+        };
+        if !range.is_empty() {
+            ranges.push(range);
+        }
+    }
+
+    let mut ranges = coalesce(ranges);
+    match ranges.len() {
         0 => Selection::Unsatisfiable,
-        1 => Selection::Part(parts.remove(0)),
-        _ => Selection::Parts(parts),
+        1 => Selection::Part(ranges.remove(0)),
+        _ => Selection::Parts(ranges),
     }
 }
 
-/// The bytes of the payload that one range of a list selects, perhaps none. `None` if the range
-/// cannot be read, or asks for the beginning or the end of an empty payload.
-fn one(range: &str, size: u64) -> Option<Range<u64>> {
-    let (first, last) = range.split_once('-')?;
-    match (number(first).ok()?, number(last).ok()?) {
-        // This range is the whole empty payload. Caches that fetch in pieces ask for an empty file
-        // like this.
-        (Some(0), _) | (None, Some(_)) if size == 0 => None,
-        (Some(first), Some(last)) if last < first => None,
-        (Some(first), last) => {
-            Some(first.min(size)..last.map_or(size, |last| last.saturating_add(1).min(size)))
+/// Parses `FIRST-LAST`, `FIRST-` or `-LENGTH`, and clamps it to a payload of `size` bytes. The
+/// result may be empty.
+///
+/// Returns `None` if the header is to be ignored: the text is malformed, or asks for the beginning
+/// or the end of an empty payload. Caches that fetch in slices ask for an empty file in that way.
+fn parse_range(text: &str, size: u64) -> Option<Range<u64>> {
+    let (first, last) = text.split_once('-')?;
+    if first.trim().is_empty() {
+        let suffix_length = parse_number(last)?;
+        if size == 0 {
+            return None;
         }
-        (None, Some(suffix)) => Some(size.saturating_sub(suffix)..size),
-        (None, None) => None,
+        return Some(size.saturating_sub(suffix_length)..size);
     }
+
+    let first = parse_number(first)?;
+    let last = if last.trim().is_empty() {
+        u64::MAX
+    } else {
+        parse_number(last)?
+    };
+    if last < first || (first == 0 && size == 0) {
+        return None;
+    }
+    let end = last.saturating_add(1);
+    Some(first.min(size)..end.min(size))
 }
 
-/// Merges parts that overlap or touch. If any did, the parts are in the order of the payload, else
-/// in that of the request (RFC 9110 section 15.3.7.2).
-fn coalesced(parts: Vec<Range<u64>>) -> Vec<Range<u64>> {
-    let mut sorted = parts.clone();
-    sorted.sort_unstable_by_key(|part| part.start);
+/// Merges ranges that overlap or touch. If any were merged, the result is in the order of the
+/// payload. Otherwise it keeps the order of the request (RFC 9110 section 15.3.7.2).
+fn coalesce(ranges: Vec<Range<u64>>) -> Vec<Range<u64>> {
+    let mut sorted = ranges.clone();
+    sorted.sort_unstable_by_key(|range| range.start);
     let mut merged: Vec<Range<u64>> = Vec::new();
-    for part in sorted {
+    for range in sorted {
         match merged.last_mut() {
-            Some(last) if part.start <= last.end => last.end = last.end.max(part.end),
-            Some(_) | None => merged.push(part),
+            Some(last) if range.start <= last.end => last.end = last.end.max(range.end),
+            Some(_) | None => merged.push(range),
         }
     }
-    if merged.len() == parts.len() {
-        parts
+    if merged.len() == ranges.len() {
+        ranges
     } else {
         merged
     }
 }
 
-/// A number in a range, if there is one. An error if the text is something else.
-fn number(text: &str) -> Result<Option<u64>, ()> {
-    let text = text.trim();
-    if !text.bytes().all(|digit| digit.is_ascii_digit()) {
-        return Err(());
+/// Parses a decimal number. One that is too large becomes `u64::MAX`.
+fn parse_number(text: &str) -> Option<u64> {
+    let digits = text.trim();
+    if digits.is_empty() || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
+        return None;
     }
-    Ok((!text.is_empty()).then(|| text.parse().unwrap_or(u64::MAX)))
+    Some(digits.parse().unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]
@@ -211,9 +225,8 @@ mod tests {
                 .collect::<Vec<_>>()
                 .join(",")
         };
-        assert!(
-            matches!(select(&format!("bytes={}", list(16)), 100), Selection::Parts(parts) if parts.len() == 16)
-        );
+        let selection = select(&format!("bytes={}", list(16)), 100);
+        assert!(matches!(selection, Selection::Parts(parts) if parts.len() == 16));
         assert_eq!(
             select(&format!("bytes={}", list(17)), 100),
             Selection::Whole

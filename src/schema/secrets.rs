@@ -1,6 +1,6 @@
 //! The list of all secrets that a node holds, and what becomes of each when its machine is stolen.
 //!
-//! `gossip-cdn member expel` prints the list. A test holds it against the files of a real node.
+//! `gossip-cdn member expel` prints the list. A test compares it with the files of a real node.
 
 /// A secret of a node.
 #[derive(Debug, Clone, Copy)]
@@ -17,7 +17,7 @@ pub struct NodeSecret {
 /// The database and its journal.
 const STORE: &[&str] = &["store.redb", "journal"];
 
-/// All of them.
+/// All secrets of a node.
 pub const SECRETS: [NodeSecret; 9] = [
     NodeSecret {
         name: "the node's own key, which signs its shared links",

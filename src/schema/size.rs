@@ -7,6 +7,7 @@ use std::str::FromStr;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Size(pub u64);
 
+/// The binary units, the largest first.
 const UNITS: [(&str, u64); 5] = [
     ("PiB", 1 << 50),
     ("TiB", 1 << 40),
@@ -16,14 +17,15 @@ const UNITS: [(&str, u64); 5] = [
 ];
 
 impl fmt::Display for Size {
+    /// Writes the size exactly, in the largest unit that divides it.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match UNITS
-            .iter()
-            .find(|(_, unit)| self.0 > 0 && self.0.is_multiple_of(*unit))
-        {
-            Some((name, unit)) => write!(f, "{}{name}", self.0 / unit),
-            None => write!(f, "{}", self.0),
+        let Self(bytes) = *self;
+        for (name, unit) in UNITS {
+            if bytes > 0 && bytes.is_multiple_of(unit) {
+                return write!(f, "{}{name}", bytes / unit);
+            }
         }
+        write!(f, "{bytes}")
     }
 }
 
@@ -31,16 +33,16 @@ impl FromStr for Size {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let bad = || {
+        let invalid = || {
             format!(
                 "{text:?} is not a size: use a whole number with B, KiB, MiB, GiB, TiB or kB, MB, \
                  GB, TB, such as 64GiB"
             )
         };
-        let split = text
+        let digits = text
             .find(|c: char| !c.is_ascii_digit())
             .unwrap_or(text.len());
-        let (number, unit) = text.split_at_checked(split).ok_or_else(bad)?;
+        let (number, unit) = text.split_at_checked(digits).ok_or_else(invalid)?;
         let factor: u64 = match unit.trim().to_ascii_lowercase().as_str() {
             "" | "b" => 1,
             "k" | "kib" => 1 << 10,
@@ -52,14 +54,11 @@ impl FromStr for Size {
             "mb" => 1_000_000,
             "gb" => 1_000_000_000,
             "tb" => 1_000_000_000_000,
-            _ => return Err(bad()),
+            _ => return Err(invalid()),
         };
-        number
-            .parse::<u64>()
-            .ok()
-            .and_then(|number| number.checked_mul(factor))
-            .map(Self)
-            .ok_or_else(bad)
+        let number: u64 = number.parse().map_err(|_| invalid())?;
+        let bytes = number.checked_mul(factor).ok_or_else(invalid)?;
+        Ok(Self(bytes))
     }
 }
 
@@ -69,19 +68,31 @@ impl FromStr for Size {
 pub struct Rounded(pub u64);
 
 impl fmt::Display for Rounded {
+    /// Writes the size in the largest unit that fits, with one decimal if the number is below 100.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let bytes = u128::from(self.0);
-        // A unit begins at 1000 of the one below it, so that no number has four digits.
-        let fits = |&&(_, unit): &&(&str, u64)| bytes >= (u128::from(unit) / 1024 * 1000).max(1024);
-        let Some(&(name, unit)) = UNITS.iter().find(fits) else {
-            return write!(f, "{bytes} {}", if bytes == 1 { "byte" } else { "bytes" });
-        };
-        let rounded = |steps: u128| (bytes * steps + u128::from(unit) / 2) / u128::from(unit);
-        match rounded(10) {
-            tenths @ ..1000 => write!(f, "{}.{} {name}", tenths / 10, tenths % 10),
-            _ => write!(f, "{} {name}", rounded(1)),
+        for (name, unit) in UNITS {
+            let unit = u128::from(unit);
+            // A unit begins at 1000 of the next smaller one, so that no number has four digits.
+            // Only KiB begins at 1024.
+            let threshold = (unit / 1024 * 1000).max(1024);
+            if bytes < threshold {
+                continue;
+            }
+            let tenths = divide_rounded(bytes * 10, unit);
+            return if tenths < 1000 {
+                write!(f, "{}.{} {name}", tenths / 10, tenths % 10)
+            } else {
+                write!(f, "{} {name}", divide_rounded(bytes, unit))
+            };
         }
+        write!(f, "{bytes} {}", if bytes == 1 { "byte" } else { "bytes" })
     }
+}
+
+/// Divides, and rounds to the nearest integer.
+fn divide_rounded(dividend: u128, divisor: u128) -> u128 {
+    (dividend + divisor / 2) / divisor
 }
 
 #[cfg(test)]

@@ -199,8 +199,8 @@ impl From<Reachability> for ReachabilityStatus {
 pub struct RefusalReason(pub String);
 
 impl RefusalReason {
-    /// Whether it is that reason. Nodes send only the sentence, which gains the HTTP status on its
-    /// way.
+    /// Returns whether the rejection was for `reason`. Nodes send only the reason's text, and the
+    /// HTTP status is put in front of it, so this compares the end.
     pub fn is(&self, reason: NotAdmitted) -> bool {
         self.0.ends_with(&reason.to_string())
     }

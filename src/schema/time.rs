@@ -16,34 +16,29 @@ impl FromStr for Span {
         if text == "0" {
             return Ok(Self(Duration::ZERO));
         }
-        let bad = |_| {
+        let duration = humantime::parse_duration(text).map_err(|_| {
             format!(
                 "{text:?} is not a duration: use a whole number with s, m, h or d, such as 30d, \
                  or 0"
             )
-        };
-        humantime::parse_duration(text).map(Self).map_err(bad)
+        })?;
+        Ok(Self(duration))
     }
 }
 
 /// Parses what [`rfc3339`] writes.
 pub fn parse_rfc3339(text: &str) -> Option<WallTime> {
-    humantime::parse_rfc3339(text)
-        .ok()?
-        .duration_since(UNIX_EPOCH)
-        .ok()?
-        .as_millis()
-        .try_into()
-        .ok()
-        .map(WallTime)
+    let time = humantime::parse_rfc3339(text).ok()?;
+    let millis = time.duration_since(UNIX_EPOCH).ok()?.as_millis();
+    Some(WallTime(millis.try_into().ok()?))
 }
 
-/// A time in RFC 3339, in UTC.
+/// Formats a time in RFC 3339, in UTC and with milliseconds.
 pub fn rfc3339(wall: WallTime) -> String {
-    // The format ends with the year 9999, and so does humantime.
-    let end = 253_402_300_799_999;
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(wall.0.min(end)))
-        .to_string()
+    // Neither the format nor humantime can express a later time.
+    const END_OF_YEAR_9999: u64 = 253_402_300_799_999;
+    let since_epoch = Duration::from_millis(wall.0.min(END_OF_YEAR_9999));
+    humantime::format_rfc3339_millis(UNIX_EPOCH + since_epoch).to_string()
 }
 
 #[cfg(test)]

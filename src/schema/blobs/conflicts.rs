@@ -7,7 +7,7 @@ use gossip_cdn_model::{NodeId, Record, Version};
 
 use crate::time::rfc3339;
 
-/// Explains which rule picked the winner of a record. `label` returns what people call a node.
+/// Explains which rule picked the winner of a record. `label` returns the name of a node.
 pub fn explain(record: &Record, label: impl Fn(NodeId) -> String) -> String {
     let (winner, second) = match record.versions() {
         [] => return "The blob was never written.".to_owned(),
@@ -47,25 +47,24 @@ pub fn explain(record: &Record, label: impl Fn(NodeId) -> String) -> String {
     format!("The writes are concurrent: neither had seen the other. So {decision}.")
 }
 
-/// What people call each node in the vector clocks of a record, by its id.
+/// Returns a name for each node in the vector clocks of `record`, by the node's id. `label` returns
+/// the name of a node.
 pub fn names_in(record: &Record, label: impl Fn(NodeId) -> String) -> BTreeMap<String, String> {
     let mut names = BTreeMap::new();
     for version in record.versions() {
         for (node, _) in version.clock.iter() {
-            names.insert(
-                node.to_string(),
-                if node.is_log() {
-                    "the ordered log".to_owned()
-                } else {
-                    label(node)
-                },
-            );
+            let name = if node.is_log() {
+                "the ordered log".to_owned()
+            } else {
+                label(node)
+            };
+            names.insert(node.to_string(), name);
         }
     }
     names
 }
 
-/// When a version was written, such as `2027-01-01 18:03:07.412 UTC`.
+/// Formats the time at which a version was written, such as `2027-01-01 18:03:07.412 UTC`.
 fn time_of(version: &Version) -> String {
     rfc3339(version.stamp.wall())
         .replace('T', " ")

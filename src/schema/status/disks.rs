@@ -56,8 +56,8 @@ pub enum DiskState {
 }
 
 impl DiskResponse {
-    /// Whether it may be a mere mount point. A size shows that the operator means to share a file
-    /// system.
+    /// Returns whether the folder may be a mount point whose disk is not mounted. If it has a size
+    /// limit, the operator means to share the root file system.
     pub fn looks_unmounted(&self) -> bool {
         self.on_root && self.limit.is_none()
     }
@@ -73,7 +73,7 @@ impl DiskState {
         Self::Unmarked,
     ];
 
-    /// Its name in JSON.
+    /// Returns the state's name in JSON.
     pub fn name(self) -> &'static str {
         match self {
             Self::Online => "online",
@@ -91,7 +91,7 @@ pub struct DiskArgument {
     /// Its folder. The path is absolute, because a command and its node have different working
     /// folders.
     pub path: PathBuf,
-    /// The most bytes of files.
+    /// The most bytes that the node may store on it.
     pub size: Option<Size>,
 }
 
@@ -103,19 +103,16 @@ impl FromStr for DiskArgument {
             Some((path, size)) => (path, Some(size.parse()?)),
             None => (text, None),
         };
-        if !path.starts_with('/')
-            || path.split('/').any(|name| name == "..")
-            || path.contains(char::is_control)
-        {
+        let leads_up = path.split('/').any(|segment| segment == "..");
+        if !path.starts_with('/') || leads_up || path.contains(char::is_control) {
             return Err(format!(
                 "{path:?} is not the absolute path of a folder: use one such as /mnt/disk1, or \
                  /mnt/disk1=4TB"
             ));
         }
-        Ok(Self {
-            path: PathBuf::from(path).components().collect(),
-            size,
-        })
+        // Collecting the components drops repeated and trailing slashes.
+        let path = PathBuf::from(path).components().collect();
+        Ok(Self { path, size })
     }
 }
 

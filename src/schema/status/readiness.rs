@@ -1,6 +1,5 @@
 //! The states in which `GET /readyz` fails.
 
-use serde::de::IntoDeserializer as _;
 use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -50,7 +49,7 @@ pub enum Unreadiness {
 }
 
 impl Unreadiness {
-    /// The code of the problem.
+    /// Returns the code of the problem with which `/readyz` reports this state.
     pub fn code(self) -> &'static str {
         match self {
             Self::CatchingUp => "catching-up",
@@ -82,14 +81,12 @@ pub struct ReadinessProblem {
 }
 
 impl ReadinessProblem {
-    /// The state that the problem names.
+    /// Returns the state that the problem's type names, or [`Unreadiness::Other`] if it is unknown.
     pub fn state(&self) -> Unreadiness {
-        let code: StrDeserializer<'_, Error> = self
-            .r#type
-            .strip_prefix("urn:gossip-cdn:problem:")
-            .unwrap_or_default()
-            .into_deserializer();
-        Unreadiness::deserialize(code).unwrap_or(Unreadiness::Other)
+        let Some(code) = self.r#type.strip_prefix("urn:gossip-cdn:problem:") else {
+            return Unreadiness::Other;
+        };
+        Unreadiness::deserialize(StrDeserializer::<Error>::new(code)).unwrap_or(Unreadiness::Other)
     }
 }
 
