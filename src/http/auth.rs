@@ -86,10 +86,8 @@ pub(crate) async fn admit(
     } else {
         Principal::Everybody
     };
-    request::identify(
-        request,
-        service.identify(&principal, request::sender_of(request).address),
-    );
+    let (client, key_id) = service.identify(&principal, request::sender_of(request).address);
+    request::identify(request, client, key_id);
     let path = request.match_info().as_str();
     if resource.is_none()
         && (OPEN.contains(&path) || OPEN_BELOW.iter().any(|start| path.starts_with(start)))
@@ -119,10 +117,8 @@ pub(crate) fn admit_visitor(request: &HttpRequest, service: &Service) -> Result<
     } else {
         Principal::Everybody
     };
-    request::identify(
-        request,
-        service.identify(&principal, request::sender_of(request).address),
-    );
+    let (client, key_id) = service.identify(&principal, request::sender_of(request).address);
+    request::identify(request, client, key_id);
     service
         .pools
         .admit_request(request::client_of(request))

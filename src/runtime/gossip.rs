@@ -116,7 +116,7 @@ impl PeerContext {
         let key = caller_of(request).ok_or_else(refusal)?;
         let access = self.driver.access().map_err(|_| refusal())?;
         let caller = access.own_caller(key, row.is_secret).ok_or_else(refusal)?;
-        identify(request, (Client::Node(key), None));
+        identify(request, Client::Node(key), None);
         let version = version_in(request.query_string())
             .ok_or_else(|| malformed(request.head(), self, &"the query has no protocol version"))?;
         compatible(request.head(), self, version)?;
@@ -408,7 +408,7 @@ async fn on_call(
         Ok(answer) => {
             if let Some(from) = head.peer_addr.filter(|_| context.is_closed) {
                 context.handshakes.on_member(from.ip());
-                identify(request, (Client::Node(caller.0), None));
+                identify(request, Client::Node(caller.0), None);
             }
             Ok(json_response(&answer))
         }
@@ -438,7 +438,7 @@ async fn ask<T: DeserializeOwned>(
     } else {
         &context.sending_to_guests
     };
-    identify(request, (Client::Node(caller.0), None));
+    identify(request, Client::Node(caller.0), None);
     let pieces = length(&envelope.body)
         .div_ceil(PIECE as u64)
         .clamp(1, PIECES as u64);

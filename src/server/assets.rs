@@ -40,7 +40,10 @@ pub struct Asset {
 #[macro_export]
 macro_rules! assets {
     ($folder:literal: $($name:literal)*) => {
-        &[$($crate::assets::Asset { name: $name, body: include_str!(concat!($folder, "/", $name)) }),*]
+        &[$($crate::assets::Asset {
+            name: $name,
+            body: include_str!(concat!($folder, "/", $name)),
+        }),*]
     };
 }
 
@@ -49,13 +52,14 @@ macro_rules! assets {
 pub struct Assets(pub &'static [Asset]);
 
 impl Asset {
-    /// Its folder, if the console loads that only when a view needs it.
+    /// Returns the file's folder if the console loads that folder only when a view needs it.
     pub fn folder_on_demand(&self) -> Option<&'static str> {
         ["manage/", "shared/", "traffic/"]
             .into_iter()
             .find(|folder| self.name.starts_with(folder))
     }
 
+    /// Returns the file's media type, by its extension.
     fn media_type(&self) -> &'static str {
         match self.name.rsplit_once('.').map(|(_, extension)| extension) {
             Some("js") => "text/javascript; charset=utf-8",
@@ -65,24 +69,19 @@ impl Asset {
         }
     }
 
-    /// Its content, compressed with gzip.
+    /// Returns the file's content, compressed with gzip. It is compressed on the first call, and
+    /// then cached.
     pub fn gzipped(&self) -> Bytes {
-        /// By content, so it holds at most the embedded files.
+        /// The key is the uncompressed content, so the map holds at most the embedded files.
         static GZIPPED: Mutex<BTreeMap<&str, Bytes>> = Mutex::new(BTreeMap::new());
-        let compress = || {
-            let mut bytes = Vec::new();
-            GzEncoder::new(self.body.as_bytes(), Compression::default())
-                .read_to_end(&mut bytes)
-                .expect("it reads and writes only memory");
-            bytes.into()
-        };
-        GZIPPED
-            .lock()
+        let mut cache = GZIPPED.lock();
+        cache
             .entry(self.body)
-            .or_insert_with(compress)
+            .or_insert_with(|| gzip(self.body))
             .clone()
     }
 
+    /// Returns the `ETag` of the file, which differs between its plain and its compressed form.
     fn entity_tag(&self, is_gzipped: bool) -> String {
         // Another release may compute another tag; then the file is sent once more.
         let mut hasher = DefaultHasher::new();
@@ -91,10 +90,33 @@ impl Asset {
     }
 }
 
+fn gzip(text: &str) -> Bytes {
+    let mut bytes = Vec::new();
+    GzEncoder::new(text.as_bytes(), Compression::default())
+        .read_to_end(&mut bytes)
+        .expect("it reads and writes only memory");
+    bytes.into()
+}
+
+/// Returns whether the client's `Accept-Encoding` prefers gzip to no compression.
+fn prefers_gzip(request: &HttpRequest) -> bool {
+    let Some(accepted) = request.get_header::<header::AcceptEncoding>() else {
+        return false;
+    };
+    let offered = [header::Encoding::gzip(), header::Encoding::identity()];
+    accepted.negotiate(offered.iter()) == Some(header::Encoding::gzip())
+}
+
 /// Returns a static file of the console.
-#[utoipa::path(tag = "node", params(("name" = String, Path, description = "The name of the file")),
-    responses((status = 200, description = "The file", body = String), (status = 304, description = "The file has not changed"),
-        (status = 404, description = "No such file", content_type = "application/problem+json")))]
+#[utoipa::path(
+    tag = "node",
+    params(("name" = String, Path, description = "The name of the file")),
+    responses(
+        (status = 200, description = "The file", body = String),
+        (status = 304, description = "The file has not changed"),
+        (status = 404, description = "No such file", content_type = "application/problem+json"),
+    ),
+)]
 #[get("/-/assets/{name:.*}")]
 pub async fn asset(
     request: HttpRequest,
@@ -105,30 +127,23 @@ pub async fn asset(
 }
 
 impl Assets {
-    /// Answers a request for the file of that name.
+    /// Answers a request for the file called `name`: compressed if the client prefers that, or with
+    /// 304 if the client already has it.
     pub fn answer(self, request: &HttpRequest, name: &str) -> Result<HttpResponse, Problem> {
         let Some(file) = self.0.iter().find(|file| file.name == name) else {
             return Err(Problem::of_status(StatusCode::NOT_FOUND));
         };
-        let gzip = header::Encoding::gzip();
-        let identity = header::Encoding::identity();
-        let accepted = request
-            .get_header::<header::AcceptEncoding>()
-            .and_then(|accepted| accepted.negotiate([&gzip, &identity].into_iter()));
-        let is_gzipped = accepted == Some(gzip);
-        let tag = file.entity_tag(is_gzipped);
-        let is_known = match preconditions_of(request.headers()).of_response(Some(&tag), None) {
-            ReadOutcome::Proceed => false,
-            ReadOutcome::NotModified => true,
+        let is_gzipped = prefers_gzip(request);
+        let etag = file.entity_tag(is_gzipped);
+        let status = match preconditions_of(request.headers()).of_response(Some(&etag), None) {
+            ReadOutcome::Proceed => StatusCode::OK,
+            ReadOutcome::NotModified => StatusCode::NOT_MODIFIED,
             ReadOutcome::Failed => return Err(Problem::of_status(StatusCode::PRECONDITION_FAILED)),
         };
-        let mut answer = if is_known {
-            HttpResponse::NotModified()
-        } else {
-            HttpResponse::Ok()
-        };
-        answer
-            .insert_header((header::ETAG, tag))
+
+        let mut response = HttpResponse::build(status);
+        response
+            .insert_header((header::ETAG, etag))
             .insert_header((header::VARY, "Accept-Encoding"))
             .insert_header((header::CACHE_CONTROL, "no-cache"))
             .insert_header((header::X_CONTENT_TYPE_OPTIONS, "nosniff"))
@@ -136,14 +151,16 @@ impl Assets {
                 header::CONTENT_SECURITY_POLICY,
                 "default-src 'none'; sandbox",
             ));
-        Ok(match (is_known, is_gzipped) {
-            (true, _) => answer.finish(),
-            (false, true) => answer
-                .content_type(file.media_type())
-                .insert_header((header::CONTENT_ENCODING, "gzip"))
-                .body(file.gzipped()),
-            (false, false) => answer.content_type(file.media_type()).body(file.body),
-        })
+        if status == StatusCode::NOT_MODIFIED {
+            return Ok(response.finish());
+        }
+
+        response.content_type(file.media_type());
+        if is_gzipped {
+            response.insert_header((header::CONTENT_ENCODING, "gzip"));
+            return Ok(response.body(file.gzipped()));
+        }
+        Ok(response.body(file.body))
     }
 }
 

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context as Waking, Poll};
+use std::task::{Context, Poll};
 
 use actix_web::HttpRequest;
 use actix_web::error::PayloadError;
@@ -17,80 +17,104 @@ use sha2::{Digest as _, Sha256};
 use crate::serve::Connection;
 use crate::timeout::ClientTimeout;
 
-type Chunks = Pin<Box<dyn Stream<Item = Result<Bytes, PayloadError>>>>;
+type Chunk = Result<Bytes, PayloadError>;
 
 /// A request's body, shared between the form parser and the code that reads what the parser leaves.
 #[derive(Clone)]
 pub struct Body(Rc<RefCell<Inner>>);
 
 struct Inner {
-    chunks: Chunks,
+    chunks: Pin<Box<dyn Stream<Item = Chunk>>>,
     /// The digest of everything read, if somebody needs it.
     digest: Option<Sha256>,
 }
 
 impl Body {
-    /// Reads the `payload` of `request` until it ends or the client times out.
-    pub fn new(request: &HttpRequest, mut payload: Payload, client_timeout: ClientTimeout) -> Self {
-        let open = request
-            .conn_data::<Rc<Connection>>()
-            .map(|connection| (connection.read_ahead.open_body(), Rc::clone(connection)));
-        let payload = stream::poll_fn(move |waking| {
-            let next = payload.poll_next_unpin(waking);
-            match (&next, &open) {
-                (Poll::Pending, Some((open, _))) => open.on_drained(),
-                (Poll::Ready(Some(Ok(chunk))), Some((_, connection))) => connection
-                    .body_bytes
-                    .update(|bytes| bytes + chunk.len() as u64),
-                _ => {}
-            }
-            next
-        });
-        let chunks = stream::unfold(
-            (payload, client_timeout.begin()),
-            |(mut payload, mut left)| async move {
-                let next = left.wait(payload.next(), |chunk| {
-                    chunk
-                        .as_ref()
-                        .and_then(|chunk| chunk.as_ref().ok())
-                        .map_or(0, Bytes::len)
-                });
-                let chunk = next.await.unwrap_or_else(|| {
-                    Some(Err(PayloadError::Io(io::ErrorKind::TimedOut.into())))
-                })?;
-                Some((chunk, (payload, left)))
-            },
-        );
-        // The form parser polls again after the end.
+    /// Creates a body that reads the `payload` of `request` until it ends or the client times out.
+    pub fn new(request: &HttpRequest, payload: Payload, client_timeout: ClientTimeout) -> Self {
+        let connection = request.conn_data::<Rc<Connection>>().cloned();
+        let chunks = with_timeout(report_reads(payload, connection), client_timeout);
         Self(Rc::new(RefCell::new(Inner {
+            // The stream is fused, because the form parser polls again after the end.
             chunks: Box::pin(chunks.fuse()),
             digest: None,
         })))
     }
 
-    /// Digests everything that is read from now on.
+    /// Starts to compute the SHA-256 digest of everything that is read from now on.
     pub fn digested(self) -> Self {
         self.0.borrow_mut().digest = Some(Sha256::new());
         self
     }
 
-    /// The digest of everything that was read.
+    /// Finishes the digest that [`Self::digested`] has started. Returns `None` if none is being
+    /// computed.
     pub fn digest(&self) -> Option<Sha256Digest> {
-        self.0
-            .borrow_mut()
-            .digest
-            .take()
-            .map(|digest| Sha256Digest(digest.finalize().into()))
+        let hasher = self.0.borrow_mut().digest.take()?;
+        Some(Sha256Digest(hasher.finalize().into()))
+    }
+}
+
+/// Reports the reads of `payload` to its connection, which counts the bytes, and reads further
+/// ahead whenever the handler waits for more.
+fn report_reads(
+    mut payload: Payload,
+    connection: Option<Rc<Connection>>,
+) -> impl Stream<Item = Chunk> + Unpin {
+    let open_body = connection
+        .as_ref()
+        .map(|connection| connection.read_ahead.open_body());
+    stream::poll_fn(move |context| {
+        let next = payload.poll_next_unpin(context);
+        if next.is_pending()
+            && let Some(open_body) = &open_body
+        {
+            open_body.on_drained();
+        }
+        if let Poll::Ready(Some(Ok(chunk))) = &next
+            && let Some(connection) = &connection
+        {
+            connection
+                .body_bytes
+                .update(|bytes| bytes + chunk.len() as u64);
+        }
+        next
+    })
+}
+
+/// Passes on `chunks`, and yields a `TimedOut` error if the client sends them too slowly.
+fn with_timeout(
+    chunks: impl Stream<Item = Chunk> + Unpin,
+    client_timeout: ClientTimeout,
+) -> impl Stream<Item = Chunk> {
+    let state = (chunks, client_timeout.begin());
+    stream::unfold(state, |(mut chunks, mut budget)| async move {
+        let chunk = match budget.wait(chunks.next(), received_bytes).await {
+            // The stream ends if the body has ended.
+            Some(next) => next?,
+            None => Err(PayloadError::Io(io::ErrorKind::TimedOut.into())),
+        };
+        Some((chunk, (chunks, budget)))
+    })
+}
+
+/// Returns the size of the next chunk, or 0 after an error or the end of the body.
+fn received_bytes(next: &Option<Chunk>) -> usize {
+    match next {
+        Some(Ok(chunk)) => chunk.len(),
+        Some(Err(_)) | None => 0,
     }
 }
 
 impl Stream for Body {
     type Item = Result<Bytes, PayloadError>;
 
-    fn poll_next(self: Pin<&mut Self>, waking: &mut Waking<'_>) -> Poll<Option<Self::Item>> {
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let mut inner = self.0.borrow_mut();
-        let next = inner.chunks.as_mut().poll_next(waking);
-        if let (Poll::Ready(Some(Ok(chunk))), Some(digest)) = (&next, inner.digest.as_mut()) {
+        let next = inner.chunks.as_mut().poll_next(context);
+        if let Poll::Ready(Some(Ok(chunk))) = &next
+            && let Some(digest) = &mut inner.digest
+        {
             digest.update(chunk);
         }
         next
@@ -106,7 +130,7 @@ impl Stream for Body {
 pub struct GivenUp(RefCell<Option<Body>>);
 
 impl GivenUp {
-    /// Keeps `body`.
+    /// Keeps `body` alive as long as the connection.
     pub fn hold(&self, body: Body) {
         self.0.replace(Some(body));
     }

@@ -3,6 +3,7 @@
 //! When the certificate files change, new connections use the new certificate without a restart. If
 //! the new files are invalid, the server logs an error and keeps the old certificate.
 
+use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,48 +29,51 @@ pub struct Certificate {
 
 #[derive(Debug)]
 struct Current {
-    /// When the files were changed.
-    changed: [Option<SystemTime>; 2],
+    /// The modification times of the two files when they were last read.
+    modified: [Option<SystemTime>; 2],
+    loaded: Loaded,
+}
+
+/// A certificate that was read successfully.
+#[derive(Debug)]
+struct Loaded {
     config: Arc<ServerConfig>,
-    /// When the certificate expires.
-    until: WallTime,
+    expiry: WallTime,
 }
 
 impl Certificate {
-    /// Reads PEM files: the certificate with those of its authorities after it, and the key.
+    /// Reads two PEM files: `chain` has the certificate followed by those of its authorities, and
+    /// `key` has the private key.
     pub fn open(chain: PathBuf, key: PathBuf) -> io::Result<Self> {
-        let changed = changed(&chain, &key);
-        let (config, until) = read(&chain, &key)?;
+        let modified = modification_times(&chain, &key);
+        let loaded = load(&chain, &key)?;
         Ok(Self {
             chain,
             key,
-            current: Mutex::new(Current {
-                changed,
-                config,
-                until,
-            }),
+            current: Mutex::new(Current { modified, loaded }),
         })
     }
 
-    /// How to answer a client now.
+    /// Returns the TLS configuration for a client that connects now.
     pub fn config(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.current().config)
+        Arc::clone(&self.current().loaded.config)
     }
 
-    /// When the certificate that a client would get now expires.
+    /// Returns the expiry of the certificate that a client would get now.
     pub fn expiry(&self) -> WallTime {
-        self.current().until
+        self.current().loaded.expiry
     }
 
+    /// Locks the current certificate, and reloads it first if one of its files has changed.
     fn current(&self) -> MutexGuard<'_, Current> {
         let mut current = self.current.lock();
-        let changed = changed(&self.chain, &self.key);
-        if changed != current.changed {
+        let modified = modification_times(&self.chain, &self.key);
+        if modified != current.modified {
             // Remember the times of files that cannot be used too, so that they are read and
             // reported once.
-            current.changed = changed;
-            match read(&self.chain, &self.key) {
-                Ok(loaded) => (current.config, current.until) = loaded,
+            current.modified = modified;
+            match load(&self.chain, &self.key) {
+                Ok(loaded) => current.loaded = loaded,
                 Err(error) => tracing::error!(
                     "cannot load the new TLS certificate; still using the old one: {error}"
                 ),
@@ -79,40 +83,56 @@ impl Certificate {
     }
 }
 
-fn changed(chain: &Path, key: &Path) -> [Option<SystemTime>; 2] {
-    [chain, key].map(|path| path.metadata().and_then(|found| found.modified()).ok())
+fn modification_times(chain: &Path, key: &Path) -> [Option<SystemTime>; 2] {
+    [chain, key].map(|path| path.metadata().ok()?.modified().ok())
 }
 
-fn read(chain: &Path, key: &Path) -> io::Result<(Arc<ServerConfig>, WallTime)> {
-    let bad = |path: &Path, why: &dyn std::fmt::Display| {
-        io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!("{}: {why}", path.display()),
-        )
-    };
+/// Reads a certificate chain and its private key from PEM files. An error names the file that has
+/// caused it.
+fn load(chain: &Path, key: &Path) -> io::Result<Loaded> {
     let certificates = CertificateDer::pem_file_iter(chain)
         .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(|why| bad(chain, &why))?;
-    let secret = PrivateKeyDer::from_pem_file(key).map_err(|why| bad(key, &why))?;
-    let certified = CertifiedKey::from_der(certificates, secret, &provider())
-        .map_err(|why| bad(chain, &why))?;
-    let (_, until) = validity(&certified).map_err(|why| bad(chain, &why))?;
-    Ok((showing(certified, HTTP), until))
-}
+        .map_err(|error| invalid_file(chain, error))?;
+    let private_key =
+        PrivateKeyDer::from_pem_file(key).map_err(|error| invalid_file(key, error))?;
+    let certified = CertifiedKey::from_der(certificates, private_key, &provider())
+        .map_err(|error| invalid_file(chain, error))?;
 
-/// When a certificate begins and ends: the fifth field of its first field (RFC 5280 section 4.1).
-pub fn validity(certified: &CertifiedKey) -> io::Result<(WallTime, WallTime)> {
-    let certificate = certified.end_entity_cert().map_err(io::Error::other)?;
-    let validity = field(certificate, 0)
-        .and_then(|signed| field(&signed, 4))
-        .map_err(io::Error::other)?;
-    yasna::parse_der(&validity, |reader| {
-        reader.read_sequence(|both| Ok((time(both.next())?, time(both.next())?)))
+    let (_, expiry) = validity(&certified).map_err(|error| invalid_file(chain, error))?;
+    Ok(Loaded {
+        config: showing(certified, HTTP),
+        expiry,
     })
-    .map_err(io::Error::other)
 }
 
-fn field(sequence: &[u8], index: usize) -> ASN1Result<Vec<u8>> {
+fn invalid_file(path: &Path, error: impl Display) -> io::Error {
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!("{}: {error}", path.display()),
+    )
+}
+
+/// Returns the times at which a certificate becomes valid and expires.
+pub fn validity(certified: &CertifiedKey) -> io::Result<(WallTime, WallTime)> {
+    // The positions of these fields in their DER sequences (RFC 5280 section 4.1).
+    const TBS_CERTIFICATE: usize = 0;
+    const VALIDITY: usize = 4;
+
+    let certificate = certified.end_entity_cert().map_err(io::Error::other)?;
+    let tbs_certificate = nth_field(certificate, TBS_CERTIFICATE).map_err(io::Error::other)?;
+    let validity = nth_field(&tbs_certificate, VALIDITY).map_err(io::Error::other)?;
+    let times = yasna::parse_der(&validity, |reader| {
+        reader.read_sequence(|fields| {
+            let not_before = read_time(fields.next())?;
+            let not_after = read_time(fields.next())?;
+            Ok((not_before, not_after))
+        })
+    });
+    times.map_err(io::Error::other)
+}
+
+/// Returns the encoded field at `index` of a DER sequence.
+fn nth_field(sequence: &[u8], index: usize) -> ASN1Result<Vec<u8>> {
     let fields = yasna::parse_der(sequence, |reader| {
         reader.collect_sequence_of(|field| field.read_der())
     })?;
@@ -122,26 +142,26 @@ fn field(sequence: &[u8], index: usize) -> ASN1Result<Vec<u8>> {
         .ok_or(ASN1Error::new(ASN1ErrorKind::Eof))
 }
 
-fn time(reader: BERReader<'_, '_>) -> ASN1Result<WallTime> {
-    let is_short = reader.lookahead_tag()? == TAG_UTCTIME;
-    let time = if is_short {
+/// Reads a time of X.509, which is either a `UTCTime` or a `GeneralizedTime`. A time before 1970
+/// counts as 1970.
+fn read_time(reader: BERReader<'_, '_>) -> ASN1Result<WallTime> {
+    let time = if reader.lookahead_tag()? == TAG_UTCTIME {
         *reader.read_utctime()?.datetime()
     } else {
         *reader.read_generalized_time()?.datetime()
     };
-    Ok(WallTime(
-        u64::try_from(time.unix_timestamp()).unwrap_or(0) * 1000,
-    ))
+    let seconds = u64::try_from(time.unix_timestamp()).unwrap_or(0);
+    Ok(WallTime(seconds * 1000))
 }
 
-/// The settings of a server that shows that certificate, and speaks that protocol (RFC 7301).
+/// Returns the TLS configuration of a server that presents the certificate `certified`, and offers
+/// one application `protocol` (ALPN, RFC 7301).
 pub fn showing(certified: CertifiedKey, protocol: &[u8]) -> Arc<ServerConfig> {
-    let versions = ServerConfig::builder_with_provider(Arc::new(provider()))
-        .with_safe_default_protocol_versions();
-    let anybody = versions
+    let mut config = ServerConfig::builder_with_provider(Arc::new(provider()))
+        .with_safe_default_protocol_versions()
         .expect("ring supports the default TLS versions")
-        .with_no_client_auth();
-    let mut config = anybody.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
     config.alpn_protocols = vec![protocol.to_vec()];
     Arc::new(config)
 }

@@ -12,8 +12,8 @@ use gossip_cdn_schema::headers::essence;
 /// video.
 const CSP: &str =
     "sandbox; default-src 'none'; img-src 'self'; media-src 'self'; style-src 'unsafe-inline'";
-/// The same for a PDF. Some browsers do not show one in a sandbox, and none runs anything of it on
-/// this origin.
+/// The policy for a PDF. It has no sandbox, because some browsers do not show a PDF in one. No
+/// browser runs a PDF's scripts on this origin.
 const CSP_OF_PDF: &str = "default-src 'none'";
 /// No script and no form, but styles, fonts and pictures from this node. The page keeps its origin,
 /// because the files of a private bucket go to no other.
@@ -34,16 +34,17 @@ pub enum ContentPolicy {
 }
 
 impl ContentPolicy {
-    /// The content security policy of a payload of that type.
+    /// Returns the `Content-Security-Policy` for a file of that media type. The files of a site get
+    /// none.
     pub fn header(self, media_type: &str) -> Option<HeaderValue> {
-        Some(HeaderValue::from_static(match self {
+        // A browser takes the last type of a list, so a list that begins with PDF may be anything.
+        let is_pdf = essence(media_type) == "application/pdf" && !media_type.contains(',');
+        let policy = match self {
             Self::Site => return None,
-            // A browser takes the last type of a list.
-            _ if essence(media_type) == "application/pdf" && !media_type.contains(',') => {
-                CSP_OF_PDF
-            }
+            Self::Blob | Self::Sandbox if is_pdf => CSP_OF_PDF,
             Self::Blob => CSP,
             Self::Sandbox => CSP_OF_PAGE,
-        }))
+        };
+        Some(HeaderValue::from_static(policy))
     }
 }

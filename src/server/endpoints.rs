@@ -23,12 +23,12 @@ use crate::problem::Problem;
 pub struct Ready(Arc<dyn Fn() -> Result<(), String> + Send + Sync>);
 
 impl Ready {
-    /// Calls `check` for each request; it must not block.
+    /// Creates a readiness test from `check`, which is called for each request and must not block.
     pub fn new(check: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Self {
         Self(Arc::new(check))
     }
 
-    /// Why requests cannot be served, if that is so.
+    /// Fails with the reason if requests cannot be served.
     pub fn check(&self) -> Result<(), String> {
         (self.0)()
     }
@@ -51,7 +51,7 @@ impl Document {
     }
 }
 
-/// The methods of each path of `api`.
+/// Returns each path of `api` with its methods.
 pub fn routes(api: &OpenApi) -> impl Iterator<Item = (String, Vec<Method>)> {
     api.paths
         .paths
@@ -59,6 +59,7 @@ pub fn routes(api: &OpenApi) -> impl Iterator<Item = (String, Vec<Method>)> {
         .map(|(path, item)| (path.clone(), methods(item)))
 }
 
+/// Returns the methods for which a path has an operation.
 fn methods(item: &PathItem) -> Vec<Method> {
     let operations = [
         (&item.get, Method::GET),
@@ -81,9 +82,16 @@ fn methods(item: &PathItem) -> Vec<Method> {
 ///
 /// If the process cannot serve requests, the body gives the reason. No restart is needed: recovery
 /// is automatic.
-#[utoipa::path(tag = "service", responses(
-    (status = 200, description = "The process is running; the body is `ok`, or the reason why it cannot serve requests", body = String, content_type = "text/plain"),
-))]
+#[utoipa::path(
+    tag = "service",
+    responses((
+        status = 200,
+        description = "The process is running; the body is `ok`, or the reason why it cannot \
+                       serve requests",
+        body = String,
+        content_type = "text/plain",
+    )),
+)]
 #[get("/healthz")]
 pub async fn healthz(ready: Data<Ready>) -> HttpResponse {
     match ready.check() {
@@ -93,30 +101,50 @@ pub async fn healthz(ready: Data<Ready>) -> HttpResponse {
 }
 
 /// Readiness check: reports whether the process can serve requests.
-#[utoipa::path(tag = "service", responses(
-    (status = 200, description = "The process can serve requests", body = String, content_type = "text/plain"),
-    (status = 503, description = "The process cannot serve requests; `detail` gives the reason", content_type = "application/problem+json"),
-))]
+#[utoipa::path(
+    tag = "service",
+    responses(
+        (
+            status = 200,
+            description = "The process can serve requests",
+            body = String,
+            content_type = "text/plain",
+        ),
+        (
+            status = 503,
+            description = "The process cannot serve requests; `detail` gives the reason",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
 #[get("/readyz")]
 pub async fn readyz(readiness: Data<Ready>) -> Result<HttpResponse, Problem> {
-    readiness
-        .check()
-        .map(|()| ready_response())
-        .map_err(|why| not_ready("not-ready", why))
+    match readiness.check() {
+        Ok(()) => Ok(ready_response()),
+        Err(why) => Err(not_ready("not-ready", why)),
+    }
 }
 
-/// The answer to a readiness check that passes.
+/// Returns the response to a readiness check that passes.
 pub fn ready_response() -> HttpResponse {
     plain("ready\n".to_owned())
 }
 
-/// The answer to a readiness check that fails, with a code for programs and a sentence for people.
+/// Returns the response to a readiness check that fails, with a `code` for programs and a sentence
+/// for people.
 pub fn not_ready(code: &'static str, why: String) -> Problem {
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, code, why).header("Retry-After", 1)
 }
 
 /// Returns the OpenAPI description of this API.
-#[utoipa::path(tag = "service", responses((status = 200, description = "An OpenAPI 3.1 document", content_type = "application/json")))]
+#[utoipa::path(
+    tag = "service",
+    responses((
+        status = 200,
+        description = "An OpenAPI 3.1 document",
+        content_type = "application/json",
+    )),
+)]
 #[get("/openapi.json")]
 pub async fn openapi(document: Data<Document>) -> HttpResponse {
     HttpResponse::Ok()
@@ -125,6 +153,7 @@ pub async fn openapi(document: Data<Document>) -> HttpResponse {
         .body(document.0.clone())
 }
 
+/// Returns a 200 response with plain text that must not be cached.
 fn plain(text: String) -> HttpResponse {
     HttpResponse::Ok()
         .content_type("text/plain; charset=utf-8")

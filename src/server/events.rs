@@ -5,13 +5,13 @@
 //!    (backpressure). Events that a slow reader has not consumed yet stay in its [`Source`], and
 //!    are not buffered a second time.
 //! 2. A [`Feed`] broadcasts changes to many readers and never blocks on any of them. It keeps the
-//!    last [`AHEAD`] changes in one buffer for all readers. A reader that falls further behind is
+//!    last [`MAX_LAG`] changes in one buffer for all readers. A reader that falls further behind is
 //!    disconnected, after a last event that gives the reason.
-//! 3. A keep-alive comment is sent when a stream has been silent for [`QUIET`], so that dead
-//!    connections are detected.
-//! 4. A reader that consumes nothing for [`SLOW`] is also disconnected. After the data already in
-//!    flight, it receives an event with the reason and the position to resume from, and the stream
-//!    is closed.
+//! 3. A keep-alive comment is sent when a stream has been silent for [`KEEP_ALIVE_INTERVAL`], so
+//!    that dead connections are detected.
+//! 4. A reader that consumes nothing for [`MAX_STALL`] is also disconnected. After the data already
+//!    in flight, it receives an event with the reason and the position to resume from, and the
+//!    stream is closed.
 //! 5. Streams are closed before their server stops ([`Streams::end`]), so shutdown never waits for
 //!    a reader.
 
@@ -22,25 +22,26 @@ use actix_web::http::header;
 use actix_web::web::Bytes;
 use actix_web::{HttpResponse, body};
 use futures_util::{StreamExt as _, stream};
+use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
-/// Most changes that a reader of a [`Feed`] may be behind. A guess: a second of a busy node, in
+/// The most changes that a reader of a [`Feed`] may be behind. A guess: a second of a busy node, in
 /// some hundred kilobytes.
-pub const AHEAD: usize = 4096;
+pub const MAX_LAG: usize = 4096;
 /// How long a stream may be silent.
-pub const QUIET: Duration = Duration::from_secs(15);
+pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// How long a reader may take nothing before it is dropped.
-pub const SLOW: Duration = Duration::from_secs(10);
+/// How long a reader may consume nothing before it is disconnected.
+pub const MAX_STALL: Duration = Duration::from_secs(10);
 
 /// A comment, which readers skip.
-const ALIVE: &[u8] = b":\n\n";
+const KEEP_ALIVE: &[u8] = b":\n\n";
 
 /// An event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// The id after which a reader that comes back continues.
+    /// The id after which a reader continues when it reconnects.
     pub id: Option<String>,
     /// Its kind.
     pub name: &'static str,
@@ -54,9 +55,9 @@ impl fmt::Display for Event {
             writeln!(f, "id: {id}")?;
         }
         writeln!(f, "event: {}", self.name)?;
-        self.data
-            .lines()
-            .try_for_each(|line| writeln!(f, "data: {line}"))?;
+        for line in self.data.lines() {
+            writeln!(f, "data: {line}")?;
+        }
         f.write_str("\n")
     }
 }
@@ -94,17 +95,19 @@ impl Streams {
         self.0.send_replace(true);
     }
 
-    /// Answers a reader with the events of `source`.
+    /// Returns a response that streams the events of `source` to a reader.
     pub fn open(&self, source: impl Source) -> HttpResponse {
         let reader = Reader {
             source,
             ended: self.0.subscribe(),
-            given: Instant::now(),
-            last: None,
+            last_sent_at: Instant::now(),
+            last_id: None,
         };
+        // The state becomes `None` after the reader's last event.
         let events = stream::unfold(Some(reader), |reader| async { reader?.next().await });
+
         // The first bytes tell a reader that it is connected, before anything happens.
-        let body = stream::iter([Bytes::from_static(ALIVE)])
+        let body = stream::iter([Bytes::from_static(KEEP_ALIVE)])
             .chain(events)
             .map(Ok::<Bytes, actix_web::Error>);
         HttpResponse::Ok()
@@ -118,68 +121,70 @@ impl Streams {
 struct Reader<S> {
     source: S,
     ended: watch::Receiver<bool>,
-    /// When the server last got something for this reader.
-    given: Instant,
-    /// The id of the last event that the server got.
-    last: Option<String>,
+    /// When bytes for this reader were last passed to the server.
+    last_sent_at: Instant,
+    /// The id of the last event that was passed to the server.
+    last_id: Option<String>,
 }
 
 impl<S: Source> Reader<S> {
-    /// The next bytes, and the reader unless they are the last. The server asks for them when the
-    /// bytes before are on their way.
+    /// Waits for the next bytes to send. Returns them with the reader, or without it if they are
+    /// its last. Returns `None` if the stream is over.
+    ///
+    /// The server calls this only when the previous bytes are on their way, so a late call means
+    /// that the client reads slowly.
     async fn next(mut self) -> Option<(Bytes, Option<Self>)> {
-        let waited = self.given.elapsed();
-        if waited >= SLOW {
-            tracing::info!(
-                seconds = waited.as_secs(),
-                "disconnected an event stream client that stopped reading"
-            );
-            let go_on = match &self.last {
-                Some(last) => format!("reconnect with Last-Event-ID: {last}"),
-                None => "reload the current state and reconnect".to_owned(),
-            };
-            let data = format!(
-                "The client read no events for {} seconds; {go_on}.",
-                waited.as_secs()
-            );
-            return Some((
-                Event {
-                    id: self.last,
-                    name: "dropped",
-                    data,
-                }
-                .to_string()
-                .into(),
-                None,
-            ));
+        let delay = self.last_sent_at.elapsed();
+        if delay >= MAX_STALL {
+            return Some((self.disconnect_after(delay), None));
         }
+
         let next = tokio::select! {
             biased;
             // The server itself holds the sender, so an error means the end too.
             _ = self.ended.wait_for(|ended| *ended) => Ok(Next::Over),
-            next = tokio::time::timeout(QUIET, self.source.next()) => next,
+            next = tokio::time::timeout(KEEP_ALIVE_INTERVAL, self.source.next()) => next,
         };
-        self.given = Instant::now();
+        self.last_sent_at = Instant::now();
         match next {
             Ok(Next::Event(event)) => {
                 let text = event.to_string();
-                self.last = event.id.or(self.last);
+                if let Some(id) = event.id {
+                    self.last_id = Some(id);
+                }
                 Some((text.into(), Some(self)))
             }
-            Ok(Next::Dropped(why)) => Some((
-                Event {
-                    id: None,
-                    name: "dropped",
-                    data: why,
-                }
-                .to_string()
-                .into(),
-                None,
-            )),
+            Ok(Next::Dropped(reason)) => Some((dropped_event(None, reason), None)),
             Ok(Next::Over) => None,
-            Err(_) => Some((Bytes::from_static(ALIVE), Some(self))),
+            Err(_timed_out) => Some((Bytes::from_static(KEEP_ALIVE), Some(self))),
         }
     }
+
+    /// Disconnects a reader that has consumed nothing for `delay`. Returns its last event, which
+    /// says how to resume.
+    fn disconnect_after(self, delay: Duration) -> Bytes {
+        let seconds = delay.as_secs();
+        tracing::info!(
+            seconds,
+            "disconnected an event stream client that stopped reading"
+        );
+        let advice = match &self.last_id {
+            Some(id) => format!("reconnect with Last-Event-ID: {id}"),
+            None => "reload the current state and reconnect".to_owned(),
+        };
+        let reason = format!("The client read no events for {seconds} seconds; {advice}.");
+        dropped_event(self.last_id, reason)
+    }
+}
+
+/// Encodes the last event of a reader that is being disconnected.
+fn dropped_event(id: Option<String>, reason: String) -> Bytes {
+    let event = Event {
+        id,
+        name: "dropped",
+        data: reason,
+    };
+    event.to_string().into()
 }
 
 /// Announces changes to all listeners, and waits for none of them.
@@ -188,12 +193,12 @@ pub struct Feed<T>(broadcast::Sender<T>);
 
 impl<T: Clone> Default for Feed<T> {
     fn default() -> Self {
-        Self(broadcast::Sender::new(AHEAD))
+        Self(broadcast::Sender::new(MAX_LAG))
     }
 }
 
 impl<T: Clone> Feed<T> {
-    /// Whether anybody listens.
+    /// Returns whether the feed has any listener.
     pub fn is_heard(&self) -> bool {
         self.0.receiver_count() > 0
     }
@@ -204,17 +209,17 @@ impl<T: Clone> Feed<T> {
         drop(self.0.send(change));
     }
 
-    /// The changes from now on, for a reader in this process.
+    /// Returns a receiver of the changes from now on, for a reader in this process.
     pub fn subscribe(&self) -> broadcast::Receiver<T> {
         self.0.subscribe()
     }
 
-    /// The changes from now on, as events made by `event`. A change for which it returns `None` is
-    /// skipped.
-    pub fn listen<F: Fn(&T) -> Option<Event>>(&self, event: F) -> Listener<T, F> {
+    /// Returns a source of the changes from now on. `to_event` converts each change into an event,
+    /// or skips it by returning `None`.
+    pub fn listen<F: Fn(&T) -> Option<Event>>(&self, to_event: F) -> Listener<T, F> {
         Listener {
             changes: self.subscribe(),
-            event,
+            to_event,
         }
     }
 }
@@ -223,35 +228,30 @@ impl<T: Clone> Feed<T> {
 #[derive(Debug)]
 pub struct Listener<T, F> {
     changes: broadcast::Receiver<T>,
-    event: F,
+    to_event: F,
 }
 
 impl<T: Clone + 'static, F: Fn(&T) -> Option<Event> + 'static> Source for Listener<T, F> {
     async fn next(&mut self) -> Next {
-        let received = loop {
-            if let Some(received) = self
-                .changes
-                .recv()
-                .await
-                .map(|change| (self.event)(&change))
-                .transpose()
-            {
-                break received;
+        loop {
+            match self.changes.recv().await {
+                Ok(change) => {
+                    if let Some(event) = (self.to_event)(&change) {
+                        return Next::Event(event);
+                    }
+                }
+                Err(RecvError::Lagged(missed)) => {
+                    tracing::info!(
+                        missed,
+                        "disconnected an event stream client that was too slow"
+                    );
+                    return Next::Dropped(format!(
+                        "The client was too slow and missed {missed} events; reload the current \
+                         state and reconnect."
+                    ));
+                }
+                Err(RecvError::Closed) => return Next::Over,
             }
-        };
-        match received {
-            Ok(event) => Next::Event(event),
-            Err(broadcast::error::RecvError::Lagged(missed)) => {
-                tracing::info!(
-                    missed,
-                    "disconnected an event stream client that was too slow"
-                );
-                Next::Dropped(format!(
-                    "The client was too slow and missed {missed} events; reload the current state \
-                     and reconnect."
-                ))
-            }
-            Err(broadcast::error::RecvError::Closed) => Next::Over,
         }
     }
 }
@@ -295,7 +295,7 @@ mod tests {
         let streams = Streams::default();
         let mut quick = feed.listen(|announced| Some(number(announced)));
         let slow = streams.open(feed.listen(|announced| Some(number(announced))));
-        for announced in 0..AHEAD + 7 {
+        for announced in 0..MAX_LAG + 7 {
             feed.announce(announced);
             assert_eq!(quick.next().await, Next::Event(number(&announced)));
         }

@@ -4,7 +4,7 @@
 //! format, the `HELP` and `TYPE` lines of a counter include the suffix `_total`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::sync::atomic::AtomicU64;
 
 use actix_web::http::header;
@@ -37,21 +37,26 @@ pub enum Samples {
 impl EncodeMetric for Samples {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         match self {
-            Self::Gauges(all) => all
-                .iter()
-                .try_for_each(|(labels, value)| encoder.encode_family(labels)?.encode_gauge(value)),
-            Self::Counters(all) => all.iter().try_for_each(|(labels, value)| {
-                encoder
-                    .encode_family(labels)?
-                    .encode_counter::<NoLabelSet, _, u64>(value, None)
-            }),
-            Self::Histograms(all) => all.iter().try_for_each(|(labels, (sum, intervals))| {
-                let count = intervals.iter().map(|(_, count)| count).sum();
-                encoder
-                    .encode_family(labels)?
-                    .encode_histogram::<NoLabelSet>(*sum, count, intervals, None)
-            }),
+            Self::Gauges(gauges) => {
+                for (labels, value) in gauges {
+                    encoder.encode_family(labels)?.encode_gauge(value)?;
+                }
+            }
+            Self::Counters(counters) => {
+                for (labels, value) in counters {
+                    let mut series = encoder.encode_family(labels)?;
+                    series.encode_counter::<NoLabelSet, _, u64>(value, None)?;
+                }
+            }
+            Self::Histograms(histograms) => {
+                for (labels, (sum, intervals)) in histograms {
+                    let count = intervals.iter().map(|(_, count)| count).sum();
+                    let mut series = encoder.encode_family(labels)?;
+                    series.encode_histogram::<NoLabelSet>(*sum, count, intervals, None)?;
+                }
+            }
         }
+        Ok(())
     }
 
     fn metric_type(&self) -> MetricType {
@@ -72,51 +77,58 @@ pub fn register_gauges(registry: &mut Registry, gauges: &[(&str, &str, u64)]) {
     }
 }
 
-/// Answers with metrics.
+/// Answers a scrape with `metrics`: as OpenMetrics if the client accepts that, and otherwise in the
+/// Prometheus text format.
 pub fn respond(request: &HttpRequest, metrics: &Registry) -> Result<HttpResponse, Problem> {
     let mut text = String::new();
     encode(&mut text, metrics).map_err(Problem::internal)?;
-    let accepted = request
+
+    let accept = request
         .headers()
         .get(header::ACCEPT)
         .and_then(|accept| accept.to_str().ok());
-    let (media_type, text) = if accepted.is_some_and(|accept| accept.contains(OPEN_METRICS)) {
+    let (media_type, body) = if accept.unwrap_or_default().contains(OPEN_METRICS) {
         (
             "application/openmetrics-text; version=1.0.0; charset=utf-8",
             text,
         )
     } else {
-        ("text/plain; version=0.0.4; charset=utf-8", older(&text))
+        (
+            "text/plain; version=0.0.4; charset=utf-8",
+            to_prometheus_text(&text),
+        )
     };
     Ok(HttpResponse::Ok()
         .content_type(media_type)
         .insert_header((header::CACHE_CONTROL, "no-store"))
         .insert_header((header::VARY, "Accept"))
-        .body(text))
+        .body(body))
 }
 
-fn older(text: &str) -> String {
-    let counters: BTreeSet<&str> = text
+/// Converts OpenMetrics text to the Prometheus text format. That format has no `UNIT` and `EOF`
+/// lines, and its `HELP` and `TYPE` lines name a counter with the suffix `_total`.
+fn to_prometheus_text(open_metrics: &str) -> String {
+    let counters: BTreeSet<&str> = open_metrics
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter"))
         .collect();
-    let mut older = String::with_capacity(text.len() + 512);
-    for line in text
-        .lines()
-        .filter(|line| !line.starts_with("# UNIT ") && *line != "# EOF")
-    {
-        let counter = ["# HELP ", "# TYPE "].into_iter().find_map(|kind| {
-            let (name, rest) = line.strip_prefix(kind)?.split_once(' ')?;
-            counters.contains(name).then_some((kind, name, rest))
-        });
-        // Writing to a String does not fail.
-        let written = match counter {
-            Some((kind, name, rest)) => writeln!(older, "{kind}{name}_total {rest}"),
-            None => writeln!(older, "{line}"),
-        };
-        debug_assert!(written.is_ok());
+
+    let mut text = String::with_capacity(open_metrics.len() + 512);
+    for line in open_metrics.lines() {
+        if line.starts_with("# UNIT ") || line == "# EOF" {
+            continue;
+        }
+        if let Some(comment) = line.strip_prefix("# ")
+            && let Some((keyword @ ("HELP" | "TYPE"), arguments)) = comment.split_once(' ')
+            && let Some((name, rest)) = arguments.split_once(' ')
+            && counters.contains(name)
+        {
+            text.extend(["# ", keyword, " ", name, "_total ", rest, "\n"]);
+        } else {
+            text.extend([line, "\n"]);
+        }
     }
-    older
+    text
 }
 
 #[cfg(test)]
@@ -128,7 +140,7 @@ mod tests {
         let open = "# HELP a_bytes Some.\n# TYPE a_bytes counter\n# UNIT a_bytes \
                     bytes\na_bytes_total 1\n# HELP b Others.\n# TYPE b gauge\nb 2\n# EOF\n";
         assert_eq!(
-            older(open),
+            to_prometheus_text(open),
             "# HELP a_bytes_total Some.\n# TYPE a_bytes_total counter\na_bytes_total 1\n# HELP b \
              Others.\n# TYPE b gauge\nb 2\n"
         );

@@ -22,19 +22,20 @@ impl Exposure {
     /// Forbids shared caches to store a response that needed a key or a shared link, whatever its
     /// headers said.
     pub fn restrict_caching(self, headers: &mut HeaderMap) {
-        if matches!(self, Self::Shared | Self::Private) {
-            let said = headers
-                .get(header::CACHE_CONTROL)
-                .and_then(|said| said.to_str().ok())
-                .unwrap_or_default();
-            let cached = if said.contains("no-store") {
-                "no-store"
-            } else {
-                "private, no-cache"
-            };
-            headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(cached));
-            headers.remove(header::EXPIRES);
+        if matches!(self, Self::Public | Self::Unguarded) {
+            return;
         }
+        let original = headers
+            .get(header::CACHE_CONTROL)
+            .and_then(|value| value.to_str().ok());
+        // `no-store` is stricter than the replacement, so it stays.
+        let restricted = if original.unwrap_or_default().contains("no-store") {
+            "no-store"
+        } else {
+            "private, no-cache"
+        };
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(restricted));
+        headers.remove(header::EXPIRES);
     }
 
     /// Changes all headers that would expose a response to more clients than this exposure allows.

@@ -49,55 +49,59 @@ impl Hosts {
         *self.0.write() = names.into_iter().map(|name| normal(&name)).collect();
     }
 
-    /// Whether `host`, an authority as `Host` carries it, is allowed.
+    /// Returns whether `host`, a value of the `Host` header, is an IP address, `localhost` or an
+    /// allowed name.
     pub fn allow(&self, host: &str) -> bool {
         // Most requests name an IPv4 address, which needs no further parsing.
         if host.parse::<SocketAddrV4>().is_ok() {
             return true;
         }
-        let Some((name, _)) = split(host) else {
+        let Some((name, _port)) = split_authority(host) else {
             return false;
         };
-        let address = name
-            .strip_prefix('[')
-            .and_then(|name| name.strip_suffix(']'));
-        match address {
-            Some(address) => address.parse::<Ipv6Addr>().is_ok(),
-            None => {
-                name.parse::<Ipv4Addr>().is_ok()
-                    || name == "localhost"
-                    || self.0.read().contains(&name)
-            }
+        if let Some(after_bracket) = name.strip_prefix('[')
+            && let Some(address) = after_bracket.strip_suffix(']')
+        {
+            return address.parse::<Ipv6Addr>().is_ok();
         }
+        name.parse::<Ipv4Addr>().is_ok() || name == "localhost" || self.0.read().contains(&name)
     }
 
-    /// The labels in front of an allowed name, unless `host` is allowed itself.
+    /// Returns the labels of `host` in front of the longest allowed name, such as `photos` for
+    /// `photos.localhost`. Returns `None` if `host` is itself allowed, or is below no allowed name.
     pub fn subdomain(&self, host: &str) -> Option<String> {
-        let (name, _) = split(host).filter(|_| !self.allow(host))?;
-        let names = self.0.read();
-        let bases = names.iter().map(String::as_str).chain(["localhost"]);
-        bases
-            .filter_map(|base| name.strip_suffix(base)?.strip_suffix('.'))
+        if self.allow(host) {
+            return None;
+        }
+        let (name, _port) = split_authority(host)?;
+        let allowed_names = self.0.read();
+        let parents = allowed_names
+            .iter()
+            .map(String::as_str)
+            .chain(["localhost"]);
+        parents
+            .filter_map(|parent| name.strip_suffix(parent)?.strip_suffix('.'))
             .min_by_key(|labels| labels.len())
             .map(str::to_owned)
     }
 
     /// Refuses a request for another host with 421, and one that names no valid host with 400.
     pub fn check(&self, request: &RequestHead) -> Result<(), Problem> {
-        if self.allow(host(request)?) {
+        if self.allow(authority_of(request)?) {
             return Ok(());
         }
-        let name = valid_name(request)?;
+        let name = parse_host_name(request)?;
         Err(misdirected(format!(
             "This node does not accept requests for the host name \"{name:.80}\". Use the node's \
              IP address, or allow the name with --host."
         )))
     }
 
-    /// The host name of a request, if a site could get it. No site can get an allowed name,
-    /// `BUCKET.name`, or a name without a dot, such as that of a container.
+    /// Returns the host name of a request if a site could be given that name. No site can have an
+    /// allowed name, a subdomain of one (`BUCKET.name`), or a name without a dot, such as that of a
+    /// container.
     pub fn unreserved_name(&self, request: &RequestHead) -> Option<String> {
-        let host = host(request).ok()?;
+        let host = authority_of(request).ok()?;
         if self.allow(host) || self.subdomain(host).is_some() {
             return None;
         }
@@ -105,12 +109,12 @@ impl Hosts {
     }
 }
 
-/// The refusal of a request because of its host name.
+/// Returns the 421 that refuses a request because of its host name.
 pub fn misdirected(detail: String) -> Problem {
     Problem::new(StatusCode::MISDIRECTED_REQUEST, "host", detail)
 }
 
-/// The origins whose pages may change things here, besides our own.
+/// The origins whose pages may send writes to this server, besides its own.
 #[derive(Debug, Clone, Default)]
 pub struct Origins(Arc<[String]>);
 
@@ -125,7 +129,8 @@ impl Origins {
         )
     }
 
-    /// Whether a page of `origin` may change things at `host`.
+    /// Returns whether a page of `origin` may send writes to `host`: the origin is allowed
+    /// explicitly, or is that host itself.
     pub fn allow(&self, origin: &str, host: &str) -> bool {
         if self
             .0
@@ -134,21 +139,25 @@ impl Origins {
         {
             return true;
         }
-        // A proxy in front of us may speak TLS, so the origin decides about the scheme.
-        let (authority, port) = match (
-            origin.strip_prefix("http://"),
-            origin.strip_prefix("https://"),
-        ) {
-            (Some(authority), _) => (authority, 80),
-            (None, Some(authority)) => (authority, 443),
-            (None, None) => return false,
+
+        // A proxy in front of this server may terminate TLS, so the origin's scheme gives the
+        // default port of both.
+        let (authority, default_port) = match origin.split_once("://") {
+            Some(("http", authority)) => (authority, 80),
+            Some(("https", authority)) => (authority, 443),
+            Some(_) | None => return false,
         };
-        let with_port =
-            |authority| split(authority).map(|(name, given)| (name, given.unwrap_or(port)));
-        with_port(authority).is_some_and(|own| with_port(host) == Some(own))
+        let Some((page_name, page_port)) = split_authority(authority) else {
+            return false;
+        };
+        let Some((server_name, server_port)) = split_authority(host) else {
+            return false;
+        };
+        page_name == server_name
+            && page_port.unwrap_or(default_port) == server_port.unwrap_or(default_port)
     }
 
-    /// Refuses a change that a page of another origin sends, with 403.
+    /// Refuses with 403 a write that a page of a foreign origin has sent.
     pub fn check(&self, request: &RequestHead) -> Result<(), Problem> {
         if request.method.is_safe() {
             return Ok(());
@@ -156,14 +165,12 @@ impl Origins {
         let Some(origin) = request.headers.get(header::ORIGIN) else {
             return Ok(());
         };
-        if request
-            .headers
-            .get("sec-fetch-site")
-            .is_some_and(|site| site == "same-origin")
-        {
+        // Behind a proxy that rewrites `Host`, only this header shows that the page is our own.
+        let fetch_site = request.headers.get("sec-fetch-site");
+        if fetch_site.is_some_and(|site| site == "same-origin") {
             return Ok(());
         }
-        let host = host(request)?;
+        let host = authority_of(request)?;
         if origin.to_str().is_ok_and(|origin| self.allow(origin, host)) {
             return Ok(());
         }
@@ -173,88 +180,84 @@ impl Origins {
     }
 }
 
-/// Refuses a request that names no valid host and port, with 400.
+/// Refuses with 400 a request that names no valid host and port.
 pub fn check_host(request: &RequestHead) -> Result<(), Problem> {
     // Most requests name an IPv4 address, which needs no further parsing.
-    if host(request)?.parse::<SocketAddrV4>().is_ok() {
-        Ok(())
-    } else {
-        valid_name(request).map(drop)
+    if authority_of(request)?.parse::<SocketAddrV4>().is_ok() {
+        return Ok(());
     }
+    parse_host_name(request)?;
+    Ok(())
 }
 
-/// The name that a request is for, in lower case and without a port; `None` if [`check_host`]
-/// refuses the request.
+/// Returns the host name of a request, in lowercase and without a port. Returns `None` if
+/// [`check_host`] refuses the request.
 pub fn host_name(request: &RequestHead) -> Option<String> {
-    valid_name(request).ok()
+    parse_host_name(request).ok()
 }
 
-fn valid_name(request: &RequestHead) -> Result<String, Problem> {
-    let invalid = || {
-        Problem::new(
-            StatusCode::BAD_REQUEST,
-            "host",
-            "Host must be a host name or an address. Its port is a number up to 65535.",
-        )
+/// Returns the host name of a request, or a 400 if its host or its port is invalid.
+fn parse_host_name(request: &RequestHead) -> Result<String, Problem> {
+    let Some((name, _port)) = split_authority(authority_of(request)?) else {
+        let detail = "Host must be a host name or an address. Its port is a number up to 65535.";
+        return Err(Problem::new(StatusCode::BAD_REQUEST, "host", detail));
     };
-    split(host(request)?)
-        .map(|(name, _)| name)
-        .ok_or_else(invalid)
+    Ok(name)
 }
 
-/// The port that a request names beside its [`host_name`], if it names one.
+/// Returns the port that a request names after its [`host_name`], if it names one.
 pub fn host_port(request: &RequestHead) -> Option<u16> {
-    split(host(request).ok()?)?.1
+    let (_name, port) = split_authority(authority_of(request).ok()?)?;
+    port
 }
 
-/// The authority that a request is for: from its target if that is absolute (RFC 9112 section
-/// 3.2.2), else from `Host`.
-fn host(request: &RequestHead) -> Result<&str, Problem> {
+/// Returns the host and port that a request is for: from its target if that is absolute (RFC 9112
+/// section 3.2.2), and otherwise from `Host`.
+fn authority_of(request: &RequestHead) -> Result<&str, Problem> {
     if let Some(authority) = request.uri.authority() {
         return Ok(authority.as_str());
     }
-    let mut hosts = request.headers.get_all(header::HOST);
-    match (
-        hosts.next().and_then(|host| host.to_str().ok()),
-        hosts.next(),
-    ) {
-        (Some(host), None) => Ok(host),
-        // HTTP/1.0 does not require `Host`, and the health checks of proxies send none. Browsers
-        // always do.
-        (None, None)
-            if request.version < Version::HTTP_11
-                && !request.headers.contains_key(header::HOST) =>
-        {
-            Ok("localhost")
-        }
-        _ => Err(Problem::new(
-            StatusCode::BAD_REQUEST,
-            "host",
-            "The request must have exactly one valid Host header.",
-        )),
+    // HTTP/1.0 does not require `Host`, and the health checks of proxies send none. Browsers always
+    // do.
+    if request.version < Version::HTTP_11 && !request.headers.contains_key(header::HOST) {
+        return Ok("localhost");
     }
+
+    let mut values = request.headers.get_all(header::HOST);
+    if let Some(value) = values.next()
+        && values.next().is_none()
+        && let Ok(host) = value.to_str()
+    {
+        return Ok(host);
+    }
+    let detail = "The request must have exactly one valid Host header.";
+    Err(Problem::new(StatusCode::BAD_REQUEST, "host", detail))
 }
 
-/// The name, in lower case and without a final dot, and the port.
-fn split(authority: &str) -> Option<(String, Option<u16>)> {
+/// Splits `NAME[:PORT]` into the name, in lowercase and without a final dot, and the port. Returns
+/// `None` if the text is malformed or has a user name.
+fn split_authority(authority: &str) -> Option<(String, Option<u16>)> {
     if authority.contains('@') {
         return None;
     }
     let parsed = authority.parse::<Authority>().ok()?;
-    // `Authority::port` returns `None` for an invalid port, which has to be refused here.
-    let port = match authority.strip_prefix(parsed.host())? {
-        "" | ":" => None,
-        rest => Some(
-            rest.strip_prefix(':')
-                .filter(|port| !port.starts_with('+'))?
-                .parse()
-                .ok()?,
-        ),
-    };
-    Some((normal(parsed.host()), port))
+    let name = normal(parsed.host());
+
+    // The port is parsed here, because `Authority::port` does not distinguish an invalid port from
+    // a missing one.
+    let after_name = authority.strip_prefix(parsed.host())?;
+    if after_name.is_empty() || after_name == ":" {
+        return Some((name, None));
+    }
+    let digits = after_name.strip_prefix(':')?;
+    // `u16::from_str` would accept a sign.
+    if digits.starts_with('+') {
+        return None;
+    }
+    Some((name, Some(digits.parse().ok()?)))
 }
 
-/// A host name in lowercase, and without a final dot.
+/// Normalizes a host name: converts it to lowercase, and removes a final dot.
 pub fn normal(name: &str) -> String {
     name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase()
 }
@@ -269,11 +272,10 @@ pub struct Guards {
 }
 
 impl Guards {
-    /// Refuses a request that one of them does not allow.
+    /// Refuses a request whose host or origin is not allowed.
     pub fn check(&self, request: &RequestHead) -> Result<(), Problem> {
-        self.hosts
-            .check(request)
-            .and_then(|()| self.origins.check(request))
+        self.hosts.check(request)?;
+        self.origins.check(request)
     }
 }
 

@@ -1,26 +1,26 @@
 //! HTTP server infrastructure shared by the node and the bootstrap node: listening, TLS, request
 //! bodies, error responses, logging and shutdown.
 //!
-//! | module | contents |
-//! |---|---|
-//! | [`problem`] | every error as `application/problem+json` |
-//! | [`request`] | request ids, the access log, the audit log, request metrics, `HEAD` for routes that define only `GET` |
-//! | [`preconditions`] | `If-Match` and the like, from the headers of a request |
-//! | [`guard`] | checks of the `Host` and `Origin` headers |
-//! | [`endpoints`] | `/healthz`, `/readyz`, `/openapi.json` |
-//! | [`page`], [`mod@assets`] | the HTML layout and Content Security Policy of the web pages; their static files |
-//! | [`events`] | live changes, as server-sent events |
-//! | [`exposition`] | metrics, in the text format that the client asks for |
-//! | [`serve`] | the listener and the HTTP server |
-//! | [`certificate`] | the certificate for browsers |
-//! | [`pool`] | fair sharing of limited resources among clients |
-//! | [`passwords`], [`limiter`] | the passwords of visitors; the rate of an address |
-//! | [`tasks`] | work that must finish even if the client disconnects |
-//! | [`body`], [`timeout`] | request bodies, and how long to wait for a slow client |
-//! | [`transport`] | a client's address behind proxies, and whether its request was encrypted |
-//! | [`exposure`] | whether shared caches and other origins may see a response |
-//! | [`content_policy`] | what a browser may do with a stored file |
-//! | [`logging`], [`signals`] | the log on stderr; SIGINT, SIGTERM and SIGHUP |
+//! - [`problem`] – every error as `application/problem+json`
+//! - [`request`] – request ids, the access log, the audit log, request metrics, `HEAD` for routes
+//!   that define only `GET`
+//! - [`preconditions`] – `If-Match` and the like, from the headers of a request
+//! - [`guard`] – checks of the `Host` and `Origin` headers
+//! - [`endpoints`] – `/healthz`, `/readyz`, `/openapi.json`
+//! - [`page`], [`mod@assets`] – the HTML layout and Content Security Policy of the web pages; their
+//!   static files
+//! - [`events`] – live changes, as server-sent events
+//! - [`exposition`] – metrics, in the text format that the client asks for
+//! - [`serve`] – the listener and the HTTP server
+//! - [`certificate`] – the certificate for browsers
+//! - [`pool`] – fair sharing of limited resources among clients
+//! - [`passwords`], [`limiter`] – the passwords of visitors; the rate of an address
+//! - [`tasks`] – work that must finish even if the client disconnects
+//! - [`body`], [`timeout`] – request bodies, and how long to wait for a slow client
+//! - [`transport`] – a client's address behind proxies, and whether its request was encrypted
+//! - [`exposure`] – whether shared caches and other origins may see a response
+//! - [`content_policy`] – what a browser may do with a stored file
+//! - [`logging`], [`signals`] – the log on stderr; SIGINT, SIGTERM and SIGHUP
 //!
 //! # How an application is put together
 //!

@@ -14,7 +14,7 @@ use crate::pool::subnet_of;
 /// nobody out.
 const MAX_ADDRESSES: usize = 65_536;
 
-/// Lets each address have `count` events at once, and then so many in each `period`.
+/// Lets each address have `count` events at once, and then `count` more in each `period`.
 #[derive(Debug)]
 pub struct Limiter {
     period: Duration,
@@ -25,7 +25,7 @@ pub struct Limiter {
 }
 
 impl Limiter {
-    /// `count` must be at least 1.
+    /// Creates a limiter for `count` events in each `period`. `count` must be at least 1.
     pub fn new(count: u32, period: Duration) -> Self {
         Self {
             period,
@@ -34,26 +34,32 @@ impl Limiter {
         }
     }
 
-    /// Counts an event, or tells how long the address has to wait for its next one.
+    /// Counts an event for `address`. If the address has used up its rate, fails with the time
+    /// until its next event is allowed.
     pub fn take(&self, address: IpAddr) -> Result<(), Duration> {
         let now = Instant::now();
-        let mut all = self.full_at.lock();
-        if all.len() >= MAX_ADDRESSES {
-            all.retain(|_, full_at| *full_at > now);
-            if all.len() > MAX_ADDRESSES / 2 {
-                all.clear();
+        let mut buckets = self.full_at.lock();
+        if buckets.len() >= MAX_ADDRESSES {
+            // A full bucket needs no entry. If that frees too little, all addresses are forgotten.
+            buckets.retain(|_, full_at| *full_at > now);
+            if buckets.len() > MAX_ADDRESSES / 2 {
+                buckets.clear();
             }
         }
-        let full_at = all.entry(subnet_of(address)).or_insert(now);
-        let next = now.max(*full_at) + self.interval;
-        if next > now + self.period {
-            return Err(next - (now + self.period));
+
+        // Each event delays the time at which the bucket is full by one interval. An empty bucket
+        // takes one period to fill, so that time can never be further away.
+        let full_at = buckets.entry(subnet_of(address)).or_insert(now);
+        let full_after_event = now.max(*full_at) + self.interval;
+        let latest_allowed = now + self.period;
+        if full_after_event > latest_allowed {
+            return Err(full_after_event - latest_allowed);
         }
-        *full_at = next;
+        *full_at = full_after_event;
         Ok(())
     }
 
-    /// Takes back an event that has turned out not to count.
+    /// Takes back an event of `address` that has turned out not to count.
     pub fn refund(&self, address: IpAddr) {
         if let Some(full_at) = self.full_at.lock().get_mut(&subnet_of(address)) {
             *full_at -= self.interval;

@@ -38,43 +38,48 @@ pub enum LogFormat {
 #[error("--log: invalid filter: {0}; valid examples are `info` and `info,gossip_cdn=debug`")]
 pub struct FilterError(#[from] ParseError);
 
-/// Starts the log of this process. Call it once. `filter` is a level, and levels of targets:
-/// `info`, or `info,gossip_cdn=debug`. Drop the result before the process ends: that writes the
-/// last lines.
+/// Starts the log of this process. Call it once. `filter` is a level, optionally followed by levels
+/// for targets: `info`, or `info,gossip_cdn=debug`.
+///
+/// Drop the returned guard before the process ends: that writes the last lines.
 pub fn init(format: LogFormat, filter: &str) -> Result<WorkerGuard, FilterError> {
-    // With this kind of filter, only a line's place in the code decides whether it is logged. So
-    // this is decided once. The crate s3s logs every refusal as an error, and signatures at
-    // `debug`.
-    let mut filter = filter
-        .parse::<Targets>()?
-        .with_target("s3s", LevelFilter::OFF);
-    if filter.default_level() == Some(LevelFilter::INFO)
-        && filter.iter().all(|(target, _)| target != WORKERS)
-    {
-        filter = filter.with_target(WORKERS, LevelFilter::WARN);
-    }
+    let subscriber = tracing_subscriber::registry().with(parse_filter(filter)?);
     let (writer, guard) = Queue::start(BufWriter::new(io::stderr()), format);
-    let lines = tracing_subscriber::fmt::layer().with_writer(writer);
-    let log = tracing_subscriber::registry().with(filter);
+    let layer = tracing_subscriber::fmt::layer().with_writer(writer);
     match format {
-        LogFormat::Pretty => log
-            .with(
-                lines
-                    .fmt_fields(Shortening(DefaultFields::new()))
-                    .with_ansi(io::stderr().is_terminal()),
-            )
-            .init(),
-        LogFormat::Json => log
-            .with(
-                lines
-                    .json()
-                    .flatten_event(true)
-                    .with_current_span(true)
-                    .with_span_list(false),
-            )
-            .init(),
+        LogFormat::Pretty => {
+            let text = layer
+                .fmt_fields(Shortening(DefaultFields::new()))
+                .with_ansi(io::stderr().is_terminal());
+            subscriber.with(text).init();
+        }
+        LogFormat::Json => {
+            let json = layer
+                .json()
+                .flatten_event(true)
+                .with_current_span(true)
+                .with_span_list(false);
+            subscriber.with(json).init();
+        }
     }
     Ok(guard)
+}
+
+/// Parses the filter of the log, and silences the libraries that log too much.
+///
+/// With [`Targets`], only a line's place in the code decides whether it is logged, so that is
+/// decided once for each place.
+fn parse_filter(text: &str) -> Result<Targets, ParseError> {
+    // The crate s3s logs every refusal as an error, and signatures at `debug`.
+    let filter = text
+        .parse::<Targets>()?
+        .with_target("s3s", LevelFilter::OFF);
+
+    let names_workers = filter.iter().any(|(target, _)| target == WORKERS);
+    if filter.default_level() == Some(LevelFilter::INFO) && !names_workers {
+        return Ok(filter.with_target(WORKERS, LevelFilter::WARN));
+    }
+    Ok(filter)
 }
 
 #[cfg(test)]

@@ -11,30 +11,31 @@ use std::fmt::{self, Write as _};
 
 use actix_web::http::header;
 use actix_web::{HttpResponse, HttpResponseBuilder};
-use gossip_cdn_platform::clock::entropy;
+use gossip_cdn_platform::clock::random_bytes;
 
 use crate::assets::Assets;
 
-/// The parts of a page.
+/// The contents of a page.
 #[derive(Debug, Default)]
 pub struct Page<'a> {
     /// Its title.
     pub title: &'a str,
-    /// The text at the right of its head.
+    /// The text at the right of its header, which names the server.
     pub whose: &'a str,
-    /// The script below `/-/assets/` that makes it live; `None` for a static page.
+    /// The script below `/-/assets/` that makes it interactive; `None` for a static page.
     pub script: Option<&'a str>,
     /// Its content without a script: HTML.
     pub body: &'a str,
-    /// Its foot: HTML.
+    /// Its footer: HTML.
     pub foot: &'a str,
     /// The absolute URL of the picture that a messenger shows with a link to the page (Open Graph).
     pub picture: Option<&'a str>,
 }
 
-/// The content security policy of a page with that nonce; `live` allows scripts.
-fn policy(nonce: &str, live: bool) -> String {
-    let scripts = if live {
+/// Returns the Content Security Policy of a page whose styles and scripts carry `nonce`. Unless the
+/// page `has_script`, it allows no script at all.
+fn policy(nonce: &str, has_script: bool) -> String {
+    let scripts = if has_script {
         format!("script-src 'nonce-{nonce}'; ")
     } else {
         String::new()
@@ -47,18 +48,13 @@ fn policy(nonce: &str, live: bool) -> String {
 }
 
 impl Page<'_> {
-    /// Answers with this page. The browser loads the scripts among `assets` at once, instead of one
-    /// import after another.
+    /// Renders the page into a response, with a new nonce and the headers that secure it.
     pub fn respond(&self, assets: Assets, mut answer: HttpResponseBuilder) -> HttpResponse {
         // Without entropy the nonce is empty, and the page gets neither scripts nor styles.
-        let nonce = entropy()
-            .map(|bytes| {
-                bytes[..16]
-                    .iter()
-                    .map(|byte| format!("{byte:02x}"))
-                    .collect::<String>()
-            })
-            .unwrap_or_default();
+        let nonce = match random_bytes() {
+            Ok(bytes) => format!("{:032x}", u128::from_be_bytes(bytes)),
+            Err(_) => String::new(),
+        };
         answer
             .content_type("text/html; charset=utf-8")
             .insert_header((
@@ -71,34 +67,22 @@ impl Page<'_> {
             .body(self.document(assets, &nonce))
     }
 
+    /// Renders the HTML document.
     fn document(&self, assets: Assets, nonce: &str) -> String {
-        let scripts = self.script.map_or_else(String::new, |script| {
-            let others = assets.0.iter().filter(|asset| {
-                asset.name.ends_with(".js")
-                    && asset.name != script
-                    && asset.folder_on_demand().is_none()
-            });
-            let early: String = others
-                .map(|asset| {
-                    format!(
-                        "<link rel=\"modulepreload\" nonce=\"{nonce}\" href=\"/-/assets/{}\">",
-                        asset.name
-                    )
-                })
-                .collect();
-            format!(
-                "{early}<script type=\"module\" nonce=\"{nonce}\" \
-                 src=\"/-/assets/{script}\"></script>"
-            )
-        });
-        let preview = self.picture.map_or_else(String::new, |url| {
-            format!(
+        let scripts = match self.script {
+            Some(script) => script_tags(script, assets, nonce),
+            None => String::new(),
+        };
+        let preview = match self.picture {
+            Some(url) => format!(
                 "<meta property=\"og:title\" content=\"{}\"><meta property=\"og:image\" \
                  content=\"{}\">",
                 Text(self.title),
                 Text(url)
-            )
-        });
+            ),
+            None => String::new(),
+        };
+
         format!(
             "<!doctype html>\n<html lang=\"en\"><head><meta \
              charset=\"utf-8\"><title>{title}</title>{preview}<meta name=\"viewport\" \
@@ -122,20 +106,38 @@ impl Page<'_> {
     }
 }
 
+/// Renders the tag that runs `script`. Before it come preload links for the other scripts among
+/// `assets`, so that the browser loads them at once instead of one import after another.
+fn script_tags(script: &str, assets: Assets, nonce: &str) -> String {
+    let mut tags = String::new();
+    for asset in assets.0 {
+        let name = asset.name;
+        if name.ends_with(".js") && name != script && asset.folder_on_demand().is_none() {
+            tags += &format!(
+                "<link rel=\"modulepreload\" nonce=\"{nonce}\" href=\"/-/assets/{name}\">"
+            );
+        }
+    }
+    format!("{tags}<script type=\"module\" nonce=\"{nonce}\" src=\"/-/assets/{script}\"></script>")
+}
+
 /// Escapes text for HTML, between tags or in a quoted attribute.
 #[derive(Debug, Clone, Copy)]
 pub struct Text<'a>(pub &'a str);
 
 impl fmt::Display for Text<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.chars().try_for_each(|c| match c {
-            '&' => f.write_str("&amp;"),
-            '<' => f.write_str("&lt;"),
-            '>' => f.write_str("&gt;"),
-            '"' => f.write_str("&quot;"),
-            '\'' => f.write_str("&#39;"),
-            other => f.write_char(other),
-        })
+        for character in self.0.chars() {
+            match character {
+                '&' => f.write_str("&amp;")?,
+                '<' => f.write_str("&lt;")?,
+                '>' => f.write_str("&gt;")?,
+                '"' => f.write_str("&quot;")?,
+                '\'' => f.write_str("&#39;")?,
+                other => f.write_char(other)?,
+            }
+        }
+        Ok(())
     }
 }
 

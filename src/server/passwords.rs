@@ -30,13 +30,19 @@ const MAX_WAITING: usize = 128;
 /// The recent checks at a node.
 #[derive(Debug)]
 pub struct Passwords {
-    /// Whether a password is right, and since when that is known. See [`name_of`].
-    results: Cache<blake3::Hash, (bool, Instant)>,
+    /// The results of recent checks, by their [`cache_key`].
+    results: Cache<blake3::Hash, CheckResult>,
     guesses: Limiter,
-    /// One check runs at a time, because it takes 19 MiB. `guesses` bounds how many of one address
-    /// wait.
-    turn: Semaphore,
+    /// Lets one check run at a time, because a check takes 19 MiB.
+    running: Semaphore,
+    /// Bounds the checks that run or wait. `guesses` bounds those of one address.
     waiting: Semaphore,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct CheckResult {
+    is_right: bool,
+    checked_at: Instant,
 }
 
 impl Default for Passwords {
@@ -44,50 +50,51 @@ impl Default for Passwords {
         Self {
             results: Cache::new(MAX_REMEMBERED),
             guesses: Limiter::new(GUESSES, Duration::from_mins(1)),
-            turn: Semaphore::new(1),
+            running: Semaphore::new(1),
             waiting: Semaphore::new(MAX_WAITING),
         }
     }
 }
 
 impl Passwords {
-    /// Whether a password is the one that was hashed. Fails with the time to wait if the address
-    /// has guessed too often.
+    /// Returns whether `hash` was made from `password`. Fails with the time to wait if `address`
+    /// has guessed wrong too often, or if too many checks are waiting.
     pub async fn check(
         &self,
         password: &str,
         hash: &str,
         address: IpAddr,
     ) -> Result<bool, Duration> {
-        let name = name_of(hash, password, address);
+        let key = cache_key(hash, password, address);
         self.results
-            .remove_if(&name, |(_, since)| since.elapsed() > REMEMBERED_FOR);
-        // Requests that come together share one check.
-        Ok(self
-            .results
-            .get_or_insert_async(&name, self.verify(password, hash, address))
-            .await?
-            .0)
+            .remove_if(&key, |result| result.checked_at.elapsed() > REMEMBERED_FOR);
+
+        // Concurrent requests with the same key share one check.
+        let uncached = self.check_uncached(password, hash, address);
+        let result = self.results.get_or_insert_async(&key, uncached).await?;
+        Ok(result.is_right)
     }
 
-    /// Hashes a new password, in turn with the checks.
+    /// Hashes a new password. This waits for its turn among the checks.
     pub async fn hash(&self, password: String) -> io::Result<String> {
-        let _turn = self.turn.acquire().await;
+        let _running = self.running.acquire().await;
         spawn_blocking(move || hash(&password)).await?
     }
 
-    async fn verify(
+    /// Waits for its turn, and then verifies a password on a blocking thread. The check costs
+    /// `address` one guess, which is refunded if the password is right.
+    async fn check_uncached(
         &self,
         password: &str,
         hash: &str,
         address: IpAddr,
-    ) -> Result<(bool, Instant), Duration> {
-        let _place = self
-            .waiting
-            .try_acquire()
-            .map_err(|_| Duration::from_secs(1))?;
+    ) -> Result<CheckResult, Duration> {
+        let Ok(_waiting) = self.waiting.try_acquire() else {
+            return Err(Duration::from_secs(1));
+        };
         self.guesses.take(address)?;
-        let _turn = self.turn.acquire().await;
+        let _running = self.running.acquire().await;
+
         let password = password.to_owned();
         let hash = hash.to_owned();
         let is_right = spawn_blocking(move || verify(&password, &hash))
@@ -96,12 +103,15 @@ impl Passwords {
         if is_right {
             self.guesses.refund(address);
         }
-        Ok((is_right, Instant::now()))
+        Ok(CheckResult {
+            is_right,
+            checked_at: Instant::now(),
+        })
     }
 }
 
-/// Names a check. With the address in it, a guess cannot get past the budget by meeting another
-/// visitor's result.
-fn name_of(hash: &str, password: &str, address: IpAddr) -> blake3::Hash {
+/// Returns the key under which the result of a check is cached. It includes the address, so that a
+/// guess cannot bypass the budget by hitting another visitor's cached result.
+fn cache_key(hash: &str, password: &str, address: IpAddr) -> blake3::Hash {
     blake3::hash(format!("{} {hash} {password}", subnet_of(address)).as_bytes())
 }

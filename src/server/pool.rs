@@ -9,7 +9,7 @@
 //!    so on.
 //! 2. A client that holds nothing gets its first permit if the pool has room for it.
 //! 3. All clients without a key count as one client, so together they leave a quarter for keys.
-//!    They share their part by the same rule.
+//!    They divide their share by the same rule.
 //! 4. The clients of an open node cannot be told apart, and may use the whole pool.
 //! 5. Nobody waits. A client is refused at once, and has to retry.
 
@@ -40,23 +40,24 @@ pub enum Client {
 }
 
 impl Client {
-    /// The anonymous client at an address.
+    /// Returns the anonymous client at `address`.
     pub fn at(address: IpAddr) -> Self {
         Self::Address(subnet_of(address))
     }
 
-    /// Whether the client has no key of its own.
+    /// Returns whether the client has no key of its own.
     pub(crate) fn is_anonymous(self) -> bool {
         matches!(self, Self::Links(_) | Self::Address(_))
     }
 }
 
-/// The part of an address that identifies a client: all of an IPv4 address, and the /64 prefix of
-/// an IPv6 address, because a host can choose the rest freely.
+/// Returns the prefix of an address that identifies a client: all of an IPv4 address, and the /64
+/// prefix of an IPv6 address, because a host can choose the rest freely.
 pub fn subnet_of(address: IpAddr) -> IpAddr {
+    const FIRST_64_BITS: u128 = u128::MAX << 64;
     match address.to_canonical() {
         IpAddr::V4(address) => address.into(),
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & FIRST_64_BITS).into(),
     }
 }
 
@@ -68,7 +69,7 @@ pub struct Pool(Arc<Mutex<Usage>>);
 struct Usage {
     capacity: usize,
     used: usize,
-    /// The part of `used` that anonymous clients hold.
+    /// How much of `used` anonymous clients hold.
     anonymous: usize,
     /// What each client holds; never 0.
     held: BTreeMap<Client, usize>,
@@ -84,7 +85,7 @@ pub struct Permit {
 }
 
 impl Pool {
-    /// A pool of `capacity` units, such as slots or bytes.
+    /// Creates a pool of `capacity` units, such as slots or bytes.
     pub fn new(capacity: usize) -> Self {
         Self(Arc::new(Mutex::new(Usage {
             capacity,
@@ -92,7 +93,8 @@ impl Pool {
         })))
     }
 
-    /// Takes `amount` units; `None` if the client's share or the pool is used up.
+    /// Takes `amount` units for `client`. Returns `None` if the client's share or the pool is used
+    /// up.
     pub fn take(&self, client: Client, amount: usize) -> Option<Permit> {
         let mut usage = self.0.lock();
         if amount > 0 && !usage.allows(client, amount) {
@@ -118,54 +120,71 @@ impl Pool {
         }
     }
 
-    /// How many units are in use.
+    /// Returns how many units are in use.
     pub fn used(&self) -> usize {
         self.0.lock().used
     }
 
-    /// How often a client was refused.
+    /// Returns how often a client was refused.
     pub fn refusals(&self) -> u64 {
         self.0.lock().refusals
     }
 }
 
 impl Usage {
+    /// Returns whether `client` may take `amount` more units, by the rules in the module's
+    /// documentation.
     fn allows(&self, client: Client, amount: usize) -> bool {
         let free = self.capacity.saturating_sub(self.used);
-        let held = self.held.get(&client).copied().unwrap_or_default();
-        let fits = |held: usize, room: usize| {
-            held == 0 || held + amount <= room.saturating_sub(amount).saturating_mul(RATIO)
-        };
+        if amount > free {
+            return false;
+        }
+        let held = self.held_by(client);
         match client {
-            _ if amount > free => false,
             Client::Everybody => true,
-            Client::Key(_) | Client::Node(_) => fits(held, free),
+            Client::Key(_) | Client::Node(_) => is_within_share(held, amount, free),
             Client::Links(_) | Client::Address(_) => {
-                // How much more the anonymous clients can take together.
+                // The anonymous clients count as one, and share its allowance by the same rule.
+                // Together they can take `room` more, which solves
+                // `anonymous + room = RATIO * (free - room)`.
                 let room = free.saturating_mul(RATIO).saturating_sub(self.anonymous) / (RATIO + 1);
-                fits(self.anonymous, free) && fits(held, room)
+                is_within_share(self.anonymous, amount, free) && is_within_share(held, amount, room)
             }
         }
     }
 
+    fn held_by(&self, client: Client) -> usize {
+        self.held.get(&client).copied().unwrap_or_default()
+    }
+
+    /// Applies `change`, an addition or a subtraction, to what `client` holds and to the totals
+    /// that include it.
     fn update(&mut self, client: Client, change: impl Fn(usize) -> usize) {
         self.used = change(self.used);
         if client.is_anonymous() {
             self.anonymous = change(self.anonymous);
         }
-        match change(self.held.get(&client).copied().unwrap_or_default()) {
-            0 => self.held.remove(&client),
-            held => self.held.insert(client, held),
-        };
+        let held = change(self.held_by(client));
+        if held == 0 {
+            self.held.remove(&client);
+        } else {
+            self.held.insert(client, held);
+        }
     }
+}
+
+/// Returns whether a client that has `held` units may take `amount` more of the `free` ones. Its
+/// first permit is always within its share. After that, it may hold at most [`RATIO`] times as much
+/// as it leaves free.
+fn is_within_share(held: usize, amount: usize, free: usize) -> bool {
+    let left_free = free.saturating_sub(amount);
+    held == 0 || held + amount <= left_free.saturating_mul(RATIO)
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.pool
-            .0
-            .lock()
-            .update(self.client, |held| held - self.amount);
+        let mut usage = self.pool.0.lock();
+        usage.update(self.client, |held| held - self.amount);
     }
 }
 
@@ -229,7 +248,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_key_its_links_and_a_stranger_cannot_take_the_last_slot(steps in prop::collection::vec((0..4_usize, 0..16_usize), 0..200)) {
+        fn a_key_its_links_and_a_stranger_cannot_take_the_last_slot(
+            steps in prop::collection::vec((0..4_usize, 0..16_usize), 0..200)
+        ) {
             let pool = Pool::new(16);
             let mut permits = Vec::new();
             for (step, place) in steps {

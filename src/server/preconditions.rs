@@ -3,7 +3,7 @@
 use actix_web::http::header::HeaderMap;
 use gossip_cdn_schema::preconditions::Preconditions;
 
-/// The preconditions in the headers of a request.
+/// Extracts the preconditions from the headers of a request.
 pub fn preconditions_of(headers: &HeaderMap) -> Preconditions {
     Preconditions::parse(
         headers

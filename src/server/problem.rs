@@ -31,10 +31,10 @@ pub const MEDIA_TYPE: &str = "application/problem+json";
 
 /// An error as the client sees it, with a private text for the log.
 #[derive(Debug, Clone)]
-pub struct Problem(Box<Parts>);
+pub struct Problem(Box<Fields>);
 
 #[derive(Debug, Clone)]
-struct Parts {
+struct Fields {
     status: StatusCode,
     kind: &'static str,
     detail: String,
@@ -44,10 +44,10 @@ struct Parts {
 }
 
 impl Problem {
-    /// A problem of type `urn:gossip-cdn:problem:<kind>`. `detail` says what happened this time and
-    /// what to do about it.
+    /// Creates a problem of type `urn:gossip-cdn:problem:<kind>`. `detail` says what happened this
+    /// time and what to do about it.
     pub fn new(status: StatusCode, kind: &'static str, detail: impl Into<String>) -> Self {
-        Self(Box::new(Parts {
+        Self(Box::new(Fields {
             status,
             kind,
             detail: detail.into(),
@@ -57,7 +57,8 @@ impl Problem {
         }))
     }
 
-    /// An internal error. The client learns only that there was one; the log gets the reason.
+    /// Creates an internal error. The client learns only that there was one; the log gets the
+    /// reason.
     pub fn internal(private: impl fmt::Display) -> Self {
         let detail =
             "An internal error occurred. For details, search the node's log for the request id.";
@@ -67,7 +68,8 @@ impl Problem {
     /// Adds a header to the answer. An invalid one is left out.
     #[must_use]
     pub fn header(mut self, name: impl TryInto<HeaderName>, value: impl fmt::Display) -> Self {
-        if let (Ok(name), Ok(value)) = (name.try_into(), HeaderValue::from_str(&value.to_string()))
+        if let Ok(name) = name.try_into()
+            && let Ok(value) = HeaderValue::from_str(&value.to_string())
         {
             self.0.headers.append(name, value);
         }
@@ -83,7 +85,7 @@ impl Problem {
         self
     }
 
-    /// Adds a sentence to what the client reads.
+    /// Appends a sentence to the text that the client reads.
     #[must_use]
     fn hint(mut self, sentence: &str) -> Self {
         self.0.detail = format!("{} {sentence}", self.0.detail)
@@ -99,49 +101,42 @@ impl Problem {
         self
     }
 
-    /// The last part of its type.
+    /// Returns the problem's kind, which is the end of its type.
     pub fn kind(&self) -> &'static str {
         self.0.kind
     }
 
-    /// The private text for the log.
+    /// Returns the private text for the log.
     pub fn private_message(&self) -> Option<&str> {
         self.0.private.as_deref()
     }
 
-    /// The JSON, with the id of the request if there is one.
+    /// Serializes the problem as JSON, with the id of the request if there is one.
     pub(crate) fn json(&self, request_id: Option<&str>) -> Vec<u8> {
-        let parts = &self.0;
+        let fields = &self.0;
         let body = Body {
-            kind: format_args!("urn:gossip-cdn:problem:{}", parts.kind),
-            title: parts.status.canonical_reason().unwrap_or("Error"),
-            status: parts.status.as_u16(),
-            detail: &parts.detail,
+            kind: format_args!("urn:gossip-cdn:problem:{}", fields.kind),
+            title: fields.status.canonical_reason().unwrap_or("Error"),
+            status: fields.status.as_u16(),
+            detail: &fields.detail,
             request_id,
-            members: &parts.members,
+            members: &fields.members,
         };
         // This cannot fail: it has only strings, a number, and values that were serialised before.
         serde_json::to_vec(&body).unwrap_or_default()
     }
 
-    /// The problem for programs, without its headers.
+    /// Renders the problem as a JSON response for programs. The problem's own headers are not
+    /// included.
     pub(crate) fn answer(&self, request_id: Option<&str>) -> HttpResponse {
         HttpResponse::build(self.0.status)
             .content_type(MEDIA_TYPE)
             .body(self.json(request_id))
     }
 
-    /// The problem as a page for people, without its headers.
+    /// Renders the problem as an HTML page for people. The problem's own headers are not included.
     pub(crate) fn page(&self, request_id: Option<&str>) -> HttpResponse {
-        let title = match self.0.status {
-            StatusCode::UNAUTHORIZED => "This is private",
-            StatusCode::FORBIDDEN if self.0.kind.starts_with("link") => "This link does not work",
-            StatusCode::FORBIDDEN => "You do not have access",
-            StatusCode::NOT_FOUND => "There is nothing here",
-            StatusCode::GONE => "This was deleted",
-            StatusCode::SERVICE_UNAVAILABLE => "Temporarily unavailable",
-            other => other.canonical_reason().unwrap_or("Error"),
-        };
+        let title = self.page_title();
         let hint = match self.0.status {
             StatusCode::NOT_FOUND | StatusCode::GONE => {
                 "If somebody gave you this link, ask them for a new one."
@@ -157,35 +152,49 @@ impl Problem {
             }
             _ => &self.0.detail,
         };
-        let request = request_id
-            .map(|id| format!("<p class=\"soft\">Request {}</p>", Text(id)))
-            .unwrap_or_default();
-        let body = format!(
-            "<h1>{}</h1><p class=\"lead\">{}</p><p>{hint}</p>{request}",
+
+        let mut body = format!(
+            "<h1>{}</h1><p class=\"lead\">{}</p><p>{hint}</p>",
             Text(title),
             Text(detail)
         );
-        let script = (self.0.kind == "link-password").then_some("shared/password.js");
-        Page {
+        if let Some(id) = request_id {
+            body += &format!("<p class=\"soft\">Request {}</p>", Text(id));
+        }
+        let asks_for_password = self.0.kind == "link-password";
+        let page = Page {
             title,
-            script,
+            script: asks_for_password.then_some("shared/password.js"),
             body: &body,
             ..Page::default()
-        }
-        .respond(Assets(&[]), HttpResponse::build(self.0.status))
+        };
+        page.respond(Assets(&[]), HttpResponse::build(self.0.status))
     }
 
-    /// Makes a problem of another error. The text of an internal error stays private.
+    /// Returns the title of the problem's page, in everyday words for the common statuses.
+    fn page_title(&self) -> &'static str {
+        match self.0.status {
+            StatusCode::UNAUTHORIZED => "This is private",
+            StatusCode::FORBIDDEN if self.0.kind.starts_with("link") => "This link does not work",
+            StatusCode::FORBIDDEN => "You do not have access",
+            StatusCode::NOT_FOUND => "There is nothing here",
+            StatusCode::GONE => "This was deleted",
+            StatusCode::SERVICE_UNAVAILABLE => "Temporarily unavailable",
+            other => other.canonical_reason().unwrap_or("Error"),
+        }
+    }
+
+    /// Converts another error into a problem. The text of an internal error stays private.
     pub(crate) fn of_error(error: &Error) -> Self {
         let status = error.as_response_error().status_code();
         if status.is_server_error() {
             Self::of_status(status).private(error)
         } else {
-            Self::new(status, kind(status), error.to_string())
+            Self::new(status, kind_of(status), error.to_string())
         }
     }
 
-    /// The problem for a status without further details.
+    /// Creates the problem for a status without further details.
     pub(crate) fn of_status(status: StatusCode) -> Self {
         let detail = if status == StatusCode::METHOD_NOT_ALLOWED {
             "This HTTP method is not allowed for this path; the Allow header lists the allowed \
@@ -197,7 +206,7 @@ impl Problem {
         } else {
             "The server cannot process this request."
         };
-        Self::new(status, kind(status), detail)
+        Self::new(status, kind_of(status), detail)
     }
 }
 
@@ -236,8 +245,8 @@ impl ResponseError for Problem {
     }
 }
 
-/// The kinds of the framework's own errors.
-fn kind(status: StatusCode) -> &'static str {
+/// Returns the kind of problem for one of the framework's own errors, by its status.
+fn kind_of(status: StatusCode) -> &'static str {
     match status {
         StatusCode::BAD_REQUEST => "bad-request",
         StatusCode::NOT_FOUND => "not-found",
@@ -252,41 +261,35 @@ fn kind(status: StatusCode) -> &'static str {
     }
 }
 
-/// Makes the extractors of JSON, path and query refuse with problems.
+/// Configures the extractors of JSON, paths and queries to report their errors as problems.
 pub fn configure(config: &mut ServiceConfig) {
-    let bad = |kind, error: &dyn fmt::Display| {
-        Error::from(Problem::new(
-            StatusCode::BAD_REQUEST,
-            kind,
-            error.to_string(),
-        ))
-    };
-    let on_json = move |error: JsonPayloadError, _: &HttpRequest| match error {
+    let json = web::JsonConfig::default().error_handler(|error, _| json_problem(&error).into());
+    let path =
+        web::PathConfig::default().error_handler(|error, _| bad_request("bad-path", error).into());
+    let query = web::QueryConfig::default()
+        .error_handler(|error, _| bad_request("bad-query", error).into());
+    config.app_data(json).app_data(path).app_data(query);
+}
+
+/// Converts the error of the JSON extractor into a problem.
+fn json_problem(error: &JsonPayloadError) -> Problem {
+    let detail = error.to_string();
+    match error {
         JsonPayloadError::OverflowKnownLength { .. } | JsonPayloadError::Overflow { .. } => {
-            Problem::new(
-                StatusCode::PAYLOAD_TOO_LARGE,
-                "too-large",
-                error.to_string(),
-            )
-            .into()
+            Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", detail)
         }
-        JsonPayloadError::ContentType => Problem::new(
-            StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            "media-type",
-            error.to_string(),
-        )
-        .into(),
+        JsonPayloadError::ContentType => {
+            Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "media-type", detail)
+        }
         JsonPayloadError::Deserialize(_)
         | JsonPayloadError::Serialize(_)
         | JsonPayloadError::Payload(_)
-        | _ => bad("bad-json", &error),
-    };
-    config
-        .app_data(web::JsonConfig::default().error_handler(on_json))
-        .app_data(web::PathConfig::default().error_handler(move |error, _| bad("bad-path", &error)))
-        .app_data(
-            web::QueryConfig::default().error_handler(move |error, _| bad("bad-query", &error)),
-        );
+        | _ => Problem::new(StatusCode::BAD_REQUEST, "bad-json", detail),
+    }
+}
+
+fn bad_request(kind: &'static str, error: impl fmt::Display) -> Problem {
+    Problem::new(StatusCode::BAD_REQUEST, kind, error.to_string())
 }
 
 /// Which methods each path takes, so that [`not_found`] can tell a wrong method from a wrong path.
@@ -297,8 +300,8 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// Takes path patterns as actix-web and OpenAPI write them, each with its methods. `HEAD` comes
-    /// with `GET`. `hint` says where the client finds what it looks for.
+    /// Creates the table from path patterns, as actix-web and OpenAPI write them, each with its
+    /// methods. `hint` is a sentence for each 404 and 405 that says where to look instead.
     pub fn new(
         routes: impl IntoIterator<Item = (String, Vec<Method>)>,
         hint: &'static str,
@@ -312,16 +315,15 @@ impl Routes {
         }
     }
 
-    /// The methods of the path; empty if the path does not exist.
+    /// Returns the methods that `path` accepts, including the implied `HEAD` and `OPTIONS`. The set
+    /// is empty if the path does not exist.
     pub fn methods(&self, path: &str) -> BTreeSet<&str> {
-        let here = self
-            .routes
-            .iter()
-            .filter(|(pattern, _)| pattern.is_match(path));
-        let mut methods: BTreeSet<&str> = here
-            .flat_map(|(_, methods)| methods)
-            .map(Method::as_str)
-            .collect();
+        let mut methods = BTreeSet::new();
+        for (pattern, route_methods) in &self.routes {
+            if pattern.is_match(path) {
+                methods.extend(route_methods.iter().map(Method::as_str));
+            }
+        }
         if methods.contains("GET") {
             methods.insert("HEAD");
         }
@@ -344,31 +346,35 @@ const METHODS: [Method; 7] = [
     Method::PATCH,
 ];
 
-/// The default service: 404, or 405 with `Allow` if the application's [`Routes`] know the path with
-/// other methods. `OPTIONS` asks for these methods, and health checks of proxies use it.
+/// Answers a request that no route has taken: with 405 and `Allow` if the application's [`Routes`]
+/// know its path with other methods, and otherwise with 404.
+///
+/// `OPTIONS` on a known path gets 204 and `Allow`. The health checks of proxies use it.
 pub async fn not_found(
     request: HttpRequest,
     routes: Option<web::Data<Routes>>,
 ) -> Result<HttpResponse, Problem> {
-    let allowed = routes
-        .as_ref()
-        .map(|routes| routes.methods(request.path()))
-        .unwrap_or_default();
-    let hint = routes.as_ref().map_or("", |routes| routes.hint);
-    let is_ours =
-        allowed.contains(request.method().as_str()) && request.method() != Method::OPTIONS;
-    if METHODS.contains(request.method()) && (allowed.is_empty() || is_ours) {
+    let (allowed, hint) = match &routes {
+        Some(routes) => (routes.methods(request.path()), routes.hint),
+        None => (BTreeSet::new(), ""),
+    };
+    let method = request.method();
+    let is_unknown_path = allowed.is_empty();
+    // A 405 would be wrong for a method that the table lists, so that gets a 404 too.
+    let is_listed_method = method != Method::OPTIONS && allowed.contains(method.as_str());
+    if METHODS.contains(method) && (is_unknown_path || is_listed_method) {
         return Err(Problem::of_status(StatusCode::NOT_FOUND).hint(hint));
     }
-    let allowed = allowed.into_iter().collect::<Vec<_>>().join(", ");
-    if request.method() == Method::OPTIONS {
+
+    let allow = allowed.into_iter().collect::<Vec<_>>().join(", ");
+    if method == Method::OPTIONS {
         return Ok(HttpResponse::NoContent()
-            .insert_header(("Allow", allowed))
+            .insert_header(("Allow", allow))
             .finish());
     }
     Err(Problem::of_status(StatusCode::METHOD_NOT_ALLOWED)
         .hint(hint)
-        .header("Allow", allowed))
+        .header("Allow", allow))
 }
 
 #[cfg(test)]
@@ -385,8 +391,8 @@ mod tests {
             .member("version", "v1")
             .header("Retry-After", 7);
         let expected = serde_json::json!({
-            "type": "urn:gossip-cdn:problem:deleted", "title": "Gone", "status": 410, "detail": "It was deleted.",
-            "request_id": "r1", "version": "v1",
+            "type": "urn:gossip-cdn:problem:deleted", "title": "Gone", "status": 410,
+            "detail": "It was deleted.", "request_id": "r1", "version": "v1",
         });
         assert_eq!(json(&problem), expected);
         let response = problem.error_response();

@@ -13,6 +13,8 @@
 pub mod authorization;
 mod log;
 pub mod metrics;
+pub(crate) mod proxies;
+mod response_body;
 pub mod tap;
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -25,7 +27,7 @@ use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
-use actix_web::{Error, HttpMessage as _, HttpRequest};
+use actix_web::{Error, HttpMessage as _, HttpRequest, HttpResponse};
 use gossip_cdn_schema::site::traffic::Subject;
 use rand::TryRng;
 use tokio::time::Instant;
@@ -34,25 +36,26 @@ use tracing::{Instrument, Span};
 use self::log::Outcome;
 pub use self::log::{AUDIT, Action};
 use self::metrics::{Recorder, RequestKind, SentBytes};
+use self::proxies::TrustedProxies;
+pub use self::response_body::ResponseBody;
 use self::tap::{CacheResult, Finished, Tap, Tapped};
 use crate::pool::{Client, Permit};
 use crate::problem::Problem;
-use crate::serve::{Connection, ResponseBody};
-use crate::transport::TrustedProxies;
+use crate::serve::Connection;
 
 /// The header that carries the id.
 pub const HEADER: HeaderName = HeaderName::from_static("x-request-id");
 
-/// Longest id taken from a client, in bytes.
+/// The longest id that is accepted from a client, in bytes.
 const MAX_ID: usize = 64;
 
-/// In the extensions of an answer: its header names stay in lower case. S3 clients read names of
-/// metadata from them.
+/// Marks a response, in its extensions, whose header names stay in lowercase. S3 clients read the
+/// names of metadata from them.
 #[derive(Debug)]
 pub struct LowercaseHeaders;
 
-/// In the extensions of an answer: it comes from an origin, so it stays as it is even if its status
-/// is that of an error.
+/// Marks a response, in its extensions, that comes from an origin. It stays as it is even if its
+/// status is that of an error.
 #[derive(Debug)]
 pub struct Proxied;
 
@@ -103,14 +106,14 @@ pub struct Details {
     pub change: Option<String>,
 }
 
-/// Adds to the details of a request.
+/// Applies `change` to the [`Details`] of a request.
 pub fn note(request: &HttpRequest, change: impl FnOnce(&mut Details)) {
     if let Some(details) = request.extensions_mut().get_mut() {
         change(details);
     }
 }
 
-/// The id of a request; empty on the routes of peers.
+/// Returns the id of a request. It is empty on the routes of peers.
 pub fn id_of(request: &HttpRequest) -> String {
     request
         .extensions()
@@ -119,7 +122,7 @@ pub fn id_of(request: &HttpRequest) -> String {
         .unwrap_or_default()
 }
 
-/// Where a request comes from.
+/// Returns where a request comes from.
 pub fn sender_of(request: &HttpRequest) -> Sender {
     request
         .extensions()
@@ -128,8 +131,8 @@ pub fn sender_of(request: &HttpRequest) -> Sender {
         .unwrap_or_default()
 }
 
-/// The client that the pools charge for a request: the sender's address, until [`identify`] has
-/// been called.
+/// Returns the client that the pools charge for a request. Until [`identify`] has been called, that
+/// is the sender's address.
 pub fn client_of(request: &HttpRequest) -> Client {
     let identified = request
         .extensions()
@@ -138,26 +141,29 @@ pub fn client_of(request: &HttpRequest) -> Client {
     identified.unwrap_or_else(|| Client::at(sender_of(request).address))
 }
 
-/// The id of the valid key that a request had. For a shared link, it is `link:` and the id of the
-/// link's creator.
+/// Returns the id of the valid key that a request had. For a shared link, it is `link:` and the id
+/// of the link's creator.
 pub fn key_of(request: &HttpRequest) -> Option<String> {
     request.extensions().get::<Details>()?.key.clone()
 }
 
-/// Records who has sent a request, and the id of their key. The connection now belongs to that
-/// client, unless it is that of another node.
-pub fn identify(request: &HttpRequest, (mut client, key): (Client, Option<String>)) {
+/// Records the client that has sent a request, and the id of its key. The connection then belongs
+/// to that client.
+///
+/// A connection of another node is the exception: it stays that node's, and its anonymous requests
+/// are charged to the node.
+pub fn identify(request: &HttpRequest, mut client: Client, key: Option<String>) {
     if let Some(connection) = request.conn_data::<Rc<Connection>>() {
-        match connection.client.get() {
-            node @ Client::Node(_) if matches!(client, Client::Address(_)) => client = node,
-            Client::Node(_) => {}
-            Client::Everybody | Client::Key(_) | Client::Links(_) | Client::Address(_) => {
-                connection.client.set(client)
-            }
+        let owner = connection.client.get();
+        match (owner, client) {
+            (Client::Node(_), Client::Address(_)) => client = owner,
+            (Client::Node(_), _) => {}
+            _ => connection.client.set(client),
         }
     }
     note(request, |details| {
-        (details.client, details.key) = (Some(client), key)
+        details.client = Some(client);
+        details.key = key;
     });
 }
 
@@ -169,14 +175,16 @@ pub fn hold(request: &HttpRequest, permit: Permit) {
     }
 }
 
-fn is_sane(id: &str) -> bool {
+/// Returns whether a client's request id is short and plain enough to be logged and sent back.
+fn is_valid_id(id: &str) -> bool {
     (1..=MAX_ID).contains(&id.len())
         && id
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
-/// A number of this process and one of this request: cheap, and unique enough to find a line.
+/// Generates a request id from a random number for this process and a counter. That is cheap, and
+/// unique enough to find a line in the log.
 fn fresh_id() -> String {
     // Without entropy, ids are unique only within this process. That is no reason to refuse
     // requests.
@@ -190,33 +198,82 @@ fn fresh_id() -> String {
     )
 }
 
-/// Middleware, the outermost one: gives the request its id, logs it, and makes problems of all
-/// errors.
+/// Returns the id for a request: the client's `X-Request-Id` if that is valid, and otherwise a new
+/// one. Requests of peers get none.
+fn choose_id(request: &ServiceRequest) -> Option<String> {
+    if request.path().starts_with("/gossip/") {
+        return None;
+    }
+    if let Some(value) = request.headers().get(&HEADER)
+        && let Ok(id) = value.to_str()
+        && is_valid_id(id)
+    {
+        return Some(id.to_owned());
+    }
+    Some(fresh_id())
+}
+
+/// The outermost middleware: gives the request its id, logs and counts it, and converts all errors
+/// into problems.
 pub async fn observe<B: MessageBody + Unpin + 'static>(
     request: ServiceRequest,
     next: Next<B>,
 ) -> Result<ServiceResponse<ResponseBody<EitherBody<B, BoxBody>>>, Error> {
     let start = Instant::now();
+    // An inner middleware may turn `HEAD` into `GET`.
     let method = request.method().clone();
-    let given = request
-        .headers()
-        .get(&HEADER)
-        .and_then(|id| id.to_str().ok())
-        .filter(|id| is_sane(id));
-    let id = (!request.path().starts_with("/gossip/"))
-        .then(|| given.map_or_else(fresh_id, ToOwned::to_owned));
+    let id = choose_id(&request);
     // Without an id, the span would add nothing to the lines in it.
     let span = if id.is_some() {
         tracing::info_span!("request", id)
     } else {
         Span::none()
     };
-    let connection = request.conn_data::<Rc<Connection>>();
-    let in_request = connection.map(Connection::begin_request);
+    let in_request = request
+        .conn_data::<Rc<Connection>>()
+        .map(Connection::begin_request);
+    attach_details(&request, id);
+
+    let response = next.call(request).instrument(span.clone()).await?;
+
+    let mut details: Details = response
+        .request()
+        .extensions_mut()
+        .remove()
+        .unwrap_or_default();
+    let mut response = span.in_scope(|| render_error(response, &mut details));
+    let outcome = Outcome {
+        method,
+        status: response.status().as_u16(),
+        bytes: known_length(response.response().body().size()),
+        micros: u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX),
+    };
+    if details.cache.is_none() {
+        details.cache = CacheResult::of_file(response.headers());
+    }
+
+    span.in_scope(|| log::write(response.request(), &details, &outcome));
+    if let Some(recorder) = response.request().app_data::<Recorder>() {
+        recorder.record(details.kind, outcome.status, outcome.micros);
+    }
+    let tapped = prepare_report(response.request(), &mut details, outcome);
+
+    finish_headers(&mut response, details.id);
+    Ok(response.map_body(|_, body| ResponseBody {
+        body,
+        sent: details.sent,
+        tapped,
+        request: in_request,
+    }))
+}
+
+/// Gives a new request its [`Details`]. It counts as anonymous until an API identifies its client.
+fn attach_details(request: &ServiceRequest, id: Option<String>) {
     let address = request
         .app_data::<TrustedProxies>()
         .unwrap_or(&TrustedProxies::default())
         .client_of(request.head());
+    let connection = request.conn_data::<Rc<Connection>>();
     let sender = Sender {
         address,
         previous: connection.map(|connection| connection.client.get()),
@@ -227,80 +284,61 @@ pub async fn observe<B: MessageBody + Unpin + 'static>(
         sender,
         ..Details::default()
     });
-    identify(request.request(), (Client::at(address), None));
-    let answer = next.call(request).instrument(span.clone()).await?;
-    let mut details: Details = answer
-        .request()
-        .extensions_mut()
-        .remove()
-        .unwrap_or_default();
-    let mut answer = span.in_scope(|| rendered(answer, &mut details));
-    let status = answer.status().as_u16();
-    let bytes = sized(answer.response().body().size());
-    let micros = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
-    details.cache = details
-        .cache
-        .or_else(|| CacheResult::of_file(answer.headers()));
-    span.in_scope(|| {
-        log::write(
-            answer.request(),
-            &details,
-            Outcome {
-                method: method.clone(),
-                status,
-                bytes,
-                micros,
-            },
-        )
-    });
-    let tapped = details.counted_for.and_then(|subject| {
-        let request = answer.request().clone();
-        let tap = request.app_data::<Tap>()?.clone();
-        Some(Tapped {
-            tap,
-            finished: Finished {
-                request,
-                subject,
-                client: address,
-                method,
-                status,
-                bytes: 0,
-                micros,
-                cache: details.cache,
-            },
-        })
-    });
-    if let Some(recorder) = answer.request().app_data::<Recorder>() {
-        recorder.record(details.kind, status, micros);
+    identify(request.request(), Client::at(address), None);
+}
+
+/// Prepares the report for the statistics, which is made when the response has ended. Returns
+/// `None` if the request is counted for nothing, or the application has no [`Tap`].
+fn prepare_report(
+    request: &HttpRequest,
+    details: &mut Details,
+    outcome: Outcome,
+) -> Option<Tapped> {
+    let subject = details.counted_for.take()?;
+    let tap = request.app_data::<Tap>()?.clone();
+    let finished = Finished {
+        request: request.clone(),
+        subject,
+        client: details.sender.address,
+        method: outcome.method,
+        status: outcome.status,
+        bytes: 0,
+        micros: outcome.micros,
+        cache: details.cache,
+    };
+    Some(Tapped { tap, finished })
+}
+
+/// Adds the request's id to a response, forbids the caching of an error, and chooses the case of
+/// the header names.
+fn finish_headers<B>(response: &mut ServiceResponse<B>, id: Option<String>) {
+    if let Some(id) = id
+        && let Ok(value) = HeaderValue::try_from(id)
+    {
+        response.headers_mut().insert(HEADER, value);
     }
 
-    if let Some(Ok(id)) = details.id.map(HeaderValue::try_from) {
-        answer.headers_mut().insert(HEADER, id);
-    }
-    if status >= 400 && !answer.response().extensions().contains::<Proxied>() {
+    let is_proxied = response.response().extensions().contains::<Proxied>();
+    if response.status().as_u16() >= 400 && !is_proxied {
         // A cache may keep a 404 without this header, and the blob may be here a moment later.
-        answer
+        response
             .headers_mut()
             .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     }
+
     // The boot loader GRUB and some libraries know header names only in their customary capitals.
-    let has_capitals = !answer
+    let keeps_lowercase = response
         .response()
         .extensions()
         .contains::<LowercaseHeaders>();
-    answer
+    response
         .response_mut()
         .head_mut()
-        .set_camel_case_headers(has_capitals);
-    Ok(answer.map_body(|_, body| ResponseBody {
-        body,
-        sent: details.sent,
-        tapped,
-        request: in_request,
-    }))
+        .set_camel_case_headers(!keeps_lowercase);
 }
 
-fn sized(size: BodySize) -> Option<u64> {
+/// Returns the length of a body, or `None` if it is streamed.
+fn known_length(size: BodySize) -> Option<u64> {
     match size {
         BodySize::None => Some(0),
         BodySize::Sized(bytes) => Some(bytes),
@@ -308,67 +346,66 @@ fn sized(size: BodySize) -> Option<u64> {
     }
 }
 
-/// If an answer is an error, replaces its body with a problem that has the request's id. A
-/// handler's own text stays.
-fn rendered<B: MessageBody + 'static>(
-    answer: ServiceResponse<B>,
+/// If `response` is an error, replaces its body with a problem that has the request's id, and notes
+/// the problem's kind in `details`. A body that a handler or an origin has written stays.
+fn render_error<B: MessageBody + 'static>(
+    response: ServiceResponse<B>,
     details: &mut Details,
 ) -> ServiceResponse<EitherBody<B, BoxBody>> {
-    let status = answer.status();
-    if !status.is_client_error() && !status.is_server_error()
-        || answer.response().extensions().contains::<Proxied>()
-    {
-        return answer.map_into_left_body();
-    }
-    let problem = match answer.response().error() {
-        Some(error) => {
-            let problem = error
-                .as_error::<Problem>()
-                .cloned()
-                .unwrap_or_else(|| Problem::of_error(error));
-            let is_internal = status.is_server_error() && status != StatusCode::SERVICE_UNAVAILABLE;
-            problem
-                .private_message()
-                .inspect(|cause| log_cause(problem.kind(), cause, is_internal));
-            problem
-        }
-        // It has no body, such as the framework's own 405.
-        None if sized(answer.response().body().size()) == Some(0) => Problem::of_status(status),
-        // The handler wrote its own text.
-        None => return answer.map_into_left_body(),
+    let Some(problem) = problem_of(response.response()) else {
+        return response.map_into_left_body();
     };
+    if let Some(cause) = problem.private_message() {
+        let status = response.status();
+        let is_internal = status.is_server_error() && status != StatusCode::SERVICE_UNAVAILABLE;
+        log_cause(problem.kind(), &cause, is_internal);
+    }
     details.error = Some(problem.kind().to_owned());
+
     let id = details.id.as_deref();
-    let written = if is_for_people(answer.request()) {
+    let rendered = if is_browser_navigation(response.request()) {
         problem.page(id)
     } else {
         problem.answer(id)
     };
-    answer.map_body(|head, _| {
-        let (shown, body) = written.into_parts();
-        for (name, value) in shown.headers() {
+    let (rendered_head, body) = rendered.into_parts();
+    response.map_body(|head, _| {
+        for (name, value) in rendered_head.headers() {
             head.headers_mut().insert(name.clone(), value.clone());
         }
         EitherBody::right(body)
     })
 }
 
-/// Whether somebody opened a link. Browsers then ask for `text/html` by name.
-fn is_for_people(request: &HttpRequest) -> bool {
-    let accepts_html = |accept: &HeaderValue| {
-        accept
-            .to_str()
-            .is_ok_and(|accept| accept.contains("text/html"))
-    };
-    request.method() == Method::GET
-        && request
-            .headers()
-            .get(header::ACCEPT)
-            .is_some_and(accepts_html)
+/// Returns the problem that should replace the body of `response`, or `None` if the response stays
+/// as it is.
+fn problem_of<B: MessageBody>(response: &HttpResponse<B>) -> Option<Problem> {
+    let status = response.status();
+    let is_error = status.is_client_error() || status.is_server_error();
+    if !is_error || response.extensions().contains::<Proxied>() {
+        return None;
+    }
+    if let Some(error) = response.error() {
+        let problem = error.as_error::<Problem>().cloned();
+        return Some(problem.unwrap_or_else(|| Problem::of_error(error)));
+    }
+    // Some responses of the framework, such as its 405, have no body. Any other body is a handler's
+    // own text.
+    let has_no_body = known_length(response.body().size()) == Some(0);
+    has_no_body.then(|| Problem::of_status(status))
 }
 
-/// Logs the details of an error that the client does not get: as an error if the node is to blame,
-/// else for debugging.
+/// Returns whether somebody has opened a link. Browsers then ask for `text/html` by name.
+fn is_browser_navigation(request: &HttpRequest) -> bool {
+    let accept = request
+        .headers()
+        .get(header::ACCEPT)
+        .and_then(|accept| accept.to_str().ok());
+    request.method() == Method::GET && accept.unwrap_or_default().contains("text/html")
+}
+
+/// Logs the cause of an error, which the client does not get: at the level `error` if the node is
+/// to blame, and otherwise at `debug`.
 pub fn log_cause(kind: &str, cause: &dyn std::fmt::Display, is_internal: bool) {
     if is_internal {
         tracing::error!(kind, "{cause}");

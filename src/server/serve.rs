@@ -2,15 +2,14 @@
 //!
 //! Every state of a connection has a time limit:
 //!
-//! | state | limit |
-//! |---|---|
-//! | waiting for the first byte, receiving a request's headers | [`HEAD_TIMEOUT`] each |
-//! | TLS handshake | `HANDSHAKE_TIMEOUT` |
-//! | receiving a body | [`crate::timeout`] |
-//! | sending a response | `TCP_USER_TIMEOUT`, which a node sets for each connection; in HTTP/2 also [`Settings::max_stall`] |
-//! | idle between requests | [`KEEP_ALIVE`] |
-//! | closing | [`DISCONNECT_TIMEOUT`] |
-//! | any other state outside a request | `connection::MAX_IDLE` |
+//! - waiting for the first byte, and receiving a request's headers: [`HEAD_TIMEOUT`] each
+//! - the TLS handshake: `HANDSHAKE_TIMEOUT`
+//! - receiving a body: see [`crate::timeout`]
+//! - sending a response: `TCP_USER_TIMEOUT`, which a node sets for each connection; in HTTP/2 also
+//!   [`Settings::max_stall`]
+//! - idle between requests: [`KEEP_ALIVE`]
+//! - closing: [`DISCONNECT_TIMEOUT`]
+//! - any other state outside a request: `connection::MAX_IDLE`
 
 mod connection;
 mod departure;
@@ -49,9 +48,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 use tokio_rustls::LazyConfigAcceptor;
 
-pub(crate) use self::connection::Connection;
 use self::connection::Connections;
-pub use self::connection::ResponseBody;
+pub(crate) use self::connection::{Connection, InRequest};
 pub use self::departure::Departure;
 use self::departure::Phase;
 use self::http2::Frames;
@@ -72,26 +70,26 @@ pub const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// take 1, 2, 4 and 8 seconds. The limit on waiting connections bounds what slow handshakes can
 /// occupy.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Most encrypted bytes that wait for a client. With rustls's own 64 KiB, a head and a body of 64
-/// KiB take two writes, the second for a few hundred bytes. This is one record more.
+/// The most encrypted bytes that wait for a client. With rustls's own 64 KiB, a head and a body of
+/// 64 KiB take two writes, the second for a few hundred bytes. This is one record more.
 const TLS_BUFFER: usize = 80 << 10;
 /// The first byte of a TLS connection (RFC 8446 section 5.1). No HTTP request begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// Connections that the system keeps until they are accepted. The standard library asks for 128. If
-/// more clients come at once, the system drops some, and they try again after a second.
+/// How many connections the system keeps until they are accepted. The standard library asks
+/// for 128. If more clients come at once, the system drops some, and they try again after a second.
 const BACKLOG: i32 = 4096;
 
-/// What differs between servers.
+/// The settings of a server.
 #[derive(Clone, Default)]
 pub struct Settings {
-    /// Threads that serve; one for each processor if `None`.
+    /// The number of worker threads; one for each processor if `None`.
     pub workers: Option<usize>,
     /// How long requests in flight may take after a stop was requested.
     pub drain: Duration,
-    /// How to answer clients that begin with TLS. They are not understood if `None`.
+    /// How to answer clients that begin with TLS. If `None`, the server accepts only plain HTTP.
     pub tls: Option<ChooseTls>,
-    /// Most connections that have no admitted request; unlimited if `None`.
+    /// The most connections that have no admitted request; unlimited if `None`.
     pub max_waiting: Option<usize>,
     /// How long the responses of an HTTP/2 connection may wait for its client. It matters only if
     /// `tls` offers HTTP/2.
@@ -100,26 +98,29 @@ pub struct Settings {
     pub tunnels: Option<Tunnels>,
 }
 
-/// Listens on `address`, which the error names.
+/// Opens a socket that listens on `address`. An error names the address, and explains the common
+/// causes.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let listener = TcpListener::bind(address).and_then(|listener| {
-        // A second call of `listen` changes the backlog.
-        rustix::net::listen(&listener, BACKLOG)?;
-        Ok(listener)
-    });
-    listener.map_err(|error| {
-        let kind = error.kind();
-        let why = if kind == io::ErrorKind::AddrInUse {
-            "another process is using that address".to_owned()
-        } else if kind == io::ErrorKind::PermissionDenied {
-            "permission denied".to_owned()
-        } else if kind == io::ErrorKind::AddrNotAvailable {
-            "that IP address is not assigned to this machine".to_owned()
-        } else {
-            error.to_string()
-        };
-        io::Error::new(kind, format!("cannot listen on {address}: {why}"))
-    })
+    let listener = TcpListener::bind(address).map_err(|error| cannot_listen(address, &error))?;
+    // A second call of `listen` changes the backlog.
+    rustix::net::listen(&listener, BACKLOG)
+        .map_err(|error| cannot_listen(address, &error.into()))?;
+    Ok(listener)
+}
+
+/// Rewords the error of [`listen`] for the operator, and keeps its kind.
+fn cannot_listen(address: SocketAddr, error: &io::Error) -> io::Error {
+    let kind = error.kind();
+    let why = if kind == io::ErrorKind::AddrInUse {
+        "another process is using that address".to_owned()
+    } else if kind == io::ErrorKind::PermissionDenied {
+        "permission denied".to_owned()
+    } else if kind == io::ErrorKind::AddrNotAvailable {
+        "that IP address is not assigned to this machine".to_owned()
+    } else {
+        error.to_string()
+    };
+    io::Error::new(kind, format!("cannot listen on {address}: {why}"))
 }
 
 /// Chooses how to answer a client at that address that begins with TLS; `None` closes the
@@ -127,17 +128,18 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 pub type ChooseTls =
     Arc<dyn Fn(&ClientHello<'_>, Option<SocketAddr>) -> Option<Arc<ServerConfig>> + Send + Sync>;
 
-/// Serves an application, which each thread makes anew. `greet` sees each connection before its
-/// first request. Poll the result, or spawn it.
+/// Returns a server for `listener`, which runs when it is polled or spawned. Each worker thread
+/// calls `make_app` for its own application. `on_connect` sees each connection before its first
+/// request.
 ///
-/// This is `HttpServer` of actix-web, except that plain connections and those by TLS come to one
+/// This does what `HttpServer` of actix-web does, except that plain and TLS connections share one
 /// port. Nagle's algorithm is off: it costs 40 ms for a body in two writes. We handle signals
 /// ourselves ([`crate::signals`]), because actix-web stops at once on Ctrl-C.
 pub fn serve<F, I, S, B>(
     listener: TcpListener,
     settings: Settings,
-    app: F,
-    greet: impl Fn(&Stream, &mut Extensions) + Send + Sync + 'static,
+    make_app: F,
+    on_connect: impl Fn(&Stream, &mut Extensions) + Send + Sync + 'static,
 ) -> io::Result<Server>
 where
     F: Fn() -> I + Send + Sync + 'static,
@@ -149,8 +151,8 @@ where
     <S::Service as Service<Request>>::Future: 'static,
     B: MessageBody<Error = Box<dyn Error>> + 'static,
 {
-    let make_app = move || -> BoxedApp {
-        let app = app()
+    let make_boxed_app = move || -> BoxedApp {
+        let app = make_app()
             .into_factory()
             .map(|response| {
                 let response: Response<B> = response.into();
@@ -159,7 +161,7 @@ where
             .map_err(|error| Response::from(error.into().error_response()));
         boxed::factory(app)
     };
-    serve_boxed(listener, settings, Arc::new(make_app), Arc::new(greet))
+    serve_boxed(listener, settings, Arc::new(make_boxed_app), Arc::new(on_connect))
 }
 
 /// An application whose type is erased, so that actix's HTTP server is compiled once for all
@@ -171,35 +173,26 @@ type BoxedApp = BoxServiceFactory<AppConfig, Request, Response<BoxedBody>, Respo
 type BoxedBody = Pin<Box<dyn MessageBody<Error = Box<dyn Error>>>>;
 
 /// Sees a connection before its first request.
-type Greet = Arc<dyn Fn(&Stream, &mut Extensions) + Send + Sync>;
+type OnConnect = Arc<dyn Fn(&Stream, &mut Extensions) + Send + Sync>;
 
 fn serve_boxed(
     listener: TcpListener,
     settings: Settings,
     make_app: Arc<dyn Fn() -> BoxedApp + Send + Sync>,
-    greet: Greet,
+    on_connect: OnConnect,
 ) -> io::Result<Server> {
-    let Settings {
-        workers,
-        drain,
-        tls,
-        max_waiting,
-        max_stall,
-        tunnels,
-    } = settings;
-    let workers = workers
-        .unwrap_or_else(|| std::thread::available_parallelism().map_or(2, NonZero::get))
-        .max(1);
+    let processors = || std::thread::available_parallelism().map_or(2, NonZero::get);
+    let workers = settings.workers.unwrap_or_else(processors).max(1);
     let server = Server::build()
         .disable_signals()
-        .shutdown_timeout(drain.as_secs())
+        .shutdown_timeout(settings.drain.as_secs())
         .workers(workers);
     let stopping = server.graceful_shutdown_signal();
-    let make = move || {
+
+    // Each worker thread calls this once.
+    let make_service = move || {
         let stopping = stopping.clone();
-        let tls = tls.clone();
-        let greet = Arc::clone(&greet);
-        let tunnels = tunnels.clone();
+        let on_connect = Arc::clone(&on_connect);
         let http = HttpService::build()
             .keep_alive(KEEP_ALIVE)
             .client_request_timeout(HEAD_TIMEOUT)
@@ -208,46 +201,43 @@ fn serve_boxed(
             .h2_max_header_list_size(http2::MAX_HEADERS)
             .graceful_shutdown_signal(move || notified(stopping.clone()))
             .on_connect_ext(move |accepted: &Accepted, data: &mut Extensions| {
-                data.insert(Rc::clone(&accepted.connection));
-                if let Version::Http1(pipeline) = &accepted.version {
-                    data.insert(Rc::clone(pipeline));
-                }
-                if accepted.is_relayed {
-                    data.insert(Relayed);
-                }
-                greet(&accepted.stream, data);
+                accepted.share_with_requests(data);
+                on_connect(&accepted.stream, data);
             });
-        let app = apply_fn_factory(make_app(), pipeline::call);
-        let http = Rc::new(http.finish(map_config(app, |()| AppConfig::default())));
-        let connections = max_waiting.map(|most| Connections::new(most / workers));
+
+        let pipelined_app = apply_fn_factory(make_app(), pipeline::call);
+        let http = Rc::new(http.finish(map_config(pipelined_app, |()| AppConfig::default())));
+
+        let settings = settings.clone();
+        let connections = settings
+            .max_waiting
+            .map(|max_waiting| Connections::new(max_waiting / workers));
         fn_factory(move || {
             let http = http.new_service(());
-            let tls = tls.clone();
-            let tunnels = tunnels.clone();
+            let settings = settings.clone();
             let connections = connections.clone();
             async move {
-                let worker = Rc::new(Worker {
-                    http: http.await?,
-                    tls,
-                    tunnels,
-                    connections,
-                    max_stall,
-                });
-                if let Some(tunnels) = worker.tunnels.clone() {
-                    let worker = Rc::clone(&worker);
-                    actix_rt::spawn(tunnels.each_relayed(move |tcp| {
-                        drop(actix_rt::spawn(Rc::clone(&worker).serve(tcp, true)))
-                    }));
-                }
-                Ok::<_, ()>(fn_service(move |tcp| Rc::clone(&worker).serve(tcp, false)))
+                let worker = Worker::start(http.await?, settings, connections);
+                Ok::<_, ()>(fn_service(move |tcp| {
+                    Rc::clone(&worker).serve(tcp, Arrival::Direct)
+                }))
             }
         })
     };
-    Ok(server.listen("http", listener, make)?.run())
+    Ok(server.listen("http", listener, make_service)?.run())
 }
 
 async fn notified(stopping: GracefulShutdownSignal) {
     stopping.notified().await;
+}
+
+/// How a connection has reached this server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Arrival {
+    /// At its listener.
+    Direct,
+    /// Through a relay.
+    Relayed,
 }
 
 /// What one thread needs to serve connections.
@@ -259,97 +249,143 @@ struct Worker<H> {
     max_stall: Duration,
 }
 
-impl<H: Service<(Accepted, Protocol, Option<SocketAddr>), Response = (), Error = DispatchError>>
-    Worker<H>
+impl<H> Worker<H>
+where
+    H: Service<(Accepted, Protocol, Option<SocketAddr>), Response = (), Error = DispatchError>
+        + 'static,
 {
-    /// Serves a connection until it ends, or until a relay takes it over.
-    async fn serve(self: Rc<Self>, tcp: TcpStream, is_relayed: bool) -> Result<(), DispatchError> {
-        let peer = tcp.peer_addr().ok();
-        let connection = Connection::new(
-            self.connections.clone(),
-            peer.map_or(Client::Everybody, |peer| Client::at(peer.ip())),
-        );
-        let serving = Box::pin(async {
-            let stream = self.accept(tcp, peer, is_relayed).await?;
-            if let Some(tunnels) = self
-                .tunnels
-                .as_ref()
-                .filter(|tunnels| tunnels.is_for_relay(&stream))
-            {
-                (tunnels.relay)(stream);
-                return Ok(());
-            }
-            let is_http2 = stream
-                .tls()
-                .is_some_and(|tls| tls.alpn_protocol() == Some(http2::PROTOCOL));
-            let version = if is_http2 {
-                Version::Http2(Frames::new())
-            } else {
-                Version::Http1(Pipeline::new())
-            };
-            let accepted = Accepted {
-                stream,
-                connection: Rc::clone(&connection),
-                is_relayed,
-                version,
-                refusal: None,
-            };
-            tokio::select! {
-                served = self.http.call((accepted, if is_http2 { Protocol::Http2 } else { Protocol::Http1 }, peer)) => served,
-                () = connection.stalls.exceed(self.max_stall), if is_http2 => Ok(()),
-            }
+    /// Creates the worker of this thread, and spawns the task that serves its share of the relayed
+    /// connections.
+    fn start(http: H, settings: Settings, connections: Option<Rc<Connections>>) -> Rc<Self> {
+        let worker = Rc::new(Self {
+            http,
+            tls: settings.tls,
+            tunnels: settings.tunnels,
+            connections,
+            max_stall: settings.max_stall,
         });
-        let served = tokio::select! {
-            biased;
-            () = connection.expired() => Ok(()),
-            served = serving => served,
-        };
-        connection.departure.advance(Phase::Closed);
-        served
+        if let Some(tunnels) = worker.tunnels.clone() {
+            actix_rt::spawn(Rc::clone(&worker).serve_relayed(tunnels));
+        }
+        worker
     }
 
-    /// Finds out whether a client begins with TLS, and if so answers it.
+    /// Serves each relayed connection that this worker gets in a task of its own.
+    async fn serve_relayed(self: Rc<Self>, tunnels: Tunnels) {
+        while let Some(tcp) = tunnels.next_relayed().await {
+            actix_rt::spawn(Rc::clone(&self).serve(tcp, Arrival::Relayed));
+        }
+    }
+
+    /// Serves a connection until it ends, expires, or is taken over by the relay.
+    async fn serve(self: Rc<Self>, tcp: TcpStream, arrival: Arrival) -> Result<(), DispatchError> {
+        let peer = tcp.peer_addr().ok();
+        let client = peer.map_or(Client::Everybody, |peer| Client::at(peer.ip()));
+        let connection = Connection::new(self.connections.clone(), client);
+
+        let serving = Box::pin(self.dispatch(tcp, peer, arrival, &connection));
+        let result = tokio::select! {
+            biased;
+            () = connection.expired() => Ok(()),
+            result = serving => result,
+        };
+        connection.departure.advance(Phase::Closed);
+        result
+    }
+
+    /// Completes any TLS handshake, and passes the connection to the relay or to the HTTP service,
+    /// by the protocol that the client has chosen.
+    async fn dispatch(
+        &self,
+        tcp: TcpStream,
+        peer: Option<SocketAddr>,
+        arrival: Arrival,
+        connection: &Rc<Connection>,
+    ) -> Result<(), DispatchError> {
+        let stream = self.accept(tcp, peer, arrival).await?;
+        if let Some(tunnels) = &self.tunnels
+            && tunnels.is_for_relay(&stream)
+        {
+            (tunnels.relay)(stream);
+            return Ok(());
+        }
+
+        let is_http2 = stream
+            .tls()
+            .is_some_and(|tls| tls.alpn_protocol() == Some(http2::PROTOCOL));
+        let (protocol, version) = if is_http2 {
+            (Protocol::Http2, Version::Http2(Frames::new()))
+        } else {
+            (Protocol::Http1, Version::Http1(Pipeline::new()))
+        };
+        let accepted = Accepted {
+            stream,
+            connection: Rc::clone(connection),
+            arrival,
+            version,
+            refusal: None,
+        };
+        tokio::select! {
+            result = self.http.call((accepted, protocol, peer)) => result,
+            () = connection.stalls.exceed(self.max_stall), if is_http2 => Ok(()),
+        }
+    }
+
+    /// Finds out whether a client begins with TLS, and if so performs the handshake. A relayed
+    /// connection must use the TLS between nodes.
     async fn accept(
         &self,
         tcp: TcpStream,
         peer: Option<SocketAddr>,
-        is_relayed: bool,
+        arrival: Arrival,
     ) -> io::Result<Stream> {
         tcp.set_nodelay(true)?;
-        let only = self
-            .tunnels
-            .as_ref()
-            .filter(|_| is_relayed)
-            .map(|tunnels| Arc::clone(&tunnels.for_nodes));
-        if only.is_none() && (self.tls.is_none() || !begins_with_tls(&tcp).await?) {
-            return Ok(Stream::Plain(tcp));
+        if arrival == Arrival::Relayed
+            && let Some(tunnels) = &self.tunnels
+        {
+            return handshake(tcp, |_| Some(Arc::clone(&tunnels.for_nodes))).await;
         }
-        let shaking = async {
-            let begun = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
-            let config = only
-                .or_else(|| self.tls.as_ref()?(&begun.client_hello(), peer))
-                .ok_or(io::ErrorKind::ConnectionRefused)?;
-            begun
-                .into_stream_with(config, |tls| tls.set_buffer_limit(Some(TLS_BUFFER)))
-                .await
-        };
-        Ok(Stream::Tls(Box::new(
-            timeout(HANDSHAKE_TIMEOUT, shaking).await??.into(),
-        )))
+        if let Some(choose_tls) = &self.tls
+            && begins_with_tls(&tcp).await?
+        {
+            return handshake(tcp, |hello| choose_tls(hello, peer)).await;
+        }
+        Ok(Stream::Plain(tcp))
     }
 }
 
+/// Performs the server's side of a TLS handshake within [`HANDSHAKE_TIMEOUT`]. `choose_config` gets
+/// the client's hello, and refuses the connection by returning `None`.
+async fn handshake(
+    tcp: TcpStream,
+    choose_config: impl FnOnce(&ClientHello<'_>) -> Option<Arc<ServerConfig>>,
+) -> io::Result<Stream> {
+    let steps = async {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
+        let config =
+            choose_config(&start.client_hello()).ok_or(io::ErrorKind::ConnectionRefused)?;
+        start
+            .into_stream_with(config, |tls| tls.set_buffer_limit(Some(TLS_BUFFER)))
+            .await
+    };
+    let tls = timeout(HANDSHAKE_TIMEOUT, steps).await??;
+    Ok(Stream::Tls(Box::new(tls.into())))
+}
+
+/// Waits for the client's first byte without consuming it, and returns whether it begins a TLS
+/// handshake.
 async fn begins_with_tls(tcp: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     timeout(HEAD_TIMEOUT, tcp.peek(&mut first)).await??;
     Ok(first == [TLS_HANDSHAKE])
 }
 
-/// A stream that reads as much as the state of its connection allows, and reports it there.
+/// The stream that actix-web reads. It reads only as much as the state of its connection allows,
+/// and reports each read to the connection.
 struct Accepted {
     stream: Stream,
     connection: Rc<Connection>,
-    is_relayed: bool,
+    arrival: Arrival,
     version: Version,
     /// Present once a request line has turned out to be too long.
     refusal: Option<Refusal>,
@@ -362,7 +398,22 @@ enum Version {
     Http2(Frames),
 }
 
+impl Accepted {
+    /// Stores the state of the connection in `data`, where each of its requests finds it.
+    fn share_with_requests(&self, data: &mut Extensions) {
+        data.insert(Rc::clone(&self.connection));
+        if let Version::Http1(pipeline) = &self.version {
+            data.insert(Rc::clone(pipeline));
+        }
+        if self.arrival == Arrival::Relayed {
+            data.insert(Relayed);
+        }
+    }
+}
+
 impl AsyncRead for Accepted {
+    /// Reads from the client, and counts the bytes for the connection. HTTP/1 passes on one request
+    /// at a time, and HTTP/2 is checked for floods of tiny frames.
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -375,33 +426,35 @@ impl AsyncRead for Accepted {
             refusal,
             ..
         } = &mut *self;
-        let before = buffer.filled().len();
+        let start = buffer.filled().len();
         match version {
             Version::Http1(pipeline) => {
                 let read = pipeline.poll_read(context, buffer, |context, buffer| {
                     connection.read_ahead.poll_read(stream, context, buffer)
                 });
+                // actix-web never gets the end of such a line, so the 414 is sent from here.
                 if read.is_pending() && pipeline.is_in_overlong_line() {
                     return refusal
                         .get_or_insert_with(Refusal::new)
                         .poll_send(stream, context);
                 }
                 if pipeline.has_stopped_reading() {
-                    // Otherwise a few bytes after its request would hide that the client has left.
+                    // The pipeline hides the end of the stream while it holds bytes back. Without
+                    // this, a handler would not notice that such a client has left.
                     connection.departure.advance(Phase::HalfClosed);
                 }
                 ready!(read)?;
             }
             Version::Http2(frames) => {
                 ready!(Pin::new(stream).poll_read(context, buffer))?;
-                if !frames.on_read(&buffer.filled()[before..]) {
+                if !frames.on_read(&buffer.filled()[start..]) {
                     return Poll::Ready(Err(io::Error::other(
                         "the client has sent too many tiny frames",
                     )));
                 }
             }
         }
-        connection.on_read(buffer.filled().len() - before);
+        connection.on_read(buffer.filled().len() - start);
         Poll::Ready(Ok(()))
     }
 }
@@ -423,8 +476,8 @@ impl AsyncWrite for Accepted {
         Pin::new(&mut self.stream).poll_write_vectored(context, slices)
     }
 
-    /// Without vectored writes, actix-web copies each chunk of a body into a buffer that the
-    /// connection keeps.
+    /// Forwards this too: without vectored writes, actix-web copies each chunk of a body into a
+    /// buffer that the connection keeps.
     fn is_write_vectored(&self) -> bool {
         self.stream.is_write_vectored()
     }
@@ -476,7 +529,7 @@ mod tests {
             connections: None,
             max_stall: Duration::ZERO,
         };
-        let mut accepting = std::pin::pin!(worker.accept(tcp, None, false));
+        let mut accepting = std::pin::pin!(worker.accept(tcp, None, Arrival::Direct));
         assert!(
             timeout(Duration::from_secs(11), &mut accepting)
                 .await

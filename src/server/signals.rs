@@ -6,8 +6,8 @@ use std::io;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Takes over all these signals now, and resolves at the first of them. Call it on a tokio runtime,
-/// before the process says that it serves.
+/// Installs handlers for these signals now, and returns a future that completes at the first of
+/// them. Call it on a tokio runtime, before the process reports that it is serving.
 pub fn shutdown() -> io::Result<impl Future<Output = ()>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

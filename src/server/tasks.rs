@@ -12,12 +12,12 @@ use tokio::sync::oneshot;
 
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Runs such work.
+/// Spawns tasks that outlive the request that started them.
 #[derive(Clone)]
 pub struct Tasks(Arc<dyn Fn(Task) + Send + Sync>);
 
 impl Tasks {
-    /// Passes all work to `spawn`, which runs it to its end.
+    /// Creates a spawner that passes all work to `spawn`, which must run it to its end.
     pub fn new(spawn: impl Fn(Task) + Send + Sync + 'static) -> Self {
         Self(Arc::new(spawn))
     }
@@ -31,7 +31,8 @@ impl Tasks {
     {
         let (sender, receiver) = oneshot::channel();
         // The receiver may be gone; the work has to finish anyway.
-        (self.0)(Box::pin(work.map(|result| drop(sender.send(result)))));
+        let task = work.map(|result| drop(sender.send(result)));
+        (self.0)(Box::pin(task));
         receiver
     }
 }

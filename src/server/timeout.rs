@@ -47,19 +47,18 @@ impl fmt::Display for ClientTimeout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { idle, rate } = self;
         write!(f, "no data for {} seconds", idle.as_secs_f64())?;
-        if *rate == 0 {
-            Ok(())
-        } else {
-            write!(f, ", or an average rate below {rate} bytes per second")
+        if *rate > 0 {
+            write!(f, ", or an average rate below {rate} bytes per second")?;
         }
+        Ok(())
     }
 }
 
 impl ClientTimeout {
-    /// Starts to wait for a client.
+    /// Returns the full time budget with which a client starts.
     pub(crate) fn begin(self) -> Budget {
         Budget {
-            of: self,
+            limits: self,
             left: self.idle,
         }
     }
@@ -68,36 +67,37 @@ impl ClientTimeout {
 /// How much longer one client may keep the node waiting.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Budget {
-    of: ClientTimeout,
-    /// At most `of.idle`.
+    limits: ClientTimeout,
+    /// At most `limits.idle`.
     left: Duration,
 }
 
 impl Budget {
-    /// Waits for something from a client, and counts its bytes; `None` if the client times out
+    /// Waits for `input` from the client, and deducts the time from the budget. The bytes that
+    /// `count_bytes` finds in the result earn time back. Returns `None` if the budget runs out
     /// first.
     pub(crate) async fn wait<F: Future>(
         &mut self,
-        gift: F,
-        bytes: impl FnOnce(&F::Output) -> usize,
+        input: F,
+        count_bytes: impl FnOnce(&F::Output) -> usize,
     ) -> Option<F::Output> {
-        let begin = Instant::now();
-        let gift = timeout(self.left, gift).await.ok()?;
-        self.left = self.left.saturating_sub(begin.elapsed());
-        self.gain(bytes(&gift));
-        Some(gift)
+        let start = Instant::now();
+        let received = timeout(self.left, input).await.ok()?;
+        self.left = self.left.saturating_sub(start.elapsed());
+        self.gain(count_bytes(&received));
+        Some(received)
     }
 
+    /// Adds the time that `bytes` would take at the minimum rate to the budget, up to its maximum.
     fn gain(&mut self, bytes: usize) {
-        let ClientTimeout { idle, rate } = self.of;
-        let nanos = (bytes as u64)
-            .saturating_mul(1_000_000_000)
-            .checked_div(rate);
-        // Without a rate, any byte is enough.
-        let gained = nanos.map_or(
-            if bytes == 0 { Duration::ZERO } else { idle },
-            Duration::from_nanos,
-        );
+        const NANOS_PER_SECOND: u64 = 1_000_000_000;
+        let ClientTimeout { idle, rate } = self.limits;
+        let gained = match (bytes, rate) {
+            (0, _) => Duration::ZERO,
+            // Without a minimum rate, any byte is enough.
+            (_, 0) => idle,
+            _ => Duration::from_nanos((bytes as u64).saturating_mul(NANOS_PER_SECOND) / rate),
+        };
         self.left = self.left.saturating_add(gained).min(idle);
     }
 }
@@ -209,9 +209,11 @@ mod tests {
         /// The rule as arithmetic, for clients that are faster than the rate and pause for at most
         /// half of the longest wait.
         #[test]
-        fn nobody_faster_than_the_rate_is_given_up(pieces in prop::collection::vec((1_u64..15_000, 0_usize..4000), 1..200)) {
+        fn nobody_faster_than_the_rate_is_given_up(
+            chunks in prop::collection::vec((1_u64..15_000, 0_usize..4000), 1..200)
+        ) {
             let mut left = TIMEOUT.begin();
-            for (millis, more) in pieces {
+            for (millis, more) in chunks {
                 left.left = left.left.checked_sub(Duration::from_millis(millis)).unwrap();
                 left.gain(usize::try_from(millis * TIMEOUT.rate / 1000).unwrap() + 1 + more);
             }

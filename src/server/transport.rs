@@ -1,8 +1,6 @@
 //! Determines whether a request came from the local machine, and whether it crossed a network
 //! unencrypted.
 
-mod proxies;
-
 use std::net::{IpAddr, SocketAddr};
 
 use actix_web::HttpRequest;
@@ -10,7 +8,9 @@ use actix_web::dev::Extensions;
 use gossip_cdn_platform::address::is_private;
 use gossip_cdn_platform::stream::Stream;
 
-pub use self::proxies::{AddressRange, TrustedProxies};
+use crate::request::proxies::scheme_of;
+pub use crate::request::proxies::{AddressRange, TrustedProxies};
+use crate::request::sender_of;
 
 /// Marks a connection that uses TLS.
 #[derive(Debug, Clone, Copy)]
@@ -40,16 +40,18 @@ impl Transport {
     }
 }
 
-/// Whether the client has used HTTPS: on this connection, or on that to a trusted proxy.
+/// Returns whether the client has used HTTPS: on its connection to a trusted proxy if that proxy
+/// says so, and otherwise on this connection.
 pub fn is_https(request: &HttpRequest) -> bool {
-    let client = crate::request::sender_of(request).address;
+    // The client's address differs from the peer's only behind a trusted proxy.
+    let client = sender_of(request).address;
     let is_proxied = request
         .peer_addr()
         .is_some_and(|peer| peer.ip().to_canonical() != client.to_canonical());
-    let forwarded = proxies::scheme_of(request.headers(), client).filter(|_| is_proxied);
-    forwarded.map_or(request.conn_data::<Encrypted>().is_some(), |scheme| {
-        scheme == "https"
-    })
+    if is_proxied && let Some(scheme) = scheme_of(request.headers(), client) {
+        return scheme == "https";
+    }
+    request.conn_data::<Encrypted>().is_some()
 }
 
 /// Notes whether a new connection is encrypted, and whether it comes from this machine.
@@ -57,48 +59,57 @@ pub fn on_connect(connection: &Stream, data: &mut Extensions) {
     if connection.tls().is_some() {
         data.insert(Encrypted);
     }
-    if let (Ok(ours), Ok(theirs)) = (connection.tcp().local_addr(), connection.tcp().peer_addr())
-        && (ours.ip() == theirs.ip() || theirs.ip().is_loopback())
+    if let Ok(local) = connection.tcp().local_addr()
+        && let Ok(peer) = connection.tcp().peer_addr()
+        && (local.ip() == peer.ip() || peer.ip().is_loopback())
     {
         data.insert(FromHere);
     }
 }
 
-/// The address from which a request crossed a network unencrypted, as far as this node can tell.
+/// Returns the address from which a request crossed a network unencrypted, to this node or to a
+/// proxy in front of it. If both happened, a public address is preferred.
 fn plain_from(request: &HttpRequest) -> Option<IpAddr> {
-    let is_safe =
-        request.conn_data::<Encrypted>().is_some() || request.conn_data::<FromHere>().is_some();
-    let peer = request
-        .peer_addr()
-        .map(|peer| peer.ip())
-        .filter(|_| !is_safe);
+    let is_remote = |ip: &IpAddr| !ip.to_canonical().is_loopback();
+    let peer = plain_to_node(request).filter(is_remote);
     // A header can make the answer stricter, and never more lenient, so it does not matter who sent
     // it.
-    [peer, plain_to_proxy(request)]
-        .into_iter()
-        .flatten()
-        .filter(|ip| !ip.to_canonical().is_loopback())
-        .min_by_key(|ip| is_private(*ip))
+    let client = plain_to_proxy(request).filter(is_remote);
+    match (peer, client) {
+        (Some(peer), Some(client)) if is_private(peer) && !is_private(client) => Some(client),
+        (Some(peer), _) => Some(peer),
+        (None, client) => client,
+    }
 }
 
-/// The address of the client, if a proxy says that the client used plain HTTP.
+/// Returns the address of the peer, if its connection is unencrypted and comes from another
+/// machine.
+fn plain_to_node(request: &HttpRequest) -> Option<IpAddr> {
+    if request.conn_data::<Encrypted>().is_some() || request.conn_data::<FromHere>().is_some() {
+        return None;
+    }
+    Some(request.peer_addr()?.ip())
+}
+
+/// Returns the address of the client, if a proxy says that the client used plain HTTP.
 fn plain_to_proxy(request: &HttpRequest) -> Option<IpAddr> {
-    let text = |name| {
-        request
-            .headers()
-            .get(name)
-            .and_then(|value| value.to_str().ok())
-    };
-    text("x-forwarded-proto")
-        .or_else(|| text("forwarded").filter(|text| text.contains("proto=")))?;
-    let seen = request.connection_info();
-    let client = seen
-        .realip_remote_addr()
-        .filter(|_| seen.scheme() == "http")?;
-    client
-        .parse()
-        .or_else(|_| client.parse().map(|address: SocketAddr| address.ip()))
-        .ok()
+    // Without these headers, actix-web would report a default scheme, which proves nothing.
+    let header = |name: &str| request.headers().get(name)?.to_str().ok();
+    let names_scheme = header("x-forwarded-proto").is_some()
+        || header("forwarded").is_some_and(|text| text.contains("proto="));
+    if !names_scheme {
+        return None;
+    }
+
+    let info = request.connection_info();
+    if info.scheme() != "http" {
+        return None;
+    }
+    let client = info.realip_remote_addr()?;
+    match client.parse::<SocketAddr>() {
+        Ok(with_port) => Some(with_port.ip()),
+        Err(_) => client.parse().ok(),
+    }
 }
 
 #[cfg(test)]

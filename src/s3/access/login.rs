@@ -167,7 +167,7 @@ fn admit_sender(request: &Request, principal: &Principal, operation: &str) -> Re
     {
         client = Client::Links(number);
     }
-    identify(&request.http, (client, key_id));
+    identify(&request.http, client, key_id);
     note(&request.http, |details| {
         details.operation = Some(operation.to_owned());
         if let Some(supported) = Operation::named(operation) {

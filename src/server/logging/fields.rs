@@ -10,12 +10,13 @@ use tracing_subscriber::field::{MakeVisitor, VisitFmt, VisitOutput};
 /// The most bytes of a field that are logged. The longest key of an object fits.
 const MAX_FIELD: usize = 1024;
 
-/// The text, or its beginning and an ellipsis.
+/// Returns `text`, or its first [`MAX_FIELD`] bytes and an ellipsis if it is longer.
 fn shortened(text: &str) -> Cow<'_, str> {
     if text.len() <= MAX_FIELD {
         return text.into();
     }
-    format!("{}…", text.split_at(text.floor_char_boundary(MAX_FIELD)).0).into()
+    let (beginning, _) = text.split_at(text.floor_char_boundary(MAX_FIELD));
+    format!("{beginning}…").into()
 }
 
 /// Wraps the formatter of fields in the text format, or one of its visitors.
@@ -39,8 +40,9 @@ impl<V: Visit> Visit for Shortening<V> {
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        let text = format!("{value:?}");
         self.0
-            .record_debug(field, &format_args!("{}", shortened(&format!("{value:?}"))));
+            .record_debug(field, &format_args!("{}", shortened(&text)));
     }
 }
 
@@ -56,7 +58,8 @@ impl<V: VisitFmt> VisitFmt for Shortening<V> {
     }
 }
 
-/// Shortens the fields of a finished line of JSON, whose formatter accepts no visitor.
+/// Shortens the fields of a finished line of JSON. This cannot be done earlier, because the JSON
+/// formatter accepts no visitor.
 pub(super) fn shorten_json(line: &[u8]) -> Cow<'_, [u8]> {
     if line.len() <= MAX_FIELD {
         return line.into();
@@ -68,6 +71,7 @@ pub(super) fn shorten_json(line: &[u8]) -> Cow<'_, [u8]> {
     format!("{entry}\n").into_bytes().into()
 }
 
+/// Shortens a string, or all strings in an object and in the objects within it.
 fn shorten_value(value: &mut Value) {
     if let Value::String(text) = value {
         *text = shortened(text).into_owned();

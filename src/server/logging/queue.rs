@@ -61,14 +61,23 @@ impl Queue {
             .lossy(true)
             .buffered_lines_limit(MAX_WAITING)
             .finish(output);
-        (
-            Self {
-                lines,
-                counts,
-                format,
-            },
-            guard,
-        )
+        let queue = Self {
+            lines,
+            counts,
+            format,
+        };
+        (queue, guard)
+    }
+}
+
+impl Counts {
+    /// Counts one more waiting line. Returns false, and counts nothing, if `limit` lines are
+    /// already waiting.
+    fn try_add_waiting(&self, limit: usize) -> bool {
+        let increment = |waiting| (waiting < limit).then_some(waiting + 1);
+        self.waiting
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment)
+            .is_ok()
     }
 }
 
@@ -82,37 +91,35 @@ impl<'a> MakeWriter<'a> for Queue {
         }
     }
 
+    /// Returns a writer that may fill the whole queue for a warning, an error or a line of the
+    /// audit log, and half of it for any other line.
     fn make_writer_for(&'a self, line: &Metadata<'_>) -> LineWriter<'a> {
-        let is_important = line.target() == AUDIT || *line.level() <= Level::WARN;
-        LineWriter {
-            queue: self,
-            limit: if is_important {
-                MAX_WAITING
-            } else {
-                MAX_WAITING / 2
-            },
-        }
+        let is_important =
+            line.target() == AUDIT || matches!(*line.level(), Level::WARN | Level::ERROR);
+        let limit = if is_important {
+            MAX_WAITING
+        } else {
+            MAX_WAITING / 2
+        };
+        LineWriter { queue: self, limit }
     }
 }
 
 impl Write for LineWriter<'_> {
+    /// Queues one line, or counts it as dropped if the queue is too full. It never blocks.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let Queue {
             lines,
             counts,
             format,
         } = self.queue;
-        let reserve = |waiting| (waiting < self.limit).then_some(waiting + 1);
-        if counts
-            .waiting
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve)
-            .is_err()
-        {
+        if !counts.try_add_waiting(self.limit) {
             counts.dropped.fetch_add(1, Ordering::Relaxed);
-        } else if *format == LogFormat::Json {
-            lines.clone().write_all(&fields::shorten_json(line))?;
-        } else {
-            lines.clone().write_all(line)?;
+            return Ok(line.len());
+        }
+        match format {
+            LogFormat::Json => lines.clone().write_all(&fields::shorten_json(line))?,
+            LogFormat::Pretty => lines.clone().write_all(line)?,
         }
         Ok(line.len())
     }
@@ -125,15 +132,22 @@ impl Write for LineWriter<'_> {
 impl<W: Write> Write for Output<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.counts.waiting.fetch_sub(1, Ordering::Relaxed);
-        self.target.write_all(line).map(|()| line.len())
+        self.target.write_all(line)?;
+        Ok(line.len())
     }
 
-    /// Runs whenever the queue has become empty.
+    /// Flushes the target, and warns if lines were dropped. The writing thread calls this whenever
+    /// the queue has become empty.
     fn flush(&mut self) -> io::Result<()> {
         self.target.flush()?;
         let dropped = self.counts.dropped.swap(0, Ordering::Relaxed);
         if dropped > 0 {
-            tracing::warn!(target: AUDIT, dropped, "lines of the log were dropped, because its reader is too slow; log less with --log warn,audit=info");
+            tracing::warn!(
+                target: AUDIT,
+                dropped,
+                "lines of the log were dropped, because its reader is too slow; log less with \
+                 --log warn,audit=info"
+            );
         }
         Ok(())
     }

@@ -6,37 +6,42 @@ use actix_web::http::header::{self, HeaderMap};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 
-/// The `ID:SECRET` in `Authorization`, as a bearer token or as HTTP Basic (RFC 7617). Other schemes
-/// are meant for a proxy.
+/// Returns the `ID:SECRET` in `Authorization`, which may be a bearer token or HTTP Basic (RFC
+/// 7617). Other schemes are meant for a proxy, and give `None`.
 pub fn credential(headers: &HeaderMap) -> Option<Cow<'_, str>> {
-    let (scheme, value) = str::from_utf8(headers.get(header::AUTHORIZATION)?.as_bytes())
-        .ok()?
-        .split_once(' ')?;
+    let line = str::from_utf8(headers.get(header::AUTHORIZATION)?.as_bytes()).ok()?;
+    let (scheme, value) = line.split_once(' ')?;
     if scheme.eq_ignore_ascii_case("bearer") {
         return Some(value.trim().into());
     }
-    let pair = STANDARD
-        .decode(value.trim())
-        .ok()
-        .filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
-    String::from_utf8(pair).ok().map(Cow::Owned)
+    if scheme.eq_ignore_ascii_case("basic") {
+        let decoded = STANDARD.decode(value.trim()).ok()?;
+        return String::from_utf8(decoded).ok().map(Cow::Owned);
+    }
+    None
 }
 
-/// Each text in `Authorization` that another server could read as a key, whether or not
-/// [`credential`] would accept it: one for each line, without its scheme, and decoded if that is
-/// HTTP Basic.
+/// Returns, for each `Authorization` line, the text that another server could read as a key,
+/// whether or not [`credential`] would accept it.
 pub fn possible_credentials(headers: &HeaderMap) -> impl Iterator<Item = String> {
-    headers.get_all(header::AUTHORIZATION).map(|line| {
-        let line = String::from_utf8_lossy(line.as_bytes());
-        let (scheme, value) = line.split_once([' ', '\t']).unwrap_or(("", &line));
-        let value = value.trim();
-        match STANDARD_NO_PAD.decode(value.trim_end_matches('=')) {
-            Ok(pair) if scheme.eq_ignore_ascii_case("basic") => String::from_utf8_lossy(&pair)
-                .trim_end_matches(['\r', '\n'])
-                .to_owned(),
-            Ok(_) | Err(_) => value.to_owned(),
-        }
-    })
+    headers
+        .get_all(header::AUTHORIZATION)
+        .map(|line| read_leniently(line.as_bytes()))
+}
+
+/// Returns an `Authorization` line without its scheme, and decoded if that scheme is HTTP Basic. It
+/// tolerates a missing scheme, wrong padding, and a line break after the password.
+fn read_leniently(line: &[u8]) -> String {
+    let line = String::from_utf8_lossy(line);
+    let (scheme, value) = line.split_once([' ', '\t']).unwrap_or(("", &line));
+    let value = value.trim();
+    if scheme.eq_ignore_ascii_case("basic")
+        && let Ok(decoded) = STANDARD_NO_PAD.decode(value.trim_end_matches('='))
+    {
+        let text = String::from_utf8_lossy(&decoded);
+        return text.trim_end_matches(['\r', '\n']).to_owned();
+    }
+    value.to_owned()
 }
 
 #[cfg(test)]

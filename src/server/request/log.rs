@@ -21,7 +21,7 @@ use super::Details;
 
 /// The log target of administrative actions and refusals.
 pub const AUDIT: &str = "audit";
-/// Most refusals that the audit log shows in a second.
+/// The most refusals that the audit log shows in a second.
 const MAX_REFUSALS: u32 = 10;
 /// The error codes of requests that a full pool has refused.
 const BUSY: [&str; 3] = ["busy", "too-many-uploads", "SlowDown"];
@@ -45,24 +45,42 @@ pub(super) struct Outcome {
     pub(super) micros: u64,
 }
 
-/// Logs a request.
-pub(super) fn write(
-    request: &HttpRequest,
-    details: &Details,
-    Outcome {
-        method,
-        status,
-        bytes,
-        micros,
-    }: Outcome,
-) {
-    static REFUSALS: Mutex<RateLimit> = Mutex::new(RateLimit {
-        since: None,
-        logged: 0,
-        suppressed: 0,
-    });
-    // This is the path as the router sees it: `/-/%73hares` is `/-/shares`.
-    let path = if request.match_info().as_str().starts_with("/-/shares/") {
+/// What the access log and the audit log say about one request.
+struct Entry<'a> {
+    host: Option<&'a str>,
+    /// The path, without the token of a shared link.
+    path: &'a str,
+    details: &'a Details,
+    outcome: &'a Outcome,
+}
+
+/// Logs the fields that all lines about an [`Entry`] share, followed by further fields and a
+/// message.
+macro_rules! log_entry {
+    ($entry:ident, $target:expr, $level:expr, $($more:tt)+) => {
+        tracing::event!(
+            target: $target,
+            $level,
+            client = %$entry.details.sender.address,
+            key = $entry.details.key.as_deref(),
+            rejected_key = $entry.details.rejected_key.as_deref(),
+            host = $entry.host,
+            method = %$entry.outcome.method,
+            path = $entry.path,
+            operation = $entry.details.operation.as_deref(),
+            status = $entry.outcome.status,
+            error = $entry.details.error.as_deref(),
+            $($more)+
+        )
+    };
+}
+
+/// Writes a request to the access log, and also to the audit log if it was refused or is an
+/// administrative action.
+pub(super) fn write(request: &HttpRequest, details: &Details, outcome: &Outcome) {
+    // This tests the path as the router sees it: `/-/%73hares` is `/-/shares`.
+    let has_token = request.match_info().as_str().starts_with("/-/shares/");
+    let path = if has_token {
         "/-/shares/TOKEN"
     } else {
         request.path()
@@ -71,60 +89,102 @@ pub(super) fn write(
         .uri()
         .host()
         .or_else(|| request.headers().get(header::HOST)?.to_str().ok());
-    let client = details.sender.address;
-    let key = details.key.as_deref();
-    let operation = details.operation.as_deref();
-    let error = details.error.as_deref();
-    let rejected_key = details.rejected_key.as_deref();
-    macro_rules! log {
-        ($target:expr, $level:expr, $($more:tt)+) => {
-            tracing::event!(target: $target, $level, %client, key, rejected_key, host, %method, path, operation, status, error, $($more)+)
-        };
+    let entry = Entry {
+        host,
+        path,
+        details,
+        outcome,
+    };
+
+    log_access(&entry);
+    if is_refusal(request, &entry) {
+        log_refusal(&entry);
+    } else if let Some(action) = details.action {
+        log_action(&entry, action);
     }
-    if path.starts_with("/gossip/")
+}
+
+/// Writes the line of the access log. Routes that are called every few seconds log at `debug`.
+fn log_access(entry: &Entry<'_>) {
+    let Outcome { bytes, micros, .. } = *entry.outcome;
+    let is_periodic = entry.path.starts_with("/gossip/")
         || matches!(
-            path,
+            entry.path,
             "/join" | "/healthz" | "/readyz" | "/metrics" | "/-/status"
-        )
-    {
-        log!(module_path!(), Level::DEBUG, bytes, micros, "answered");
+        );
+    if is_periodic {
+        log_entry!(
+            entry,
+            module_path!(),
+            Level::DEBUG,
+            bytes,
+            micros,
+            "answered"
+        );
     } else {
-        log!(
+        let cache = entry.details.cache.map(|cache| cache.name);
+        log_entry!(
+            entry,
             module_path!(),
             Level::INFO,
             bytes,
             micros,
-            cache = details.cache.map(|cache| cache.name),
+            cache,
             "answered"
         );
     }
-    let subject = details.subject.as_deref();
+}
+
+/// Returns whether a request was refused because of its credentials, its rate or a full pool.
+fn is_refusal(request: &HttpRequest, entry: &Entry<'_>) -> bool {
+    let error = entry.details.error.as_deref();
+    if error.is_some_and(|error| BUSY.contains(&error)) {
+        return true;
+    }
     // The command line sends this request to find out whether it needs a key.
-    let is_probe = path == "/-/whoami" && !request.headers().contains_key(header::AUTHORIZATION);
-    if (matches!(status, 401 | 403 | 429) && !is_probe)
-        || error.is_some_and(|error| BUSY.contains(&error))
-    {
-        let Some(suppressed) = REFUSALS.lock().admit() else {
-            return;
-        };
-        let suppressed = (suppressed > 0).then_some(suppressed);
-        log!(AUDIT, Level::INFO, suppressed, "refused");
-    } else if details.action == Some(Action::OwnerKey) && status < 400 {
-        log!(
+    let is_probe =
+        entry.path == "/-/whoami" && !request.headers().contains_key(header::AUTHORIZATION);
+    matches!(entry.outcome.status, 401 | 403 | 429) && !is_probe
+}
+
+/// Writes a refusal to the audit log, unless [`MAX_REFUSALS`] have been written in this second.
+fn log_refusal(entry: &Entry<'_>) {
+    static REFUSALS: Mutex<RateLimit> = Mutex::new(RateLimit {
+        since: None,
+        logged: 0,
+        suppressed: 0,
+    });
+    let Some(suppressed) = REFUSALS.lock().admit() else {
+        return;
+    };
+    // A field that is `None` is left out of the line.
+    let suppressed = (suppressed > 0).then_some(suppressed);
+    log_entry!(entry, AUDIT, Level::INFO, suppressed, "refused");
+}
+
+/// Writes an administrative action to the audit log. A successful download of the network's secret
+/// is a warning.
+fn log_action(entry: &Entry<'_>, action: Action) {
+    if action == Action::OwnerKey && entry.outcome.status < 400 {
+        log_entry!(
+            entry,
             AUDIT,
             Level::WARN,
             "the network secret or a backup was downloaded; whoever has the secret controls the \
              network"
         );
-    } else if details.action.is_some() {
-        log!(
-            AUDIT,
-            Level::INFO,
-            subject,
-            change = details.change.as_deref(),
-            "administrative action"
-        );
+        return;
     }
+    let subject = entry.details.subject.as_deref();
+    let change = entry.details.change.as_deref();
+    log_entry!(
+        entry,
+        AUDIT,
+        Level::INFO,
+        subject,
+        change,
+        "administrative action"
+    );
 }
 
 /// Counts the lines of the current second.
@@ -136,13 +196,15 @@ struct RateLimit {
 }
 
 impl RateLimit {
-    /// If a line may be logged now, returns how many were left out before it.
+    /// Counts a line. If it may be logged now, returns how many lines were left out before it.
+    /// Returns `None` if it has to be left out too.
     fn admit(&mut self) -> Option<u64> {
-        if self
+        let is_new_second = self
             .since
-            .is_none_or(|since| since.elapsed() >= Duration::from_secs(1))
-        {
-            (self.since, self.logged) = (Some(Instant::now()), 0);
+            .is_none_or(|since| since.elapsed() >= Duration::from_secs(1));
+        if is_new_second {
+            self.since = Some(Instant::now());
+            self.logged = 0;
         }
         if self.logged == MAX_REFUSALS {
             self.suppressed += 1;

@@ -22,7 +22,7 @@ use super::note;
 use crate::exposition::{Labels, Samples};
 use crate::serve::Connection;
 
-/// Most buckets that have series of their own. A guess: a few thousand series are little for
+/// The most buckets that have series of their own. A guess: a few thousand series are little for
 /// Prometheus.
 pub const MAX_BUCKETS: usize = 1000;
 /// The label of all further buckets. It is not a valid bucket name.
@@ -54,7 +54,8 @@ pub struct RequestKind {
 }
 
 impl RequestKind {
-    /// A request to that API for an unknown operation, or for one that has no name of its own.
+    /// Returns the kind of a request to `api` for an unknown operation, or for one that has no name
+    /// of its own.
     pub const fn other(api: &'static str) -> Self {
         Self {
             api,
@@ -62,11 +63,12 @@ impl RequestKind {
         }
     }
 
-    fn labels(self, status: (&'static str, String)) -> Labels {
+    /// Returns the labels for this kind of request, followed by one more with that name and value.
+    fn labels_with(self, name: &'static str, value: String) -> Labels {
         vec![
             ("api", self.api.to_owned()),
             ("operation", self.operation.to_owned()),
-            status,
+            (name, value),
         ]
     }
 }
@@ -128,26 +130,28 @@ pub(crate) struct SentBytes {
 
 impl SentBytes {
     pub(crate) fn add(&self, bytes: usize) {
-        for counter in self.bucket.iter().chain(&self.site) {
-            counter.inc_by(bytes as u64);
+        if let Some(bucket) = &self.bucket {
+            bucket.inc_by(bytes as u64);
+        }
+        if let Some(site) = &self.site {
+            site.inc_by(bytes as u64);
         }
     }
 }
 
-/// Counts the bodies of a request and of its response for a bucket, if the request has succeeded.
+/// Counts the bodies of a request and of its response for `bucket`, if the request has succeeded.
+/// The bytes of the response are added later, as they are sent.
 pub fn count_for_bucket(request: &HttpRequest, status: StatusCode, bucket: &str) {
-    let Some(recorder) = request
-        .app_data::<Recorder>()
-        .filter(|_| status.is_success())
-    else {
+    if !status.is_success() {
+        return;
+    }
+    let Some(recorder) = request.app_data::<Recorder>() else {
         return;
     };
     let BucketBytes { received, sent } = recorder.bucket(bucket);
-    received.inc_by(
-        request
-            .conn_data::<Rc<Connection>>()
-            .map_or(0, |connection| connection.body_bytes.get()),
-    );
+    if let Some(connection) = request.conn_data::<Rc<Connection>>() {
+        received.inc_by(connection.body_bytes.get());
+    }
     note(request, |details| details.sent.bucket = Some(sent));
 }
 
@@ -157,11 +161,11 @@ pub fn count_for_site(request: &HttpRequest, site: &str) {
         return;
     };
     let mut tables = recorder.tables.lock();
-    let sent = tables
-        .sites
-        .get(site)
-        .cloned()
-        .unwrap_or_else(|| tables.sites.entry(site.to_owned()).or_default().clone());
+    // Looking first avoids allocating the name for each request.
+    let sent = match tables.sites.get(site) {
+        Some(counter) => counter.clone(),
+        None => tables.sites.entry(site.to_owned()).or_default().clone(),
+    };
     note(request, |details| details.sent.site = Some(sent));
 }
 
@@ -170,19 +174,23 @@ impl Recorder {
     pub(super) fn record(&self, kind: RequestKind, status: u16, micros: u64) {
         let mut tables = self.tables.lock();
         let durations = tables.requests.entry((kind, status)).or_default();
-        durations.counts[BOUNDS.partition_point(|bound| *bound < micros)] += 1;
+        let interval = BOUNDS.partition_point(|bound| *bound < micros);
+        durations.counts[interval] += 1;
         durations.micros = durations.micros.saturating_add(micros);
     }
 
+    /// Returns this worker's counters for the bucket `name`. Once [`MAX_BUCKETS`] buckets have
+    /// counters of their own, all others get those of [`OVERFLOW`].
     fn bucket(&self, name: &str) -> BucketBytes {
         let mut tables = self.tables.lock();
-        if let Some(bytes) = tables
-            .buckets
-            .get(name)
-            .or_else(|| tables.buckets.get(OVERFLOW))
-        {
-            return bytes.clone();
+        if let Some(counters) = tables.buckets.get(name) {
+            return counters.clone();
         }
+        // A worker has this entry only if it already has those of all named buckets.
+        if let Some(counters) = tables.buckets.get(OVERFLOW) {
+            return counters.clone();
+        }
+
         let mut shared = self.all.shared.lock();
         if shared.buckets.len() < MAX_BUCKETS {
             shared.buckets.insert(name.to_owned());
@@ -190,9 +198,11 @@ impl Recorder {
         if shared.buckets.contains(name) {
             return tables.buckets.entry(name.to_owned()).or_default().clone();
         }
-        // The list is final now. With a copy of it, this worker never needs the shared lock again.
-        for named in &shared.buckets {
-            tables.buckets.entry(named.clone()).or_default();
+
+        // The list of named buckets is full, and so final. With a copy of it, this worker never
+        // needs the shared lock again.
+        for bucket in &shared.buckets {
+            tables.buckets.entry(bucket.clone()).or_default();
         }
         tables
             .buckets
@@ -203,7 +213,7 @@ impl Recorder {
 }
 
 impl RequestMetrics {
-    /// A recorder for a new worker.
+    /// Creates the recorder for a new worker.
     pub fn recorder(&self) -> Recorder {
         let tables = Arc::default();
         self.shared.lock().workers.push(Arc::clone(&tables));
@@ -213,112 +223,94 @@ impl RequestMetrics {
         }
     }
 
-    /// Adds the present counts of all workers to a registry.
+    /// Adds the current counts of all workers to a registry.
     pub fn register(&self, registry: &mut Registry) {
-        let (requests, durations) = self.requests();
+        self.register_requests(registry);
+        self.register_bytes(registry);
+    }
+
+    /// Returns the tables of all workers. The shared lock is released before the caller locks any
+    /// of them, because a worker takes the shared lock while it holds its own.
+    fn workers(&self) -> Vec<Arc<Mutex<Tables>>> {
+        self.shared.lock().workers.clone()
+    }
+
+    /// Registers the numbers of requests by status, and their durations by class of status, because
+    /// each histogram has many series.
+    fn register_requests(&self, registry: &mut Registry) {
+        let mut counts = BTreeMap::<Labels, u64>::new();
+        let mut histograms = BTreeMap::new();
+        for worker in self.workers() {
+            let requests = worker.lock().requests.clone();
+            for ((kind, status), durations) in requests {
+                let labels = kind.labels_with("status", status.to_string());
+                *counts.entry(labels).or_default() += durations.counts.iter().sum::<u64>();
+
+                let labels = kind.labels_with("status_class", format!("{}xx", status / 100));
+                let (sum, intervals) = histograms
+                    .entry(labels)
+                    .or_insert_with(|| (0.0, empty_intervals()));
+                *sum += seconds(durations.micros);
+                for ((_bound, total), count) in intervals.iter_mut().zip(durations.counts) {
+                    *total += count;
+                }
+            }
+        }
+
         registry.register(
             "requests",
             "Answered requests, by API, operation and HTTP status",
-            requests,
+            Samples::Counters(counts),
         );
         registry.register(
             "request_duration_seconds",
             "Time from the headers of a request to the headers of its response",
-            durations,
+            Samples::Histograms(histograms),
         );
-        let received = self.sum("bucket", |tables| {
-            tables
-                .buckets
-                .iter()
-                .map(|(name, bytes)| (name, &bytes.received))
-                .collect()
-        });
+    }
+
+    /// Registers the bytes that each bucket and each site has received and sent.
+    fn register_bytes(&self, registry: &mut Registry) {
+        let mut bucket_received = BTreeMap::<Labels, u64>::new();
+        let mut bucket_sent = BTreeMap::<Labels, u64>::new();
+        let mut site_sent = BTreeMap::<Labels, u64>::new();
+        for worker in self.workers() {
+            let tables = worker.lock();
+            for (bucket, bytes) in &tables.buckets {
+                let labels = vec![("bucket", bucket.clone())];
+                *bucket_received.entry(labels.clone()).or_default() += bytes.received.get();
+                *bucket_sent.entry(labels).or_default() += bytes.sent.get();
+            }
+            for (site, sent) in &tables.sites {
+                *site_sent.entry(vec![("site", site.clone())]).or_default() += sent.get();
+            }
+        }
+
         registry.register(
             "bucket_received_bytes",
             "Bytes in the bodies of successful requests, by bucket",
-            received,
+            Samples::Counters(bucket_received),
         );
-        let sent = self.sum("bucket", |tables| {
-            tables
-                .buckets
-                .iter()
-                .map(|(name, bytes)| (name, &bytes.sent))
-                .collect()
-        });
         registry.register(
             "bucket_sent_bytes",
             "Bytes sent in the bodies of successful responses, by bucket",
-            sent,
+            Samples::Counters(bucket_sent),
         );
-        let sent = self.sum("site", |tables| tables.sites.iter().collect());
         registry.register(
             "site_sent_bytes",
             "Bytes sent in the bodies of all responses, by the host name of the site",
-            sent,
+            Samples::Counters(site_sent),
         );
     }
+}
 
-    /// Visits the tables of each worker. The shared lock is released first, because a worker takes
-    /// it after its own.
-    fn visit(&self, mut visit: impl FnMut(&Tables)) {
-        let workers = self.shared.lock().workers.clone();
-        workers.iter().for_each(|tables| visit(&tables.lock()));
-    }
-
-    /// The counts by status, and the durations by class of status, because each histogram has many
-    /// series.
-    fn requests(&self) -> (Samples, Samples) {
-        let mut rows = Vec::new();
-        self.visit(|tables| {
-            rows.extend(
-                tables
-                    .requests
-                    .iter()
-                    .map(|(key, durations)| (*key, *durations)),
-            )
-        });
-        let mut counts = BTreeMap::new();
-        let mut histograms = BTreeMap::new();
-        let empty = BOUNDS.map(|bound| {
-            (
-                if bound == u64::MAX {
-                    f64::INFINITY
-                } else {
-                    seconds(bound)
-                },
-                0,
-            )
-        });
-        for ((kind, status), durations) in rows {
-            *counts
-                .entry(kind.labels(("status", status.to_string())))
-                .or_default() += durations.counts.iter().sum::<u64>();
-            let labels = kind.labels(("status_class", format!("{}xx", status / 100)));
-            let (sum, intervals) = histograms
-                .entry(labels)
-                .or_insert_with(|| (0.0, empty.to_vec()));
-            *sum += seconds(durations.micros);
-            intervals
-                .iter_mut()
-                .zip(durations.counts)
-                .for_each(|((_, total), count)| *total += count);
-        }
-        (Samples::Counters(counts), Samples::Histograms(histograms))
-    }
-
-    fn sum(
-        &self,
-        label: &'static str,
-        counters: fn(&Tables) -> Vec<(&String, &Counter)>,
-    ) -> Samples {
-        let mut sums = BTreeMap::new();
-        self.visit(|tables| {
-            for (name, counter) in counters(tables) {
-                *sums.entry(vec![(label, name.clone())]).or_default() += counter.get();
-            }
-        });
-        Samples::Counters(sums)
-    }
+/// Returns the intervals of an empty histogram: each upper bound in seconds, with a count of 0.
+fn empty_intervals() -> Vec<(f64, u64)> {
+    let bounds = BOUNDS.map(|bound| match bound {
+        u64::MAX => f64::INFINITY,
+        micros => seconds(micros),
+    });
+    bounds.into_iter().map(|bound| (bound, 0)).collect()
 }
 
 fn seconds(micros: u64) -> f64 {

@@ -51,28 +51,27 @@ pub(crate) struct Tapped {
 }
 
 impl CacheResult {
-    /// The result of a response with a stored file.
+    /// Reads the result from the `Cache-Status` of a response with a stored file. Returns `None` if
+    /// this node has not set that header.
     pub(super) fn of_file(response: &HeaderMap) -> Option<Self> {
-        let is_hit = response
-            .get(header::CACHE_STATUS)?
-            .as_bytes()
-            .strip_prefix(b"gossip-cdn; ")?
-            .starts_with(b"hit");
-        Some(if is_hit {
-            Self {
+        let cache_status = response.get(header::CACHE_STATUS)?.as_bytes();
+        let parameters = cache_status.strip_prefix(b"gossip-cdn; ")?;
+        if parameters.starts_with(b"hit") {
+            Some(Self {
                 name: "hit",
                 reason: None,
-            }
+            })
         } else {
-            Self {
+            Some(Self {
                 name: "miss",
                 reason: Some(MissReason::OtherNode),
-            }
-        })
+            })
+        }
     }
 }
 
 impl Tapped {
+    /// Counts bytes of the response's body that were passed to the server.
     pub(crate) fn on_sent(&mut self, bytes: usize) {
         // The server reads the body of a response to `HEAD`, and discards it.
         if self.finished.method != Method::HEAD {

@@ -18,13 +18,9 @@
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::pin::Pin;
 use std::rc::{Rc, Weak};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use actix_web::body::{BodySize, MessageBody};
-use actix_web::web::Bytes;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
@@ -33,8 +29,6 @@ use super::http2::{MAX_REQUESTS, Stalls};
 use super::read_ahead::ReadAhead;
 use super::{HEAD_TIMEOUT, KEEP_ALIVE};
 use crate::pool::{Client, Permit};
-use crate::request::metrics::SentBytes;
-use crate::request::tap::Tapped;
 
 /// How long a connection may be outside a request. The timers of actix-web normally expire earlier,
 /// but they miss some states, such as a chunked body that continues after its response.
@@ -76,12 +70,13 @@ pub(crate) struct Connection {
     since: Cell<Instant>,
     /// The bytes that were read since then, up to the start of the current request.
     head_bytes: Cell<usize>,
+    /// Signals that the connection has to be closed, because it exceeds a limit.
     evicted: Notify,
     pub(super) departure: Departure,
 }
 
 impl Connections {
-    /// Keeps at most about `max_waiting` connections waiting.
+    /// Creates a tracker that lets at most about `max_waiting` connections wait.
     pub(super) fn new(max_waiting: usize) -> Rc<Self> {
         Rc::new(Self {
             budget: max_waiting.max(MIN_WAITING) * IDLE_BYTES,
@@ -90,7 +85,8 @@ impl Connections {
         })
     }
 
-    /// Sweeps after every eighth of the budget, so that the cost for each connection is small.
+    /// Counts `bytes` of new memory in waiting connections. It sweeps only after each eighth of the
+    /// budget, so that the cost for each connection is small.
     fn add(&self, bytes: usize) {
         self.added.update(|added| added + bytes);
         if self.added.get() >= self.budget / 8 {
@@ -99,47 +95,62 @@ impl Connections {
         }
     }
 
-    /// Closes waiting connections until an eighth of the budget is free (max-min fairness).
+    /// Closes waiting connections until an eighth of the budget is free. The clients that use the
+    /// most memory lose their oldest connections first (max-min fairness).
     fn sweep(&self) {
-        let mut all = self.all.borrow_mut();
-        all.retain(|connection| connection.strong_count() > 0);
-        let mut waiting: Vec<_> = all
-            .iter()
-            .rev()
-            .filter_map(Weak::upgrade)
-            .filter(|open| open.permits.borrow().is_empty())
-            .collect();
-        let mut kept = 0;
-        let most = self.budget - self.budget / 8;
-        if waiting
-            .iter()
-            .map(|connection| connection.bytes())
-            .sum::<usize>()
-            <= most
-        {
+        let waiting = self.waiting();
+        let target = self.budget - self.budget / 8;
+        let total: usize = waiting.iter().map(|connection| connection.bytes()).sum();
+        if total <= target {
             return;
         }
-        waiting.sort_by_key(|connection| Reverse(connection.since.get()));
-        let mut used = BTreeMap::new();
-        let rank = |connection: Rc<Connection>| {
-            let client = connection.client.get();
-            // With this handicap, even a crowd of addresses leaves each key some connections.
-            let used = used.entry(client).or_insert(if client.is_anonymous() {
-                self.budget / 8
-            } else {
-                0
-            });
-            *used += connection.bytes();
-            (*used, connection)
-        };
-        let mut ranked: Vec<_> = waiting.into_iter().map(rank).collect();
-        ranked.sort_by_key(|(rank, _)| *rank);
-        for (_, connection) in ranked {
-            kept += connection.bytes();
-            if kept > most {
+
+        let mut kept_bytes = 0;
+        for connection in self.order_by_priority(waiting) {
+            kept_bytes += connection.bytes();
+            if kept_bytes > target {
                 connection.evicted.notify_one();
             }
         }
+    }
+
+    /// Forgets the closed connections, and returns those that hold no permit, the last one accepted
+    /// first.
+    fn waiting(&self) -> Vec<Rc<Connection>> {
+        let mut all = self.all.borrow_mut();
+        all.retain(|connection| connection.strong_count() > 0);
+        all.iter()
+            .rev()
+            .filter_map(Weak::upgrade)
+            .filter(|connection| connection.permits.borrow().is_empty())
+            .collect()
+    }
+
+    /// Sorts connections so that those to keep come first. A connection's rank is the memory that
+    /// its client uses for it and for all its more recently active connections.
+    fn order_by_priority(&self, mut connections: Vec<Rc<Connection>>) -> Vec<Rc<Connection>> {
+        connections.sort_by_key(|connection| Reverse(connection.since.get()));
+
+        let mut bytes_by_client = BTreeMap::new();
+        let mut ranked = Vec::with_capacity(connections.len());
+        for connection in connections {
+            let client = connection.client.get();
+            // With this handicap, even a crowd of addresses leaves each key some connections.
+            let handicap = if client.is_anonymous() {
+                self.budget / 8
+            } else {
+                0
+            };
+            let client_bytes = bytes_by_client.entry(client).or_insert(handicap);
+            *client_bytes += connection.bytes();
+            ranked.push((*client_bytes, connection));
+        }
+
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked
+            .into_iter()
+            .map(|(_, connection)| connection)
+            .collect()
     }
 }
 
@@ -169,15 +180,14 @@ impl Connection {
         connection
     }
 
-    /// Counts bytes that were read from the client. A read of none is the end of its stream.
+    /// Counts bytes that were read from the client. A read of 0 bytes is the end of its stream.
     pub(super) fn on_read(&self, bytes: usize) {
         if bytes == 0 {
             self.departure.advance(Phase::HalfClosed);
         }
-        if let Some(connections) = self
-            .connections
-            .as_ref()
-            .filter(|_| self.requests.get() == 0)
+        // Outside a request, the bytes are the headers of the next one, which actix-web buffers.
+        if self.requests.get() == 0
+            && let Some(connections) = &self.connections
         {
             self.head_bytes
                 .update(|before| (before + bytes).min(MAX_HEAD_BYTES));
@@ -188,6 +198,7 @@ impl Connection {
     /// Marks the start of a request, which lasts until the result is dropped.
     pub(crate) fn begin_request(self: &Rc<Self>) -> InRequest {
         self.requests.update(|requests| requests + 1);
+        // An HTTP/2 client can reach this limit by resetting streams whose requests go on.
         if self.requests.get() > MAX_REQUESTS {
             self.evicted.notify_one();
         }
@@ -198,28 +209,38 @@ impl Connection {
         }
     }
 
-    /// Completes when the connection has to be closed.
+    /// Completes when the connection has to be closed: it was evicted, its client has left, or it
+    /// has been idle for [`MAX_IDLE`].
     pub(super) async fn expired(&self) {
-        let idle_since = || {
-            if self.requests.get() > 0 {
-                Instant::now()
-            } else {
-                self.since.get()
-            }
-        };
-        let idle = async {
-            while idle_since().elapsed() < MAX_IDLE {
-                sleep_until(idle_since() + MAX_IDLE).await;
+        let idle_too_long = async {
+            while self.idle_since().elapsed() < MAX_IDLE {
+                sleep_until(self.idle_since() + MAX_IDLE).await;
             }
         };
         tokio::select! {
             biased;
-            () = self.evicted.notified() => tracing::debug!("closed a waiting connection, because there are too many"),
-            () = self.departure.reached(Phase::Abandoned) => tracing::debug!("closed a connection whose client has left"),
-            () = idle => tracing::debug!("closed a connection that sent no complete request in time"),
+            () = self.evicted.notified() => {
+                tracing::debug!("closed a waiting connection, because there are too many");
+            }
+            () = self.departure.reached(Phase::Abandoned) => {
+                tracing::debug!("closed a connection whose client has left");
+            }
+            () = idle_too_long => {
+                tracing::debug!("closed a connection that sent no complete request in time");
+            }
         }
     }
 
+    /// Returns since when the connection has had no request. During a request, that is now.
+    fn idle_since(&self) -> Instant {
+        if self.requests.get() > 0 {
+            Instant::now()
+        } else {
+            self.since.get()
+        }
+    }
+
+    /// Returns the approximate memory that the connection uses while it waits.
     fn bytes(&self) -> usize {
         IDLE_BYTES + self.head_bytes.get()
     }
@@ -233,78 +254,38 @@ pub(crate) struct InRequest {
 }
 
 impl InRequest {
-    /// The server has asked for the next chunk, and so has sent the last one.
-    fn on_poll(&mut self, has_chunk: bool) {
-        if std::mem::replace(&mut self.has_chunk, has_chunk) {
-            self.connection.stalls.on_done(true);
+    /// Notes that the server has polled the body of the response, and has got a chunk of `length`
+    /// bytes, or none if that is 0. The poll also shows that the server has sent the previous
+    /// chunk.
+    pub(crate) fn on_body_polled(&mut self, length: usize) {
+        if self.has_chunk {
+            self.connection.stalls.on_chunk_taken();
         }
-        if has_chunk {
+        self.has_chunk = length > 0;
+        if self.has_chunk {
             self.connection.stalls.on_chunk();
         }
     }
 }
 
 impl Drop for InRequest {
+    /// Ends the request: releases its permits, and restarts the connection's idle time.
     fn drop(&mut self) {
-        let Self {
-            connection,
-            has_chunk,
-        } = self;
-        if *has_chunk {
-            connection.stalls.on_done(false);
+        let connection = &self.connection;
+        if self.has_chunk {
+            connection.stalls.on_chunk_dropped();
         }
-        connection.requests.update(|requests| requests - 1);
-        connection
-            .permits
-            .borrow_mut()
-            .truncate(connection.requests.get());
+
+        let remaining = connection.requests.get() - 1;
+        connection.requests.set(remaining);
+        // Permits are not tied to a request, so one stays for each that is still in progress.
+        connection.permits.borrow_mut().truncate(remaining);
+
         // A body may outlive its request. What the client still sends then has to be read and
         // discarded.
         connection.read_ahead.close_body();
         connection.since.set(Instant::now());
         connection.head_bytes.set(0);
-    }
-}
-
-/// The body of a response. Its request is in progress until the server drops it.
-pub struct ResponseBody<B> {
-    pub(crate) body: B,
-    pub(crate) sent: SentBytes,
-    pub(crate) tapped: Option<Tapped>,
-    pub(crate) request: Option<InRequest>,
-}
-
-impl<B: MessageBody + Unpin> MessageBody for ResponseBody<B> {
-    type Error = Box<dyn std::error::Error>;
-
-    fn size(&self) -> BodySize {
-        self.body.size()
-    }
-
-    fn poll_next(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Bytes, Self::Error>>> {
-        let Self {
-            body,
-            sent,
-            tapped,
-            request,
-        } = self.get_mut();
-        let next = Pin::new(body).poll_next(context);
-        let length = if let Poll::Ready(Some(Ok(chunk))) = &next {
-            chunk.len()
-        } else {
-            0
-        };
-        sent.add(length);
-        if let Some(tapped) = tapped {
-            tapped.on_sent(length);
-        }
-        request
-            .iter_mut()
-            .for_each(|request| request.on_poll(length > 0));
-        next.map_err(Into::into)
     }
 }
 

@@ -33,7 +33,7 @@ impl Departure {
         Self(Some(watch::Sender::new(Phase::Open)))
     }
 
-    /// The departure of the client that has sent a request.
+    /// Returns the departure of the client that has sent `request`.
     pub fn of(request: &HttpRequest) -> Self {
         request
             .conn_data::<Rc<Connection>>()
@@ -42,8 +42,8 @@ impl Departure {
     }
 
     /// Waits until the client has closed its direction, and then for `grace`. Then closes the
-    /// connection, and returns when nothing can be sent on it any more. To keep the connection,
-    /// drop the future.
+    /// connection, and returns when nothing can be sent on it any more. To keep the connection
+    /// open, drop the future.
     pub async fn close_after(&self, grace: Duration) {
         self.reached(Phase::HalfClosed).await;
         sleep(grace).await;
@@ -51,17 +51,21 @@ impl Departure {
         self.reached(Phase::Closed).await;
     }
 
+    /// Moves to the phase `next`, unless the connection is already in a later one.
     pub(super) fn advance(&self, next: Phase) {
         if let Some(phase) = &self.0 {
             phase.send_modify(|phase| *phase = next.max(*phase));
         }
     }
 
+    /// Waits until the connection is in the phase `awaited` or a later one. Without a connection,
+    /// it waits forever.
     pub(super) async fn reached(&self, awaited: Phase) {
-        let Some(phase) = &self.0 else {
+        let Some(sender) = &self.0 else {
             return std::future::pending().await;
         };
-        phase
+        // The wait cannot fail, because `self` keeps the sender alive.
+        sender
             .subscribe()
             .wait_for(|phase| *phase >= awaited)
             .await

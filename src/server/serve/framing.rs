@@ -18,7 +18,7 @@ const CHUNK_END: u64 = 2;
 pub(super) enum Position {
     /// The next request, or the empty lines that may come before it.
     BeforeHead,
-    /// A request line of which so many bytes have passed.
+    /// A request line of which this many bytes have passed.
     RequestLine(usize),
     /// A request line beyond [`MAX_REQUEST_LINE`]. No further byte is passed on.
     OverlongLine,
@@ -26,13 +26,13 @@ pub(super) enum Position {
     Head(Line),
     /// Unknown, until the headers have been parsed.
     AfterHead,
-    /// A body of which so many bytes are left.
+    /// A body of which this many bytes are left.
     Body(u64),
     /// The size of a chunk. Has the value of the digits so far.
     ChunkSize(u64),
     /// The rest of the line with that size.
     ChunkExtension(u64),
-    /// A chunk of which so many bytes are left, including its line break.
+    /// A chunk of which this many bytes are left, including its line break.
     Chunk(u64),
     /// The fields after the last chunk.
     Trailers(Line),
@@ -48,7 +48,8 @@ pub(super) enum Line {
 }
 
 impl Position {
-    /// The position after the headers of that request.
+    /// Returns the position after the headers of `request`, which depends on how its body is
+    /// delimited.
     pub(super) fn after_head_of(request: &mut Request) -> Self {
         if matches!(request.payload(), Payload::None) {
             return Self::BeforeHead;
@@ -56,44 +57,39 @@ impl Position {
         if request.chunked().unwrap_or(false) {
             return Self::ChunkSize(0);
         }
-        let length = request
-            .headers()
-            .get(CONTENT_LENGTH)
-            .and_then(|length| length.to_str().ok()?.trim().parse().ok());
-        match length {
+        let header = request.headers().get(CONTENT_LENGTH);
+        match header.and_then(|length| length.to_str().ok()?.trim().parse().ok()) {
             Some(length @ 1..) => Self::Body(length),
+            // Only an upgraded connection has a payload that has neither chunks nor a length.
             Some(0) | None => Self::Upgraded,
         }
     }
 
-    /// Moves over some of the first bytes, and returns their number and the next position. It stops
-    /// at the end of the headers and at the end of the request. `None` if it cannot move.
+    /// Advances over the first of the `bytes`, but never past the end of the headers or of the
+    /// request. Returns how many bytes it has consumed, and the position after them.
+    ///
+    /// Returns `None` if it cannot advance: there are no bytes, the headers have to be parsed
+    /// first, or the request line is too long.
     pub(super) fn step(self, bytes: &[u8]) -> Option<(usize, Self)> {
         let first = *bytes.first()?;
         Some(match self {
             Self::BeforeHead if matches!(first, b'\r' | b'\n') => (1, Self::BeforeHead),
             Self::BeforeHead => (1, Self::RequestLine(1)),
-            Self::RequestLine(passed) => match line_length(bytes) {
-                count if passed + count.unwrap_or(bytes.len()) > MAX_REQUEST_LINE => {
-                    (0, Self::OverlongLine)
-                }
-                Some(count) => (count, Self::Head(Line::Empty)),
-                None => (bytes.len(), Self::RequestLine(passed + bytes.len())),
+            Self::RequestLine(length) => Self::step_in_request_line(length, bytes),
+            Self::Head(line) => match line.step(bytes) {
+                (count, Some(line)) => (count, Self::Head(line)),
+                (count, None) => (count, Self::AfterHead),
             },
-            Self::Head(line) => {
-                let (count, next) = line.step(bytes);
-                (count, next.map_or(Self::AfterHead, Self::Head))
-            }
             Self::AfterHead | Self::OverlongLine => return None,
-            Self::Body(left) => match take(left, bytes) {
+            Self::Body(left) => match consume(left, bytes) {
                 (count, 0) => (count, Self::BeforeHead),
                 (count, left) => (count, Self::Body(left)),
             },
             Self::ChunkSize(size) => match char::from(first).to_digit(16) {
-                Some(digit) => (
-                    1,
-                    Self::ChunkSize(size.saturating_mul(16).saturating_add(digit.into())),
-                ),
+                Some(digit) => {
+                    let size = size.saturating_mul(16).saturating_add(digit.into());
+                    (1, Self::ChunkSize(size))
+                }
                 None => (0, Self::ChunkExtension(size)),
             },
             Self::ChunkExtension(size) => match line_length(bytes) {
@@ -101,22 +97,35 @@ impl Position {
                 Some(count) => (count, Self::Chunk(size.saturating_add(CHUNK_END))),
                 None => (bytes.len(), self),
             },
-            Self::Chunk(left) => match take(left, bytes) {
+            Self::Chunk(left) => match consume(left, bytes) {
                 (count, 0) => (count, Self::ChunkSize(0)),
                 (count, left) => (count, Self::Chunk(left)),
             },
-            Self::Trailers(line) => {
-                let (count, next) = line.step(bytes);
-                (count, next.map_or(Self::BeforeHead, Self::Trailers))
-            }
+            Self::Trailers(line) => match line.step(bytes) {
+                (count, Some(line)) => (count, Self::Trailers(line)),
+                (count, None) => (count, Self::BeforeHead),
+            },
             Self::Upgraded => (bytes.len(), self),
         })
+    }
+
+    /// Does the work of [`Self::step`] in a request line of which `length` bytes have passed.
+    fn step_in_request_line(length: usize, bytes: &[u8]) -> (usize, Self) {
+        let (count, next) = match line_length(bytes) {
+            Some(count) => (count, Self::Head(Line::Empty)),
+            None => (bytes.len(), Self::RequestLine(length + bytes.len())),
+        };
+        if length + count > MAX_REQUEST_LINE {
+            return (0, Self::OverlongLine);
+        }
+        (count, next)
     }
 }
 
 impl Line {
-    /// Moves over some of the first bytes, and returns their number and the next state; `None`
-    /// after an empty line.
+    /// Advances over the first of the `bytes`, at most to the end of the line. Returns how many
+    /// bytes it has consumed, and the next state. That is `None` after an empty line, which ends
+    /// the headers or trailers.
     fn step(self, bytes: &[u8]) -> (usize, Option<Self>) {
         match (self, bytes.first()) {
             (Self::Empty, Some(b'\n')) => (1, None),
@@ -129,7 +138,7 @@ impl Line {
     }
 }
 
-/// The bytes up to and including the first line feed.
+/// Returns the number of bytes up to and including the first line feed, or `None` if there is none.
 fn line_length(bytes: &[u8]) -> Option<usize> {
     bytes
         .iter()
@@ -137,9 +146,9 @@ fn line_length(bytes: &[u8]) -> Option<usize> {
         .map(|at| at + 1)
 }
 
-/// How many of the bytes belong to something of which `left` bytes are left, and how many are left
-/// then.
-fn take(left: u64, bytes: &[u8]) -> (usize, u64) {
+/// Consumes as many of the `bytes` as belong to a body or a chunk of which `left` bytes are left.
+/// Returns their number, and how many are left after them.
+fn consume(left: u64, bytes: &[u8]) -> (usize, u64) {
     let count = bytes.len().min(usize::try_from(left).unwrap_or(usize::MAX));
     (count, left - count as u64)
 }

@@ -25,16 +25,24 @@ pub(super) const MAX_HEADERS: u32 = 64 << 10;
 const TINY: usize = 64;
 /// The most tiny frames on a connection, apart from those that end a request.
 const MAX_TINY: u32 = 4096;
-/// The lengths of the client's preface, and of the header of a frame.
+/// The most bytes of padding in a frame, including the byte with its length.
+const MAX_PADDING: usize = 256;
+/// The length of the preface that a client sends before its first frame.
 const PREFACE: usize = 24;
+/// The length of the header of a frame (RFC 9113 section 4.1).
 const HEADER: usize = 9;
+/// The type of a `DATA` frame, and two of its flags (RFC 9113 section 6.1).
+const DATA: u8 = 0x0;
+const END_STREAM: u8 = 0x1;
+const PADDED: u8 = 0x8;
 
-/// Follows the frames that a client sends.
+/// Follows the frames that a client sends, to count the tiny ones.
 pub(super) struct Frames {
-    /// The bytes before the next header.
-    skipped: usize,
+    /// The number of bytes before the header of the next frame.
+    to_skip: usize,
+    /// The bytes of that header that have arrived.
     header: Vec<u8>,
-    tiny: u32,
+    tiny_frames: u32,
 }
 
 /// Notes whether the responses of a connection wait for its client.
@@ -48,38 +56,46 @@ pub(crate) struct Stalls {
 impl Frames {
     pub(super) fn new() -> Self {
         Self {
-            skipped: PREFACE,
+            to_skip: PREFACE,
             header: Vec::with_capacity(HEADER),
-            tiny: 0,
+            tiny_frames: 0,
         }
     }
 
+    /// Follows the next `bytes` from the client, which may begin and end anywhere in a frame.
     /// Returns false if the client has sent too many tiny frames.
     pub(super) fn on_read(&mut self, mut bytes: &[u8]) -> bool {
         while !bytes.is_empty() {
-            let count = bytes.len().min(if self.skipped > 0 {
-                self.skipped
-            } else {
-                HEADER - self.header.len()
-            });
-            if self.skipped > 0 {
-                self.skipped -= count;
-            } else {
-                self.header.extend(&bytes[..count]);
-            }
-            bytes = &bytes[count..];
-            if let [high, middle, low, kind, flags, _, _, _, _] = self.header[..] {
-                self.skipped =
-                    usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low);
-                let is_data = kind == 0;
-                let is_last = flags & 1 != 0;
-                let padding = if flags & 8 == 0 { 0 } else { 256 };
-                self.tiny += u32::from(is_data && !is_last && self.skipped < TINY + padding);
+            // Skip the preface, or the content of the current frame.
+            let skipped = bytes.len().min(self.to_skip);
+            self.to_skip -= skipped;
+            bytes = &bytes[skipped..];
+
+            // Whatever follows belongs to the header of the next frame.
+            let copied = bytes.len().min(HEADER - self.header.len());
+            self.header.extend(&bytes[..copied]);
+            bytes = &bytes[copied..];
+
+            // A complete header has a 24-bit length, a type, flags and a stream id.
+            if let [high, middle, low, frame_type, flags, _, _, _, _] = self.header[..] {
+                let length = u32::from_be_bytes([0, high, middle, low]) as usize;
+                if is_tiny_data(frame_type, flags, length) {
+                    self.tiny_frames += 1;
+                }
+                self.to_skip = length;
                 self.header.clear();
             }
         }
-        self.tiny <= MAX_TINY
+        self.tiny_frames <= MAX_TINY
     }
+}
+
+/// Returns whether a frame with that header is a tiny `DATA` frame that does not end its request.
+fn is_tiny_data(frame_type: u8, flags: u8, length: usize) -> bool {
+    let ends_request = flags & END_STREAM != 0;
+    let is_padded = flags & PADDED != 0;
+    let min_length = if is_padded { TINY + MAX_PADDING } else { TINY };
+    frame_type == DATA && !ends_request && length < min_length
 }
 
 impl Stalls {
@@ -90,22 +106,26 @@ impl Stalls {
         }
     }
 
-    /// A response has a chunk for the client.
+    /// Notes that a response has a chunk that waits for the client.
     pub(super) fn on_chunk(&self) {
-        if self.waiting.replace(self.waiting.get() + 1) == 0 {
+        if self.waiting.get() == 0 {
             self.progress.set(Instant::now());
         }
+        self.waiting.update(|waiting| waiting + 1);
     }
 
-    /// That chunk no longer waits. `is_taken` is false if its response has ended instead.
-    pub(super) fn on_done(&self, is_taken: bool) {
+    /// Notes that the client has taken a waiting chunk, which counts as progress.
+    pub(super) fn on_chunk_taken(&self) {
         self.waiting.update(|waiting| waiting - 1);
-        if is_taken {
-            self.progress.set(Instant::now());
-        }
+        self.progress.set(Instant::now());
     }
 
-    /// Completes when responses have waited that long without any progress.
+    /// Notes that a response has ended before the client took its waiting chunk.
+    pub(super) fn on_chunk_dropped(&self) {
+        self.waiting.update(|waiting| waiting - 1);
+    }
+
+    /// Completes when responses have waited for `limit` without any progress.
     pub(super) async fn exceed(&self, limit: Duration) {
         while self.waiting.get() == 0 || self.progress.get().elapsed() < limit {
             sleep(limit / 4).await;
@@ -151,7 +171,7 @@ mod tests {
         for _ in 0..3 {
             stalls.on_chunk();
             assert!(timeout(limit / 2, stalls.exceed(limit)).await.is_err());
-            stalls.on_done(true);
+            stalls.on_chunk_taken();
         }
         assert!(timeout(limit * 2, stalls.exceed(limit)).await.is_ok());
     }

@@ -21,6 +21,7 @@ const MAX_TARGET: usize = 16 << 10;
 /// The most bytes of a request line. It also has the method, the version and perhaps a host name.
 pub(super) const MAX_REQUEST_LINE: usize = MAX_TARGET + 1024;
 
+/// Returns the problem for a target that is too long.
 fn problem() -> Problem {
     let why = format!(
         "The path and the query can have at most {MAX_TARGET} bytes together. Send long data in \
@@ -29,14 +30,14 @@ fn problem() -> Problem {
     Problem::new(StatusCode::URI_TOO_LONG, "target-too-long", why)
 }
 
-/// Whether a request with this target has to get the [`response`].
+/// Returns whether a request with this target has to be refused with [`response`].
 pub(super) fn is_too_long(target: &Uri) -> bool {
     target
         .path_and_query()
         .is_some_and(|path| path.as_str().len() > MAX_TARGET)
 }
 
-/// The 414 for a request that actix-web has parsed.
+/// Returns the 414 for a request that actix-web has parsed. It closes the connection.
 pub(super) fn response() -> Response<BoxBody> {
     let mut response = Response::from(problem().answer(None));
     response
@@ -56,6 +57,7 @@ pub(super) struct Refusal {
 }
 
 impl Refusal {
+    /// Encodes the response, which is written to the socket without actix-web.
     pub(super) fn new() -> Self {
         let body = problem().json(None);
         let head = format!(
@@ -84,10 +86,12 @@ impl Refusal {
             }
             self.unsent.drain(..written);
         }
+
         if !self.is_shut_down {
             ready!(Pin::new(&mut *stream).poll_shutdown(context))?;
             self.is_shut_down = true;
         }
+
         let mut bytes = [0; 4096];
         loop {
             let mut discarded = ReadBuf::new(&mut bytes);

@@ -24,7 +24,8 @@ use tokio::io::ReadBuf;
 use super::framing::Position;
 use super::long_targets;
 
-/// With so many bytes held back, a connection is not read any further. The last read may exceed it.
+/// With this many bytes held back, a connection is not read any further. The last read may exceed
+/// it.
 const MAX_HELD: usize = 16 << 10;
 
 /// The requests of one HTTP/1 connection.
@@ -61,66 +62,78 @@ impl Pipeline {
         })
     }
 
-    /// Fills `buffer` with bytes of the current request. `read` reads from the socket.
+    /// Fills `buffer` with bytes of the current request: first those that were held back, and then
+    /// new ones, which `read` gets from the socket. Bytes of later requests are held back.
     pub(super) fn poll_read(
         &self,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
         mut read: impl FnMut(&mut Context<'_>, &mut ReadBuf<'_>) -> Poll<io::Result<()>>,
     ) -> Poll<io::Result<()>> {
-        let mut held = self.held.borrow_mut();
-        let due = self.advance(&held[..held.len().min(buffer.remaining())]);
-        if due > 0 {
-            buffer.put_slice(&held[..due]);
-            held.advance(due);
-            if held.is_empty() {
-                // An idle connection keeps no memory here.
-                *held = BytesMut::new();
-            }
+        if self.release_held(buffer) > 0 {
             return Poll::Ready(Ok(()));
         }
+
+        let mut held = self.held.borrow_mut();
         let start = buffer.filled().len();
         loop {
+            // The socket will not signal again for bytes that were already read from it.
             if !held.is_empty() {
                 self.waiting.set(Some(context.waker().clone()));
             }
-            if self.has_ended.get() {
-                // A client that has only closed its own side still gets all its responses.
-                return if held.is_empty() {
-                    Poll::Ready(Ok(()))
-                } else {
-                    Poll::Pending
-                };
+            // A client that has only closed its own side still gets all its responses, so the end
+            // of its stream is reported after the held bytes.
+            if self.has_ended.get() && held.is_empty() {
+                return Poll::Ready(Ok(()));
             }
-            if held.len() >= MAX_HELD {
+            if self.has_ended.get() || held.len() >= MAX_HELD {
                 return Poll::Pending;
             }
+
             ready!(read(context, buffer))?;
             let arrived = &buffer.filled()[start..];
             self.has_ended.set(arrived.is_empty());
-            let due = if held.is_empty() {
+            // New bytes must not overtake held ones.
+            let passed = if held.is_empty() {
                 self.advance(arrived)
             } else {
                 0
             };
-            held.extend_from_slice(&arrived[due..]);
-            buffer.set_filled(start + due);
-            if due > 0 {
+            held.extend_from_slice(&arrived[passed..]);
+            buffer.set_filled(start + passed);
+            if passed > 0 {
                 return Poll::Ready(Ok(()));
             }
         }
     }
 
-    /// Whether the client has closed its side, or is so far ahead that the socket is not read to
-    /// find that out.
+    /// Moves the held bytes that may be passed on now into `buffer`, and returns their number.
+    fn release_held(&self, buffer: &mut ReadBuf<'_>) -> usize {
+        let mut held = self.held.borrow_mut();
+        let fitting = held.len().min(buffer.remaining());
+        let passed = self.advance(&held[..fitting]);
+        if passed > 0 {
+            buffer.put_slice(&held[..passed]);
+            held.advance(passed);
+            if held.is_empty() {
+                // An idle connection keeps no memory here.
+                *held = BytesMut::new();
+            }
+        }
+        passed
+    }
+
+    /// Returns whether the client has closed its side, or has sent so much beyond its current
+    /// request that the socket is no longer read to find that out.
     pub(super) fn has_stopped_reading(&self) -> bool {
         let waits_for_response = self.position.get() == Position::BeforeHead
             && self.progress.get() == Progress::Answering;
-        self.has_ended.get() || waits_for_response && self.held.borrow().len() >= MAX_HELD
+        let is_too_far_ahead = waits_for_response && self.held.borrow().len() >= MAX_HELD;
+        self.has_ended.get() || is_too_far_ahead
     }
 
-    /// Whether the current request line is too long to be passed on. All earlier responses have
-    /// been written.
+    /// Returns whether the current request line is too long to be passed on. If so, all earlier
+    /// responses have been written.
     pub(super) fn is_in_overlong_line(&self) -> bool {
         self.position.get() == Position::OverlongLine
     }
@@ -133,22 +146,28 @@ impl Pipeline {
         }
     }
 
-    /// Moves over those of the bytes that may be passed on now, and returns their number.
+    /// Advances the position over those of the `bytes` that may be passed on now, and returns their
+    /// number.
     fn advance(&self, bytes: &[u8]) -> usize {
-        let mut due = 0;
-        while self.position.get() != Position::BeforeHead
-            || self.progress.get() == Progress::Written
-        {
-            let Some((count, next)) = self.position.get().step(&bytes[due..]) else {
+        let mut passed = 0;
+        while !self.must_hold_next_request() {
+            let Some((count, next)) = self.position.get().step(&bytes[passed..]) else {
                 break;
             };
-            due += count;
+            passed += count;
             self.position.set(next);
         }
-        due
+        passed
     }
 
-    /// Begins a request whose headers have been parsed. `position` is where its body starts.
+    /// Returns whether the next byte begins a new request, while the previous response has not been
+    /// written completely.
+    fn must_hold_next_request(&self) -> bool {
+        self.position.get() == Position::BeforeHead && self.progress.get() != Progress::Written
+    }
+
+    /// Begins a request whose headers have been parsed. `position` is where its body starts. The
+    /// next request waits until the returned [`Turn`] is dropped.
     fn begin(self: &Rc<Self>, position: Position) -> Turn {
         self.position.set(position);
         self.progress.set(Progress::Answering);
@@ -186,17 +205,19 @@ where
     // An HTTP/2 connection has no pipeline.
     let pipeline = request.conn_data::<Rc<Pipeline>>().cloned();
     let turn = pipeline.map(|pipeline| pipeline.begin(Position::after_head_of(&mut request)));
-    let answering = if long_targets::is_too_long(request.uri()) {
+    let call = if long_targets::is_too_long(request.uri()) {
         None
     } else {
         Some(app.call(request))
     };
+
     async move {
-        let answer = match answering {
-            Some(answering) => answering.await,
+        let result = match call {
+            Some(call) => call.await,
             None => Err(long_targets::response()),
         };
-        match answer {
+        // The body owns the turn, so that the next request waits until the body has been sent.
+        match result {
             Ok(response) => Ok(response
                 .into()
                 .map_body(|_, body| TurnBody { body, _turn: turn })),

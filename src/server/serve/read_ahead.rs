@@ -20,8 +20,8 @@ use std::task::{Context, Poll, Waker, ready};
 use gossip_cdn_platform::stream::Stream;
 use tokio::io::{AsyncRead as _, ReadBuf};
 
-/// Up to this many open bodies, connections read without a limit. A guess: the parts that three S3
-/// clients send at once.
+/// Up to this many open bodies, connections read without a limit. A guess: the parts of uploads
+/// that three S3 clients send at once.
 const FEW_BODIES: usize = 32;
 /// The bytes that a connection reads at a time beyond that.
 const WINDOW: usize = 32 << 10;
@@ -50,8 +50,10 @@ impl ReadAhead {
         let Some(limit) = ready!(self.poll_limit(context)) else {
             return Pin::new(stream).poll_read(context, buffer);
         };
-        let mut limited =
-            ReadBuf::new(buffer.initialize_unfilled_to(limit.min(buffer.remaining())));
+
+        // Read into a shorter view of the buffer, and then mark those bytes as filled.
+        let length = limit.min(buffer.remaining());
+        let mut limited = ReadBuf::new(buffer.initialize_unfilled_to(length));
         ready!(Pin::new(stream).poll_read(context, &mut limited))?;
         let bytes = limited.filled().len();
         buffer.advance(bytes);
@@ -59,7 +61,8 @@ impl ReadAhead {
         Poll::Ready(Ok(()))
     }
 
-    /// The most bytes that the connection may read now; `None` if there is no limit.
+    /// Returns the most bytes that the connection may read now, or `None` if there is no limit. It
+    /// is pending while the window is used up.
     fn poll_limit(&self, context: &Context<'_>) -> Poll<Option<usize>> {
         if OPEN_BODIES.load(Ordering::Relaxed) <= FEW_BODIES {
             return Poll::Ready(None);
@@ -67,6 +70,9 @@ impl ReadAhead {
         if self.bytes.get() < WINDOW {
             return Poll::Ready(Some(WINDOW - self.bytes.get()));
         }
+
+        // The window is used up. If no handler reads a body, the connection only yields once, so
+        // that actix-web parses what it has.
         self.paused.set(Some(context.waker().clone()));
         if !self.has_open_body.get() {
             self.resume();
@@ -86,12 +92,13 @@ impl ReadAhead {
         OpenBody(Rc::clone(self))
     }
 
-    /// Stops waiting for the handler.
+    /// Marks the body as closed, so that the connection no longer waits for the handler.
     pub(super) fn close_body(&self) {
         self.has_open_body.set(false);
         self.resume();
     }
 
+    /// Opens a new window, and wakes the connection if it is paused.
     fn resume(&self) {
         self.bytes.set(0);
         if let Some(waker) = self.paused.take() {

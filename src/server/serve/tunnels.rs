@@ -22,25 +22,25 @@ pub struct Tunnels {
     /// Connections that this node has opened to its relays, and on which a caller has arrived. The
     /// workers take turns.
     pub relayed: Arc<Mutex<mpsc::Receiver<std::net::TcpStream>>>,
-    /// The only way in which those are answered.
+    /// The TLS configuration between nodes. Relayed connections can use no other.
     pub for_nodes: Arc<ServerConfig>,
 }
 
 impl Tunnels {
+    /// Returns whether the client has chosen the relay's protocol instead of HTTP.
     pub(super) fn is_for_relay(&self, stream: &Stream) -> bool {
         stream
             .tls()
             .is_some_and(|tls| tls.alpn_protocol() == Some(self.protocol))
     }
 
-    /// Passes this worker's share of the relayed connections to `serve`.
-    pub(super) async fn each_relayed(self, serve: impl Fn(TcpStream)) {
+    /// Waits for the next relayed connection that falls to this worker. Returns `None` when no more
+    /// can arrive.
+    pub(super) async fn next_relayed(&self) -> Option<TcpStream> {
         loop {
-            let Some(tcp) = self.relayed.lock().await.recv().await else {
-                return;
-            };
+            let tcp = self.relayed.lock().await.recv().await?;
             match TcpStream::from_std(tcp) {
-                Ok(tcp) => serve(tcp),
+                Ok(tcp) => return Some(tcp),
                 Err(error) => tracing::debug!("cannot serve a relayed connection: {error}"),
             }
         }

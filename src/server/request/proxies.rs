@@ -23,34 +23,41 @@ impl FromStr for AddressRange {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const EXPECTED: &str =
             "expected an IP address such as 127.0.0.1, or a range such as 10.0.0.0/8";
-        let (address, bits) = text
-            .split_once('/')
-            .map_or((text, None), |(address, bits)| (address, Some(bits)));
+        let (address, bits) = match text.split_once('/') {
+            Some((address, bits)) => (address, Some(bits)),
+            None => (text, None),
+        };
         let address = address
             .parse::<IpAddr>()
             .map_err(|_| EXPECTED)?
             .to_canonical();
-        let most = if address.is_ipv4() { 32 } else { 128 };
-        let bits = bits
-            .map_or(Some(most), |bits| bits.parse().ok())
-            .filter(|bits| *bits <= most)
-            .ok_or(EXPECTED)?;
+
+        let max_bits = if address.is_ipv4() { 32 } else { 128 };
+        let bits = match bits {
+            Some(bits) => bits.parse().map_err(|_| EXPECTED)?,
+            None => max_bits,
+        };
+        if bits > max_bits {
+            return Err(EXPECTED);
+        }
         Ok(Self { address, bits })
     }
 }
 
 impl AddressRange {
-    /// Whether an address, in its canonical form, is in the range.
+    /// Returns whether `address`, which must be in its canonical form, is in the range.
     pub fn contains(self, address: IpAddr) -> bool {
-        match (self.address, address) {
+        // The XOR of two addresses has a leading zero for each leading bit that they share.
+        let shared_bits = match (self.address, address) {
             (IpAddr::V4(ours), IpAddr::V4(theirs)) => {
-                (ours.to_bits() ^ theirs.to_bits()).leading_zeros() >= self.bits
+                (ours.to_bits() ^ theirs.to_bits()).leading_zeros()
             }
             (IpAddr::V6(ours), IpAddr::V6(theirs)) => {
-                (ours.to_bits() ^ theirs.to_bits()).leading_zeros() >= self.bits
+                (ours.to_bits() ^ theirs.to_bits()).leading_zeros()
             }
-            _ => false,
-        }
+            _ => return false,
+        };
+        shared_bits >= self.bits
     }
 }
 
@@ -60,36 +67,42 @@ impl AddressRange {
 pub struct TrustedProxies(pub Vec<AddressRange>);
 
 impl TrustedProxies {
-    /// The address of the client that sent a request.
+    /// Returns the address of the client that sent a request. That is the peer of the connection,
+    /// unless the peer is a trusted proxy and names its client.
     pub(crate) fn client_of(&self, request: &RequestHead) -> IpAddr {
-        let peer = request
-            .peer_addr
-            .map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| {
-                peer.ip().to_canonical()
-            });
+        let peer = match request.peer_addr {
+            Some(peer) => peer.ip().to_canonical(),
+            None => Ipv4Addr::UNSPECIFIED.into(),
+        };
         if !self.trusts(peer) {
             return peer;
         }
+
         let headers = &request.headers;
-        let listed = self.follow(hops(headers, header::X_FORWARDED_FOR.as_str()).map(parse_hop));
-        let forwarded = self.follow(
-            hops(headers, header::FORWARDED.as_str())
-                .map(|element| parse_hop(parameter(element, "for")?)),
-        );
-        match (listed, forwarded) {
+        let x_forwarded_for = hops(headers, header::X_FORWARDED_FOR.as_str()).map(parse_hop);
+        let forwarded = hops(headers, header::FORWARDED.as_str()).map(forwarded_for);
+        match (
+            self.find_client(x_forwarded_for),
+            self.find_client(forwarded),
+        ) {
             // Most proxies write one of the two headers and pass the other one on, so the client
             // has forged one of them.
             (Some(one), Some(other)) if one != other => peer,
-            (one, other) => one.or(other).unwrap_or(peer),
+            (Some(client), _) | (None, Some(client)) => client,
+            (None, None) => peer,
         }
     }
 
-    /// Follows the hops from right to left, up to the first one that is untrusted or unreadable.
-    fn follow(&self, hops: impl Iterator<Item = Option<IpAddr>>) -> Option<IpAddr> {
+    /// Returns the first of the `hops`, which run from right to left, that is not a trusted proxy.
+    /// If they end before that, or one is unreadable (`None`), it returns the last readable hop.
+    fn find_client(&self, hops: impl Iterator<Item = Option<IpAddr>>) -> Option<IpAddr> {
         let mut client = None;
-        for hop in hops.map_while(|hop| hop) {
-            client = Some(hop);
-            if !self.trusts(hop) {
+        for hop in hops {
+            let Some(address) = hop else {
+                break;
+            };
+            client = Some(address);
+            if !self.trusts(address) {
                 break;
             }
         }
@@ -101,7 +114,8 @@ impl TrustedProxies {
     }
 }
 
-/// The entries of a header from right to left. An entry that is not UTF-8 is empty.
+/// Returns the comma-separated entries of the header `name` from right to left, so the nearest
+/// proxy's entry comes first. An entry that is not UTF-8 is returned as empty.
 fn hops<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
     let entries = headers
         .get_all(name)
@@ -110,41 +124,40 @@ fn hops<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a str>
     entries.map(|entry| str::from_utf8(entry).unwrap_or_default())
 }
 
-/// The scheme that a client has used, according to the trusted proxy that has named it.
-pub(super) fn scheme_of(headers: &HeaderMap, client: IpAddr) -> Option<&str> {
-    let is_its = |element: &&str| parameter(element, "for").and_then(parse_hop) == Some(client);
-    let forwarded = || {
-        Some(
-            parameter(
-                hops(headers, header::FORWARDED.as_str()).find(is_its)?,
-                "proto",
-            )?
-            .trim_matches('"'),
-        )
-    };
-    headers
-        .get(header::X_FORWARDED_PROTO)
-        .map(|scheme| scheme.to_str().unwrap_or_default())
-        .or_else(forwarded)
+/// Returns the scheme that `client` has used, according to `X-Forwarded-Proto`, or else to the
+/// client's element of `Forwarded`.
+pub(crate) fn scheme_of(headers: &HeaderMap, client: IpAddr) -> Option<&str> {
+    if let Some(scheme) = headers.get(header::X_FORWARDED_PROTO) {
+        return Some(scheme.to_str().unwrap_or_default());
+    }
+    let mut elements = hops(headers, header::FORWARDED.as_str());
+    let element = elements.find(|element| forwarded_for(element) == Some(client))?;
+    Some(parameter(element, "proto")?.trim_matches('"'))
 }
 
-fn parameter<'a>(element: &'a str, wanted: &str) -> Option<&'a str> {
-    element
+/// Returns the address in the parameter `for` of an element of `Forwarded`.
+fn forwarded_for(element: &str) -> Option<IpAddr> {
+    parse_hop(parameter(element, "for")?)
+}
+
+/// Returns the value of the parameter `name` in an element of `Forwarded`, such as
+/// `for=192.0.2.1;proto=https`.
+fn parameter<'a>(element: &'a str, name: &str) -> Option<&'a str> {
+    let mut pairs = element
         .split(';')
-        .filter_map(|pair| pair.trim().split_once('='))
-        .find(|(name, _)| name.eq_ignore_ascii_case(wanted))
-        .map(|pair| pair.1)
+        .filter_map(|pair| pair.trim().split_once('='));
+    let (_, value) = pairs.find(|(key, _)| key.eq_ignore_ascii_case(name))?;
+    Some(value)
 }
 
 /// Parses an address that may have quotation marks, brackets or a port.
 fn parse_hop(text: &str) -> Option<IpAddr> {
     let text = text.trim().trim_matches('"');
-    let with_port = || text.parse::<SocketAddr>().ok().map(|address| address.ip());
-    text.trim_matches(['[', ']'])
-        .parse::<IpAddr>()
-        .ok()
-        .or_else(with_port)
-        .map(|address| address.to_canonical())
+    let address = match text.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(address) => address,
+        Err(_) => text.parse::<SocketAddr>().ok()?.ip(),
+    };
+    Some(address.to_canonical())
 }
 
 #[cfg(test)]
