@@ -3,8 +3,8 @@
 //!
 //! 1. It keeps no state on its own machine. Each pass compares the listings of both servers, so it
 //!    can be stopped at any time, and resumed anywhere.
-//! 2. Standard output has one line for each thing that is not kept. The exit code is 0 only if
-//!    there is none.
+//! 2. Standard output has one line for each *loss*: something at the source that the import cannot
+//!    keep. The exit code is 0 only if there is no loss.
 //!
 //! | module | contents |
 //! |---|---|
@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use awc::http::Method;
 use clap::Args;
-use futures_util::future::select;
+use futures_util::future::{Either, select};
 use gossip_cdn_model::object::check_place;
 use gossip_cdn_model::object::import::ImportState;
 use gossip_cdn_schema::buckets::import::ImportsResponse;
@@ -90,7 +90,12 @@ pub struct ImportArgs {
     #[arg(long, conflicts_with_all = ["follow", "dry_run", "users"])]
     abandon: bool,
     /// How many objects to copy at once
-    #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u8).range(1..=96))]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 32,
+        value_parser = clap::value_parser!(u8).range(1..=96)
+    )]
     transfers: u8,
     #[command(flatten)]
     region: Region,
@@ -103,127 +108,80 @@ struct Import<'a> {
     screen: &'a Screen,
     client: Client,
     source: Source,
-    /// The buckets that the user has named.
-    chosen: Vec<String>,
-    /// The existing buckets into which the user has agreed to import.
-    merged: Vec<String>,
+    /// The buckets named with `--bucket`; empty for all buckets.
+    chosen_buckets: Vec<String>,
+    /// The existing buckets into which the user has agreed to import, with `--merge`.
+    merged_buckets: Vec<String>,
     transfers: usize,
     follows: bool,
     is_same_source: bool,
+    /// Whether the user has agreed to copy object locks.
     may_lock: Cell<bool>,
     /// Whether the user has asked for the last pass.
     is_ending: Cell<bool>,
     bar: ProgressBar,
-    /// The warnings so far. Each pass would repeat them.
+    /// The warnings that were printed, so that later passes do not repeat them.
     warnings: RefCell<BTreeSet<String>>,
-    /// How many things are not kept.
-    reported: Cell<usize>,
+    /// How many losses were reported.
+    loss_count: Cell<usize>,
 }
 
-/// The buckets that this run has met.
+/// What this run has found out about each bucket, by the name of the bucket.
 type Buckets = BTreeMap<String, Findings>;
 
+/// Runs `gossip-cdn import`. Fails if anything could not be kept.
 pub(crate) async fn run(screen: &Screen, arguments: ImportArgs) -> Outcome {
-    let ImportArgs {
-        url,
-        buckets,
-        merge,
-        users,
-        follow,
-        dry_run,
-        yes,
-        same_source,
-        abandon,
-        transfers,
-        region,
-        connection,
-    } = arguments;
-    let client = connection.admin().await?;
-    let here = imports(&client).await?;
-    if abandon {
-        return abandon_all(
-            screen,
-            &client,
-            url.trim_end_matches('/'),
-            &buckets,
-            here.imports,
-        )
-        .await;
+    let client = arguments.connection.admin().await?;
+    let network = fetch_imports(&client).await?;
+    if arguments.abandon {
+        let url = arguments.url.trim_end_matches('/');
+        return abandon_all(screen, &client, url, &arguments.buckets, network.imports).await;
     }
-    let server = RemoteServer::new(&url, region)?;
-    let accounts = users
-        .map(|file| users::read(&file, &server.key.id))
-        .transpose()?
-        .unwrap_or_default();
+
+    let server = RemoteServer::new(&arguments.url, arguments.region)?;
+    let accounts = match &arguments.users {
+        Some(file) => users::read(file, &server.key.id)?,
+        None => Vec::new(),
+    };
     let import = Import {
         screen,
         client,
         source: Source::new(server),
-        chosen: buckets,
-        merged: merge,
-        transfers: transfers.into(),
-        follows: follow,
-        is_same_source: same_source,
-        may_lock: Cell::new(yes || dry_run),
+        chosen_buckets: arguments.buckets,
+        merged_buckets: arguments.merge,
+        transfers: arguments.transfers.into(),
+        follows: arguments.follow,
+        is_same_source: arguments.same_source,
+        may_lock: Cell::new(arguments.yes || arguments.dry_run),
         is_ending: Cell::new(false),
         bar: screen.bar("import", None),
         warnings: RefCell::default(),
-        reported: Cell::new(0),
+        loss_count: Cell::new(0),
     };
-    // These are the questions for the user, which come before any change.
-    let names = import.bucket_names().await?;
-    if let Some(other) = import.merged.iter().find(|name| !names.contains(name)) {
-        return Err(CommandError::Usage(format!(
-            "--merge names {}, which is not among the buckets to import",
-            printable(other)
-        )));
-    }
-    for name in names {
-        let bucket = import.source.bucket(&name).await.map_err(|error| {
-            CommandError::Failed(format!("{}: {}", printable(&name), error.text))
-        })?;
-        match import.check_existing(&name, &here).await {
-            // The rest of the dry run shows what the merge would do.
-            Err(CommandError::Usage(why)) if dry_run => {
-                import.report(&name, &format!("the import would not start, because {why}"))
-            }
-            checked => checked?,
-        }
-        import.admit(&bucket, here.imports.get(&name)).await?;
-    }
-    let is_from_source = |name: &String| {
-        here.imports
-            .get(name)
-            .is_some_and(|state| state.source == import.source.url())
-    };
-    let own_buckets = Vec::from_iter(
-        here.buckets
-            .keys()
-            .filter(|name| !is_from_source(name) || import.merged.contains(name))
-            .cloned(),
-    );
-    users::issue(&import, accounts, &own_buckets, dry_run).await?;
-    if dry_run {
-        let Counts {
-            listed,
-            copied,
-            bytes: size,
-            changed,
-        } = import.pass(Mode::DryRun, &mut Buckets::new()).await?;
+
+    Box::pin(import.check_buckets(&network, arguments.dry_run)).await?;
+    let native_buckets = import.native_buckets(&network);
+    users::issue_keys(&import, accounts, &native_buckets, arguments.dry_run).await?;
+
+    if arguments.dry_run {
+        let counts = import.pass(Mode::DryRun, &mut Buckets::new()).await?;
         screen.note(&format!(
-            "would copy {copied} of {listed} versions ({}), and change {changed}",
-            bytes(size)
+            "would copy {} of {} versions ({}), and change {}",
+            counts.copied,
+            counts.listed,
+            bytes(counts.bytes),
+            counts.changed
         ));
-    } else if follow {
-        select(pin!(import.listen()), pin!(import.copy()))
-            .await
-            .factor_first()
-            .0?;
+    } else if arguments.follow {
+        match select(pin!(import.handle_interrupts()), pin!(import.copy_all())).await {
+            Either::Left((result, _)) | Either::Right((result, _)) => result?,
+        }
     } else {
-        import.copy().await?;
+        import.copy_all().await?;
     }
     import.bar.finish_and_clear();
-    match import.reported.get() {
+
+    match import.loss_count.get() {
         0 => Ok(Tally::default()),
         count => Err(CommandError::Failed(format!(
             "{} could not be kept, as listed above",
@@ -232,61 +190,112 @@ pub(crate) async fn run(screen: &Screen, arguments: ImportArgs) -> Outcome {
     }
 }
 
-async fn imports(client: &Client) -> Result<ImportsResponse, CommandError> {
+/// Fetches the buckets of this network, and the states of their imports.
+async fn fetch_imports(client: &Client) -> Result<ImportsResponse, CommandError> {
     client.change(Method::GET, "/-/imports").await
 }
 
+/// Ends the running imports from `url` into `chosen_buckets`, or into all buckets if that list is
+/// empty.
 async fn abandon_all(
     screen: &Screen,
     client: &Client,
     url: &str,
-    chosen: &[String],
+    chosen_buckets: &[String],
     mut states: BTreeMap<String, ImportState>,
 ) -> Outcome {
     states.retain(|name, state| {
-        state.is_running && state.source == url && (chosen.is_empty() || chosen.contains(name))
+        let is_chosen = chosen_buckets.is_empty() || chosen_buckets.contains(name);
+        is_chosen && state.is_running && state.source == url
     });
     if states.is_empty() {
         return Err(CommandError::NotFound(format!(
             "no import from {url} is running; `gossip-cdn doctor` lists those that are"
         )));
     }
+
     for (name, state) in states {
-        TargetBucket {
-            client,
-            name: &name,
-        }
-        .store_state(&ImportState {
-            is_running: false,
-            ..state
-        })
-        .await?;
+        TargetBucket::new(client, &name).end_import(state).await?;
         screen.note(&format!("the import into {} has ended", printable(&name)));
     }
     Ok(Tally::default())
 }
 
 impl Import<'_> {
-    /// Notes the first Ctrl-C, and fails at the second.
-    async fn listen(&self) -> Result<(), CommandError> {
+    /// Checks that all buckets may be imported. This asks the user any questions before the import
+    /// changes anything.
+    async fn check_buckets(
+        &self,
+        network: &ImportsResponse,
+        is_dry_run: bool,
+    ) -> Result<(), CommandError> {
+        let names = self.bucket_names().await?;
+        if let Some(unknown) = self
+            .merged_buckets
+            .iter()
+            .find(|name| !names.contains(name))
+        {
+            return Err(CommandError::Usage(format!(
+                "--merge names {}, which is not among the buckets to import",
+                printable(unknown)
+            )));
+        }
+
+        for name in names {
+            let bucket = self.source.bucket(&name).await.map_err(|error| {
+                CommandError::Failed(format!("{}: {}", printable(&name), error.text))
+            })?;
+            match self.check_existing(&name, network).await {
+                Ok(()) => {}
+                // A dry run goes on, to show what `--merge` would do.
+                Err(CommandError::Usage(why)) if is_dry_run => {
+                    self.report_loss(&name, &format!("the import would not start, because {why}"));
+                }
+                Err(error) => return Err(error),
+            }
+            self.check_consent(&bucket, network.imports.get(&name))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the buckets of this network that may have data from somewhere other than the source.
+    fn native_buckets(&self, network: &ImportsResponse) -> Vec<String> {
+        let mut names = Vec::new();
+        for name in network.buckets.keys() {
+            let state = network.imports.get(name);
+            let is_from_source = state.is_some_and(|state| state.source == self.source.url());
+            if !is_from_source || self.merged_buckets.contains(name) {
+                names.push(name.clone());
+            }
+        }
+        names
+    }
+
+    /// Requests the last pass at the first Ctrl-C, and returns an error at the second.
+    async fn handle_interrupts(&self) -> Result<(), CommandError> {
         let mut interrupts = signal(SignalKind::interrupt())
             .map_err(|error| CommandError::Failed(format!("cannot wait for Ctrl-C: {error}")))?;
+
         interrupts.recv().await;
         self.is_ending.set(true);
         self.screen
             .note("making the last pass; another Ctrl-C stops at once");
+
         interrupts.recv().await;
         Err(CommandError::Failed(
             "the import has not ended; the same command resumes it".to_owned(),
         ))
     }
 
-    async fn copy(&self) -> Result<(), CommandError> {
+    /// Copies all buckets, compares the copies with the source, and ends the import. With
+    /// `--follow`, first keeps copying changes until the user presses Ctrl-C.
+    async fn copy_all(&self) -> Result<(), CommandError> {
         let mut buckets = Buckets::new();
         while self.follows && !self.is_ending.get() {
             match self.pass(Mode::Follow, &mut buckets).await {
                 Ok(_) if self.is_ending.get() => break,
-                Ok(_) => self.warn(
+                Ok(_) => self.warn_once(
                     "following",
                     "to switch, stop the writes to the old server, and press Ctrl-C",
                 ),
@@ -294,40 +303,39 @@ impl Import<'_> {
             }
             tokio::time::sleep(PAUSE).await;
         }
+
+        // The last pass retries the keys that have failed so far.
         for findings in buckets.values() {
-            findings.failed.take();
+            findings.failed_keys.borrow_mut().clear();
         }
         self.pass(Mode::Last, &mut buckets).await?;
-        let compared = self.pass(Mode::Compare, &mut buckets).await?.listed;
+
+        let comparison = self.pass(Mode::Compare, &mut buckets).await?;
         self.screen.note(&format!(
             "compared {} in {}",
-            counted(compared, "version"),
+            counted(comparison.listed, "version"),
             counted(buckets.len(), "bucket")
         ));
-        self.end(buckets).await
+        self.finish(buckets).await
     }
 
-    async fn end(&self, buckets: Buckets) -> Result<(), CommandError> {
-        let mut states = imports(&self.client).await?.imports;
+    /// Reports what the copies lack, and ends the import of each finished bucket. Fails if any
+    /// bucket is unfinished.
+    async fn finish(&self, buckets: Buckets) -> Result<(), CommandError> {
+        let mut states = fetch_imports(&self.client).await?.imports;
         let mut unfinished = Vec::new();
         for (name, findings) in buckets {
-            for what in findings.lacking.take() {
-                self.report(&name, what);
+            for loss in findings.losses.take() {
+                self.report_loss(&name, loss);
             }
             if findings.is_unfinished.get() {
                 unfinished.push(name);
             } else if let Some(state) = states.remove(&name) {
-                TargetBucket {
-                    client: &self.client,
-                    name: &name,
-                }
-                .store_state(&ImportState {
-                    is_running: false,
-                    ..state
-                })
-                .await?;
+                let target = TargetBucket::new(&self.client, &name);
+                target.end_import(state).await?;
             }
         }
+
         if unfinished.is_empty() {
             self.screen
                 .note("the import has ended, and lifecycle rules and events are in force");
@@ -340,51 +348,52 @@ impl Import<'_> {
         ))))
     }
 
+    /// Returns the buckets to import: those that the user has chosen, or else all at the source.
     async fn bucket_names(&self) -> Result<Vec<String>, CommandError> {
-        Ok(if self.chosen.is_empty() {
-            self.source.bucket_names().await?
+        if self.chosen_buckets.is_empty() {
+            Ok(self.source.bucket_names().await?)
         } else {
-            self.chosen.clone()
-        })
+            Ok(self.chosen_buckets.clone())
+        }
     }
 
-    /// One pass over all buckets.
+    /// Makes one pass over all buckets. An error in one bucket is reported, and does not stop the
+    /// pass.
     async fn pass(&self, mode: Mode, buckets: &mut Buckets) -> Result<Counts, CommandError> {
-        let began = Instant::now();
-        let counts = RefCell::default();
+        let start = Instant::now();
         let names = self.bucket_names().await?;
-        for gone in buckets
-            .keys()
-            .filter(|name| mode == Mode::Last && !names.contains(name))
-        {
-            self.report(gone, "the source has removed this bucket; it stays here");
+        if mode == Mode::Last {
+            for removed in buckets.keys().filter(|name| !names.contains(name)) {
+                self.report_loss(removed, "the source has removed this bucket; it stays here");
+            }
         }
+
+        let counts = RefCell::default();
         for name in names {
             let findings = buckets.entry(name.clone()).or_default();
             if let Err(error) = Box::pin(self.pass_bucket(mode, &name, findings, &counts)).await {
-                findings
-                    .is_unfinished
-                    .update(|before| before || mode != Mode::Follow);
-                self.on_lacking(mode, &name, &error.text);
+                if mode != Mode::Follow {
+                    findings.is_unfinished.set(true);
+                }
+                self.on_loss(mode, &name, &error.text);
             }
         }
-        let counts @ Counts {
-            copied,
-            bytes: size,
-            changed,
-            ..
-        } = counts.take();
-        if mode == Mode::Last || mode == Mode::Follow && copied + changed > 0 {
-            let seconds = began.elapsed().as_secs_f64();
+
+        let counts = counts.into_inner();
+        let has_changes = counts.copied + counts.changed > 0;
+        if mode == Mode::Last || (mode == Mode::Follow && has_changes) {
+            let seconds = start.elapsed().as_secs_f64();
             self.screen.note(&format!(
-                "copied {} ({}), and changed or removed {changed}, in {seconds:.1} s",
-                counted(copied, "version"),
-                bytes(size)
+                "copied {} ({}), and changed or removed {}, in {seconds:.1} s",
+                counted(counts.copied, "version"),
+                bytes(counts.bytes),
+                counts.changed
             ));
         }
         Ok(counts)
     }
 
+    /// Makes one pass over the settings and the objects of the bucket `name`.
     async fn pass_bucket(
         &self,
         mode: Mode,
@@ -394,38 +403,36 @@ impl Import<'_> {
     ) -> Result<(), S3Error> {
         check_place(name, "").map_err(S3Error::other)?;
         let source = self.source.bucket(name).await?;
-        let target = TargetBucket {
-            client: &self.client,
-            name,
-        };
+        let target = TargetBucket::new(&self.client, name);
         if mode != Mode::Compare {
             Box::pin(self.merge_settings(mode, &source, &target, findings)).await?;
         }
+
         let copier = Copier {
             source: &source,
             target: &target,
             bar: &self.bar,
         };
-        let result = Pass {
+        let pass = Pass {
             import: self,
             copier,
             mode,
             findings,
             counts,
-        }
-        .run()
-        .await;
-        findings
-            .lacking
-            .borrow_mut()
-            .extend(source.lost_acls.take());
+        };
+        let result = pass.run().await;
+        findings.losses.borrow_mut().extend(source.lost_acls.take());
         result?;
+
+        // A setting that could publish outdated copies had to wait for this comparison.
         if mode == Mode::Compare && findings.awaits_comparison.get() {
             Box::pin(self.merge_settings(mode, &source, &target, findings)).await?;
         }
         Ok(())
     }
 
+    /// Begins the import into `target` if necessary, copies the settings of `source` to it, and
+    /// reports the settings that cannot be kept.
     async fn merge_settings(
         &self,
         mode: Mode,
@@ -434,60 +441,61 @@ impl Import<'_> {
         findings: &Findings,
     ) -> Result<(), S3Error> {
         let name = source.name;
-        // The earlier buckets may have taken hours, in which somebody may have created this one.
-        let here = imports(&self.client).await?;
-        let before = here.imports.get(name).cloned();
-        self.admit(source, before.as_ref()).await?;
         let is_dry_run = mode == Mode::DryRun;
+
+        // Repeat the checks: the earlier buckets may have taken hours, in which somebody may have
+        // created this bucket.
+        let network = fetch_imports(&self.client).await?;
+        let old_state = network.imports.get(name).cloned();
+        self.check_consent(source, old_state.as_ref()).await?;
         let state = if is_dry_run {
-            before.unwrap_or_default()
+            old_state.unwrap_or_default()
         } else {
-            self.check_existing(name, &here).await?;
-            self.begin(target, before).await?
+            self.check_existing(name, &network).await?;
+            self.begin(target, old_state).await?
         };
-        let existing = here.buckets.get(name).copied();
-        let are_copies_current = mode == Mode::Compare && findings.are_copies_current();
-        let merged = Box::pin(
-            Merge {
-                import: self,
-                source,
-                target,
-                existing,
-                state,
-                is_dry_run,
-                are_copies_current,
-            }
-            .run(),
-        )
-        .await?;
+
+        let merge = Merge {
+            import: self,
+            source,
+            target,
+            existing: network.buckets.get(name).copied(),
+            state,
+            is_dry_run,
+            are_copies_current: mode == Mode::Compare && findings.are_copies_current(),
+        };
+        let merged = Box::pin(merge.run()).await?;
+
         if mode == Mode::Last && merged.awaits_comparison {
-            // The second merge reports what is lacking then.
+            // The settings are merged again after the comparison, which reports the losses.
             findings.awaits_comparison.set(true);
             return Ok(());
         }
-        for what in merged.lacking {
-            self.on_lacking(mode, name, &what);
+        for loss in merged.losses {
+            self.on_loss(mode, name, &loss);
         }
         Ok(())
     }
 
-    /// Fails if an import would begin in a bucket that is in use here, unless the user has agreed
-    /// to that.
-    async fn check_existing(&self, name: &str, here: &ImportsResponse) -> Result<(), CommandError> {
-        let Some(existing) = here.buckets.get(name) else {
+    /// Fails if an import would begin in a bucket that is already in use in this network, unless
+    /// the user has named the bucket with `--merge`.
+    async fn check_existing(
+        &self,
+        name: &str,
+        network: &ImportsResponse,
+    ) -> Result<(), CommandError> {
+        let Some(existing) = network.buckets.get(name) else {
             return Ok(());
         };
-        let state = here.imports.get(name);
-        if state.is_some_and(|state| state.is_running)
-            || self.merged.iter().any(|merged| merged == name)
-        {
+        let state = network.imports.get(name);
+        let is_resumed = state.is_some_and(|state| state.is_running);
+        let may_merge = self.merged_buckets.iter().any(|merged| merged == name);
+        if is_resumed || may_merge {
             return Ok(());
         }
-        let target = TargetBucket {
-            client: &self.client,
-            name,
-        };
-        match Box::pin(settings::conflict(&target, *existing, state)).await? {
+
+        let target = TargetBucket::new(&self.client, name);
+        match Box::pin(settings::find_conflicts(&target, *existing, state)).await? {
             None => Ok(()),
             Some(why) => Err(CommandError::Usage(printable(&format!(
                 "the bucket {name} exists here: {why}. Add --merge {name} to import into it \
@@ -496,22 +504,25 @@ impl Import<'_> {
         }
     }
 
-    /// Fails unless the user agrees to what cannot be undone.
-    async fn admit(
+    /// Fails unless the user agrees to the steps that cannot be undone: replacing the objects of an
+    /// import from another URL, and copying object locks. `state` is that of an earlier import.
+    async fn check_consent(
         &self,
         bucket: &SourceBucket<'_>,
         state: Option<&ImportState>,
     ) -> Result<(), CommandError> {
         let name = printable(bucket.name);
-        if let Some(other) =
-            state.filter(|state| state.source != self.source.url() && !self.is_same_source)
+        if let Some(state) = state
+            && state.source != self.source.url()
+            && !self.is_same_source
         {
             return Err(CommandError::Usage(format!(
                 "the bucket {name} was imported from {}, whose objects this import would replace \
                  or remove. If that is the same server, add --same-source",
-                printable(&other.source)
+                printable(&state.source)
             )));
         }
+
         if !self.may_lock.get() && bucket.setting("object-lock").await?.contains(">Enabled<") {
             let warning = format!(
                 "{name} has object lock. Nobody can remove a copy that is locked in compliance \
@@ -527,50 +538,49 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Creates the bucket, and suspends its lifecycle rules and its events.
+    /// Creates the bucket and marks its import as running, which suspends its lifecycle rules and
+    /// its events. Sends nothing if `old_state` already says so. Returns the new state.
     async fn begin(
         &self,
         target: &TargetBucket<'_>,
-        before: Option<ImportState>,
+        old_state: Option<ImportState>,
     ) -> Result<ImportState, S3Error> {
         let state = ImportState {
             source: self.source.url().to_owned(),
             is_running: true,
-            ..before.clone().unwrap_or_default()
+            ..old_state.clone().unwrap_or_default()
         };
-        if before.as_ref() != Some(&state) {
-            target
-                .call(|| target.request(Method::PUT, "", &[]), "")
-                .await?;
+        if old_state.as_ref() != Some(&state) {
+            target.create().await?;
             target.store_state(&state).await?;
         }
         Ok(state)
     }
 
-    fn on_lacking(&self, mode: Mode, subject: &str, what: &str) {
+    /// Reports a loss. While following the source, only warns, because a later pass may succeed.
+    fn on_loss(&self, mode: Mode, subject: &str, loss: &str) {
         if mode == Mode::Follow {
-            self.warn(&format!("not kept so far: {subject}"), what)
+            self.warn_once(&format!("not kept so far: {subject}"), loss)
         } else {
-            self.report(subject, what)
+            self.report_loss(subject, loss)
         }
     }
 
-    fn warn(&self, subject: &str, what: &str) {
-        let line = printable(&format!("{subject}: {what}"));
+    /// Prints a warning, unless this run has printed it before.
+    fn warn_once(&self, subject: &str, message: &str) {
+        let line = printable(&format!("{subject}: {message}"));
         if self.warnings.borrow_mut().insert(line.clone()) {
             self.screen.note(&line);
         }
     }
 
-    /// Lists something that is not kept.
-    fn report(&self, subject: &str, what: &str) {
-        self.reported.update(|count| count + 1);
-        // The exit code still says so if nobody reads the output.
-        self.screen
-            .show(
-                &json!({ "subject": subject, "not_kept": what }),
-                &printable(&format!("not kept: {subject}: {what}")),
-            )
-            .ok();
+    /// Prints that something of `subject` cannot be kept, and counts that for the exit code.
+    fn report_loss(&self, subject: &str, loss: &str) {
+        self.loss_count.update(|count| count + 1);
+
+        let json = json!({ "subject": subject, "not_kept": loss });
+        let text = printable(&format!("not kept: {subject}: {loss}"));
+        // If the output is closed, the exit code still shows the loss.
+        self.screen.show(&json, &text).ok();
     }
 }

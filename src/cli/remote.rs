@@ -22,7 +22,7 @@ use crate::screen::printable;
 
 /// Holds the key for the other server. The AWS variables may hold one for the node.
 const KEY_VARIABLE: &str = "GOSSIP_CDN_REMOTE_KEY";
-/// What Signature Version 4 escapes in a path.
+/// The characters that Signature Version 4 escapes in a path.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'/')
     .remove(b'-')
@@ -34,8 +34,8 @@ const VALIDITY: u64 = 900;
 /// The pauses between the attempts at a request, in milliseconds. They outlast the election of a
 /// leader.
 const PAUSES: [u64; 5] = [100, 500, 2000, 4000, 8000];
-/// The least rate of a body, in bytes a second.
-const LEAST_RATE: u64 = 8 << 10;
+/// The slowest upload that does not time out, in bytes per second.
+const MIN_RATE: u64 = 8 << 10;
 
 /// How to sign for the other server.
 #[derive(Debug, Clone, Args)]
@@ -50,6 +50,7 @@ pub(crate) struct Region {
     region: String,
 }
 
+/// Another S3 server, with the key that signs the requests to it.
 pub(crate) struct RemoteServer {
     http: awc::Client,
     /// The URL that the user has given, without a slash at its end.
@@ -61,7 +62,8 @@ pub(crate) struct RemoteServer {
 /// Why an S3 request has failed.
 #[derive(Debug)]
 pub(crate) struct S3Error {
-    /// `None` if there was no complete response.
+    /// The status of the response; `None` if the request or the response was incomplete, or if the
+    /// error has another cause.
     pub(crate) status: Option<StatusCode>,
     pub(crate) text: String,
 }
@@ -70,24 +72,20 @@ pub(crate) struct S3Error {
 pub(crate) type Pairs<'a> = &'a [(&'a str, &'a str)];
 
 impl RemoteServer {
+    /// Creates a client for the server at `url`, with the key in `GOSSIP_CDN_REMOTE_KEY`.
     pub(crate) fn new(url: &str, Region { region }: Region) -> Result<Self, CommandError> {
-        let is_plain = |url: &Url| {
-            ["http", "https"].contains(&url.scheme())
-                && !url.authority().contains('@')
-                && url.query().or(url.fragment()).is_none()
-        };
-        let url = Url::parse(url).ok().filter(is_plain);
-        let url = url.ok_or_else(|| {
-            CommandError::Usage(format!(
+        let Some(url) = Url::parse(url).ok().filter(is_plain_http_url) else {
+            return Err(CommandError::Usage(format!(
                 "expected a URL with http:// or https://; its key goes into {KEY_VARIABLE}"
-            ))
-        })?;
-        let key = variable(KEY_VARIABLE).and_then(|text| Key::parse(&text, KEY_VARIABLE));
-        let key = key.ok_or_else(|| {
-            CommandError::Usage(format!(
+            )));
+        };
+        let Some(key) = variable(KEY_VARIABLE).and_then(|text| Key::parse(&text, KEY_VARIABLE))
+        else {
+            return Err(CommandError::Usage(format!(
                 "set {KEY_VARIABLE} to the key for {url}, as ID:SECRET"
-            ))
-        })?;
+            )));
+        };
+
         let connector = Connector::new()
             .rustls_0_23(tls::trusted_here())
             .conn_keep_alive(Duration::from_secs(2))
@@ -105,8 +103,8 @@ impl RemoteServer {
         })
     }
 
-    /// Sends a request for a path below the server's URL, once. Any response but a success is an
-    /// error.
+    /// Signs and sends a request for a path below the server's URL, without retries. Fails unless
+    /// the response is a success.
     pub(crate) async fn send(
         &self,
         method: rusty_s3::Method,
@@ -119,58 +117,68 @@ impl RemoteServer {
             Url::parse(&format!("{}/{}", self.url, escaped_path(path))).map_err(S3Error::other)?;
         let now = jiff::Timestamp::from_millisecond(Clock::new().now().wall.0.cast_signed())
             .map_err(S3Error::other)?;
-        let [query, headers] = [query, headers]
-            .map(|pairs| Vec::from_iter(BTreeMap::from_iter(pairs.iter().copied())));
-        let Key { id, secret, .. } = &self.key;
-        let signed = rusty_s3::signing::sign(
+        // The signature needs both lists sorted by name.
+        let query = sorted_by_name(query);
+        let headers = sorted_by_name(headers);
+        let signed_url = rusty_s3::signing::sign(
             &now,
             method,
             url,
-            id,
-            secret.reveal(),
+            &self.key.id,
+            self.key.secret.reveal(),
             None,
             &self.region,
             VALIDITY,
             query.iter().copied(),
             headers.iter().copied(),
         );
-        let request = self
+
+        let method: Method = method.to_str().parse().map_err(S3Error::other)?;
+        let mut request = self
             .http
-            .request(
-                method.to_str().parse::<Method>().map_err(S3Error::other)?,
-                signed.as_str(),
-            )
+            .request(method, signed_url.as_str())
             .no_decompress();
-        let request = headers
-            .into_iter()
-            .fold(request, awc::ClientRequest::insert_header);
-        success(
-            &self.url,
-            body.len() as u64,
-            if body.is_empty() {
-                request.send()
-            } else {
-                request.send_body(body)
-            },
-        )
-        .await
+        for header in headers {
+            request = request.insert_header(header);
+        }
+
+        let size = body.len() as u64;
+        let sent = if body.is_empty() {
+            request.send()
+        } else {
+            request.send_body(body)
+        };
+        success(&self.url, size, sent).await
     }
 
-    /// The body of a `GET`, after as many attempts as it takes.
+    /// Sends a GET request, retrying after transient errors, and returns the body of the response.
     pub(crate) async fn read(&self, path: &str, query: Pairs<'_>) -> Result<Bytes, S3Error> {
         with_retries(async || {
-            Ok(collect(
-                self.send(rusty_s3::Method::Get, path, query, &[], Bytes::new())
-                    .await?,
-            )
-            .await?)
+            let response = self
+                .send(rusty_s3::Method::Get, path, query, &[], Bytes::new())
+                .await?;
+            Ok(collect(response).await?)
         })
         .await
     }
 }
 
+/// Returns whether `url` is an HTTP or HTTPS URL without credentials, a query or a fragment.
+fn is_plain_http_url(url: &Url) -> bool {
+    matches!(url.scheme(), "http" | "https")
+        && !url.authority().contains('@')
+        && url.query().is_none()
+        && url.fragment().is_none()
+}
+
+/// Sorts pairs by their names, and keeps only the last value of each name.
+fn sorted_by_name(pairs: Pairs<'_>) -> Vec<(&str, &str)> {
+    let by_name: BTreeMap<_, _> = pairs.iter().copied().collect();
+    by_name.into_iter().collect()
+}
+
 impl S3Error {
-    /// An error that has no status.
+    /// Creates an error without a status, which counts as transient.
     pub(crate) fn other(why: impl ToString) -> Self {
         Self {
             status: None,
@@ -178,13 +186,14 @@ impl S3Error {
         }
     }
 
+    /// Returns whether the response had one of these HTTP statuses.
     pub(crate) fn is_any(&self, statuses: &[u16]) -> bool {
         self.status
             .is_some_and(|status| statuses.contains(&status.as_u16()))
     }
 
-    /// Whether the same request may succeed in a moment.
-    pub(crate) fn may_pass(&self) -> bool {
+    /// Returns whether the same request may succeed if it is retried.
+    pub(crate) fn is_transient(&self) -> bool {
         self.status.is_none() || self.is_any(&[408, 429, 500, 502, 503, 504])
     }
 }
@@ -201,50 +210,59 @@ impl From<S3Error> for CommandError {
     }
 }
 
-/// Waits for a successful response to a request with a body of that size.
+/// Waits for the response to a request whose body has `size` bytes, and fails unless it is a
+/// success. `server` is the server's name in error messages.
 pub(crate) async fn success(
     server: &str,
     size: u64,
     sent: SendClientRequest,
 ) -> Result<ClientResponse, S3Error> {
-    let answer = tokio::time::timeout(IDLE + Duration::from_secs(size / LEAST_RATE), sent).await;
-    let response = answer.map_err(|_| S3Error::other(format!("{server} does not answer")))?;
-    let response = response
+    let time_limit = IDLE + Duration::from_secs(size / MIN_RATE);
+    let response = tokio::time::timeout(time_limit, sent)
+        .await
+        .map_err(|_| S3Error::other(format!("{server} does not answer")))?
         .map_err(|error| S3Error::other(format!("the request to {server} has failed: {error}")))?;
     let status = response.status();
     if status.is_success() {
         return Ok(response);
     }
     let body = collect(response).await.unwrap_or_default();
-    let document = parse_xml(&body).ok();
-    let [code, message] =
-        ["Code", "Message"].map(|name| text_of(document.as_ref()?.root_element(), name));
-    let text = printable(&format!(
-        "{server} answered {status}{}",
-        message
-            .map(|message| format!(": {message}"))
-            .unwrap_or_default()
-    ));
-    // S3 answers 400 to a body that was cut or slow.
-    Err(S3Error {
-        status: Some(status).filter(|_| !matches!(code, Some("RequestTimeout" | "IncompleteBody"))),
-        text,
-    })
+    Err(parse_error(server, status, &body))
 }
 
-/// Repeats a request while its error may pass.
+/// Converts an unsuccessful response into an error, with the message in its XML `body` if there is
+/// one.
+fn parse_error(server: &str, status: StatusCode, body: &[u8]) -> S3Error {
+    let document = parse_xml(body).ok();
+    let field = |name| text_of(document.as_ref()?.root_element(), name);
+
+    let mut text = format!("{server} answered {status}");
+    if let Some(message) = field("Message") {
+        text += &format!(": {message}");
+    }
+    // S3 answers 400 if the body of the request was cut off or too slow. That is worth a retry, so
+    // the error gets no status.
+    let was_interrupted = matches!(field("Code"), Some("RequestTimeout" | "IncompleteBody"));
+    S3Error {
+        status: if was_interrupted { None } else { Some(status) },
+        text: printable(&text),
+    }
+}
+
+/// Calls `attempt` until it succeeds or fails permanently, pausing longer after each transient
+/// error. Returns the last error once all [`PAUSES`] are used up.
 pub(crate) async fn with_retries<T>(
     attempt: impl AsyncFn() -> Result<T, S3Error>,
 ) -> Result<T, S3Error> {
-    let mut pauses = PAUSES.into_iter();
-    loop {
-        match (Box::pin(attempt()).await, pauses.next()) {
-            (Err(error), Some(pause)) if error.may_pass() => {
+    for pause in PAUSES {
+        match Box::pin(attempt()).await {
+            Err(error) if error.is_transient() => {
                 tokio::time::sleep(Duration::from_millis(pause)).await
             }
-            (result, _) => return result,
+            result => return result,
         }
     }
+    Box::pin(attempt()).await
 }
 
 pub(crate) fn escaped_path(path: &str) -> String {
@@ -255,6 +273,7 @@ pub(crate) fn header<'a>(response: &'a ClientResponse, name: &str) -> Option<&'a
     response.headers().get(name)?.to_str().ok()
 }
 
+/// Parses the body of a response as XML.
 pub(crate) fn parse_xml(body: &[u8]) -> Result<Document<'_>, S3Error> {
     let document = str::from_utf8(body)
         .ok()
@@ -266,7 +285,7 @@ pub(crate) fn parse_xml(body: &[u8]) -> Result<Document<'_>, S3Error> {
     })
 }
 
-/// The children of an element that have that name.
+/// Returns the children of `element` that have this name, ignoring case.
 pub(crate) fn children<'a, 'input>(
     element: Node<'a, 'input>,
     name: &str,
@@ -276,7 +295,8 @@ pub(crate) fn children<'a, 'input>(
         .filter(move |child| child.tag_name().name().eq_ignore_ascii_case(name))
 }
 
-/// The text of the first of them, unless it is empty.
+/// Returns the text of the first child of `element` that has this name. Returns `None` if there is
+/// no such child, or if it is empty.
 pub(crate) fn text_of<'a>(element: Node<'a, '_>, name: &str) -> Option<&'a str> {
     children(element, name).next()?.text()
 }

@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::stream;
 use gossip_cdn_model::object::checksum::Algorithm;
 use gossip_cdn_model::object::import::Insertion;
-use gossip_cdn_model::object::is_kept_header;
+use gossip_cdn_model::object::{Tags, is_kept_header};
 use gossip_cdn_schema::buckets::import::STORED_HEADERS;
 use gossip_cdn_schema::buckets::import::{Annotations, ComparedVersion};
 use gossip_cdn_schema::headers::OWN_ACL;
@@ -25,7 +25,7 @@ use crate::error::CommandError;
 use crate::remote::{S3Error, header, parse_xml, text_of, with_retries};
 
 const ENCRYPTION: &str = "x-amz-server-side-encryption";
-/// The headers of what a copy does not keep, each with its name for people.
+/// The headers that show a feature which a copy loses, each with the description of that loss.
 const NOT_KEPT: [(&str, &str); 2] = [
     (
         ENCRYPTION,
@@ -34,6 +34,7 @@ const NOT_KEPT: [(&str, &str); 2] = [
     ("x-amz-website-redirect-location", "redirects of objects"),
 ];
 
+/// Copies versions from a bucket of the source into its target.
 pub(super) struct Copier<'a> {
     pub(super) source: &'a SourceBucket<'a>,
     pub(super) target: &'a TargetBucket<'a>,
@@ -43,49 +44,52 @@ pub(super) struct Copier<'a> {
 type Headers = Vec<(String, Vec<u8>)>;
 
 impl Copier<'_> {
-    /// Returns what the copy lacks. Without an insertion, it becomes the latest version of its key.
+    /// Copies a version or a delete marker, and returns descriptions of what the copy lacks.
+    /// Without an `insertion`, the copy becomes the latest version of its key.
     pub(super) async fn copy(
         &self,
         version: &ComparedVersion,
         insertion: Option<Insertion>,
     ) -> Result<Vec<&'static str>, S3Error> {
         let Some(etag) = &version.etag else {
-            return self
-                .target
-                .call(
-                    || self.target.adding(Method::DELETE, version, insertion, &[]),
-                    "",
-                )
-                .await
-                .map(|_| Vec::new());
+            // Only a delete marker has no entity tag.
+            let request = || {
+                self.target
+                    .add_request(Method::DELETE, version, insertion, &[])
+            };
+            self.target.call(request, "").await?;
+            return Ok(Vec::new());
         };
         match self.part_count(version, etag).await? {
-            Some(count) => self.copy_parts(version, insertion, count).await,
+            Some(count) => self.copy_multipart(version, insertion, count).await,
             None => with_retries(async || self.copy_whole(version, insertion, etag).await).await,
         }
     }
 
-    /// `None` if it was uploaded in one piece, or if the source does not serve single parts.
+    /// Returns the number of parts in which `version` was uploaded. Returns `None` if it was not a
+    /// multipart upload, or if the source does not serve single parts.
     async fn part_count(
         &self,
         version: &ComparedVersion,
         etag: &str,
     ) -> Result<Option<u32>, S3Error> {
-        if etag
+        // The entity tag of a multipart upload ends in a hyphen and a number.
+        let is_multipart = etag
             .rsplit_once('-')
-            .is_none_or(|(_, count)| count.parse::<u16>().is_err())
-            || version.size == 0
-        {
+            .is_some_and(|(_, count)| count.parse::<u16>().is_ok());
+        if !is_multipart || version.size == 0 {
             return Ok(None);
         }
-        match self.source.head(version, Some(1)).await {
-            Err(error) if error.is_any(&[400, 416, 501]) => Ok(None),
-            first => {
-                Ok(header(&first?, "x-amz-mp-parts-count").and_then(|count| count.parse().ok()))
-            }
-        }
+
+        let first_part = match self.source.head(version, Some(1)).await {
+            Ok(response) => response,
+            Err(error) if error.is_any(&[400, 416, 501]) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        Ok(header(&first_part, "x-amz-mp-parts-count").and_then(|count| count.parse().ok()))
     }
 
+    /// Copies `version` with a single upload, and returns descriptions of what the copy lacks.
     async fn copy_whole(
         &self,
         version: &ComparedVersion,
@@ -94,133 +98,146 @@ impl Copier<'_> {
     ) -> Result<Vec<&'static str>, S3Error> {
         let download = self.source.get(version, None).await?;
         let mut request = with_headers(
-            self.target.adding(Method::PUT, version, insertion, &[]),
-            &self.headers(version, &download).await?,
+            self.target
+                .add_request(Method::PUT, version, insertion, &[]),
+            &self.upload_headers(version, &download).await?,
         );
-        if let Some((algorithm, sum)) = checksum_of(&download).filter(|(_, sum)| !sum.contains('-'))
+
+        // Let the node verify the bytes.
+        if let Some((algorithm, checksum)) = checksum_of(&download)
+            && !is_composite(checksum)
         {
-            request = request.insert_header((algorithm.header(), sum));
+            request = request.insert_header((algorithm.header(), checksum));
         }
-        if let Some(md5) = u128::from_str_radix(etag, 16)
-            .ok()
-            .filter(|_| etag.len() == 32 && header(&download, ENCRYPTION).is_none())
-        {
-            request = request.insert_header(("content-md5", STANDARD.encode(md5.to_be_bytes())));
+        // The entity tag of an encrypted object need not be the MD5 of its bytes.
+        let is_encrypted = header(&download, ENCRYPTION).is_some();
+        if !is_encrypted && let Some(md5) = parse_md5(etag) {
+            request = request.insert_header(("content-md5", STANDARD.encode(md5)));
         }
-        let lacking = lacking(&download);
-        self.pass_on(download, version.size, request)
-            .await
-            .map(|_| lacking)
+
+        let losses = losses_of(&download);
+        self.forward(download, version.size, request).await?;
+        Ok(losses)
     }
 
-    async fn copy_parts(
+    /// Copies `version` with a multipart upload that has the parts of the original, and returns
+    /// descriptions of what the copy lacks.
+    async fn copy_multipart(
         &self,
         version: &ComparedVersion,
         insertion: Option<Insertion>,
-        count: u32,
+        part_count: u32,
     ) -> Result<Vec<&'static str>, S3Error> {
         let head = self.source.head(version, None).await?;
-        let mut headers = self.headers(version, &head).await?;
-        let mut expected: Headers = vec![(
+        let mut creation_headers = self.upload_headers(version, &head).await?;
+        // With these headers, the node verifies the whole object when the upload is completed.
+        let mut completion_headers: Headers = vec![(
             "x-amz-mp-object-size".into(),
             version.size.to_string().into(),
         )];
-        if let Some((algorithm, sum)) = checksum_of(&head) {
-            headers.push(("x-amz-checksum-algorithm".into(), algorithm.name().into()));
-            headers.push((
-                "x-amz-checksum-type".into(),
-                if sum.contains('-') {
-                    "COMPOSITE"
-                } else {
-                    "FULL_OBJECT"
-                }
-                .into(),
-            ));
-            expected.push((algorithm.header().into(), sum.into()));
+        if let Some((algorithm, checksum)) = checksum_of(&head) {
+            let checksum_type = if is_composite(checksum) {
+                "COMPOSITE"
+            } else {
+                "FULL_OBJECT"
+            };
+            creation_headers.push(("x-amz-checksum-algorithm".into(), algorithm.name().into()));
+            creation_headers.push(("x-amz-checksum-type".into(), checksum_type.into()));
+            completion_headers.push((algorithm.header().into(), checksum.into()));
         }
-        let begun = self
-            .target
-            .call(
-                || {
-                    with_headers(
-                        self.target
-                            .adding(Method::POST, version, insertion, &[("uploads", "")]),
-                        &headers,
-                    )
-                },
-                "",
-            )
+
+        let upload_id = self
+            .create_upload(version, insertion, &creation_headers)
             .await?;
-        let begun = parse_xml(begun.as_bytes())?;
-        let upload = (
-            "uploadId",
-            text_of(begun.root_element(), "UploadId").unwrap_or_default(),
-        );
-        let finish = async {
-            let mut parts = String::new();
-            for number in 1..=count {
-                let etag =
-                    with_retries(async || self.copy_part(version, upload, number).await).await?;
-                parts +=
-                    &format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>");
-            }
-            let list = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
-            self.target
-                .call(
-                    || {
-                        with_headers(
-                            self.target
-                                .adding(Method::POST, version, insertion, &[upload]),
-                            &expected,
-                        )
-                    },
-                    &list,
-                )
-                .await
-        };
-        let result = finish.await;
-        if result.is_err() {
-            // If this fails too, the end of the import removes the parts.
-            self.target
-                .call(
-                    || self.target.request(Method::DELETE, &version.key, &[upload]),
-                    "",
-                )
-                .await
-                .ok();
+        let query = [("uploadId", upload_id.as_str())];
+        let result = async {
+            let part_list = self.copy_parts(version, &upload_id, part_count).await?;
+            let complete = || {
+                let request = self
+                    .target
+                    .add_request(Method::POST, version, insertion, &query);
+                with_headers(request, &completion_headers)
+            };
+            self.target.call(complete, &part_list).await
         }
-        result.map(|_| lacking(&head))
+        .await;
+
+        if let Err(error) = result {
+            let abort = || self.target.request(Method::DELETE, &version.key, &query);
+            // If the abort fails too, the end of the import removes the parts.
+            self.target.call(abort, "").await.ok();
+            return Err(error);
+        }
+        Ok(losses_of(&head))
     }
 
+    /// Creates the multipart upload for the copy of `version`, and returns the upload's id.
+    async fn create_upload(
+        &self,
+        version: &ComparedVersion,
+        insertion: Option<Insertion>,
+        headers: &Headers,
+    ) -> Result<String, S3Error> {
+        let create = || {
+            let query = [("uploads", "")];
+            let request = self
+                .target
+                .add_request(Method::POST, version, insertion, &query);
+            with_headers(request, headers)
+        };
+        let body = self.target.call(create, "").await?;
+        let document = parse_xml(body.as_bytes())?;
+        let upload_id = text_of(document.root_element(), "UploadId").unwrap_or_default();
+        Ok(upload_id.to_owned())
+    }
+
+    /// Copies all parts of `version` in order, and returns the XML that completes the upload.
+    async fn copy_parts(
+        &self,
+        version: &ComparedVersion,
+        upload_id: &str,
+        part_count: u32,
+    ) -> Result<String, S3Error> {
+        let mut parts = String::new();
+        for number in 1..=part_count {
+            let etag =
+                with_retries(async || self.copy_part(version, upload_id, number).await).await?;
+            parts += &format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>");
+        }
+        Ok(format!(
+            "<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>"
+        ))
+    }
+
+    /// Copies one part of `version`, and returns the part's entity tag at the node.
     async fn copy_part(
         &self,
         version: &ComparedVersion,
-        upload: (&str, &str),
+        upload_id: &str,
         number: u32,
     ) -> Result<String, S3Error> {
-        let request = self.target.request(
-            Method::PUT,
-            &version.key,
-            &[upload, ("partNumber", &number.to_string())],
-        );
+        let query = [("uploadId", upload_id), ("partNumber", &number.to_string())];
+        let request = self.target.request(Method::PUT, &version.key, &query);
+
         let download = match self.source.get(version, Some(number)).await {
-            // MinIO answers so for an empty last part. The completion checks the size of the whole.
+            Ok(download) => download,
+            // MinIO answers 416 for an empty last part. Uploading no bytes is safe, because the
+            // completion checks the size of the whole object.
             Err(error) if error.is_any(&[416]) => {
-                return entity_tag(self.target.success(0, request.send_body("")).await?).await;
+                let response = self.target.success(0, request.send_body("")).await?;
+                return read_etag(response).await;
             }
-            download => download?,
+            Err(error) => return Err(error),
         };
-        let size = header(&download, "content-length").and_then(|size| size.parse().ok());
-        self.pass_on(
-            download,
-            size.ok_or_else(|| S3Error::other("the source does not say how long a part is"))?,
-            request,
-        )
-        .await
+        let size = header(&download, "content-length")
+            .and_then(|size| size.parse().ok())
+            .ok_or_else(|| S3Error::other("the source does not say how long a part is"))?;
+        self.forward(download, size, request).await
     }
 
-    /// Uploads the `size` bytes of a download. Returns their entity tag at the node.
-    async fn pass_on(
+    /// Streams the body of `download` to the node as the body of `request`, and returns the entity
+    /// tag that the node gives it. Fails unless the body has exactly `size` bytes.
+    async fn forward(
         &self,
         download: ClientResponse,
         size: u64,
@@ -228,119 +245,135 @@ impl Copier<'_> {
     ) -> Result<String, S3Error> {
         let body = stream::try_unfold(
             (download, size, self.bar.clone()),
-            async |(mut download, left, bar)| match chunk(&mut download).await? {
-                None if left == 0 => Ok(None),
-                Some(bytes) if bytes.len() as u64 <= left => {
-                    let left = left - bytes.len() as u64;
-                    bar.inc(bytes.len() as u64);
-                    Ok(Some((bytes, (download, left, bar))))
+            async |(mut download, remaining, bar)| match chunk(&mut download).await? {
+                None if remaining == 0 => Ok(None),
+                Some(bytes) if bytes.len() as u64 <= remaining => {
+                    let length = bytes.len() as u64;
+                    bar.inc(length);
+                    Ok(Some((bytes, (download, remaining - length, bar))))
                 }
                 _ => Err(CommandError::Failed(
                     "the source has sent more or fewer bytes than it lists".to_owned(),
                 )),
             },
         );
-        entity_tag(
-            self.target
-                .success(size, request.send_body(SizedStream::new(size, body)))
-                .await?,
-        )
-        .await
+        let upload = request.send_body(SizedStream::new(size, body));
+        let response = self.target.success(size, upload).await?;
+        read_etag(response).await
     }
 
-    /// The headers of the upload, given the response to a download.
-    async fn headers(
+    /// Returns the headers that give a copy the metadata, tags, locks and ACL of `version`.
+    /// `download` is the source's response to a GET or HEAD of that version.
+    async fn upload_headers(
         &self,
         version: &ComparedVersion,
         download: &ClientResponse,
     ) -> Result<Headers, S3Error> {
-        let Annotations {
-            tags,
-            retention,
-            legal_hold,
-        } = match &version.annotations {
-            Some(listed) => listed.clone(),
+        let annotations = match &version.annotations {
+            Some(annotations) => annotations.clone(),
             None => self.source.annotations(version, download).await?,
         };
-        let further = [
-            (
-                "x-amz-tagging",
-                (!tags.0.is_empty()).then(|| {
-                    form_urlencoded::Serializer::new(String::new())
-                        .extend_pairs(tags.0)
-                        .finish()
-                }),
-            ),
-            (
-                "x-amz-object-lock-mode",
-                retention.map(|retention| retention.mode.name().to_owned()),
-            ),
-            (
-                "x-amz-object-lock-retain-until-date",
-                retention.map(|retention| rfc3339(retention.until)),
-            ),
-            (
-                "x-amz-object-lock-legal-hold",
-                legal_hold.map(|is_on| hold_status(is_on).to_owned()),
-            ),
-            (
-                OWN_ACL,
-                self.source
-                    .acl(version)
-                    .await?
-                    .map(|acl| acl.name().to_owned()),
-            ),
-        ];
-        let kept = download
-            .headers()
-            .iter()
-            .filter(|(name, _)| is_kept_header(name.as_str()) || *name == "content-type");
-        let mut kept = Headers::from_iter(
-            kept.map(|(name, value)| (name.to_string(), value.as_bytes().to_vec())),
-        );
-        for (name, stored) in STORED_HEADERS.into_iter().filter(|_| self.source.is_node) {
-            kept.retain(|(other, _)| other != name);
-            kept.extend(
-                download
-                    .headers()
-                    .get(stored)
-                    .map(|value| (name.to_owned(), value.as_bytes().to_vec())),
-            );
+        let acl = self.source.acl(version).await?;
+
+        let mut headers = self.metadata_headers(download);
+        headers.extend(annotation_headers(annotations));
+        if let Some(acl) = acl {
+            headers.push((OWN_ACL.into(), acl.name().into()));
         }
-        Ok(kept
-            .into_iter()
-            .chain(
-                further
-                    .into_iter()
-                    .filter_map(|(name, value)| Some((name.to_owned(), value?.into_bytes()))),
-            )
-            .collect())
+        Ok(headers)
+    }
+
+    /// Returns the headers of `download` that are stored with an object, such as its media type.
+    fn metadata_headers(&self, download: &ClientResponse) -> Headers {
+        let mut headers = Headers::new();
+        for (name, value) in download.headers() {
+            if is_kept_header(name.as_str()) || name == "content-type" {
+                headers.push((name.to_string(), value.as_bytes().to_vec()));
+            }
+        }
+
+        // A node replaces some headers in a private download, and sends their stored values under
+        // other names.
+        if self.source.is_node {
+            for (name, stored_name) in STORED_HEADERS {
+                headers.retain(|(other, _)| other != name);
+                if let Some(value) = download.headers().get(stored_name) {
+                    headers.push((name.to_owned(), value.as_bytes().to_vec()));
+                }
+            }
+        }
+        headers
     }
 }
 
-/// Reads the response to an upload to its end.
-async fn entity_tag(response: ClientResponse) -> Result<String, S3Error> {
+/// Returns the headers that give an upload these tags and locks.
+fn annotation_headers(annotations: Annotations) -> Headers {
+    let mut headers = Headers::new();
+    let mut add = |name: &str, value: &str| headers.push((name.into(), value.into()));
+
+    let Tags(tags) = annotations.tags;
+    if !tags.is_empty() {
+        let encoded = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(tags)
+            .finish();
+        add("x-amz-tagging", &encoded);
+    }
+    if let Some(retention) = annotations.retention {
+        add("x-amz-object-lock-mode", retention.mode.name());
+        add(
+            "x-amz-object-lock-retain-until-date",
+            &rfc3339(retention.until),
+        );
+    }
+    if let Some(is_on) = annotations.legal_hold {
+        add("x-amz-object-lock-legal-hold", hold_status(is_on));
+    }
+    headers
+}
+
+/// Reads the response to an upload to its end, and returns its entity tag.
+async fn read_etag(response: ClientResponse) -> Result<String, S3Error> {
     let etag = header(&response, "etag").unwrap_or_default().to_owned();
     collect(response).await?;
     Ok(etag)
 }
 
-fn with_headers(request: ClientRequest, headers: &Headers) -> ClientRequest {
-    headers.iter().fold(request, |request, (name, value)| {
-        request.append_header((name.as_str(), value.as_slice()))
-    })
+fn with_headers(mut request: ClientRequest, headers: &Headers) -> ClientRequest {
+    for (name, value) in headers {
+        request = request.append_header((name.as_str(), value.as_slice()));
+    }
+    request
 }
 
+/// Returns the algorithm and the value of the checksum in a download's headers, if there is one.
 fn checksum_of(download: &ClientResponse) -> Option<(Algorithm, &str)> {
-    Algorithm::ALL
-        .into_iter()
-        .find_map(|algorithm| Some((algorithm, header(download, algorithm.header())?)))
+    for algorithm in Algorithm::ALL {
+        if let Some(checksum) = header(download, algorithm.header()) {
+            return Some((algorithm, checksum));
+        }
+    }
+    None
 }
 
-fn lacking(download: &ClientResponse) -> Vec<&'static str> {
+/// Returns whether a checksum is computed over the checksums of parts. Such a checksum ends in a
+/// hyphen and the number of parts.
+fn is_composite(checksum: &str) -> bool {
+    checksum.contains('-')
+}
+
+/// Decodes an entity tag that has the form of an MD5 digest: 32 hexadecimal digits.
+fn parse_md5(etag: &str) -> Option<[u8; 16]> {
+    if etag.len() != 32 {
+        return None;
+    }
+    u128::from_str_radix(etag, 16).ok().map(u128::to_be_bytes)
+}
+
+/// Returns descriptions of the features of a downloaded version that its copy does not keep.
+fn losses_of(download: &ClientResponse) -> Vec<&'static str> {
     NOT_KEPT
         .into_iter()
         .filter(|(name, _)| download.headers().contains_key(*name))
-        .map(|(_, what)| what)
+        .map(|(_, description)| description)
         .collect()
 }

@@ -16,7 +16,7 @@ use gossip_cdn_schema::buckets::import::ComparedVersion;
 use super::Import;
 use super::copy::Copier;
 use super::listing::{self, KeyVersions};
-use super::steps::{Step, placeholder_id, plan};
+use super::steps::{Step, is_placeholder, placeholder_id, plan};
 use crate::remote::S3Error;
 
 /// What a pass does.
@@ -38,9 +38,9 @@ pub(super) enum Mode {
 pub(super) struct Findings {
     /// The keys with a failure that was reported, each with its latest version at the source. They
     /// are tried again when that changes, and in the last pass.
-    pub(super) failed: RefCell<BTreeMap<String, Option<Imported>>>,
-    /// What some of the copies lack.
-    pub(super) lacking: RefCell<BTreeSet<&'static str>>,
+    pub(super) failed_keys: RefCell<BTreeMap<String, Option<Imported>>>,
+    /// Descriptions of what some of the copies lack.
+    pub(super) losses: RefCell<BTreeSet<&'static str>>,
     /// Whether running the import again could copy more.
     pub(super) is_unfinished: Cell<bool>,
     /// Whether the comparison has found a difference.
@@ -50,9 +50,11 @@ pub(super) struct Findings {
 }
 
 impl Findings {
-    /// Whether no pass has found a copy that differs from the source, or may.
+    /// Returns whether all copies are known to match the source.
     pub(super) fn are_copies_current(&self) -> bool {
-        self.failed.borrow().is_empty() && !self.is_unfinished.get() && !self.has_differences.get()
+        self.failed_keys.borrow().is_empty()
+            && !self.is_unfinished.get()
+            && !self.has_differences.get()
     }
 }
 
@@ -69,14 +71,26 @@ pub(super) struct Counts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Progress {
     Done,
-    /// One of the servers refuses this version. The others may still be copied.
+    /// One of the servers refuses this version. The other versions may still be copied.
     Refused,
-    /// Its write may still take effect, so the place of the next version is not known.
+    /// The failed write may still take effect, so the place of the next version is not known.
     Uncertain,
     /// The rest of the key is left to the next pass.
     Postponed,
 }
 
+/// The state in which copying has left a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum KeyState {
+    /// The latest version of the source is in place, or the source has no version.
+    Current,
+    /// The latest version could not be copied, so the key shows nothing.
+    Hidden,
+    /// Copying has stopped early. This pass must not change the key any further.
+    Interrupted,
+}
+
+/// One pass over the objects of one bucket.
 pub(super) struct Pass<'a> {
     pub(super) import: &'a Import<'a>,
     pub(super) copier: Copier<'a>,
@@ -86,325 +100,410 @@ pub(super) struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    /// Fails if a listing fails, or if the node cannot be reached.
+    /// Visits each key that either server lists, several keys at a time. Fails if a listing fails,
+    /// or if a server cannot be reached.
     pub(super) async fn run(&self) -> Result<(), S3Error> {
         let Copier { source, target, .. } = self.copier;
-        let keys = listing::join(
+        let all_keys = listing::join(
             async |cursor| source.page(cursor).await,
             async |cursor| target.page(cursor).await,
         );
-        let keys = keys.take_while(|_| {
-            future::ready(self.mode != Mode::Follow || !self.import.is_ending.get())
-        });
-        Box::pin(
-            keys.try_for_each_concurrent(self.import.transfers, async |versions| {
-                self.visit(&versions).await
-            }),
-        )
-        .await
+        let visits = all_keys
+            .take_while(|_| future::ready(!self.is_cancelled()))
+            .try_for_each_concurrent(self.import.transfers, async |versions| {
+                self.visit_key(&versions).await
+            });
+        Box::pin(visits).await
     }
 
-    async fn visit(&self, versions: &KeyVersions) -> Result<(), S3Error> {
-        let KeyVersions { key, wanted, held } = versions;
-        self.counts.borrow_mut().listed += wanted.len();
-        let mut steps = plan(versions);
-        if !steps.iter().any(|step| self.is_due(step)) || self.has_failed(versions) {
+    /// Returns whether this pass should end early, because the user has asked for the last pass.
+    fn is_cancelled(&self) -> bool {
+        self.mode == Mode::Follow && self.import.is_ending.get()
+    }
+
+    /// Makes one key match the source, or reports why it does not.
+    async fn visit_key(&self, versions: &KeyVersions) -> Result<(), S3Error> {
+        let key = &versions.key;
+        self.counts.borrow_mut().listed += versions.at_source.len();
+
+        let steps = plan(versions);
+        let has_work = steps.iter().any(|step| self.should_perform(step));
+        if !has_work || self.has_failed_before(versions) {
             return Ok(());
         }
-        if let Err(why) = check_place(self.copier.source.name, key) {
-            self.on_error(
-                key,
-                &S3Error {
-                    status: Some(StatusCode::BAD_REQUEST),
-                    text: why.to_string(),
-                },
-            );
-        } else if held.last().is_some_and(|latest| latest.is_by_client) {
+
+        let is_changed_by_client = versions
+            .at_target
+            .last()
+            .is_some_and(|latest| latest.is_by_client);
+        if let Err(invalid_key) = check_place(self.copier.source.name, key) {
+            let error = S3Error {
+                status: Some(StatusCode::BAD_REQUEST),
+                text: invalid_key.to_string(),
+            };
+            self.on_error(key, &error);
+        } else if is_changed_by_client {
             if steps.iter().any(Step::is_certain) {
-                self.on_client(key);
+                self.on_client_change(key);
             }
         } else if self.mode == Mode::Compare {
-            steps.retain(Step::is_certain);
-            // MinIO can list a null marker with a new date each time.
-            let is_null_marker = |version: &ComparedVersion| {
-                version.etag.is_none() && version.identity.id == ObjectVersionId::Null
-            };
-            steps.retain(|step| !matches!(step, Step::Add(version) if is_null_marker(version) && held.iter().any(is_null_marker)));
-            for step in steps {
-                // A placeholder hides a live version, which lifecycle rules would take for an old
-                // one.
-                let may_stay = matches!(step, Step::Remove(version) if version.identity.id != placeholder_id());
-                self.findings
-                    .is_unfinished
-                    .update(|before| before || !may_stay);
-                self.findings.has_differences.set(true);
-                self.import.report(&self.path(key), &step.difference());
-            }
+            self.report_differences(versions, &steps);
         } else {
-            Box::pin(self.take_steps(versions, steps)).await?;
+            Box::pin(self.perform_steps(versions, &steps)).await?;
         }
-        if let Some(latest) = self.findings.failed.borrow_mut().get_mut(key) {
-            *latest = wanted.last().map(|version| version.identity);
+
+        // If the key has failed, skip it until the source has another latest version.
+        if let Some(failed_version) = self.findings.failed_keys.borrow_mut().get_mut(key) {
+            *failed_version = latest_at_source(versions);
         }
         Ok(())
     }
 
-    fn is_due(&self, step: &Step<'_>) -> bool {
-        step.is_certain() || self.mode == Mode::Last && matches!(step, Step::Annotate { .. })
+    /// Returns whether this pass performs `step`. Only the last pass reads the tags and locks that
+    /// the listing does not include.
+    fn should_perform(&self, step: &Step<'_>) -> bool {
+        step.is_certain() || (self.mode == Mode::Last && matches!(step, Step::Annotate { .. }))
     }
 
-    fn has_failed(&self, KeyVersions { key, wanted, .. }: &KeyVersions) -> bool {
-        self.findings.failed.borrow().get(key)
-            == Some(&wanted.last().map(|version| version.identity))
+    /// Returns whether the key has already failed with the source's present latest version.
+    fn has_failed_before(&self, versions: &KeyVersions) -> bool {
+        let failed_keys = self.findings.failed_keys.borrow();
+        failed_keys.get(&versions.key) == Some(&latest_at_source(versions))
     }
 
-    async fn take_steps(
+    /// Reports each step that a key still needs as a difference between the servers.
+    fn report_differences(&self, versions: &KeyVersions, steps: &[Step<'_>]) {
+        for step in steps.iter().filter(|step| step.is_certain()) {
+            // MinIO can list a null delete marker with a new date each time.
+            if let Step::Add(original) = step
+                && is_null_marker(original)
+                && versions.at_target.iter().any(is_null_marker)
+            {
+                continue;
+            }
+
+            // The import may end with a surplus copy, but not with a placeholder. A placeholder
+            // hides a live version, which lifecycle rules would take for an old one.
+            let is_surplus_copy = matches!(step, Step::Remove(copy) if !is_placeholder(copy));
+            if !is_surplus_copy {
+                self.findings.is_unfinished.set(true);
+            }
+            self.findings.has_differences.set(true);
+            self.import
+                .report_loss(&self.path(&versions.key), &step.difference());
+        }
+    }
+
+    /// Performs the steps that [`plan`] has returned for one key: first the copies, then the
+    /// removals.
+    async fn perform_steps(
         &self,
         versions: &KeyVersions,
-        steps: Vec<Step<'_>>,
+        steps: &[Step<'_>],
     ) -> Result<(), S3Error> {
-        let KeyVersions { key, wanted, held } = versions;
-        if self.misses_latest(versions).await? {
+        if self.listing_misses_latest(versions).await? {
             return Ok(());
         }
-        let (copies, removals) = steps.split_at(wanted.len());
-        // The place of the next version; `None` for the latest.
+        let state = Box::pin(self.copy_versions(versions, steps)).await?;
+        if state == KeyState::Interrupted {
+            return Ok(());
+        }
+        Box::pin(self.remove_versions(versions, steps, state)).await
+    }
+
+    /// Performs the step of each version at the source, the newest first, so that each version can
+    /// be inserted below the previous one. `steps` begins with these steps.
+    async fn copy_versions(
+        &self,
+        versions: &KeyVersions,
+        steps: &[Step<'_>],
+    ) -> Result<KeyState, S3Error> {
+        let key = &versions.key;
+        let mut state = KeyState::Current;
+        // Where to insert the next version; `None` while that is the latest version.
         let mut insertion: Option<Insertion> = None;
-        let mut is_hidden = false;
-        for (step, version) in copies.iter().zip(wanted.iter().rev()) {
+
+        for (step, original) in steps.iter().zip(versions.at_source.iter().rev()) {
             let progress = self.attempt(key, *step, insertion).await?;
-            let is_refused = progress == Progress::Refused;
-            if progress == Progress::Done || is_refused && matches!(step, Step::Annotate { .. }) {
-                insertion = Some(Insertion {
-                    below: version.identity.id,
-                    skipped: 0,
-                });
-                continue;
-            }
-            if progress == Progress::Postponed || !matches!(step, Step::Add(_)) {
-                return Ok(());
-            }
-            if let Some(insertion) = &mut insertion {
-                insertion.skipped += 1;
-            } else {
-                if let Err(error) = Box::pin(self.hide(versions, version)).await {
-                    self.on_error(key, &error);
-                    return Ok(());
+            match (step, progress) {
+                // The version is in its place, even if its tags or locks were refused.
+                (_, Progress::Done) | (Step::Annotate { .. }, Progress::Refused) => {
+                    insertion = Some(insertion_below(original.identity.id));
                 }
-                insertion = Some(Insertion {
-                    below: placeholder_id(),
-                    skipped: 0,
-                });
-                is_hidden = true;
-            }
-            if progress == Progress::Uncertain {
-                return Ok(());
+                // The version is missing. Leave a gap for it, or hide the key if it is the latest.
+                (Step::Add(_), Progress::Refused | Progress::Uncertain) => {
+                    if let Some(insertion) = &mut insertion {
+                        insertion.skipped += 1;
+                    } else if let Err(error) = Box::pin(self.hide(versions, original)).await {
+                        self.on_error(key, &error);
+                        return Ok(KeyState::Interrupted);
+                    } else {
+                        insertion = Some(insertion_below(placeholder_id()));
+                        state = KeyState::Hidden;
+                    }
+                    if progress == Progress::Uncertain {
+                        return Ok(KeyState::Interrupted);
+                    }
+                }
+                _ => return Ok(KeyState::Interrupted),
             }
         }
+        Ok(state)
+    }
 
-        // Removing the version on top uncovers the next one, which must not be one that should have
-        // gone too.
-        let has_new_latest = matches!(copies.first(), Some(Step::Add(_)));
-        let mut are_older_removed = true;
-        for step in removals {
-            let Step::Remove(version) = *step else {
+    /// Performs the removals among `steps`, the oldest first. A placeholder is removed once the key
+    /// no longer needs it. Other versions are removed only with `--follow`.
+    async fn remove_versions(
+        &self,
+        versions: &KeyVersions,
+        steps: &[Step<'_>],
+        state: KeyState,
+    ) -> Result<(), S3Error> {
+        let has_new_latest = matches!(steps.first(), Some(Step::Add(_)));
+        let mut has_leftovers = false;
+        for step in steps {
+            let Step::Remove(copy) = *step else {
                 continue;
             };
-            let uncovers = !has_new_latest && held.last() == Some(version);
-            let may_remove = if version.identity.id == placeholder_id() {
-                !is_hidden
+            let may_remove = if is_placeholder(copy) {
+                state != KeyState::Hidden
             } else {
-                // A listing can miss a version, so it is no reason for a delete.
-                self.import.follows && self.is_gone(version).await?
+                // A listing can miss a version, so ask the source for the version itself.
+                self.import.follows && self.is_gone_from_source(copy).await?
             };
-            let is_removed = may_remove
-                && (are_older_removed || !uncovers)
-                && self.attempt(key, *step, None).await? == Progress::Done;
-            are_older_removed &= is_removed;
+            // Removing the latest version makes an older one current, which must not be a leftover
+            // that should have been removed too.
+            let is_latest = !has_new_latest && versions.at_target.last() == Some(copy);
+            if !may_remove || (is_latest && has_leftovers) {
+                has_leftovers = true;
+                continue;
+            }
+
+            if self.attempt(&versions.key, *step, None).await? != Progress::Done {
+                has_leftovers = true;
+            }
         }
         Ok(())
     }
 
-    /// Whether the listing of the source lacks the version that is the latest here, although the
-    /// source still has it.
-    async fn misses_latest(
-        &self,
-        KeyVersions { wanted, held, .. }: &KeyVersions,
-    ) -> Result<bool, S3Error> {
-        let Some((latest, listed)) = held.last().zip(wanted.last()) else {
+    /// Returns whether the source's listing has missed the original of the latest copy: the source
+    /// still has that version, and lists no newer one.
+    async fn listing_misses_latest(&self, versions: &KeyVersions) -> Result<bool, S3Error> {
+        let Some(latest_copy) = versions.at_target.last() else {
             return Ok(false);
         };
-        let Imported { id, date } = latest.identity;
-        let is_unlisted =
-            id != placeholder_id() && wanted.iter().all(|version| version.identity.id != id);
-        Ok(is_unlisted && date >= listed.identity.date && !self.is_gone(latest).await?)
+        let Some(latest_listed) = versions.at_source.last() else {
+            return Ok(false);
+        };
+
+        let Imported { id, date } = latest_copy.identity;
+        let is_listed = versions
+            .at_source
+            .iter()
+            .any(|version| version.identity.id == id);
+        let is_superseded = date < latest_listed.identity.date;
+        if is_placeholder(latest_copy) || is_listed || is_superseded {
+            return Ok(false);
+        }
+        Ok(!self.is_gone_from_source(latest_copy).await?)
     }
 
-    /// Makes a key show nothing, because its latest version cannot be copied.
-    async fn hide(
-        &self,
-        KeyVersions { wanted, held, .. }: &KeyVersions,
-        latest: &ComparedVersion,
-    ) -> Result<(), S3Error> {
+    /// Makes a key show nothing, because `latest`, its latest version at the source, cannot be
+    /// copied. If necessary, puts a placeholder on top of the key's versions.
+    async fn hide(&self, versions: &KeyVersions, latest: &ComparedVersion) -> Result<(), S3Error> {
         let Copier { source, target, .. } = self.copier;
-        let is_placeholder = |version: &&ComparedVersion| version.identity.id == placeholder_id();
-        match held.last() {
-            None if wanted.len() == 1 => return Ok(()),
-            Some(top) if is_placeholder(&top) => return Ok(()),
-            // The source has overwritten these bytes, and so would the copy.
-            Some(top) if !source.has_versions && held.len() == 1 => {
-                return if top.etag == latest.etag {
-                    Ok(())
-                } else {
-                    target.remove(top).await
-                };
+        match versions.at_target.last() {
+            // There is no version to hide, and no older version to copy.
+            None if versions.at_source.len() == 1 => return Ok(()),
+            Some(top) if is_placeholder(top) => return Ok(()),
+            // Without versioning, the source has overwritten the old bytes, so remove their copy.
+            Some(top) if !source.has_versions && versions.at_target.len() == 1 => {
+                if top.etag != latest.etag {
+                    target.remove(top).await?;
+                }
+                return Ok(());
             }
             Some(_) | None => {}
         }
-        if let Some(covered) = held.iter().find(is_placeholder) {
-            target.remove(covered).await?;
+
+        // All placeholders have the same id, so an older one must go first.
+        if let Some(old_placeholder) = versions.at_target.iter().find(|copy| is_placeholder(copy)) {
+            target.remove(old_placeholder).await?;
         }
-        let identity = Imported {
-            id: placeholder_id(),
-            date: latest.identity.date,
-        };
-        self.copy(
-            &ComparedVersion {
-                identity,
-                etag: None,
-                ..latest.clone()
+        let placeholder = ComparedVersion {
+            identity: Imported {
+                id: placeholder_id(),
+                date: latest.identity.date,
             },
-            None,
-        )
-        .await
+            etag: None,
+            ..latest.clone()
+        };
+        self.copy(&placeholder, None).await
     }
 
-    /// Takes a step, and reports its error. Fails only if a server is down.
+    /// Performs and counts a step, if this pass needs it. An error of the step is reported, and is
+    /// returned as a [`Progress`]. Fails only if a server is down.
     async fn attempt(
         &self,
         key: &str,
         step: Step<'_>,
         insertion: Option<Insertion>,
     ) -> Result<Progress, S3Error> {
-        if !self.is_due(&step) {
+        if !self.should_perform(&step) {
             return Ok(Progress::Done);
         }
-        match if self.mode == Mode::DryRun {
-            Ok(true)
-        } else {
-            Box::pin(self.take(step, insertion)).await
-        } {
+        if self.mode == Mode::DryRun {
+            self.count(step);
+            return Ok(Progress::Done);
+        }
+
+        match Box::pin(self.perform(step, insertion)).await {
             Ok(has_changed) => {
                 if has_changed {
                     self.count(step);
                 }
                 Ok(Progress::Done)
             }
-            // The source has changed since its listing, which the next pass will see.
-            Err(error) if error.is_any(&[404, 405, 412]) && self.is_outdated(step).await? => {
-                Ok(if self.mode == Mode::Last {
-                    Progress::Refused
-                } else {
-                    Progress::Postponed
-                })
-            }
-            Err(error) if error.is_any(&[412]) => {
-                self.on_client(key);
-                Ok(if insertion.is_some() {
-                    Progress::Refused
-                } else {
-                    Progress::Postponed
-                })
-            }
-            Err(error) if error.may_pass() => {
-                // If either server is down, the other keys would fail too.
-                self.copier.target.page(&[]).await?;
-                self.copier.source.setting("versioning").await?;
-                self.on_error(key, &error);
-                Ok(if self.mode == Mode::Last {
-                    Progress::Uncertain
-                } else {
-                    Progress::Postponed
-                })
-            }
-            Err(error) => {
-                self.on_error(key, &error);
-                Ok(Progress::Refused)
-            }
+            Err(error) => Box::pin(self.on_failed_step(key, step, insertion, &error)).await,
         }
     }
 
-    /// Returns whether it has changed anything.
-    async fn take(&self, step: Step<'_>, insertion: Option<Insertion>) -> Result<bool, S3Error> {
-        let Copier { source, target, .. } = self.copier;
+    /// Reports the error of a step, and decides how to go on with its key. Fails if a server is
+    /// down.
+    async fn on_failed_step(
+        &self,
+        key: &str,
+        step: Step<'_>,
+        insertion: Option<Insertion>,
+        error: &S3Error,
+    ) -> Result<Progress, S3Error> {
+        let is_last_pass = self.mode == Mode::Last;
+
+        // The source has changed since its listing, which the next pass will see.
+        if error.is_any(&[404, 405, 412]) && self.is_outdated(step).await? {
+            return Ok(if is_last_pass {
+                Progress::Refused
+            } else {
+                Progress::Postponed
+            });
+        }
+
+        // The node refuses to overwrite what one of its clients has written.
+        if error.is_any(&[412]) {
+            self.on_client_change(key);
+            return Ok(if insertion.is_some() {
+                Progress::Refused
+            } else {
+                Progress::Postponed
+            });
+        }
+
+        if error.is_transient() {
+            // Probe both servers. If either is down, end the pass, as all other keys would fail
+            // too.
+            self.copier.target.page(&[]).await?;
+            self.copier.source.setting("versioning").await?;
+            self.on_error(key, error);
+            return Ok(if is_last_pass {
+                Progress::Uncertain
+            } else {
+                Progress::Postponed
+            });
+        }
+
+        self.on_error(key, error);
+        Ok(Progress::Refused)
+    }
+
+    /// Performs a step, and returns whether that has changed anything.
+    async fn perform(&self, step: Step<'_>, insertion: Option<Insertion>) -> Result<bool, S3Error> {
+        let target = self.copier.target;
         match step {
             Step::Keep(_) => return Ok(false),
-            Step::Add(wanted) => self.copy(wanted, insertion).await?,
-            Step::Reorder { wanted, held } => {
-                target.remove(held).await?;
-                self.copy(wanted, insertion).await?;
+            Step::Add(original) => self.copy(original, insertion).await?,
+            Step::Reorder { original, copy } => {
+                target.remove(copy).await?;
+                self.copy(original, insertion).await?;
             }
-            Step::Annotate { wanted, held } => {
-                let is_closed = self.is_closed_at_source(held).await?;
-                if is_closed {
-                    target.make_private(held).await?;
-                }
-                let annotations = match &wanted.annotations {
-                    Some(listed) => listed.clone(),
-                    None => {
-                        source
-                            .annotations(wanted, &source.head(wanted, None).await?)
-                            .await?
-                    }
-                };
-                target.annotate(held, &annotations).await?;
-                return Ok(is_closed || held.annotations != Some(annotations));
+            Step::Annotate { original, copy } => {
+                return Box::pin(self.annotate(original, copy)).await;
             }
-            Step::Remove(held) => target.remove(held).await?,
+            Step::Remove(copy) => target.remove(copy).await?,
         }
         Ok(true)
     }
 
-    /// Whether the source has given a version a stricter ACL since it was copied.
-    async fn is_closed_at_source(&self, held: &ComparedVersion) -> Result<bool, S3Error> {
+    /// Gives `copy` the tags and locks of `original`, and makes it private if the source has
+    /// restricted the original. Returns whether anything has changed.
+    async fn annotate(
+        &self,
+        original: &ComparedVersion,
+        copy: &ComparedVersion,
+    ) -> Result<bool, S3Error> {
+        let Copier { source, target, .. } = self.copier;
+        let becomes_private = self.has_stricter_acl_at_source(copy).await?;
+        if becomes_private {
+            target.make_private(copy).await?;
+        }
+
+        let annotations = match &original.annotations {
+            Some(annotations) => annotations.clone(),
+            None => {
+                let head = source.head(original, None).await?;
+                source.annotations(original, &head).await?
+            }
+        };
+        target.annotate(copy, &annotations).await?;
+        Ok(becomes_private || copy.annotations != Some(annotations))
+    }
+
+    /// Returns whether the source has given the original of `copy` a stricter ACL since it was
+    /// copied.
+    async fn has_stricter_acl_at_source(&self, copy: &ComparedVersion) -> Result<bool, S3Error> {
         let source = self.copier.source;
-        Ok(match held.acl {
-            Some(Acl::PublicRead) => source.acl(held).await? != Some(Acl::PublicRead),
+        Ok(match copy.acl {
+            Some(Acl::PublicRead) => source.acl(copy).await? != Some(Acl::PublicRead),
             Some(Acl::Private) => false,
-            None => source.is_node && source.acl(held).await? == Some(Acl::Private),
+            // Only at a node is a private ACL stricter than none: it overrides the bucket's policy.
+            None => source.is_node && source.acl(copy).await? == Some(Acl::Private),
         })
     }
 
+    /// Copies `version`, and remembers what the copy lacks for the final report.
     async fn copy(
         &self,
         version: &ComparedVersion,
         insertion: Option<Insertion>,
     ) -> Result<(), S3Error> {
-        let lacking = Box::pin(self.copier.copy(version, insertion)).await?;
-        self.findings.lacking.borrow_mut().extend(lacking);
+        let losses = Box::pin(self.copier.copy(version, insertion)).await?;
+        self.findings.losses.borrow_mut().extend(losses);
         Ok(())
     }
 
+    /// Returns whether `step` needs a version that the source no longer has.
     async fn is_outdated(&self, step: Step<'_>) -> Result<bool, S3Error> {
         match step {
-            Step::Add(wanted) | Step::Reorder { wanted, .. } | Step::Annotate { wanted, .. } => {
-                self.is_gone(wanted).await
-            }
+            Step::Add(original)
+            | Step::Reorder { original, .. }
+            | Step::Annotate { original, .. } => self.is_gone_from_source(original).await,
             Step::Keep(_) | Step::Remove(_) => Ok(false),
         }
     }
 
-    /// Whether the source says that it no longer has this version. For a delete marker that it has,
-    /// it answers 405.
-    async fn is_gone(&self, version: &ComparedVersion) -> Result<bool, S3Error> {
+    /// Asks the source for `version`, and returns whether it has been deleted or replaced there.
+    async fn is_gone_from_source(&self, version: &ComparedVersion) -> Result<bool, S3Error> {
+        let is_delete_marker = version.etag.is_none();
         match self.copier.source.head(version, None).await {
-            Err(error) if error.may_pass() => Err(error),
-            answer => Ok(answer.is_err_and(|error| {
-                error.is_any(&[404, 412]) || version.etag.is_some() && error.is_any(&[405])
-            })),
+            Ok(_) => Ok(false),
+            Err(error) if error.is_transient() => Err(error),
+            // The source answers 405 for a delete marker. If `version` is an object, that marker
+            // has replaced it.
+            Err(error) if error.is_any(&[405]) => Ok(!is_delete_marker),
+            Err(error) => Ok(error.is_any(&[404, 412])),
         }
     }
 
+    /// Adds a completed step to the counts of the pass, and updates the progress bar.
     fn count(&self, step: Step<'_>) {
         let mut counts = self.counts.borrow_mut();
         if let Step::Add(version) = step {
@@ -419,39 +518,63 @@ impl Pass<'_> {
         ));
     }
 
-    fn on_client(&self, key: &str) {
-        if self
-            .findings
-            .failed
-            .borrow_mut()
-            .insert(key.to_owned(), None)
-            .is_none()
-            && self.mode != Mode::Follow
-        {
-            self.import.report(
+    /// Gives up on a key that a client of this network has changed. Reports that once, and not
+    /// while following the source.
+    fn on_client_change(&self, key: &str) {
+        let is_first_failure = self.mark_failed(key);
+        if is_first_failure && self.mode != Mode::Follow {
+            self.import.report_loss(
                 &self.path(key),
                 "it was changed or deleted here, and stays so",
             );
         }
     }
 
+    /// Records and reports an error of `key`. While following the source, only warns, and lets the
+    /// next pass retry after a transient error.
     fn on_error(&self, key: &str, error: &S3Error) {
-        if self.mode != Mode::Follow || !error.may_pass() {
-            self.findings
-                .failed
-                .borrow_mut()
-                .insert(key.to_owned(), None);
-        }
         if self.mode == Mode::Follow {
-            return self.import.warn(&self.path(key), &error.text);
+            if !error.is_transient() {
+                self.mark_failed(key);
+            }
+            self.import.warn_once(&self.path(key), &error.text);
+            return;
         }
-        self.findings
-            .is_unfinished
-            .update(|before| before || !error.is_any(&[400, 501]));
-        self.import.report(&self.path(key), &error.text);
+
+        self.mark_failed(key);
+        // Running the import again would not help with an invalid or unsupported request.
+        let is_permanent = error.is_any(&[400, 501]);
+        if !is_permanent {
+            self.findings.is_unfinished.set(true);
+        }
+        self.import.report_loss(&self.path(key), &error.text);
+    }
+
+    /// Adds `key` to the failed keys, and returns whether it was not among them yet.
+    /// [`Self::visit_key`] fills in the version that has failed.
+    fn mark_failed(&self, key: &str) -> bool {
+        let mut failed_keys = self.findings.failed_keys.borrow_mut();
+        failed_keys.insert(key.to_owned(), None).is_none()
     }
 
     fn path(&self, key: &str) -> String {
         format!("{}/{key}", self.copier.source.name)
+    }
+}
+
+fn latest_at_source(versions: &KeyVersions) -> Option<Imported> {
+    versions.at_source.last().map(|version| version.identity)
+}
+
+/// Returns whether `version` is a delete marker with the id `null`.
+fn is_null_marker(version: &ComparedVersion) -> bool {
+    version.etag.is_none() && version.identity.id == ObjectVersionId::Null
+}
+
+/// Returns the place directly below the version `id`.
+fn insertion_below(id: ObjectVersionId) -> Insertion {
+    Insertion {
+        below: id,
+        skipped: 0,
     }
 }

@@ -32,13 +32,13 @@ const ON_OBJECTS: [(&str, &[&str]); 7] = [
     ("destroy", &["s3:DeleteObject"]),
     ("lock", &["s3:PutObjectRetention", "s3:PutObjectLegalHold"]),
 ];
-/// The actions that `put` has, for a key's own uploads.
+/// The actions that the right `put` includes, for a key's own uploads.
 const OF_UPLOADS: [&str; 2] = ["s3:PutObject", "s3:AbortMultipartUpload"];
 const LIST: &str = "list";
-/// These two are on a whole bucket.
+/// This right and [`ADMIN`] apply to a whole bucket, and not to a prefix.
 const MAKE_BUCKET: &str = "create";
 const ADMIN: &str = "admin";
-/// The actions that those rights stand for or include.
+/// The actions that the rights above stand for or include, separated by spaces.
 const MAPPED: &str = "GetObject GetObjectVersion GetObjectTagging GetObjectVersionTagging \
                       GetObjectAttributes GetObjectRetention GetObjectLegalHold PutObject \
                       PutObjectTagging DeleteObjectTagging PutObjectRetention PutObjectLegalHold \
@@ -47,11 +47,11 @@ const MAPPED: &str = "GetObject GetObjectVersion GetObjectTagging GetObjectVersi
                       ListAllMyBuckets HeadBucket CreateBucket GetBucketLocation \
                       GetBucketVersioning GetBucketObjectLockConfiguration";
 
-/// What some policies allow.
+/// The rights that a set of policies grants.
 #[derive(Debug, Default)]
 pub(super) struct Rights {
     grants: BTreeSet<Grant>,
-    /// What they allow besides.
+    /// Descriptions of what the policies also allow, but no permission can express.
     pub(super) unmapped: BTreeSet<String>,
 }
 
@@ -69,7 +69,7 @@ impl Grant {
         self.common(other).as_ref() == Some(other)
     }
 
-    /// What both allow.
+    /// Returns the intersection of two grants, or `None` if they do not overlap.
     fn common(&self, other: &Self) -> Option<Self> {
         let both = [(self, other), (other, self)];
         let narrower = |is_wider: fn(&Self, &Self) -> bool| {
@@ -88,6 +88,7 @@ impl Grant {
         })
     }
 
+    /// Returns the part of a permission that says where this grant applies, such as `shop/img/*`.
     fn place(&self) -> String {
         if [ADMIN, MAKE_BUCKET].contains(&self.right) {
             self.bucket.clone()
@@ -98,17 +99,19 @@ impl Grant {
 }
 
 impl Rights {
-    /// Everything in all buckets.
+    /// Returns all rights in all buckets.
     pub(super) fn all() -> Self {
         let mut rights = Self::default();
         rights.grant(ADMIN, "*", "*");
         rights
     }
 
-    /// Adds a policy of that user. The error completes a sentence about the policy.
+    /// Adds the rights that `policy` grants to `user`. If the policy is unusable, the error is the
+    /// end of a sentence about it, such as "has a Deny".
     pub(super) fn add(&mut self, policy: &Value, user: &str) -> Result<(), String> {
         let policy = policy.to_string().replace("${aws:username}", user);
         let policy: Value = serde_json::from_str(&policy).map_err(|_| "cannot be read")?;
+
         for statement in each(&policy["Statement"]) {
             let mut names = statement.as_object().ok_or("is missing or empty")?.keys();
             if let Some(name) = names.find(|name| {
@@ -120,6 +123,7 @@ impl Rights {
             } else if statement.get("Condition").is_some() {
                 return Err("has a condition".to_owned());
             }
+
             let actions = texts(&statement["Action"])?;
             let is_mapped = |action: &&str| {
                 action
@@ -132,6 +136,7 @@ impl Rights {
                     .filter(|action| !is_mapped(action))
                     .map(|action| format!("MinIO's action {action}, or part of it")),
             );
+
             for resource in statement.get("Resource").map_or(Ok(vec![]), texts)? {
                 self.allow(
                     &actions,
@@ -142,12 +147,15 @@ impl Rights {
         Ok(())
     }
 
+    /// Adds the rights that a statement grants by allowing `actions` on `resource`, which has the
+    /// form `BUCKET` or `BUCKET/KEYS`.
     fn allow(&mut self, actions: &[&str], resource: &str) {
         let has = |action: &&str| matches_any(actions, action);
         let (bucket, keys) = match resource.split_once('/') {
             Some((bucket, keys)) => (bucket, Some(keys)),
             None => (resource, resource.ends_with('*').then_some("*")),
         };
+
         // Unlike Amazon S3, MinIO lets `BUCKET/*` match the bucket itself.
         let is_whole = keys.is_none_or(|keys| keys == "*");
         if is_whole && has(&"s3:ListBucket") {
@@ -156,6 +164,7 @@ impl Rights {
         if is_whole && has(&"s3:CreateBucket") {
             self.grant(MAKE_BUCKET, bucket, "*");
         }
+
         let Some(keys) = keys else { return };
         if is_whole && actions.iter().any(|action| ["*", "s3:*"].contains(action)) {
             self.grant(ADMIN, bucket, keys);
@@ -175,6 +184,8 @@ impl Rights {
         }
     }
 
+    /// Grants `right` on the keys in `bucket` that match the pattern `keys`. If no permission can
+    /// express that pattern, records it as unmapped instead.
     fn grant(&mut self, right: &'static str, bucket: &str, keys: &str) {
         let grant = prefix_of(keys).map(|prefix| Grant {
             bucket: bucket.to_owned(),
@@ -196,7 +207,7 @@ impl Rights {
         }
     }
 
-    /// What both allow.
+    /// Returns the intersection of these rights and `other`.
     pub(super) fn within(self, other: &Self) -> Self {
         let grants = self
             .grants
@@ -206,14 +217,14 @@ impl Rights {
         Self { grants, ..self }
     }
 
-    /// Whether they allow anything in that bucket.
+    /// Returns whether these rights allow anything in `bucket`.
     pub(super) fn apply_to(&self, bucket: &str) -> bool {
         self.grants
             .iter()
             .any(|grant| matches_any(&[&grant.bucket], bucket))
     }
 
-    /// The fewest permissions that say the same.
+    /// Returns these rights as a minimal list of permissions, such as `get,put:shop/*`.
     pub(super) fn permissions(&self) -> Vec<String> {
         let mut by_place: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for grant in &self.grants {
@@ -222,7 +233,7 @@ impl Rights {
                     .iter()
                     .any(|other| other != grant && other.covers(wanted))
             };
-            // The right to create a bucket is also that to upload into it.
+            // Our right `create` also allows uploads, so it needs a grant that allows `put`.
             let is_too_wide = grant.right == MAKE_BUCKET
                 && !is_covered(&Grant {
                     right: "put",
@@ -247,7 +258,13 @@ mod tests {
 
     fn rights(action: &str, resource: &str) -> Rights {
         let mut rights = Rights::default();
-        let policy = json!({ "Statement": [{ "Effect": "Allow", "Action": action, "Resource": format!("arn:aws:s3:::{resource}") }] });
+        let policy = json!({
+            "Statement": [{
+                "Effect": "Allow",
+                "Action": action,
+                "Resource": format!("arn:aws:s3:::{resource}"),
+            }],
+        });
         rights.add(&policy, "ann").unwrap();
         rights
     }

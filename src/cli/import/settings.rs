@@ -8,11 +8,15 @@
 //! copies whose originals are deleted or private by now. So in a bucket with copies, a setting that
 //! could publish them waits until they match the source.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
+
 use gossip_cdn_model::bucket::events::{EventKind, EventRule};
 use gossip_cdn_model::bucket::policy::Policy;
 use gossip_cdn_model::object::import::ImportState;
 use gossip_cdn_schema::buckets::import::ExistingBucket;
 use gossip_cdn_schema::setup::webhooks::WebhooksResponse;
+use roxmltree::Node;
 use serde_json::Value;
 
 use super::Import;
@@ -20,8 +24,8 @@ use super::source::{SourceBucket, is_public_acl};
 use super::target::TargetBucket;
 use crate::remote::{S3Error, parse_xml, text_of};
 
-/// In an order in which the node accepts them, and in which the bucket is never more public than
-/// the source's.
+/// The settings that are copied. In this order the node accepts them, and the bucket is never more
+/// public than the source's.
 const COPIED: [&str; 9] = [
     "versioning",
     "object-lock",
@@ -33,6 +37,7 @@ const COPIED: [&str; 9] = [
     "encryption",
     "notification",
 ];
+/// The settings that are reported as losses.
 const UNSUPPORTED: [&str; 3] = ["replication", "website", "logging"];
 /// MinIO's additions to versioning. Without them, a bucket keeps more versions than before.
 const EXCLUSIONS: [&str; 2] = ["ExcludedPrefixes", "ExcludeFolders"];
@@ -44,8 +49,8 @@ const MAY_BE_OUTDATED: &str =
 
 /// The result of a merge.
 pub(super) struct Merged {
-    /// What is not kept.
-    pub(super) lacking: Vec<String>,
+    /// Descriptions of what could not be kept.
+    pub(super) losses: Vec<String>,
     /// Whether a setting only waits until the copies match the source.
     pub(super) awaits_comparison: bool,
 }
@@ -58,86 +63,92 @@ pub(super) struct Merge<'a> {
     /// `None` if the bucket did not exist before this pass.
     pub(super) existing: Option<ExistingBucket>,
     pub(super) state: ImportState,
-    /// Whether it only prints the changes.
+    /// Whether the merge only prints the changes.
     pub(super) is_dry_run: bool,
     /// Whether a comparison has just found no difference between the copies and the source.
     pub(super) are_copies_current: bool,
 }
 
 impl Merge<'_> {
-    /// Copies the settings.
+    /// Copies all settings that may be copied, and describes the others. Fails if a setting of the
+    /// source cannot be read, or after a transient error.
     pub(super) async fn run(mut self) -> Result<Merged, S3Error> {
         let Self { source, target, .. } = self;
-        let mut lacking = Vec::new();
-        if let Some(why) = obstacle_in(self.disable_acls().await)? {
-            lacking.push(format!(
+        let mut losses = Vec::new();
+        if let Some(why) = refusal_reason(self.disable_acls().await)? {
+            losses.push(format!(
                 "that it ignores ACLs, because {why}. An upload with public-read can be public, \
                  until you run `gossip-cdn bucket set {} --ignore-acls true`",
                 source.name
             ));
         }
-        let mut lacks_block = false;
+
+        let mut lacks_access_block = false;
         let mut awaits_comparison = false;
         for name in COPIED {
-            let mut wanted = without_extensions(source.setting(name).await?, &mut lacking);
-            if name == "policy" && !wanted.is_empty() {
-                let why = Policy::parse(source.name, &wanted).err();
-                if let Some(why) = why.or_else(|| {
-                    lacks_block.then(|| "its public access block is not kept".to_owned())
-                }) {
-                    // An earlier policy must not stay in its place.
-                    lacking.push(format!("its policy, so that makes nothing public: {why}"));
-                    wanted.clear();
-                }
+            let mut document = without_extensions(source.setting(name).await?, &mut losses);
+            if name == "policy"
+                && let Some(why) = self.policy_obstacle(&document, lacks_access_block)
+            {
+                losses.push(format!("its policy, so that makes nothing public: {why}"));
+                // Merge an empty policy, so that the copy of an earlier policy is removed.
+                document.clear();
             }
             if name == "notification"
-                && let Some(webhook) = missing_webhook(target, &wanted).await
+                && let Some(webhook) = missing_webhook(target, &document).await
             {
-                lacking.push(format!(
+                losses.push(format!(
                     "its events; first run `gossip-cdn webhook set {webhook} URL`"
                 ));
                 continue;
             }
-            if let Some(why) = obstacle_in(Box::pin(self.merge(name, &wanted)).await)? {
-                lacking.push(format!("its setting {name}, because {why}"));
-                lacks_block |= name == "publicAccessBlock";
+            if let Some(why) = refusal_reason(Box::pin(self.merge(name, &document)).await)? {
+                losses.push(format!("its setting {name}, because {why}"));
+                lacks_access_block |= name == "publicAccessBlock";
                 awaits_comparison |= why == MAY_BE_OUTDATED;
             }
         }
-        for name in UNSUPPORTED {
-            lacking.extend(
-                hash_of(&source.setting(name).await?)
-                    .map(|_| format!("its setting {name}, which is not supported")),
-            );
-        }
-        if is_public_acl(source.setting("acl").await?.as_bytes()) {
-            lacking.push("its public ACL; see `gossip-cdn bucket public`".to_owned());
-        }
+
+        losses.extend(unsupported_settings(source).await?);
         Ok(Merged {
-            lacking,
+            losses,
             awaits_comparison,
         })
     }
 
-    /// Makes the bucket ignore ACLs if the source does. Returns the reason if it may not.
+    /// Returns why the source's `policy` cannot be copied, or `None` if it can.
+    fn policy_obstacle(&self, policy: &str, lacks_access_block: bool) -> Option<String> {
+        if policy.is_empty() {
+            return None;
+        }
+        match Policy::parse(self.source.name, policy) {
+            Err(why) => Some(why),
+            Ok(_) if lacks_access_block => Some("its public access block is not kept".to_owned()),
+            Ok(_) => None,
+        }
+    }
+
+    /// Makes the target ignore ACLs if the source does. If that would be unsafe, changes nothing
+    /// and returns the reason.
     async fn disable_acls(&mut self) -> Result<Option<&'static str>, S3Error> {
-        if !self.source.ignores_acls
-            || self.state.has_disabled_acls
-            || self.existing.is_some_and(|bucket| bucket.ignores_acls)
-        {
+        // The import disables ACLs only once, so that an admin can enable them again.
+        let is_done =
+            self.state.has_disabled_acls || self.existing.is_some_and(|bucket| bucket.ignores_acls);
+        if !self.source.ignores_acls || is_done {
             return Ok(None);
         }
+
         if self.target.has_own_objects().await? {
             return Ok(Some(HAS_OWN_OBJECTS));
         }
         if let Some(bucket) = self.existing
-            && (bucket.is_served
-                || has_own_setting(self.target, Some(&self.state), "policy").await?)
+            && is_public(self.target, bucket, Some(&self.state)).await?
         {
             return Ok(Some(
                 "the bucket is public here, and uploads may rely on a private ACL",
             ));
         }
+
         if !self.is_dry_run {
             self.target.ignore_acls().await?;
             self.state.has_disabled_acls = true;
@@ -148,131 +159,180 @@ impl Merge<'_> {
         } else {
             "ignores"
         };
-        self.import.warn(
+        self.import.warn_once(
             self.source.name,
             &format!("{verb} the ACLs of uploads, as the source does"),
         );
         Ok(None)
     }
 
-    /// Copies one setting. Returns the reason if it may not.
-    async fn merge(&mut self, name: &str, wanted: &str) -> Result<Option<&'static str>, S3Error> {
-        let held = if self.is_dry_run && self.existing.is_none() {
+    /// Copies the source's `document` for the setting `name`, with a three-way merge of the
+    /// source's value, the target's value, and the value that the import last wrote. Returns the
+    /// reason if the setting may not be copied.
+    async fn merge(&mut self, name: &str, document: &str) -> Result<Option<&'static str>, S3Error> {
+        let source_hash = hash_of(document);
+        let target_hash = if self.is_dry_run && self.existing.is_none() {
             None
         } else {
             hash_of(&self.target.setting(name).await?)
         };
-        let hash = hash_of(wanted);
-        let is_as_left = held.as_ref() == self.state.settings.get(name);
-        if held == hash {
+        let has_changed_at_target = target_hash.as_ref() != self.state.settings.get(name);
+        let has_changed_at_source = source_hash.as_ref() != self.state.source_settings.get(name);
+
+        if target_hash == source_hash {
             // The import may have been killed before it recorded its change.
-            if !is_as_left && !self.is_dry_run && !self.target.has_own_objects().await? {
-                self.record(name, wanted).await?;
+            if has_changed_at_target && !self.is_dry_run && !self.target.has_own_objects().await? {
+                self.record(name, document).await?;
             }
             return Ok(None);
         }
-        if !is_as_left {
-            return Ok(hash.map(|_| "it was set differently here"));
+        if has_changed_at_target {
+            // A client's setting stays. That is a loss only if the source has the setting too.
+            return Ok(source_hash.map(|_| "it was set differently here"));
         }
-        if hash.as_ref() == self.state.source_settings.get(name) {
-            // The node only writes the same setting in another way.
+        if !has_changed_at_source {
+            // The hashes differ only because the node writes the same setting in another way.
             return Ok(None);
         }
-        let outcome = match self.obstacle(name, wanted, held.is_some()).await? {
-            None => self.write(name, wanted).await.map(|()| None),
-            Some(why) => Ok(Some(why)),
-        };
-        let is_refused = outcome
-            .as_ref()
-            .map_or_else(|error| !error.may_pass(), Option::is_some);
-        if is_refused && held.is_some() && HAZARDOUS.contains(&name) {
-            self.import.warn(
-                self.source.name,
-                &format!(
-                    "the source has changed its setting {name}, so the earlier copy cannot stay"
-                ),
-            );
-            self.write(name, "").await?;
-        }
-        outcome
+        Box::pin(self.update(name, document, target_hash.is_some())).await
     }
 
-    /// Why the objects in the bucket forbid a change. `replaces` is true if the bucket has that
-    /// setting.
+    /// Writes a setting that has changed at the source, or returns the reason if that would be
+    /// unsafe. `replaces` is true if the target has an earlier copy of the setting.
+    async fn update(
+        &mut self,
+        name: &str,
+        document: &str,
+        replaces: bool,
+    ) -> Result<Option<&'static str>, S3Error> {
+        if let Some(why) = self.obstacle(name, document, replaces).await? {
+            if replaces {
+                self.remove_if_hazardous(name).await?;
+            }
+            return Ok(Some(why));
+        }
+
+        if let Err(error) = self.write(name, document).await {
+            if replaces && !error.is_transient() {
+                self.remove_if_hazardous(name).await?;
+            }
+            return Err(error);
+        }
+        Ok(None)
+    }
+
+    /// Removes the outdated copy of a setting that could not be updated, if that copy would go on
+    /// publishing or deleting objects.
+    async fn remove_if_hazardous(&mut self, name: &str) -> Result<(), S3Error> {
+        if !HAZARDOUS.contains(&name) {
+            return Ok(());
+        }
+        self.import.warn_once(
+            self.source.name,
+            &format!("the source has changed its setting {name}, so the earlier copy cannot stay"),
+        );
+        Box::pin(self.write(name, "")).await
+    }
+
+    /// Returns why the objects in the target make it unsafe to set `name` to `document`, or `None`
+    /// if it is safe. `replaces` is true if the target already has that setting.
     async fn obstacle(
         &self,
         name: &str,
-        wanted: &str,
+        document: &str,
         replaces: bool,
     ) -> Result<Option<&'static str>, S3Error> {
-        if is_harmless(name, wanted, replaces) {
+        if is_harmless(name, document, replaces) {
             return Ok(None);
         }
         if self.target.has_own_objects().await? {
             return Ok(Some(HAS_OWN_OBJECTS));
         }
-        let may_publish = name == "policy" || name == "publicAccessBlock" && replaces;
+
+        let may_publish = name == "policy" || (name == "publicAccessBlock" && replaces);
         if !may_publish || self.are_copies_current || self.is_dry_run {
             return Ok(None);
         }
         let page = self.target.page(&[]).await?;
-        Ok((!page.versions.is_empty() || page.next.is_some()).then_some(MAY_BE_OUTDATED))
+        let has_copies = !page.versions.is_empty() || page.next.is_some();
+        Ok(has_copies.then_some(MAY_BE_OUTDATED))
     }
 
-    /// Replaces a setting, or removes it if the document is empty.
+    /// Replaces a setting, or removes it if the document is empty. A dry run only prints the
+    /// change.
     async fn write(&mut self, name: &str, document: &str) -> Result<(), S3Error> {
         if self.is_dry_run {
-            let text = Vec::from_iter(document.split_whitespace()).join(" ");
-            let change = if text.is_empty() {
+            let one_line = Vec::from_iter(document.split_whitespace()).join(" ");
+            let change = if one_line.is_empty() {
                 format!("would remove {name}")
             } else {
-                format!("would set {name} to {text}")
+                format!("would set {name} to {one_line}")
             };
-            self.import.warn(self.source.name, &change);
+            self.import.warn_once(self.source.name, &change);
             return Ok(());
         }
         self.target.store_setting(name, document).await?;
         self.record(name, document).await
     }
 
-    /// Remembers that the present setting is the copy of that document.
-    async fn record(&mut self, name: &str, document: &str) -> Result<(), S3Error> {
-        let stored = self.target.setting(name).await?;
-        for (hashes, document) in [
-            (&mut self.state.settings, stored.as_str()),
-            (&mut self.state.source_settings, document),
-        ] {
-            hashes.remove(name);
-            hashes.extend(hash_of(document).map(|hash| (name.to_owned(), hash)));
-        }
+    /// Records in the import's state that the target's present setting is the copy of
+    /// `source_document`.
+    async fn record(&mut self, name: &str, source_document: &str) -> Result<(), S3Error> {
+        let target_document = self.target.setting(name).await?;
+        set_hash(&mut self.state.settings, name, &target_document);
+        set_hash(&mut self.state.source_settings, name, source_document);
         self.target.store_state(&self.state).await
     }
 }
 
-/// Why a setting is not kept, given the result of its merge. Fails only with an error that may
-/// pass.
-fn obstacle_in(result: Result<Option<&str>, S3Error>) -> Result<Option<String>, S3Error> {
+/// Stores the hash of `document` under `name`, or removes the entry if the document is empty.
+fn set_hash(hashes: &mut BTreeMap<String, String>, name: &str, document: &str) {
+    match hash_of(document) {
+        Some(hash) => hashes.insert(name.to_owned(), hash),
+        None => hashes.remove(name),
+    };
+}
+
+/// Describes the settings of `source` that an import never copies.
+async fn unsupported_settings(source: &SourceBucket<'_>) -> Result<Vec<String>, S3Error> {
+    let mut losses = Vec::new();
+    for name in UNSUPPORTED {
+        let is_set = hash_of(&source.setting(name).await?).is_some();
+        if is_set {
+            losses.push(format!("its setting {name}, which is not supported"));
+        }
+    }
+    if is_public_acl(source.setting("acl").await?.as_bytes()) {
+        losses.push("its public ACL; see `gossip-cdn bucket public`".to_owned());
+    }
+    Ok(losses)
+}
+
+/// Turns the result of copying a setting into the reason why it was refused, or `None` if it was
+/// not. A permanent error counts as a refusal. A transient error stays an error.
+fn refusal_reason(result: Result<Option<&str>, S3Error>) -> Result<Option<String>, S3Error> {
     match result {
         Ok(why) => Ok(why.map(str::to_owned)),
-        Err(error) if error.may_pass() => Err(error),
+        Err(error) if error.is_transient() => Err(error),
         Err(error) => Ok(Some(error.text)),
     }
 }
 
-/// Whether a change can neither expose, hide, lock nor delete objects. `replaces` is true if the
-/// bucket has that setting.
-fn is_harmless(name: &str, wanted: &str, replaces: bool) -> bool {
+/// Returns whether setting `name` to `document` can neither expose, hide, lock nor delete objects.
+/// `replaces` is true if the bucket already has that setting.
+fn is_harmless(name: &str, document: &str, replaces: bool) -> bool {
     match name {
         "tagging" => true,
-        "versioning" => !replaces || wanted.contains(">Enabled<"),
-        "object-lock" => !replaces && !wanted.contains("<DefaultRetention>"),
-        _ => wanted.is_empty() && HAZARDOUS.contains(&name),
+        "versioning" => !replaces || document.contains(">Enabled<"),
+        "object-lock" => !replaces && !document.contains("<DefaultRetention>"),
+        // Removing a setting that publishes or deletes objects is harmless.
+        _ => document.is_empty() && HAZARDOUS.contains(&name),
     }
 }
 
-/// Why the user must agree before an import begins in an existing bucket. `state` is that of an
-/// earlier import.
-pub(super) async fn conflict(
+/// Returns the reasons why an import into an existing bucket needs the user's agreement, or `None`
+/// if there are none. `state` is that of an earlier import into the bucket.
+pub(super) async fn find_conflicts(
     target: &TargetBucket<'_>,
     bucket: ExistingBucket,
     state: Option<&ImportState>,
@@ -281,7 +341,7 @@ pub(super) async fn conflict(
     if state.is_none() && target.has_own_objects().await? {
         reasons.push("it has objects, which would be mixed with the copies");
     }
-    if bucket.is_served || has_own_setting(target, state, "policy").await? {
+    if is_public(target, bucket, state).await? {
         reasons.push("it is public or a site, which could publish the copies");
     }
     if has_own_setting(target, state, "lifecycle").await? {
@@ -290,120 +350,139 @@ pub(super) async fn conflict(
     Ok((!reasons.is_empty()).then(|| reasons.join("; ")))
 }
 
-/// Whether the bucket has that setting, and not from an import.
+/// Returns whether the target has public prefixes, a site, or a policy that no import has written.
+async fn is_public(
+    target: &TargetBucket<'_>,
+    bucket: ExistingBucket,
+    state: Option<&ImportState>,
+) -> Result<bool, S3Error> {
+    Ok(bucket.is_served || has_own_setting(target, state, "policy").await?)
+}
+
+/// Returns whether the target has the setting `name`, with a value that no import has written.
 async fn has_own_setting(
     target: &TargetBucket<'_>,
     state: Option<&ImportState>,
     name: &str,
 ) -> Result<bool, S3Error> {
-    let held = hash_of(&target.setting(name).await?);
-    Ok(held.is_some() && held.as_ref() != state.and_then(|state| state.settings.get(name)))
+    let Some(hash) = hash_of(&target.setting(name).await?) else {
+        return Ok(false);
+    };
+    let imported_hash = state.and_then(|state| state.settings.get(name));
+    Ok(imported_hash != Some(&hash))
 }
 
-/// A webhook that rules for events name, and that this network does not have.
+/// Returns the first webhook that the event rules in `document` name, and that this network does
+/// not have.
 async fn missing_webhook(target: &TargetBucket<'_>, document: &str) -> Option<String> {
     let parsed = parse_xml(document.as_bytes()).ok()?;
-    for arn in parsed
-        .descendants()
-        .filter_map(|rule| text_of(rule, "Queue"))
-    {
+    for element in parsed.descendants() {
+        let Some(arn) = text_of(element, "Queue") else {
+            continue;
+        };
         let rule = EventRule {
             webhook: arn.to_owned(),
             ..EventRule::default()
         };
-        // The admin of a single bucket may not list them. The node then judges the rules.
-        let known = target
-            .client
-            .json::<WebhooksResponse>("/-/webhooks")
-            .await
-            .ok()?;
-        if !known
-            .webhooks
-            .iter()
-            .any(|webhook| webhook.name == rule.webhook_name())
-        {
-            return Some(rule.webhook_name().to_owned());
+        let name = rule.webhook_name();
+
+        // The admin of a single bucket may not list the webhooks. The node then checks the rules
+        // when they are stored.
+        let listing: WebhooksResponse = target.client.json("/-/webhooks").await.ok()?;
+        if !listing.webhooks.iter().any(|webhook| webhook.name == name) {
+            return Some(name.to_owned());
         }
     }
     None
 }
 
-/// Removes the elements without which the rest of a setting is still right, and notes them.
-fn without_extensions(mut document: String, lacking: &mut Vec<String>) -> String {
-    let mut removed = Vec::new();
-    for element in parse_xml(document.as_bytes())
-        .iter()
-        .flat_map(|parsed| parsed.descendants())
-    {
-        let what = match (
-            element.tag_name().name(),
-            element.text().unwrap_or_default(),
-        ) {
-            ("Event", event) if !EventKind::is_supported(event) => format!("its events {event}"),
-            (name, _) if EXCLUSIONS.contains(&name) => "its exclusions from versioning".to_owned(),
-            _ => continue,
+/// Removes the XML elements that a node does not support, and without which the rest of a setting
+/// is still correct. Adds a description of each to `losses`.
+fn without_extensions(mut document: String, losses: &mut Vec<String>) -> String {
+    let Ok(parsed) = parse_xml(document.as_bytes()) else {
+        return document;
+    };
+    let mut ranges: Vec<Range<usize>> = Vec::new();
+    for element in parsed.descendants() {
+        let Some(loss) = describe_extension(element) else {
+            continue;
         };
-        if removed
+        let range = element.range();
+        let is_inside_previous = ranges
             .last()
-            .is_none_or(|last: &std::ops::Range<usize>| last.end <= element.range().start)
-        {
-            lacking.push(what);
-            removed.push(element.range());
+            .is_some_and(|previous| range.start < previous.end);
+        if !is_inside_previous {
+            losses.push(loss);
+            ranges.push(range);
         }
     }
-    for range in removed.into_iter().rev() {
+
+    // Begin at the end, so that the other ranges stay valid.
+    for range in ranges.into_iter().rev() {
         document.replace_range(range, "");
     }
     document
 }
 
-/// A hash that does not depend on how a server orders and formats a document; `None` if it says
-/// nothing.
+/// Describes `element` if it is an unsupported kind of event, or an exclusion from versioning.
+fn describe_extension(element: Node<'_, '_>) -> Option<String> {
+    let name = element.tag_name().name();
+    let text = element.text().unwrap_or_default();
+    if name == "Event" && !EventKind::is_supported(text) {
+        Some(format!("its events {text}"))
+    } else if EXCLUSIONS.contains(&name) {
+        Some("its exclusions from versioning".to_owned())
+    } else {
+        None
+    }
+}
+
+/// Returns a short hash of a JSON or XML document that does not depend on how a server orders and
+/// formats it. Returns `None` if the document has no content or cannot be parsed.
 fn hash_of(document: &str) -> Option<String> {
-    let text = match serde_json::from_str(document) {
+    let canonical = match serde_json::from_str(document) {
         Ok(json) => canonical_json(&json),
         Err(_) => canonical_xml(parse_xml(document.as_bytes()).ok()?.root_element()),
     };
-    (!text.is_empty()).then(|| format!("{:.16}", blake3::hash(text.as_bytes()).to_string()))
+    if canonical.is_empty() {
+        return None;
+    }
+    let hash = blake3::hash(canonical.as_bytes()).to_string();
+    Some(format!("{hash:.16}"))
 }
 
-fn canonical_xml(element: roxmltree::Node<'_, '_>) -> String {
+/// Returns the content of an XML element in a form that does not depend on the order of its
+/// children, on white space, or on empty elements.
+fn canonical_xml(element: Node<'_, '_>) -> String {
     if element.first_element_child().is_none() {
         return element.text().unwrap_or_default().trim().to_owned();
     }
-    let contents = element
-        .children()
-        .filter(roxmltree::Node::is_element)
-        .map(|child| (child.tag_name().name(), canonical_xml(child)));
-    sorted(
-        contents
-            .filter(|(_, content)| !content.is_empty())
-            .map(|(name, content)| format!("{name}({content})")),
-    )
-}
-
-fn canonical_json(value: &Value) -> String {
-    if let Some(fields) = value.as_object() {
-        return sorted(
-            fields
-                .iter()
-                .map(|(name, value)| format!("{name}({})", canonical_json(value))),
-        );
+    let mut items = Vec::new();
+    for child in element.children().filter(Node::is_element) {
+        let content = canonical_xml(child);
+        if !content.is_empty() {
+            items.push(format!("{}({content})", child.tag_name().name()));
+        }
     }
-    value.as_array().map_or_else(
-        || value.to_string(),
-        |members| {
-            sorted(
-                members
-                    .iter()
-                    .map(|member| format!("[{}]", canonical_json(member))),
-            )
-        },
-    )
+    items.sort();
+    items.concat()
 }
 
-fn sorted(parts: impl Iterator<Item = String>) -> String {
-    let mut parts = Vec::from_iter(parts);
-    parts.sort();
-    parts.concat()
+/// Returns a JSON value in a form that does not depend on the order of fields or of array members.
+fn canonical_json(value: &Value) -> String {
+    let mut items: Vec<String> = match value {
+        Value::Object(fields) => fields
+            .iter()
+            .map(|(name, value)| format!("{name}({})", canonical_json(value)))
+            .collect(),
+        Value::Array(members) => members
+            .iter()
+            .map(|member| format!("[{}]", canonical_json(member)))
+            .collect(),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
+            return value.to_string();
+        }
+    };
+    items.sort();
+    items.concat()
 }

@@ -2,7 +2,7 @@
 //! type, which cannot write.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use awc::ClientResponse;
 use bytes::Bytes;
@@ -25,7 +25,10 @@ use crate::remote::{
     Pairs, RemoteServer, S3Error, children, header, parse_xml, text_of, with_retries,
 };
 
-pub(super) struct Source(RemoteServer);
+/// The server from which an import copies.
+pub(super) struct Source {
+    server: RemoteServer,
+}
 
 /// A bucket of the source, for the time of one pass.
 pub(super) struct SourceBucket<'a> {
@@ -35,69 +38,91 @@ pub(super) struct SourceBucket<'a> {
     pub(super) has_versions: bool,
     /// MinIO has no ACLs, and its listings can have the tags and the locks.
     is_minio: bool,
-    /// Whether its server is a node of another network.
+    /// Whether the source is a node of another Gossip CDN network.
     pub(super) is_node: bool,
     /// Whether the ACL of an upload has no effect there.
     pub(super) ignores_acls: bool,
     /// Whether its policy or its public access block may deny what a public ACL allows.
     restricts_acls: bool,
-    /// Its policy; empty unless a node can follow it.
+    /// The bucket's policy; empty if a node does not support that policy.
     policy: Policy,
     /// Why some copies are less public than their originals may be.
     pub(super) lost_acls: RefCell<BTreeSet<&'static str>>,
 }
 
+/// How a server supports ACLs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum AclSupport {
+    Full,
+    /// The server is MinIO, which shows the same meaningless ACL for everything.
+    Dummy,
+    NotImplemented,
+}
+
+/// What the source says about the ACL of a version.
+struct VersionAcl {
+    /// The name of the version's own ACL, such as `public-read` or `none`, if the server sends it.
+    own_name: Option<String>,
+    /// Whether the grants let everybody read.
+    is_public: bool,
+}
+
+/// A version in a page of the source's listing.
+struct ListedVersion {
+    version: ComparedVersion,
+    is_latest: bool,
+}
+
 impl Source {
     pub(super) fn new(server: RemoteServer) -> Self {
-        Self(server)
+        Self { server }
     }
 
     pub(super) fn url(&self) -> &str {
-        &self.0.url
+        &self.server.url
     }
 
+    /// Lists the buckets of the source.
     pub(super) async fn bucket_names(&self) -> Result<Vec<String>, S3Error> {
-        let body = self.0.read("", &[]).await?;
+        let body = self.server.read("", &[]).await?;
         let document = parse_xml(&body)?;
-        let list = children(document.root_element(), "Buckets").next();
-        let list = list.ok_or_else(|| {
-            S3Error::other(
+        let Some(list) = children(document.root_element(), "Buckets").next() else {
+            return Err(S3Error::other(
                 "the response is no list of buckets; give the server's URL, and name buckets with \
                  --bucket",
-            )
-        })?;
+            ));
+        };
         Ok(list
             .children()
             .filter_map(|bucket| text_of(bucket, "Name").map(str::to_owned))
             .collect())
     }
 
+    /// Opens the bucket `name`, and finds out which kind of server has it, and how it treats
+    /// versions and ACLs. Fails if the source's URL has been switched to this network.
     pub(super) async fn bucket<'a>(&'a self, name: &'a str) -> Result<SourceBucket<'a>, S3Error> {
-        let head = with_retries(async || {
-            self.0
+        let head_bucket = async || {
+            self.server
                 .send(Method::Head, name, &[], &[], Bytes::new())
                 .await
-        })
-        .await?;
+        };
+        let head = with_retries(head_bucket).await?;
+        // Only the target of this import names our source in that header.
         if header(&head, SOURCE_HEADER) == Some(self.url()) {
             return Err(S3Error::other(format!(
                 "{} leads to this network now; give the old server's address, and --same-source",
                 self.url()
             )));
         }
-        // Proxies replace headers such as `Server`, so the kind of server is known by its
-        // documents.
-        let (is_minio, has_acls) = match self.0.read(name, &[("acl", "")]).await {
-            Ok(acl) => (is_dummy_acl(&acl), !is_dummy_acl(&acl)),
-            Err(error) if error.is_any(&[501]) => (false, false),
-            Err(error) if error.is_any(&[404, 405]) => (false, true),
-            Err(error) => return Err(error),
-        };
+
+        // Proxies replace headers such as `Server`, so MinIO is recognized by its ACLs.
+        let acl_support = self.acl_support(name).await?;
+        let has_acls = acl_support == AclSupport::Full;
         let mut bucket = SourceBucket {
-            server: &self.0,
+            server: &self.server,
             name,
             has_versions: false,
-            is_minio,
+            is_minio: acl_support == AclSupport::Dummy,
             is_node: false,
             ignores_acls: !has_acls || header(&head, IGNORES_ACLS).is_some(),
             restricts_acls: false,
@@ -105,77 +130,100 @@ impl Source {
             lost_acls: RefCell::default(),
         };
         bucket.has_versions = bucket.setting("versioning").await?.contains("<Status>");
+
         if has_acls {
+            // A node is recognized by its region.
             bucket.is_node = match header(&head, "x-amz-bucket-region") {
                 Some(region) => region == "gossip",
                 None => bucket.setting("location").await?.contains(">gossip<"),
             };
             let policy = bucket.setting("policy").await?;
-            let block = bucket.setting("publicAccessBlock").await?;
+            let access_block = bucket.setting("publicAccessBlock").await?;
             bucket.restricts_acls =
-                policy.contains("\"Deny\"") || block.contains("<IgnorePublicAcls>true<");
+                policy.contains("\"Deny\"") || access_block.contains("<IgnorePublicAcls>true<");
             bucket.policy = Policy::parse(name, &policy).unwrap_or_default();
         }
         Ok(bucket)
     }
+
+    /// Finds out how the server supports ACLs, by requesting the ACL of `bucket`.
+    async fn acl_support(&self, bucket: &str) -> Result<AclSupport, S3Error> {
+        match self.server.read(bucket, &[("acl", "")]).await {
+            Ok(acl) if is_dummy_acl(&acl) => Ok(AclSupport::Dummy),
+            Ok(_) => Ok(AclSupport::Full),
+            Err(error) if error.is_any(&[501]) => Ok(AclSupport::NotImplemented),
+            // In doubt, assume that the objects have ACLs.
+            Err(error) if error.is_any(&[404, 405]) => Ok(AclSupport::Full),
+            Err(error) => Err(error),
+        }
+    }
 }
 
 impl SourceBucket<'_> {
-    /// The document of a setting. It is empty if the bucket or the server does not have it.
+    /// Returns the document of the setting `name`, or an empty string if the bucket or the server
+    /// does not have that setting.
     pub(super) async fn setting(&self, name: &str) -> Result<String, S3Error> {
-        match self.server.read(self.name, &[(name, "")]).await {
-            Err(error) if error.is_any(&[404, 405, 501]) => Ok(String::new()),
-            // A server may ignore a word that it does not know, and list the bucket.
-            body => Ok(Some(String::from_utf8_lossy(&body?).into_owned())
-                .filter(|text| !text.contains("<ListBucketResult"))
-                .unwrap_or_default()),
+        let body = match self.server.read(self.name, &[(name, "")]).await {
+            Ok(body) => body,
+            Err(error) if error.is_any(&[404, 405, 501]) => return Ok(String::new()),
+            Err(error) => return Err(error),
+        };
+        let document = String::from_utf8_lossy(&body);
+        // A server may ignore a query parameter that it does not know, and list the bucket.
+        if document.contains("<ListBucketResult") {
+            return Ok(String::new());
         }
+        Ok(document.into_owned())
     }
 
-    /// The page of the listing that has these further parameters.
+    /// Returns the page of the listing at `cursor`, which is empty for the first page.
     pub(super) async fn page(&self, cursor: Pairs<'_>) -> Result<ComparedPage, S3Error> {
-        let kind = if self.has_versions {
+        let operation = if self.has_versions {
             ("versions", "")
         } else {
             ("list-type", "2")
         };
-        let query = [&[kind, ("encoding-type", "url")], cursor].concat();
+        let mut query = vec![operation, ("encoding-type", "url")];
+        query.extend_from_slice(cursor);
+
+        // MinIO can include tags and locks in the listing. But it uses the names of metadata as
+        // names of elements, even those that XML does not allow. Then use the plain listing.
         if self.is_minio {
-            // MinIO uses the names of metadata as names of elements, even those that XML does not
-            // allow.
-            if let Ok(document) = parse_xml(
-                &self
-                    .server
-                    .read(self.name, &[&query[..], &[("metadata", "true")]].concat())
-                    .await?,
-            ) {
+            let mut extended_query = query.clone();
+            extended_query.push(("metadata", "true"));
+            let body = self.server.read(self.name, &extended_query).await?;
+            if let Ok(document) = parse_xml(&body) {
                 return parse_page(document.root_element());
             }
         }
+
         let body = self.server.read(self.name, &query).await?;
         parse_page(parse_xml(&body)?.root_element())
     }
 
-    /// Downloads a version or one of its parts. Fails with 404 or 412 if it has changed since the
-    /// listing.
+    /// Downloads a version or one of its parts. Fails with 404 or 412 if the version has changed
+    /// since the listing.
     pub(super) async fn get(
         &self,
         version: &ComparedVersion,
         part: Option<u32>,
     ) -> Result<ClientResponse, S3Error> {
-        self.read(Method::Get, version, part).await
+        self.request_version(Method::Get, version, part).await
     }
 
-    /// The same without the body.
+    /// Requests the headers of a version or one of its parts, with retries. Fails with 404 or 412
+    /// if the version has changed since the listing.
     pub(super) async fn head(
         &self,
         version: &ComparedVersion,
         part: Option<u32>,
     ) -> Result<ClientResponse, S3Error> {
-        with_retries(async || self.read(Method::Head, version, part).await).await
+        with_retries(async || self.request_version(Method::Head, version, part).await).await
     }
 
-    async fn read(
+    /// Sends one GET or HEAD for a version or one of its parts, on the condition that the version
+    /// still has its listed entity tag.
+    async fn request_version(
         &self,
         method: Method,
         version: &ComparedVersion,
@@ -183,238 +231,283 @@ impl SourceBucket<'_> {
     ) -> Result<ClientResponse, S3Error> {
         let id = version.identity.id.to_string();
         let part = part.map(|number| number.to_string());
-        let query = Vec::from_iter(
-            self.naming(&id)
-                .into_iter()
-                .chain(part.as_deref().map(|number| ("partNumber", number))),
-        );
-        let tag = version.etag.as_ref().map(|etag| format!("\"{etag}\""));
-        let headers = Vec::from_iter(
-            tag.as_deref()
-                .map(|tag| ("if-match", tag))
-                .into_iter()
-                .chain([("x-amz-checksum-mode", "ENABLED")]),
-        );
+        let mut query = self.version_query(&id);
+        if let Some(number) = &part {
+            query.push(("partNumber", number));
+        }
+
+        let quoted_etag = version.etag.as_ref().map(|etag| format!("\"{etag}\""));
+        let mut headers = vec![("x-amz-checksum-mode", "ENABLED")];
+        if let Some(etag) = &quoted_etag {
+            headers.push(("if-match", etag));
+        }
+
+        let path = self.path_of(version);
         self.server
-            .send(
-                method,
-                &format!("{}/{}", self.name, version.key),
-                &query,
-                &headers,
-                Bytes::new(),
-            )
+            .send(method, &path, &query, &headers, Bytes::new())
             .await
     }
 
-    fn naming<'a>(&self, id: &'a str) -> Option<(&'a str, &'a str)> {
-        self.has_versions.then_some(("versionId", id))
+    fn path_of(&self, version: &ComparedVersion) -> String {
+        format!("{}/{}", self.name, version.key)
     }
 
-    async fn subresource(&self, version: &ComparedVersion, name: &str) -> Result<Bytes, S3Error> {
-        let id = version.identity.id.to_string();
-        self.server
-            .read(
-                &format!("{}/{}", self.name, version.key),
-                &Vec::from_iter(self.naming(&id).into_iter().chain([(name, "")])),
-            )
-            .await
+    /// Returns the query that selects the version `id`. It is empty in a bucket without versions.
+    fn version_query<'a>(&self, id: &'a str) -> Vec<(&'a str, &'a str)> {
+        if self.has_versions {
+            vec![("versionId", id)]
+        } else {
+            Vec::new()
+        }
     }
 
-    /// The tags and the locks of a version, given the response to a download of it.
+    /// Returns the tags and the locks of `version`. `response` is the source's response to a GET or
+    /// HEAD of that version.
     pub(super) async fn annotations(
         &self,
         version: &ComparedVersion,
         response: &ClientResponse,
     ) -> Result<Annotations, S3Error> {
-        let mut tags = Tags::default();
-        if header(response, "x-amz-tagging-count").is_some_and(|count| count != "0") {
-            for tag in parse_xml(&self.subresource(version, "tagging").await?)?.descendants() {
-                tags.0.extend(text_of(tag, "Key").map(|key| {
-                    (
-                        key.to_owned(),
-                        text_of(tag, "Value").unwrap_or_default().to_owned(),
-                    )
-                }));
-            }
-        }
-        with_locks(tags, |name| header(response, name))
+        let has_tags = header(response, "x-amz-tagging-count").is_some_and(|count| count != "0");
+        let tags = if has_tags {
+            self.read_tags(version).await?
+        } else {
+            Tags::default()
+        };
+        parse_annotations(tags, |name| header(response, name))
     }
 
-    /// The ACL that a copy of the version needs. In doubt, the copy is not public.
+    /// Requests the tags of `version`.
+    async fn read_tags(&self, version: &ComparedVersion) -> Result<Tags, S3Error> {
+        let id = version.identity.id.to_string();
+        let mut query = self.version_query(&id);
+        query.push(("tagging", ""));
+        let body = self.server.read(&self.path_of(version), &query).await?;
+
+        let mut tags = BTreeMap::new();
+        for element in parse_xml(&body)?.descendants() {
+            if let Some(key) = text_of(element, "Key") {
+                let value = text_of(element, "Value").unwrap_or_default();
+                tags.insert(key.to_owned(), value.to_owned());
+            }
+        }
+        Ok(Tags(tags))
+    }
+
+    /// Returns the ACL that a copy of `version` needs, or `None` if the copy should follow its
+    /// bucket. In doubt, the copy is not public, and the reason is added to `lost_acls`.
     pub(super) async fn acl(&self, version: &ComparedVersion) -> Result<Option<Acl>, S3Error> {
+        // A node that ignores the ACLs of uploads may still have older objects with an ACL.
         if self.ignores_acls && !self.is_node {
             return Ok(None);
         }
-        // Only at a node does a private ACL override the bucket's policy.
-        let closed = self.is_node.then_some(Acl::Private);
-        let (own, is_public) = match with_retries(async || self.read_acl(version).await).await {
-            Ok(answer) => answer,
-            Err(error) if error.may_pass() => return Err(error),
+        // Only at a node does a private ACL override the bucket's policy. At other servers, a
+        // private object follows its bucket.
+        let private_acl = self.is_node.then_some(Acl::Private);
+
+        let acl = match with_retries(async || self.read_acl(version).await).await {
+            Ok(acl) => acl,
+            Err(error) if error.is_transient() => return Err(error),
             Err(error) if error.is_any(&[405, 501]) && !self.is_node => return Ok(None),
             Err(_) => {
                 self.lost_acls
                     .borrow_mut()
                     .insert("some ACLs, because the source does not show them");
-                return Ok(closed);
+                return Ok(private_acl);
             }
         };
-        if !is_public {
-            return Ok(if own.as_deref() == Some("none") {
-                None
-            } else {
-                closed
-            });
+
+        if acl.is_public {
+            Ok(self.acl_for_public_version(&version.key, &acl))
+        } else if acl.own_name.as_deref() == Some("none") {
+            Ok(None)
+        } else {
+            Ok(private_acl)
         }
-        // A node also shows a public grant for an object that only follows its bucket.
-        let follows_bucket = self.is_node && own.as_deref() != Some("public-read");
-        if !follows_bucket && !self.restricts_acls {
-            return Ok(Some(Acl::PublicRead));
-        }
-        if !matches_any(&self.policy.read, &version.key) {
-            self.lost_acls.borrow_mut().insert(if follows_bucket {
-                "its public folders; see `gossip-cdn bucket public`"
-            } else {
-                "public ACLs, because its policy or its public access block restricts them"
-            });
-        }
-        Ok(None)
     }
 
-    /// The version's own ACL if the server names it, and whether the grants let everybody read.
-    async fn read_acl(&self, version: &ComparedVersion) -> Result<(Option<String>, bool), S3Error> {
+    /// Returns the ACL for the copy of a version whose grants let everybody read. If that copy will
+    /// be less public than the original may be, adds the reason to `lost_acls`.
+    fn acl_for_public_version(&self, key: &str, acl: &VersionAcl) -> Option<Acl> {
+        // A node also shows a public grant for an object that only follows its bucket.
+        let follows_bucket = self.is_node && acl.own_name.as_deref() != Some("public-read");
+        let loss = if follows_bucket {
+            "its public folders; see `gossip-cdn bucket public`"
+        } else if self.restricts_acls {
+            "public ACLs, because its policy or its public access block restricts them"
+        } else {
+            return Some(Acl::PublicRead);
+        };
+
+        let is_public_by_policy = matches_any(&self.policy.read, key);
+        if !is_public_by_policy {
+            self.lost_acls.borrow_mut().insert(loss);
+        }
+        None
+    }
+
+    /// Requests the ACL of `version`, without retries.
+    async fn read_acl(&self, version: &ComparedVersion) -> Result<VersionAcl, S3Error> {
         let id = version.identity.id.to_string();
-        let query = Vec::from_iter(self.naming(&id).into_iter().chain([("acl", "")]));
+        let mut query = self.version_query(&id);
+        query.push(("acl", ""));
+        let path = self.path_of(version);
         let response = self
             .server
-            .send(
-                Method::Get,
-                &format!("{}/{}", self.name, version.key),
-                &query,
-                &[],
-                Bytes::new(),
-            )
+            .send(Method::Get, &path, &query, &[], Bytes::new())
             .await?;
-        let own = header(&response, OWN_ACL).map(str::to_owned);
-        Ok((own, is_public_acl(&collect(response).await?)))
+
+        let own_name = header(&response, OWN_ACL).map(str::to_owned);
+        let is_public = is_public_acl(&collect(response).await?);
+        Ok(VersionAcl {
+            own_name,
+            is_public,
+        })
     }
 }
 
-/// Whether this is the ACL that MinIO shows for everything. It names neither an owner nor a
-/// grantee.
+/// Returns whether `xml` is the ACL that MinIO shows for everything, which names neither an owner
+/// nor a grantee.
 fn is_dummy_acl(xml: &[u8]) -> bool {
     let Ok(document) = parse_xml(xml) else {
         return false;
     };
-    let names_somebody =
-        |element: Node<'_, '_>| text_of(element, "ID").or(text_of(element, "URI")).is_some();
-    document.root_element().has_tag_name("AccessControlPolicy")
-        && !document.descendants().any(names_somebody)
+    let names_somebody = document
+        .descendants()
+        .any(|element| text_of(element, "ID").is_some() || text_of(element, "URI").is_some());
+    document.root_element().has_tag_name("AccessControlPolicy") && !names_somebody
 }
 
-/// Whether an ACL lets everybody read.
+/// Returns whether the ACL in `xml` lets everybody read.
 pub(super) fn is_public_acl(xml: &[u8]) -> bool {
-    let is_public = |grant: Node<'_, '_>| {
-        matches!(text_of(grant, "Permission"), Some("READ" | "FULL_CONTROL"))
-            && grant.children().any(|grantee| {
-                text_of(grantee, "URI").is_some_and(|uri| uri.ends_with("/AllUsers"))
-            })
-    };
-    parse_xml(xml).is_ok_and(|document| document.descendants().any(is_public))
+    parse_xml(xml).is_ok_and(|document| document.descendants().any(is_public_grant))
 }
 
-/// Adds the locks in the headers of a version to its tags.
-fn with_locks<'a>(
+/// Returns whether an element of an ACL is a grant that lets everybody read.
+fn is_public_grant(grant: Node<'_, '_>) -> bool {
+    let allows_reading = matches!(text_of(grant, "Permission"), Some("READ" | "FULL_CONTROL"));
+    let is_for_everybody = grant
+        .children()
+        .filter_map(|grantee| text_of(grantee, "URI"))
+        .any(|uri| uri.ends_with("/AllUsers"));
+    allows_reading && is_for_everybody
+}
+
+/// Combines `tags` with the retention and the legal hold in the headers of a version. `header`
+/// returns the value of a header by its name.
+fn parse_annotations<'a>(
     tags: Tags,
     header: impl Fn(&str) -> Option<&'a str>,
 ) -> Result<Annotations, S3Error> {
-    let parse = |mode: &str| {
-        let until = header("x-amz-object-lock-retain-until-date")?
-            .parse::<jiff::Timestamp>()
-            .ok()?;
-        Some(Retention {
-            mode: LockMode::named(&mode.to_ascii_uppercase())?,
-            until: parse_rfc3339(&until.to_string())?,
-        })
+    let retention = match header("x-amz-object-lock-mode") {
+        None | Some("") => None,
+        Some(mode) => {
+            let retention = parse_retention(mode, header("x-amz-object-lock-retain-until-date"))
+                .ok_or_else(|| S3Error::other("a retention cannot be read"))?;
+            Some(retention)
+        }
     };
-    let mode = header("x-amz-object-lock-mode").filter(|mode| !mode.is_empty());
-    let retention = mode
-        .map(|mode| parse(mode).ok_or_else(|| S3Error::other("a retention cannot be read")))
-        .transpose()?;
+    let legal_hold =
+        header("x-amz-object-lock-legal-hold").map(|status| status.eq_ignore_ascii_case("ON"));
     Ok(Annotations {
         tags,
         retention,
-        legal_hold: header("x-amz-object-lock-legal-hold")
-            .map(|status| status.eq_ignore_ascii_case("ON")),
+        legal_hold,
     })
 }
 
+/// Parses the mode and the end of a retention. The end may have any offset from UTC.
+fn parse_retention(mode: &str, until: Option<&str>) -> Option<Retention> {
+    let until: jiff::Timestamp = until?.parse().ok()?;
+    Some(Retention {
+        mode: LockMode::named(&mode.to_ascii_uppercase())?,
+        until: parse_rfc3339(&until.to_string())?,
+    })
+}
+
+/// Parses a response to ListObjectsV2 or ListObjectVersions. Sorts the versions by key, the newest
+/// of each key first.
 fn parse_page(root: Node<'_, '_>) -> Result<ComparedPage, S3Error> {
-    let malformed = || S3Error::other("the listing of the source cannot be read");
-    let is_encoded = text_of(root, "EncodingType") == Some("url");
-    let decode = |text: &str| {
-        if is_encoded {
-            percent_decode_str(&text.replace('+', " "))
-                .decode_utf8_lossy()
-                .into_owned()
-        } else {
-            text.to_owned()
+    let is_url_encoded = text_of(root, "EncodingType") == Some("url");
+    let mut listed = Vec::new();
+    for entry in root.children() {
+        if !matches!(
+            entry.tag_name().name(),
+            "Contents" | "Version" | "DeleteMarker"
+        ) {
+            continue;
         }
-    };
-    let mut versions = Vec::new();
-    for entry in root
-        .children()
-        .filter(|entry| ["Contents", "Version", "DeleteMarker"].contains(&entry.tag_name().name()))
-    {
-        let version = parse_entry(entry, decode(text_of(entry, "Key").ok_or_else(malformed)?))?;
-        versions.push((text_of(entry, "IsLatest") == Some("true"), version));
+        let key = text_of(entry, "Key").ok_or_else(malformed_listing)?;
+        listed.push(ListedVersion {
+            version: parse_entry(entry, decode_key(key, is_url_encoded))?,
+            is_latest: text_of(entry, "IsLatest") == Some("true"),
+        });
     }
-    // Some servers list all delete markers after all versions. The ids of a node tell the order
-    // within a second.
-    let age = |(is_latest, version): &(bool, ComparedVersion)| {
-        let Imported { id, date } = version.identity;
-        (
-            *is_latest,
-            date,
-            matches!(id, ObjectVersionId::Stamp(_)).then_some(id),
-        )
-    };
-    versions.sort_by(|one, other| {
-        one.1
-            .key
-            .cmp(&other.1.key)
-            .then_with(|| age(other).cmp(&age(one)))
+
+    // Some servers list all delete markers after all versions.
+    listed.sort_by(|left, right| {
+        let by_key = left.version.key.cmp(&right.version.key);
+        by_key.then_with(|| right.recency().cmp(&left.recency()))
     });
-    let cursor = [
-        (
-            "continuation-token",
-            text_of(root, "NextContinuationToken").map(str::to_owned),
-        ),
-        ("key-marker", text_of(root, "NextKeyMarker").map(decode)),
-        (
-            "version-id-marker",
-            text_of(root, "NextVersionIdMarker").map(str::to_owned),
-        ),
-    ];
-    let next = match text_of(root, "IsTruncated") {
-        Some("false") => None,
-        Some("true") if cursor.iter().any(|(_, value)| value.is_some()) => Some(
-            cursor
-                .into_iter()
-                .filter_map(|(name, value)| Some((name.to_owned(), value?)))
-                .collect(),
-        ),
-        _ => return Err(malformed()),
-    };
     Ok(ComparedPage {
-        versions: versions.into_iter().map(|(_, version)| version).collect(),
-        next,
+        versions: listed.into_iter().map(|entry| entry.version).collect(),
+        next: parse_cursor(root, is_url_encoded)?,
     })
 }
 
+impl ListedVersion {
+    /// Returns a sort key that is greater for a newer version of the same object.
+    fn recency(&self) -> impl Ord {
+        let Imported { id, date } = self.version.identity;
+        // The ids that a node makes are timestamps, which order the versions within a second.
+        let stamp = matches!(id, ObjectVersionId::Stamp(_)).then_some(id);
+        (self.is_latest, date, stamp)
+    }
+}
+
+/// Returns the query parameters that request the page after the page `root`, or `None` if that is
+/// the last page.
+fn parse_cursor(
+    root: Node<'_, '_>,
+    is_url_encoded: bool,
+) -> Result<Option<BTreeMap<String, String>>, S3Error> {
+    let mut cursor = BTreeMap::new();
+    if let Some(token) = text_of(root, "NextContinuationToken") {
+        cursor.insert("continuation-token".to_owned(), token.to_owned());
+    }
+    if let Some(key) = text_of(root, "NextKeyMarker") {
+        cursor.insert("key-marker".to_owned(), decode_key(key, is_url_encoded));
+    }
+    if let Some(id) = text_of(root, "NextVersionIdMarker") {
+        cursor.insert("version-id-marker".to_owned(), id.to_owned());
+    }
+
+    match text_of(root, "IsTruncated") {
+        Some("false") => Ok(None),
+        Some("true") if !cursor.is_empty() => Ok(Some(cursor)),
+        _ => Err(malformed_listing()),
+    }
+}
+
+/// Decodes a key in a listing. S3's URL encoding writes a space as `+`.
+fn decode_key(key: &str, is_url_encoded: bool) -> String {
+    if !is_url_encoded {
+        return key.to_owned();
+    }
+    percent_decode_str(&key.replace('+', " "))
+        .decode_utf8_lossy()
+        .into_owned()
+}
+
+fn malformed_listing() -> S3Error {
+    S3Error::other("the listing of the source cannot be read")
+}
+
+/// Parses one version or delete marker in a listing. `key` is its decoded key.
 fn parse_entry(entry: Node<'_, '_>, key: String) -> Result<ComparedVersion, S3Error> {
-    let unusable = |what| {
+    let unusable = |field| {
         S3Error::other(format!(
-            "the source lists {key} with {what} that cannot be kept"
+            "the source lists {key} with {field} that cannot be kept"
         ))
     };
     let id = text_of(entry, "VersionId")
@@ -433,23 +526,25 @@ fn parse_entry(entry: Node<'_, '_>, key: String) -> Result<ComparedVersion, S3Er
         acl: None,
         is_by_client: false,
     };
-    if entry.tag_name().name() != "DeleteMarker" {
-        version.etag = Some(
-            text_of(entry, "ETag")
-                .unwrap_or_default()
-                .trim_matches('"')
-                .to_owned(),
-        );
-        version.size = text_of(entry, "Size")
-            .and_then(|size| size.parse().ok())
-            .ok_or_else(|| unusable("a size"))?;
-        if let Some(metadata) = children(entry, "UserMetadata").next() {
-            let tags =
-                form_urlencoded::parse(text_of(entry, "UserTags").unwrap_or_default().as_bytes())
-                    .into_owned()
-                    .collect();
-            version.annotations = Some(with_locks(Tags(tags), |name| text_of(metadata, name))?);
-        }
+    if entry.tag_name().name() == "DeleteMarker" {
+        return Ok(version);
+    }
+
+    let etag = text_of(entry, "ETag").unwrap_or_default();
+    version.etag = Some(etag.trim_matches('"').to_owned());
+    version.size = text_of(entry, "Size")
+        .and_then(|size| size.parse().ok())
+        .ok_or_else(|| unusable("a size"))?;
+
+    // MinIO's extended listing also has the tags and the headers of the version.
+    if let Some(metadata) = children(entry, "UserMetadata").next() {
+        let encoded_tags = text_of(entry, "UserTags").unwrap_or_default();
+        let tags = form_urlencoded::parse(encoded_tags.as_bytes())
+            .into_owned()
+            .collect();
+        version.annotations = Some(parse_annotations(Tags(tags), |name| {
+            text_of(metadata, name)
+        })?);
     }
     Ok(version)
 }

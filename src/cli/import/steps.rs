@@ -10,96 +10,100 @@ use super::listing::KeyVersions;
 /// What happens to one version.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Step<'a> {
-    /// Leave this version as it is.
+    /// Leave this copy as it is.
     Keep(&'a ComparedVersion),
     /// Copy this version of the source into its place.
     Add(&'a ComparedVersion),
-    /// Remove this version, and copy it again, because it is above a newer one.
+    /// Remove the copy, and copy the original again, because the copy is above a newer version.
     Reorder {
-        wanted: &'a ComparedVersion,
-        held: &'a ComparedVersion,
+        original: &'a ComparedVersion,
+        copy: &'a ComparedVersion,
     },
-    /// Give a version the tags and locks that it has at the source. Unless the listing has them,
-    /// they may not differ.
+    /// Give the copy the tags and locks of the original. If the source's listing does not include
+    /// them, they may turn out to be equal already.
     Annotate {
-        wanted: &'a ComparedVersion,
-        held: &'a ComparedVersion,
+        original: &'a ComparedVersion,
+        copy: &'a ComparedVersion,
     },
-    /// Remove this version, which the source no longer lists.
+    /// Remove this copy, whose original the source no longer lists.
     Remove(&'a ComparedVersion),
 }
 
-/// The id of the delete marker that stands in for a latest version which could not be copied.
+/// Returns the id of the *placeholder*: the delete marker that stands in for a latest version which
+/// could not be copied.
 pub(super) fn placeholder_id() -> ObjectVersionId {
     "not-imported".parse().expect("any word is a version id")
 }
 
+pub(super) fn is_placeholder(version: &ComparedVersion) -> bool {
+    version.identity.id == placeholder_id()
+}
+
 impl Step<'_> {
-    /// Whether the listings show that it is needed.
+    /// Returns whether the listings alone prove that this step is needed.
     pub(super) fn is_certain(&self) -> bool {
         match self {
             Self::Keep(_) => false,
-            Self::Annotate { wanted, .. } => wanted.annotations.is_some(),
+            Self::Annotate { original, .. } => original.annotations.is_some(),
             Self::Add(_) | Self::Reorder { .. } | Self::Remove(_) => true,
         }
     }
 
-    /// The difference that it removes.
+    /// Describes the difference between the servers that this step would remove.
     pub(super) fn difference(&self) -> String {
-        let (version, what) = match self {
-            Self::Keep(version) => (version, "is the same"),
-            Self::Add(version) => (version, "is missing, or differs"),
-            Self::Reorder { held, .. } => (held, "is out of order"),
-            Self::Annotate { held, .. } => (held, "has other tags or locks"),
-            Self::Remove(version) => (
-                version,
-                "is no longer at the source; --follow would remove it",
-            ),
+        let (version, description) = match self {
+            Self::Keep(copy) => (copy, "is the same"),
+            Self::Add(original) => (original, "is missing, or differs"),
+            Self::Reorder { copy, .. } => (copy, "is out of order"),
+            Self::Annotate { copy, .. } => (copy, "has other tags or locks"),
+            Self::Remove(copy) => (copy, "is no longer at the source; --follow would remove it"),
         };
-        format!("the version {} {what}", version.identity.id)
+        format!("the version {} {description}", version.identity.id)
     }
 }
 
-/// A step for each version of the source, the newest first, and then the removals, the oldest
-/// first. In this order no step makes an earlier version current, wherever the import stops.
-pub(super) fn plan(KeyVersions { wanted, held, .. }: &KeyVersions) -> Vec<Step<'_>> {
-    let mut unmatched = BTreeMap::from_iter(
-        held.iter()
-            .enumerate()
-            .map(|(place, held)| (held.identity.id, (place, held))),
-    );
+/// Returns the steps that make a key match the source: one for each version at the source, the
+/// newest first, and then the removals, the oldest first. In this order no step makes an earlier
+/// version current, wherever the import stops.
+pub(super) fn plan(versions: &KeyVersions) -> Vec<Step<'_>> {
+    let mut unmatched = BTreeMap::new();
+    for (position, copy) in versions.at_target.iter().enumerate() {
+        unmatched.insert(copy.identity.id, (position, copy));
+    }
+
     let mut steps = Vec::new();
-    // The place of the last version that stays where it is.
-    let mut oldest = usize::MAX;
-    for wanted in wanted.iter().rev() {
-        let is_same = |held: &ComparedVersion| {
-            (held.identity, &held.etag, held.size) == (wanted.identity, &wanted.etag, wanted.size)
-        };
-        // A new null version replaces the old one.
-        let Some((place, held)) = unmatched
-            .remove(&wanted.identity.id)
-            .filter(|(_, held)| is_same(held))
-        else {
-            steps.push(Step::Add(wanted));
+    // The position of the oldest copy so far that stays where it is.
+    let mut lowest_position = usize::MAX;
+    for original in versions.at_source.iter().rev() {
+        let Some((position, copy)) = unmatched.remove(&original.identity.id) else {
+            steps.push(Step::Add(original));
             continue;
         };
-        if place > oldest {
-            steps.push(Step::Reorder { wanted, held });
+        if !is_copy_of(copy, original) {
+            // The id `null` is reused. The new copy replaces the old one, which needs no removal.
+            steps.push(Step::Add(original));
+        } else if position > lowest_position {
+            steps.push(Step::Reorder { original, copy });
         } else {
-            steps.push(if wanted.annotations == held.annotations {
-                Step::Keep(held)
+            lowest_position = position;
+            if original.annotations == copy.annotations {
+                steps.push(Step::Keep(copy));
             } else {
-                Step::Annotate { wanted, held }
-            });
-            oldest = place;
+                steps.push(Step::Annotate { original, copy });
+            }
         }
     }
-    steps.extend(
-        held.iter()
-            .filter(|held| !held.is_by_client && unmatched.contains_key(&held.identity.id))
-            .map(Step::Remove),
-    );
+
+    for version in &versions.at_target {
+        if !version.is_by_client && unmatched.contains_key(&version.identity.id) {
+            steps.push(Step::Remove(version));
+        }
+    }
     steps
+}
+
+fn is_copy_of(copy: &ComparedVersion, original: &ComparedVersion) -> bool {
+    copy.identity == original.identity && copy.etag == original.etag && copy.size == original.size
 }
 
 #[cfg(test)]
@@ -141,15 +145,15 @@ mod tests {
         ] {
             let key = KeyVersions {
                 key: String::new(),
-                wanted: versions(wanted),
-                held: versions(held),
+                at_source: versions(wanted),
+                at_target: versions(held),
             };
             let steps = plan(&key).into_iter().map(|step| match step {
                 Step::Keep(_) => String::new(),
                 Step::Add(version) => format!("+{}", version.identity.id),
                 Step::Remove(version) => format!("-{}", version.identity.id),
-                Step::Reorder { held, .. } | Step::Annotate { held, .. } => {
-                    format!("~{}", held.identity.id)
+                Step::Reorder { copy, .. } | Step::Annotate { copy, .. } => {
+                    format!("~{}", copy.identity.id)
                 }
             });
             assert_eq!(String::from_iter(steps), expected);

@@ -12,28 +12,33 @@ use gossip_cdn_schema::headers::OWN_ACL;
 use gossip_cdn_schema::time::rfc3339;
 use serde_json::json;
 
+use super::listing::as_pairs;
 use crate::client::{Client, collect, with_query};
 use crate::remote::{Pairs, S3Error, escaped_path, success, with_retries};
 
+/// A bucket of this network into which an import writes.
 pub(super) struct TargetBucket<'a> {
     pub(super) client: &'a Client,
-    pub(super) name: &'a str,
+    name: &'a str,
 }
 
-impl TargetBucket<'_> {
-    /// An S3 request for a key, or for the bucket if that is empty.
+impl<'a> TargetBucket<'a> {
+    pub(super) fn new(client: &'a Client, name: &'a str) -> Self {
+        Self { client, name }
+    }
+
+    /// Builds an S3 request for `key`, or for the bucket itself if `key` is empty.
     pub(super) fn request(&self, method: Method, key: &str, query: Pairs<'_>) -> ClientRequest {
-        // This header is one of those by which a node knows an S3 client.
+        let path = format!("/{}/{}", self.name, escaped_path(key));
+        // This header makes the node treat the request as one of the S3 API.
         self.client
-            .write(
-                method,
-                &target(&format!("/{}/{}", self.name, escaped_path(key)), query),
-            )
+            .write(method, &path_and_query(&path, query))
             .insert_header(("x-amz-user-agent", "import"))
     }
 
-    /// The same for the write that adds that version.
-    pub(super) fn adding(
+    /// Builds an S3 request that adds a copy of `version`, with the id, the date and the entity tag
+    /// of the original. Without an `insertion`, the copy becomes the latest version of its key.
+    pub(super) fn add_request(
         &self,
         method: Method,
         version: &ComparedVersion,
@@ -49,33 +54,35 @@ impl TargetBucket<'_> {
             .insert_header((IMPORT_HEADER, json!(header).to_string()))
     }
 
-    /// The same for a write that changes or removes that version. The source has allowed it, so
-    /// governance mode is bypassed.
-    fn changing(
+    /// Builds an S3 request that changes a `subresource` of a copy, such as its tags, or without
+    /// one, the copy itself.
+    fn change_request(
         &self,
         method: Method,
-        version: &ComparedVersion,
+        copy: &ComparedVersion,
         subresource: Option<&str>,
     ) -> ClientRequest {
-        let id = version.identity.id.to_string();
-        let query = Vec::from_iter(
-            subresource
-                .map(|name| (name, ""))
-                .into_iter()
-                .chain([("versionId", id.as_str())]),
-        );
+        let id = copy.identity.id.to_string();
+        let mut query = Vec::new();
+        if let Some(name) = subresource {
+            query.push((name, ""));
+        }
+        query.push(("versionId", &id));
         let request = self
-            .request(method, &version.key, &query)
+            .request(method, &copy.key, &query)
             .insert_header((IMPORT_HEADER, "{}"));
-        let meets_retention = matches!(subresource, None | Some("retention"));
-        if meets_retention {
+
+        // The source has already allowed this change, so governance mode must not prevent it.
+        let is_limited_by_retention = matches!(subresource, None | Some("retention"));
+        if is_limited_by_retention {
             request.insert_header(("x-amz-bypass-governance-retention", "true"))
         } else {
             request
         }
     }
 
-    /// Waits for the success of a request with a body of that size.
+    /// Waits for the response to a request whose body has `size` bytes. Fails unless it is a
+    /// success.
     pub(super) async fn success(
         &self,
         size: u64,
@@ -84,66 +91,71 @@ impl TargetBucket<'_> {
         success("the node", size, sent).await
     }
 
-    /// Sends a short request as often as it takes, and returns the body of the response.
+    /// Sends a request with a short `body`, retrying after transient errors, and returns the body
+    /// of the response. `request` builds the request for each attempt.
     pub(super) async fn call(
         &self,
         request: impl Fn() -> ClientRequest,
         body: &str,
     ) -> Result<String, S3Error> {
-        let attempt = async || {
-            Ok(collect(
-                self.success(0, request().send_body(body.to_owned()))
-                    .await?,
-            )
-            .await?)
-        };
-        Ok(String::from_utf8_lossy(&with_retries(attempt).await?).into_owned())
+        let response_body = with_retries(async || {
+            let response = self
+                .success(0, request().send_body(body.to_owned()))
+                .await?;
+            Ok(collect(response).await?)
+        })
+        .await?;
+        Ok(String::from_utf8_lossy(&response_body).into_owned())
     }
 
-    pub(super) async fn store_state(&self, state: &ImportState) -> Result<(), S3Error> {
-        self.client
-            .persist(|| {
-                self.client
-                    .write(Method::PUT, &format!("/-/imports/{}", self.name))
-                    .send_json(state)
-            })
-            .await?;
+    /// Creates the bucket, unless it exists.
+    pub(super) async fn create(&self) -> Result<(), S3Error> {
+        self.call(|| self.request(Method::PUT, "", &[]), "").await?;
         Ok(())
     }
 
-    pub(super) async fn page(&self, cursor: Pairs<'_>) -> Result<ComparedPage, S3Error> {
-        let path = target(&format!("/-/imports/{}", self.name), cursor);
-        Ok(self
-            .client
-            .parse(self.call(|| self.client.read(&path), "").await?.as_bytes())?)
+    /// Stores the state of the import in the settings of the bucket.
+    pub(super) async fn store_state(&self, state: &ImportState) -> Result<(), S3Error> {
+        let path = format!("/-/imports/{}", self.name);
+        let send = || self.client.write(Method::PUT, &path).send_json(state);
+        self.client.persist(send).await?;
+        Ok(())
     }
 
-    /// Whether the bucket has a version or a delete marker that no import has written.
+    /// Marks the import as ended, so that the bucket's lifecycle rules and events take effect.
+    pub(super) async fn end_import(&self, mut state: ImportState) -> Result<(), S3Error> {
+        state.is_running = false;
+        self.store_state(&state).await
+    }
+
+    /// Returns the page of the listing at `cursor`, which is empty for the first page.
+    pub(super) async fn page(&self, cursor: Pairs<'_>) -> Result<ComparedPage, S3Error> {
+        let path = path_and_query(&format!("/-/imports/{}", self.name), cursor);
+        let body = self.call(|| self.client.read(&path), "").await?;
+        Ok(self.client.parse(body.as_bytes())?)
+    }
+
+    /// Returns whether the bucket has a version or a delete marker that no import has written.
     pub(super) async fn has_own_objects(&self) -> Result<bool, S3Error> {
         let mut page = self.page(&[]).await?;
-        while !page.versions.iter().any(|version| version.is_by_client) {
+        loop {
+            if page.versions.iter().any(|version| version.is_by_client) {
+                return Ok(true);
+            }
             let Some(cursor) = page.next else {
                 return Ok(false);
             };
-            page = self
-                .page(&Vec::from_iter(
-                    cursor
-                        .iter()
-                        .map(|(name, value)| (name.as_str(), value.as_str())),
-                ))
-                .await?;
+            page = self.page(&as_pairs(&cursor)).await?;
         }
-        Ok(true)
     }
 
-    /// The document of a setting. It is empty if the bucket does not have it, or does not exist.
+    /// Returns the document of the setting `name`, or an empty string if the setting or the bucket
+    /// does not exist.
     pub(super) async fn setting(&self, name: &str) -> Result<String, S3Error> {
-        match self
-            .call(|| self.request(Method::GET, "", &[(name, "")]), "")
-            .await
-        {
+        let request = || self.request(Method::GET, "", &[(name, "")]);
+        match self.call(request, "").await {
             Err(error) if error.is_any(&[404]) => Ok(String::new()),
-            document => document,
+            result => result,
         }
     }
 
@@ -154,129 +166,134 @@ impl TargetBucket<'_> {
         } else {
             Method::PUT
         };
-        self.call(|| self.request(method.clone(), "", &[(name, "")]), document)
-            .await
-            .map(drop)
+        let request = || self.request(method.clone(), "", &[(name, "")]);
+        self.call(request, document).await?;
+        Ok(())
     }
 
+    /// Makes the bucket ignore the ACLs of future uploads.
     pub(super) async fn ignore_acls(&self) -> Result<(), S3Error> {
         let path = format!("/-/buckets/{}?ignore_acls=true", self.name);
         self.call(|| self.client.write(Method::PATCH, &path), "")
-            .await
-            .map(drop)
-    }
-
-    pub(super) async fn make_private(&self, held: &ComparedVersion) -> Result<(), S3Error> {
-        self.call(
-            || {
-                self.changing(Method::PUT, held, Some("acl"))
-                    .insert_header((OWN_ACL, "private"))
-            },
-            "",
-        )
-        .await
-        .map(drop)
-    }
-
-    pub(super) async fn remove(&self, held: &ComparedVersion) -> Result<(), S3Error> {
-        if let Some(locked) = held
-            .annotations
-            .as_ref()
-            .filter(|held| held.legal_hold == Some(true))
-        {
-            self.annotate(
-                held,
-                &Annotations {
-                    legal_hold: Some(false),
-                    ..locked.clone()
-                },
-            )
             .await?;
-        }
-        self.call(|| self.changing(Method::DELETE, held, None), "")
-            .await
-            .map(drop)
+        Ok(())
     }
 
-    /// Sets those tags and locks that differ.
+    /// Gives `copy` a private ACL.
+    pub(super) async fn make_private(&self, copy: &ComparedVersion) -> Result<(), S3Error> {
+        let request = || {
+            self.change_request(Method::PUT, copy, Some("acl"))
+                .insert_header((OWN_ACL, "private"))
+        };
+        self.call(request, "").await?;
+        Ok(())
+    }
+
+    /// Deletes `copy`. First lifts its legal hold, which would prevent that.
+    pub(super) async fn remove(&self, copy: &ComparedVersion) -> Result<(), S3Error> {
+        if let Some(annotations) = &copy.annotations
+            && annotations.legal_hold == Some(true)
+        {
+            let without_hold = Annotations {
+                legal_hold: Some(false),
+                ..annotations.clone()
+            };
+            self.annotate(copy, &without_hold).await?;
+        }
+        self.call(|| self.change_request(Method::DELETE, copy, None), "")
+            .await?;
+        Ok(())
+    }
+
+    /// Gives `copy` the tags and locks in `annotations`. Sends only those that differ.
     pub(super) async fn annotate(
         &self,
-        held: &ComparedVersion,
-        wanted: &Annotations,
+        copy: &ComparedVersion,
+        annotations: &Annotations,
     ) -> Result<(), S3Error> {
-        for (old, new) in documents(&held.annotations.clone().unwrap_or_default())
-            .into_iter()
-            .zip(documents(wanted))
-        {
-            if old != new {
-                self.call(|| self.changing(Method::PUT, held, Some(new.0)), &new.1)
-                    .await?;
+        let old_subresources = subresources(&copy.annotations.clone().unwrap_or_default());
+        for (old, new) in old_subresources.into_iter().zip(subresources(annotations)) {
+            if old.xml != new.xml {
+                let request = || self.change_request(Method::PUT, copy, Some(new.name));
+                self.call(request, &new.xml).await?;
             }
         }
         Ok(())
     }
 }
 
-fn target(path: &str, query: Pairs<'_>) -> String {
-    with_query(
-        path,
-        &Vec::from_iter(
-            query
-                .iter()
-                .map(|(name, value)| (*name, Some((*value).to_owned()))),
-        ),
-    )
+/// Appends the percent-encoded `query` to `path`.
+fn path_and_query(path: &str, query: Pairs<'_>) -> String {
+    let parameters: Vec<_> = query
+        .iter()
+        .map(|&(name, value)| (name, Some(value.to_owned())))
+        .collect();
+    with_query(path, &parameters)
 }
 
+/// Returns S3's word for the status of a legal hold.
 pub(super) fn hold_status(is_on: bool) -> &'static str {
     if is_on { "ON" } else { "OFF" }
 }
 
-/// The name of each subresource, with its XML.
-fn documents(
-    Annotations {
-        tags: Tags(tags),
-        retention,
-        legal_hold,
-    }: &Annotations,
-) -> [(&'static str, String); 3] {
-    let escape = |text: &str| {
-        text.replace('&', "&amp;")
-            .replace('<', "&lt;")
-            .replace('>', "&gt;")
-    };
-    let tags: String = tags
-        .iter()
-        .map(|(key, value)| {
-            format!(
-                "<Tag><Key>{}</Key><Value>{}</Value></Tag>",
-                escape(key),
-                escape(value)
-            )
-        })
-        .collect();
-    let retention = retention.map(|Retention { mode, until }| {
-        format!(
+/// An attribute of a version that S3's API sets with a request of its own.
+struct Subresource {
+    name: &'static str,
+    xml: String,
+}
+
+/// Returns the S3 documents that set these tags, this legal hold and this retention.
+fn subresources(annotations: &Annotations) -> [Subresource; 3] {
+    [
+        Subresource {
+            name: "tagging",
+            xml: tagging_xml(&annotations.tags),
+        },
+        Subresource {
+            name: "legal-hold",
+            xml: legal_hold_xml(annotations.legal_hold),
+        },
+        Subresource {
+            name: "retention",
+            xml: retention_xml(annotations.retention),
+        },
+    ]
+}
+
+/// Returns the body of a PutObjectTagging request.
+fn tagging_xml(Tags(tags): &Tags) -> String {
+    let mut elements = String::new();
+    for (key, value) in tags {
+        elements += &format!(
+            "<Tag><Key>{}</Key><Value>{}</Value></Tag>",
+            escape_xml(key),
+            escape_xml(value)
+        );
+    }
+    format!("<Tagging><TagSet>{elements}</TagSet></Tagging>")
+}
+
+/// Returns the body of a PutObjectLegalHold request.
+fn legal_hold_xml(legal_hold: Option<bool>) -> String {
+    let status = legal_hold.map_or("", hold_status);
+    format!("<LegalHold><Status>{status}</Status></LegalHold>")
+}
+
+/// Returns the body of a PutObjectRetention request.
+fn retention_xml(retention: Option<Retention>) -> String {
+    let content = match retention {
+        Some(Retention { mode, until }) => format!(
             "<Mode>{}</Mode><RetainUntilDate>{}</RetainUntilDate>",
             mode.name(),
             rfc3339(until)
-        )
-    });
-    [
-        (
-            "tagging",
-            format!("<Tagging><TagSet>{tags}</TagSet></Tagging>"),
         ),
-        (
-            "legal-hold",
-            format!(
-                "<LegalHold><Status>{}</Status></LegalHold>",
-                legal_hold.map_or("", hold_status)
-            ),
-        ),
-        (
-            "retention",
-            format!("<Retention>{}</Retention>", retention.unwrap_or_default()),
-        ),
-    ]
+        None => String::new(),
+    };
+    format!("<Retention>{content}</Retention>")
+}
+
+fn escape_xml(text: &str) -> String {
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
 }

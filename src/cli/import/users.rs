@@ -16,7 +16,7 @@ use super::policies::Rights;
 use crate::error::CommandError;
 use crate::screen::printable;
 
-/// Most bytes of a file in the archive.
+/// The maximum size of a decompressed file of the archive, in bytes.
 const MAX_FILE: u64 = 256 << 20;
 /// The files that the import reads. If one is missing, a `Deny` could be missing with it.
 const FILES: [&str; 6] = [
@@ -33,208 +33,226 @@ pub(super) struct Account {
     id: String,
     secret: Secret,
     until: Option<String>,
-    /// The error says why it gets no key.
+    /// The account's rights, or the reason why it gets no key.
     rights: Result<Rights, String>,
 }
 
-/// The files of the archive, by their names.
-struct Export(BTreeMap<&'static str, Value>);
-
-/// Reads the archive. `signer` is the id of the import's key at the source, which is the root user
-/// if it is in no file.
-pub(super) fn read(file: &Path, signer: &str) -> Result<Vec<Account>, CommandError> {
-    let bytes = std::fs::read(file).map_err(|error| CommandError::of_file("read", file, &error))?;
-    let export = Export::unzip(&bytes);
-    let export = export.ok_or_else(|| {
-        CommandError::Usage(format!(
-            "{} is not a file from `mc admin cluster iam export`",
-            file.display()
-        ))
-    })?;
-    let account = |id: &String, entry: &Value, rights| Account {
-        id: id.clone(),
-        secret: Secret::new(entry["secretKey"].as_str().unwrap_or_default()),
-        // MinIO writes the year 1970 or 1 for an account that does not expire.
-        until: entry["expiration"]
-            .as_str()
-            .filter(|time| *time > "1971")
-            .map(in_utc),
-        rights,
-    };
-    let users = export
-        .entries("users")
-        .map(|(id, user)| account(id, user, export.rights_of_user(id)));
-    Ok(users
-        .chain(
-            export.entries("svcaccts").map(|(id, service)| {
-                account(id, service, export.rights_of_service(service, signer))
-            }),
-        )
-        .collect())
+/// MinIO's export of its users, groups and policies.
+struct Export {
+    /// The JSON of each of [`FILES`], by its name.
+    files: BTreeMap<&'static str, Value>,
 }
 
-/// A time that cannot be read stays as it is, so that the node refuses it.
+/// Reads the users and service accounts in the archive `file`. `source_key_id` is the id of the
+/// import's key at the source.
+pub(super) fn read(file: &Path, source_key_id: &str) -> Result<Vec<Account>, CommandError> {
+    let bytes = std::fs::read(file).map_err(|error| CommandError::of_file("read", file, &error))?;
+    let Some(export) = Export::unzip(&bytes) else {
+        return Err(CommandError::Usage(format!(
+            "{} is not a file from `mc admin cluster iam export`",
+            file.display()
+        )));
+    };
+
+    let mut accounts = Vec::new();
+    for (id, user) in export.entries("users") {
+        accounts.push(Account::new(id, user, export.rights_of_user(id)));
+    }
+    for (id, service) in export.entries("svcaccts") {
+        let rights = export.rights_of_service(service, source_key_id);
+        accounts.push(Account::new(id, service, rights));
+    }
+    Ok(accounts)
+}
+
+impl Account {
+    /// Creates an account with the secret and the expiry time of its `entry` in the export.
+    fn new(id: &str, entry: &Value, rights: Result<Rights, String>) -> Self {
+        // MinIO writes the year 1970 or 1 for an account that does not expire.
+        let expiration = entry["expiration"].as_str().filter(|time| *time > "1971");
+        Self {
+            id: id.to_owned(),
+            secret: Secret::new(entry["secretKey"].as_str().unwrap_or_default()),
+            until: expiration.map(in_utc),
+            rights,
+        }
+    }
+}
+
+/// Converts a timestamp to UTC. An invalid one is returned unchanged, so that the node refuses it.
 fn in_utc(time: &str) -> String {
-    time.parse::<jiff::Timestamp>()
-        .map_or_else(|_| time.to_owned(), |time| time.to_string())
+    match time.parse::<jiff::Timestamp>() {
+        Ok(timestamp) => timestamp.to_string(),
+        Err(_) => time.to_owned(),
+    }
 }
 
 impl Export {
+    /// Reads a ZIP archive. Returns `None` if it is damaged, or lacks one of [`FILES`].
     fn unzip(bytes: &[u8]) -> Option<Self> {
         let archive = rawzip::ZipArchive::from_slice(bytes).ok()?;
         let mut entries = archive.entries();
         let mut files = BTreeMap::new();
         while let Some(entry) = entries.next_entry().ok()? {
-            if let Some(name) = FILES.into_iter().find(|name| {
-                entry.file_path().as_ref() == format!("iam-assets/{name}.json").as_bytes()
-            }) {
-                let content = archive.get_entry(entry.wayfinder()).ok()?;
-                let mut text = Vec::new();
-                if entry.compression_method() == rawzip::CompressionMethod::DEFLATE {
-                    content
-                        .verifying_reader(flate2::bufread::DeflateDecoder::new(content.data()))
-                        .take(MAX_FILE)
-                        .read_to_end(&mut text)
-                        .ok()?;
-                } else {
-                    content
-                        .verifying_reader(content.data())
-                        .read_to_end(&mut text)
-                        .ok()?;
-                }
-                files.insert(name, serde_json::from_slice(&text).ok()?);
+            let Some(name) = name_of_needed_file(entry.file_path().as_ref()) else {
+                continue;
+            };
+            let file = archive.get_entry(entry.wayfinder()).ok()?;
+            let mut json = Vec::new();
+            if entry.compression_method() == rawzip::CompressionMethod::DEFLATE {
+                let decoder = flate2::bufread::DeflateDecoder::new(file.data());
+                let mut reader = file.verifying_reader(decoder).take(MAX_FILE);
+                reader.read_to_end(&mut json).ok()?;
+            } else {
+                let mut reader = file.verifying_reader(file.data());
+                reader.read_to_end(&mut json).ok()?;
             }
+            files.insert(name, serde_json::from_slice(&json).ok()?);
         }
-        (files.len() == FILES.len()).then_some(Self(files))
+
+        let is_complete = files.len() == FILES.len();
+        is_complete.then_some(Self { files })
     }
 
+    /// Returns the fields of the JSON object in `file`.
     fn entries(&self, file: &str) -> impl Iterator<Item = (&String, &Value)> {
-        self.0[file].as_object().into_iter().flatten()
+        self.files[file].as_object().into_iter().flatten()
     }
 
-    /// What the policies of a user and of its groups allow together.
+    /// Returns the rights that the policies of `user` and of its groups grant together, or the
+    /// reason why the user gets no key.
     fn rights_of_user(&self, user: &str) -> Result<Rights, String> {
-        if self.0["users"][user]["status"] != "enabled" {
+        if self.files["users"][user]["status"] != "enabled" {
             return Err(format!(
                 "the user {user} is disabled, or comes from another identity provider"
             ));
         }
-        let is_in = |group: &Value| {
-            group["members"]
-                .as_array()
-                .is_some_and(|all| all.iter().any(|one| one == user))
-        };
-        // MinIO 2025-01-20 then denies even what the user's own policies allow.
-        if let Some((name, _)) = self
-            .entries("groups")
-            .find(|(_, group)| is_in(group) && group["status"] != "enabled")
-        {
-            return Err(format!("its group {name} is disabled"));
+
+        let mut mappings = Vec::new();
+        for (name, group) in self.entries("groups") {
+            if !has_member(group, user) {
+                continue;
+            }
+            // With a disabled group, MinIO 2025-01-20 denies even what the user's own policies
+            // allow.
+            if group["status"] != "enabled" {
+                return Err(format!("its group {name} is disabled"));
+            }
+            mappings.push(&self.files["group_mappings"][name]);
         }
-        let of_groups = self
-            .entries("groups")
-            .filter(|(_, group)| is_in(group))
-            .map(|(name, _)| &self.0["group_mappings"][name]);
-        let names = of_groups
-            .chain([&self.0["user_mappings"][user]])
-            .filter_map(|mapping| mapping["policy"].as_str())
-            .flat_map(|list| list.split(','));
+        mappings.push(&self.files["user_mappings"][user]);
+
         let mut rights = Rights::default();
-        for name in names.map(str::trim).filter(|name| !name.is_empty()) {
+        for name in mappings.into_iter().flat_map(policy_names) {
             rights
-                .add(&self.0["policies"][name], user)
+                .add(&self.files["policies"][name], user)
                 .map_err(|why| format!("the policy {name} {why}"))?;
         }
         Ok(rights)
     }
 
-    /// A service account may do what both its own policy and its user allow.
-    fn rights_of_service(&self, service: &Value, signer: &str) -> Result<Rights, String> {
-        if service["status"] != "on" && service["status"] != "enabled" {
+    /// Returns the rights of a service account, or the reason why it gets no key. A service account
+    /// may do what both its own policy and its user allow.
+    fn rights_of_service(&self, service: &Value, source_key_id: &str) -> Result<Rights, String> {
+        let is_enabled = service["status"] == "on" || service["status"] == "enabled";
+        if !is_enabled {
             return Err("it is disabled".to_owned());
         }
+
         let user = service["parent"].as_str().unwrap_or_default();
-        let of_user = if user == signer && self.0["users"].get(user).is_none() {
+        // The export omits the root user. So if it omits the import's own key, that is the root's.
+        let is_root = user == source_key_id && self.files["users"].get(user).is_none();
+        let user_rights = if is_root {
             Rights::all()
         } else {
             self.rights_of_user(user)?
         };
-        if service["sessionPolicy"].is_null()
-            && service["claims"]["sa-policy"] == "inherited-policy"
-        {
-            return Ok(of_user);
+
+        let policy = &service["sessionPolicy"];
+        if policy.is_null() && service["claims"]["sa-policy"] == "inherited-policy" {
+            return Ok(user_rights);
         }
-        let mut own = Rights::default();
-        own.add(&service["sessionPolicy"], user)
+        let mut service_rights = Rights::default();
+        service_rights
+            .add(policy, user)
             .map_err(|why| format!("its policy {why}"))?;
-        Ok(own.within(&of_user))
+        Ok(service_rights.within(&user_rights))
     }
 }
 
-/// Issues a key for each account that has rights, and reports the others. `own_buckets` exist here
-/// apart from this import.
-pub(super) async fn issue(
+/// Returns the member of [`FILES`] that has this path in the archive, if any.
+fn name_of_needed_file(path: &[u8]) -> Option<&'static str> {
+    FILES
+        .into_iter()
+        .find(|name| path == format!("iam-assets/{name}.json").as_bytes())
+}
+
+fn has_member(group: &Value, user: &str) -> bool {
+    group["members"]
+        .as_array()
+        .is_some_and(|members| members.iter().any(|member| member == user))
+}
+
+/// Returns the names of the policies that a mapping attaches to a user or a group.
+fn policy_names(mapping: &Value) -> impl Iterator<Item = &str> {
+    let list = mapping["policy"].as_str().unwrap_or_default();
+    list.split(',')
+        .map(str::trim)
+        .filter(|name| !name.is_empty())
+}
+
+/// Issues a key for each account that has rights, and reports the other accounts. Warns if a key
+/// also opens one of `native_buckets`, which have data that is not from the source.
+pub(super) async fn issue_keys(
     import: &Import<'_>,
     accounts: Vec<Account>,
-    own_buckets: &[String],
+    native_buckets: &[String],
     is_dry_run: bool,
 ) -> Result<(), CommandError> {
-    let client = &import.client;
-    for Account {
-        id,
-        secret,
-        until,
-        rights,
-    } in accounts
-    {
-        let subject = format!("key {id}");
-        for what in rights.iter().flat_map(|rights| &rights.unmapped) {
-            import.report(&subject, &format!("it lacks {what}"));
-        }
-        let opened: Vec<&str> = own_buckets
-            .iter()
-            .map(String::as_str)
-            .filter(|name| rights.as_ref().is_ok_and(|rights| rights.apply_to(name)))
-            .collect();
-        let may = match rights.and_then(|rights| checked(rights.permissions())) {
-            Ok(may) => may,
+    for account in accounts {
+        let subject = format!("key {}", account.id);
+        let rights = match account.rights {
+            Ok(rights) => rights,
             Err(why) => {
-                let held = client.json::<AccessKeysResponse>("/-/keys").await?.keys;
-                let verdict = if held.iter().any(|key| key.id == id) {
-                    "it exists here already and keeps its rights; you may want to revoke it"
-                } else {
-                    "it gets no rights"
-                };
-                import.report(&subject, &format!("{verdict}, because {why}"));
+                report_no_key(import, &account.id, &why).await?;
                 continue;
             }
         };
-        if !opened.is_empty() {
-            let what = format!(
-                "its rights also cover buckets that were here before: {}. A setup file can narrow \
-                 them",
-                opened.join(", ")
-            );
-            import.warn(&format!("warning: {subject}"), &what);
+        for right in &rights.unmapped {
+            import.report_loss(&subject, &format!("it lacks {right}"));
         }
-        let summary = printable(&format!("{subject} may {}", may.join(" ")));
+        let permissions = match valid_permissions(&rights) {
+            Ok(permissions) => permissions,
+            Err(why) => {
+                report_no_key(import, &account.id, &why).await?;
+                continue;
+            }
+        };
+        warn_of_opened_buckets(import, &subject, &rights, native_buckets);
+
+        let summary = printable(&format!("{subject} may {}", permissions.join(" ")));
+        if is_dry_run {
+            import.screen.note(&summary);
+            continue;
+        }
         let request = AccessKeyRequest {
             name: "imported".to_owned(),
-            may,
-            until,
-            id: Some(id),
-            secret: Some(secret),
+            may: permissions,
+            until: account.until,
+            id: Some(account.id),
+            secret: Some(account.secret),
             ..Default::default()
         };
-        let send = || client.write(Method::POST, "/-/keys").send_json(&request);
-        match if is_dry_run {
-            Ok(())
-        } else {
-            client.persist(send).await.map(drop)
-        } {
-            Ok(()) => import.screen.note(&summary),
+        let send = || {
+            import
+                .client
+                .write(Method::POST, "/-/keys")
+                .send_json(&request)
+        };
+        match import.client.persist(send).await {
+            Ok(_) => import.screen.note(&summary),
             Err(CommandError::Failed(why) | CommandError::Conflict(why)) => {
-                import.report(&subject, &why)
+                import.report_loss(&subject, &why)
             }
             Err(error) => return Err(error),
         }
@@ -242,11 +260,48 @@ pub(super) async fn issue(
     Ok(())
 }
 
-fn checked(permissions: Vec<String>) -> Result<Vec<String>, String> {
+/// Reports why the account `id` gets no key, and whether a key with that id exists already.
+async fn report_no_key(import: &Import<'_>, id: &str, why: &str) -> Result<(), CommandError> {
+    let listing: AccessKeysResponse = import.client.json("/-/keys").await?;
+    let consequence = if listing.keys.iter().any(|key| key.id == id) {
+        "it exists here already and keeps its rights; you may want to revoke it"
+    } else {
+        "it gets no rights"
+    };
+    import.report_loss(
+        &format!("key {id}"),
+        &format!("{consequence}, because {why}"),
+    );
+    Ok(())
+}
+
+/// Warns if `rights` allow anything in one of `native_buckets`. `subject` names the key.
+fn warn_of_opened_buckets(
+    import: &Import<'_>,
+    subject: &str,
+    rights: &Rights,
+    native_buckets: &[String],
+) {
+    let opened: Vec<&str> = native_buckets
+        .iter()
+        .map(String::as_str)
+        .filter(|name| rights.apply_to(name))
+        .collect();
+    if !opened.is_empty() {
+        let message = format!(
+            "its rights also cover buckets that were here before: {}. A setup file can narrow them",
+            opened.join(", ")
+        );
+        import.warn_once(&format!("warning: {subject}"), &message);
+    }
+}
+
+/// Returns `rights` as the permissions of a key, or the reason why no key can have them.
+fn valid_permissions(rights: &Rights) -> Result<Vec<String>, String> {
+    let permissions = rights.permissions();
     if permissions.is_empty() {
         return Err("its policies allow nothing that a key can have".to_owned());
     }
-    KeyScope::parse(&permissions)
-        .map(|_| permissions)
-        .map_err(|error| error.to_string())
+    KeyScope::parse(&permissions).map_err(|error| error.to_string())?;
+    Ok(permissions)
 }
