@@ -2,11 +2,14 @@
 //!
 //! Only this file exits the process. `docs/architecture.md` is the map of the code.
 
+use std::ffi::OsString;
+use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use actix_web::rt::{System, SystemRunner};
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use actix_web::rt::System;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use gossip_cdn_cli::{ClientCommand, DownloadArgs, USAGE, backup_url, download_backup, usage};
 use gossip_cdn_daemon::config::{
@@ -22,6 +25,9 @@ use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET};
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// The exit code for a general failure.
+const FAILURE: i32 = 1;
 
 #[derive(Debug, Parser)]
 #[command(
@@ -41,7 +47,9 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run a node
-    #[command(after_help = format!("Example: gossip-cdn node --listen 127.0.0.1:7701 --data ./node-1\n\n{ROOT_KEY_HELP}"))]
+    #[command(after_help = format!(
+        "Example: gossip-cdn node --listen 127.0.0.1:7701 --data ./node-1\n\n{ROOT_KEY_HELP}"
+    ))]
     Node(Box<NodeArgs>),
     /// Run a bootstrap node, which introduces new nodes to a network
     #[command(
@@ -120,9 +128,9 @@ enum Invocation {
     Restore(RestoreArgs, DownloadArgs),
     /// Write the manual pages into this folder.
     Manual(PathBuf),
-    /// Print this and exit.
+    /// Print these bytes and exit.
     Print(Vec<u8>),
-    /// Ask a node; see [`gossip_cdn_cli::run`].
+    /// Run a client command; see [`gossip_cdn_cli::run`].
     Client {
         command: ClientCommand,
         is_json: bool,
@@ -137,62 +145,58 @@ enum Misuse {
     Config(ConfigError),
 }
 
-/// All commands and their flags.
+/// Returns clap's definition of all commands and their flags.
 fn definition() -> clap::Command {
     usage::with_json(Cli::command())
 }
 
 /// Parses the command line. For the commands that serve, also reads the environment and the
 /// configuration file.
-fn parse(arguments: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Invocation, Misuse> {
+fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Invocation, Misuse> {
+    let arguments = usage::expand(arguments.into_iter().collect());
     let matches = usage::with_headings(definition())
-        .try_get_matches_from(usage::expand(Vec::from_iter(arguments)));
-    let matches = matches
-        .map_err(usage::with_safe_tip)
-        .map_err(Misuse::Arguments)?;
-    let command = Cli::from_arg_matches(&matches)
-        .map_err(Misuse::Arguments)?
-        .command;
-    match command {
-        Command::Node(arguments) => {
-            let by_hand = |name: &str| {
-                let node = matches.subcommand_matches("node");
-                node.and_then(|node| node.value_source(name))
-                    == Some(clap::parser::ValueSource::CommandLine)
-            };
-            NodeConfig::resolve(*arguments, by_hand)
-                .map(|config| Invocation::Node(Box::new(config)))
-                .map_err(Misuse::Config)
+        .try_get_matches_from(arguments)
+        .map_err(|error| Misuse::Arguments(usage::with_safe_tip(error)))?;
+    let cli = Cli::from_arg_matches(&matches).map_err(Misuse::Arguments)?;
+
+    Ok(match cli.command {
+        Command::Node(flags) => {
+            let config = NodeConfig::resolve(*flags, |flag| is_on_command_line(&matches, flag))
+                .map_err(Misuse::Config)?;
+            Invocation::Node(Box::new(config))
         }
-        Command::Bootstrap(config) => config
-            .check()
-            .map(|()| Invocation::Bootstrap(config))
-            .map_err(Misuse::Config),
-        Command::Demo {
-            command: Some(command),
-            ..
-        } => Ok(Invocation::ControlDemo(command)),
-        Command::Demo {
-            config,
-            command: None,
-        } => config
-            .check()
-            .map(|()| Invocation::Demo(config))
-            .map_err(Misuse::Config),
+        Command::Bootstrap(config) => {
+            config.check().map_err(Misuse::Config)?;
+            Invocation::Bootstrap(config)
+        }
+        Command::Demo { config, command } => match command {
+            Some(command) => Invocation::ControlDemo(command),
+            None => {
+                config.check().map_err(Misuse::Config)?;
+                Invocation::Demo(config)
+            }
+        },
         Command::Restore {
             arguments,
             download,
-        } => Ok(Invocation::Restore(arguments, download)),
-        Command::Completions { shell } => Ok(Invocation::Print(completions(shell))),
-        Command::Manual { folder } => Ok(Invocation::Manual(folder)),
-        Command::Reference => Ok(Invocation::Print(
-            usage::reference(definition()).into_bytes(),
-        )),
-        Command::Client(command) => Ok(Invocation::Client {
+        } => Invocation::Restore(arguments, download),
+        Command::Completions { shell } => Invocation::Print(completions(shell)),
+        Command::Manual { folder } => Invocation::Manual(folder),
+        Command::Reference => Invocation::Print(usage::reference(definition()).into_bytes()),
+        Command::Client(command) => Invocation::Client {
             command,
             is_json: usage::wants_json(&matches),
-        }),
-    }
+        },
+    })
+}
+
+/// Returns whether a flag of `node` was given on the command line, rather than in the environment
+/// or not at all.
+fn is_on_command_line(matches: &ArgMatches, flag: &str) -> bool {
+    let Some(node) = matches.subcommand_matches("node") else {
+        return false;
+    };
+    node.value_source(flag) == Some(ValueSource::CommandLine)
 }
 
 fn completions(shell: Shell) -> Vec<u8> {
@@ -202,113 +206,108 @@ fn completions(shell: Shell) -> Vec<u8> {
 }
 
 fn main() {
-    // Keep the system until the process ends: a thread may still read standard input, and dropping
-    // the system would wait for it.
-    let (code, _system) = match parse(std::env::args_os()) {
-        Ok(Invocation::Node(config)) => (node(*config), None),
-        Ok(Invocation::Bootstrap(config)) => (bootstrap(config), None),
-        Ok(Invocation::Demo(config)) => (demo(config), None),
-        Ok(Invocation::ControlDemo(command)) => (control_demo(command), None),
-        Ok(Invocation::Restore(arguments, download)) => (restore(arguments, download), None),
-        Ok(Invocation::Manual(folder)) => (manual(&folder), None),
-        Ok(Invocation::Print(text)) => (print(&text), None),
+    let exit_code = match parse(std::env::args_os()) {
+        Ok(Invocation::Node(config)) => run_node(*config),
+        Ok(Invocation::Bootstrap(config)) => run_bootstrap(config),
+        Ok(Invocation::Demo(config)) => run_demo(config),
+        Ok(Invocation::ControlDemo(command)) => control_demo(command),
+        Ok(Invocation::Restore(arguments, download)) => restore(arguments, download),
+        Ok(Invocation::Manual(folder)) => write_manual(&folder),
+        Ok(Invocation::Print(text)) => print(&text),
         Ok(Invocation::Client { command, is_json }) => {
             let system = System::new();
-            (
-                system.block_on(gossip_cdn_cli::run(command, is_json)),
-                Some(system),
-            )
+            let exit_code = system.block_on(gossip_cdn_cli::run(command, is_json));
+            // Exit without dropping the system, which would wait for any thread that still reads
+            // standard input.
+            std::process::exit(exit_code)
         }
-        Err(Misuse::Arguments(error)) => (show(&error), None),
-        Err(Misuse::Config(error)) => (complain(&error, USAGE), None::<SystemRunner>),
+        Err(Misuse::Arguments(error)) => print_clap_message(&error),
+        Err(Misuse::Config(error)) => fail(&error, USAGE),
     };
-    std::process::exit(code)
+    std::process::exit(exit_code)
 }
 
-fn node(config: NodeConfig) -> i32 {
-    let announce = |Announcement {
-                        id,
-                        name,
-                        address,
-                        console,
-                        folder,
-                    }| {
-        // Scripts read the first line. A wildcard address gets no scheme, because no browser could
-        // open it.
-        let scheme = if address.ip().is_unspecified() {
-            ""
-        } else {
-            "http://"
-        };
-        let folder = folder.display();
-        print(
-            format!(
-                "listening on {scheme}{address} node {id}\n  name     {name}\n  console  \
-                 {console}\n  data     {folder}\n"
-            )
-            .as_bytes(),
-        );
-    };
+/// Runs a node until it stops, and returns the exit code.
+fn run_node(config: NodeConfig) -> i32 {
+    let log_format = config.log_format;
+    let log_filter = config.log.clone();
     serve(
-        config.log_format,
-        &config.log.clone(),
-        daemon::run_node(config, announce),
+        log_format,
+        &log_filter,
+        daemon::run_node(config, announce_node),
     )
 }
 
-fn bootstrap(config: BootstrapConfig) -> i32 {
+/// Prints where a node listens, with its name, its console and its data folder. Scripts read the
+/// first line.
+fn announce_node(announcement: Announcement) {
+    let Announcement {
+        id,
+        name,
+        address,
+        console,
+        folder,
+    } = announcement;
+    // A wildcard address gets no scheme, because no browser could open it.
+    let scheme = if address.ip().is_unspecified() {
+        ""
+    } else {
+        "http://"
+    };
+    let mut text = format!("listening on {scheme}{address} node {id}\n");
+    text += &format!("  name     {name}\n");
+    text += &format!("  console  {console}\n");
+    text += &format!("  data     {}\n", folder.display());
+    print(text.as_bytes());
+}
+
+/// Runs a bootstrap node until it stops, and returns the exit code.
+fn run_bootstrap(config: BootstrapConfig) -> i32 {
     let announce = |address| {
         print(format!("listening on http://{address} bootstrap\n").as_bytes());
     };
-    serve(
-        config.log_format,
-        &config.log,
-        daemon::run_bootstrap(config.node, announce),
-    )
+    let server = daemon::run_bootstrap(config.node, announce);
+    serve(config.log_format, &config.log, server)
 }
 
-fn demo(config: DemoConfig) -> i32 {
+/// Runs a demo network until it stops, and returns the exit code.
+fn run_demo(config: DemoConfig) -> i32 {
     let announce = |addresses: &Addresses| {
         print(demo_welcome(&config, addresses).as_bytes());
     };
-    serve(
-        config.log_format,
-        &config.log,
-        daemon::demo::run(config.clone(), announce),
-    )
+    let servers = daemon::demo::run(config.clone(), announce);
+    serve(config.log_format, &config.log, servers)
 }
 
-/// Lists the servers of a demo, and suggests what to try first.
-fn demo_welcome(
-    config: &DemoConfig,
-    Addresses {
-        console,
-        bootstrap,
-        nodes,
-    }: &Addresses,
-) -> String {
+/// Returns the text that lists the servers of a demo, and suggests what to try first.
+fn demo_welcome(config: &DemoConfig, addresses: &Addresses) -> String {
     let mut text = format!(
         "The demo is running, with its data in {}. Ctrl-C stops it.\n\n",
         config.data.display()
     );
-    text += &format!("  console    http://{console}\n");
-    for (name, address) in nodes {
+    text += &format!("  console    http://{}\n", addresses.console);
+    for (name, address) in &addresses.nodes {
         text += &format!("  {name:9}  http://{address}\n");
     }
-    text += &format!("  bootstrap  http://{bootstrap}\n");
-    let node = nodes[0].1;
+    text += &format!("  bootstrap  http://{}\n", addresses.bootstrap);
+
+    let (_, node) = addresses.nodes[0];
     text += &format!(
         "\nOpen the console in a browser, to watch the nodes gossip, stop them and cut them off.\n\
-         Or upload a file in another terminal. Its link also works with the port of any other node:\n  \
+         Or upload a file in another terminal. \
+         Its link also works with the port of any other node:\n  \
          echo hello | curl -T - http://{node}/hello.txt\n\
          \nEvery node is an S3 endpoint too:\n  \
-         export AWS_ENDPOINT_URL=http://{node} AWS_ACCESS_KEY_ID={DEMO_KEY} AWS_SECRET_ACCESS_KEY={DEMO_SECRET} AWS_REGION=gossip\n  \
+         export AWS_ENDPOINT_URL=http://{node} AWS_ACCESS_KEY_ID={DEMO_KEY} \
+         AWS_SECRET_ACCESS_KEY={DEMO_SECRET} AWS_REGION=gossip\n  \
          aws --endpoint-url $AWS_ENDPOINT_URL s3 cp README.md s3://demo/\n"
     );
+
     if let Some(origin) = config.cached() {
         let url = format!("http://{}:{}/", DemoConfig::CACHED_NAME, node.port());
         text += &format!(
-            "\nAll nodes are one cache in front of {origin}. Try this twice with the path of a file, and look at Cache-Status:\n  \
+            "\nAll nodes are one cache in front of {origin}. \
+             Try this twice with the path of a file, and look at Cache-Status:\n  \
              curl -s -o /dev/null -D - {url}\n\
              Then empty the cache:\n  \
              gossip-cdn purge {url} --prefix --node http://{node}\n"
@@ -317,100 +316,121 @@ fn demo_welcome(
     text
 }
 
+/// Sends a command to a running demo, prints its answer, and returns the exit code.
 fn control_demo(command: DemoCommand) -> i32 {
     match System::new().block_on(command.run()) {
         Ok(lines) => print(format!("{}\n", lines.join("\n")).as_bytes()),
-        Err(error) => complain(&error, 1),
+        Err(error) => fail(&error, FAILURE),
     }
 }
 
+/// Prepares a data folder from a backup, and returns the exit code. A backup on another S3 server
+/// is first downloaded into a folder, which is removed after a successful restore.
 fn restore(mut arguments: RestoreArgs, download: DownloadArgs) -> i32 {
     let Some(url) = arguments.backup.as_deref().and_then(backup_url) else {
         return report_restore(daemon::restore(arguments));
     };
-    let folder = download
-        .download_to
-        .clone()
-        .unwrap_or_else(|| arguments.data.with_added_extension("download"));
+
+    let folder = match &download.download_to {
+        Some(folder) => folder.clone(),
+        None => arguments.data.with_added_extension("download"),
+    };
     if let Err(error) =
         System::new().block_on(download_backup(url, download, arguments.previous, &folder))
     {
-        return complain(&error, 1);
+        return fail(&error, FAILURE);
     }
+
+    // The download has already chosen between the latest and the previous backup.
     arguments.backup = Some(folder.clone());
     arguments.previous = false;
     let result = daemon::restore(arguments);
-    if result.is_err() || std::fs::remove_dir_all(&folder).is_err() {
-        complain(
-            &format!("the decrypted backup is still in {}", folder.display()),
-            0,
-        );
+
+    let is_download_removed = result.is_ok() && std::fs::remove_dir_all(&folder).is_ok();
+    if !is_download_removed {
+        note(&format!(
+            "the decrypted backup is still in {}",
+            folder.display()
+        ));
     }
     report_restore(result)
 }
 
+/// Prints the result of a restore, and returns the exit code. A damaged backup counts as a failure.
 fn report_restore(result: Result<daemon::Restored, RestoreError>) -> i32 {
     match result {
-        Ok(restored) => restored
-            .notes
-            .iter()
-            .fold(i32::from(restored.is_damaged), |code, note| {
-                complain(note, code)
-            }),
-        Err(error @ RestoreError::Usage(_)) => complain(&error, USAGE),
-        Err(error) => complain(&error, 1),
+        Ok(restored) => {
+            for line in &restored.notes {
+                note(line);
+            }
+            if restored.is_damaged { FAILURE } else { 0 }
+        }
+        Err(error @ RestoreError::Usage(_)) => fail(&error, USAGE),
+        Err(error) => fail(&error, FAILURE),
     }
 }
 
-fn manual(folder: &Path) -> i32 {
+/// Writes the manual pages into `folder`, and returns the exit code.
+fn write_manual(folder: &Path) -> i32 {
     match usage::write_manual(definition(), folder) {
         Ok(()) => 0,
-        Err(error) => complain(
-            &format!(
-                "cannot write the manual pages to {}: {error}",
-                folder.display()
-            ),
-            1,
-        ),
+        Err(error) => {
+            let folder = folder.display();
+            let message = format!("cannot write the manual pages to {folder}: {error}");
+            fail(&message, FAILURE)
+        }
     }
 }
 
-/// Runs a server with a log, and returns the exit code.
+/// Starts the log, runs `server` until it stops, and returns the exit code.
 fn serve(
-    format: LogFormat,
-    filter: &str,
+    log_format: LogFormat,
+    log_filter: &str,
     server: impl Future<Output = Result<(), RunError>>,
 ) -> i32 {
-    let outcome = match logging::init(format, filter) {
-        Ok(_log) => System::new().block_on(server),
-        Err(error) => return complain(&error, USAGE),
+    let log_guard = match logging::init(log_format, log_filter) {
+        Ok(guard) => guard,
+        Err(error) => return fail(&error, USAGE),
     };
-    match outcome {
+    let result = System::new().block_on(server);
+    // Flush the log, so that an error message comes after its last line.
+    drop(log_guard);
+
+    match result {
         Ok(()) => 0,
         // The usage code tells a supervisor such as systemd not to restart a node that cannot
         // start.
-        Err(RunError::Start(error)) if !error.may_pass() => complain(&error, USAGE),
-        Err(error) => complain(&error, 1),
+        Err(RunError::Start(error)) if !error.may_pass() => fail(&error, USAGE),
+        Err(error) => fail(&error, FAILURE),
     }
 }
 
-/// Prints the help, the version or the argument error.
-fn show(error: &clap::Error) -> i32 {
-    error.print().map_or(1, |()| error.exit_code())
+/// Prints the help, the version or the error in the arguments, and returns the exit code.
+fn print_clap_message(error: &clap::Error) -> i32 {
+    match error.print() {
+        Ok(()) => error.exit_code(),
+        Err(_) => FAILURE,
+    }
 }
 
+/// Writes `text` to standard output, and returns the exit code.
 fn print(text: &[u8]) -> i32 {
     let mut output = io::stdout().lock();
-    output
-        .write_all(text)
-        .and_then(|()| output.flush())
-        .map_or(1, |()| 0)
+    match output.write_all(text).and_then(|()| output.flush()) {
+        Ok(()) => 0,
+        Err(_) => FAILURE,
+    }
 }
 
-/// Prints one sentence to standard error and returns `code`.
-fn complain(error: &dyn std::fmt::Display, code: i32) -> i32 {
-    writeln!(io::stderr(), "gossip-cdn: {error}").ok();
-    code
+/// Prints a message to standard error. Ignores write errors.
+fn note(message: &dyn Display) {
+    writeln!(io::stderr(), "gossip-cdn: {message}").ok();
+}
+
+/// Prints `error` to standard error, and returns `exit_code`.
+fn fail(error: &dyn Display, exit_code: i32) -> i32 {
+    note(error);
+    exit_code
 }
 
 #[cfg(test)]
@@ -524,7 +544,7 @@ mod tests {
     #[test]
     fn the_manual_and_the_reference_cover_the_visible_commands() {
         let folder = tempfile::tempdir().unwrap();
-        assert_eq!(manual(&folder.path().join("man1")), 0);
+        assert_eq!(write_manual(&folder.path().join("man1")), 0);
         let has_page = |name: &str| {
             folder
                 .path()

@@ -97,8 +97,8 @@ pub fn with_json(root: Command) -> Command {
         .long("json")
         .action(ArgAction::SetTrue)
         .global(true)
-        .help_heading("Output");
-    let flag = flag.help("Print the results as JSON, one value on each line");
+        .help_heading("Output")
+        .help("Print the results as JSON, one value on each line");
     root.mut_subcommands(|command| {
         if ClientCommand::has_subcommand(command.get_name()) {
             command.arg(&flag)
@@ -108,7 +108,7 @@ pub fn with_json(root: Command) -> Command {
     })
 }
 
-/// Whether a client command has got `--json`.
+/// Returns whether the user has passed `--json`. Call it only for a client command.
 pub fn wants_json(root: &ArgMatches) -> bool {
     root.subcommand()
         .is_some_and(|(_, command)| command.get_flag("json"))
@@ -117,91 +117,94 @@ pub fn wants_json(root: &ArgMatches) -> bool {
 /// Makes the help of the top-level command list its subcommands under headings, which clap cannot
 /// do itself.
 pub fn with_headings(root: Command) -> Command {
+    // Formatting a style with `{}` turns it on, and with `{:#}` turns it off.
     let header = *root.get_styles().get_header();
     let literal = *root.get_styles().get_literal();
-    let width = root
+    let name_width = root
         .get_subcommands()
         .map(|command| command.get_name().len())
         .max()
         .unwrap_or_default();
+
     let mut overview = String::new();
     for (heading, commands) in sections(&root) {
         overview += &format!("{header}{heading}:{header:#}\n");
         for command in commands {
-            // The rest of the sentence is left to the command's own help.
-            let about = command
-                .get_about()
-                .map(ToString::to_string)
-                .unwrap_or_default();
-            let summary = about.split(';').next().unwrap_or_default();
-            overview += &format!(
-                "  {literal}{:width$}{literal:#}  {summary}\n",
-                command.get_name()
-            );
+            let name = command.get_name();
+            let summary = summary_of(command);
+            overview += &format!("  {literal}{name:name_width$}{literal:#}  {summary}\n");
         }
         overview.push('\n');
     }
+
+    // The doubled braces become the placeholders of clap's template.
     root.help_template(format!(
-        "{{about}}\n\n{{usage-heading}} \
-         {{usage}}\n\n{overview}{header}Options:{header:#}\n{{options}}{{after-help}}"
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n\
+         {overview}{header}Options:{header:#}\n{{options}}{{after-help}}"
     ))
 }
 
-fn sections(
-    root: &Command,
-) -> impl Iterator<Item = (&'static str, impl Iterator<Item = &Command>)> {
-    HEADINGS.into_iter().map(|(heading, names)| {
-        (
-            heading,
-            names.iter().filter_map(|name| root.find_subcommand(name)),
-        )
-    })
+/// Returns the description of a command up to its first semicolon. The rest is left to the
+/// command's own help.
+fn summary_of(command: &Command) -> String {
+    let about = command
+        .get_about()
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    about.split(';').next().unwrap_or_default().to_owned()
 }
 
-/// Replaces a short form by the command that it stands for. The first argument is the name of the
-/// program.
+/// Returns each heading of the overview, with the subcommands of `root` that are listed under it.
+fn sections(root: &Command) -> Vec<(&'static str, Vec<&Command>)> {
+    let mut sections = Vec::new();
+    for (heading, names) in HEADINGS {
+        let commands = names.iter().filter_map(|name| root.find_subcommand(name));
+        sections.push((heading, commands.collect()));
+    }
+    sections
+}
+
+/// Replaces a short form, such as `members`, by the command that it stands for, such as
+/// `member ls`. The first argument is the name of the program.
 pub fn expand(mut arguments: Vec<OsString>) -> Vec<OsString> {
-    let at = if arguments.get(1).is_some_and(|word| word == "help") {
-        2
-    } else {
-        1
-    };
-    let Some(name) = arguments.get(at) else {
+    let is_help = arguments.get(1).is_some_and(|word| word == "help");
+    let position = if is_help { 2 } else { 1 };
+    let Some(command) = arguments.get(position) else {
         return arguments;
     };
-    if let Some((_, words)) = SHORT_FORMS.iter().find(|(short, _)| name == short) {
-        arguments.splice(at..=at, words.map(OsString::from));
+    if let Some((_, long_form)) = SHORT_FORMS.iter().find(|(short, _)| command == short) {
+        arguments.splice(position..=position, long_form.map(OsString::from));
     }
     arguments
 }
 
-/// Corrects the tip in the error for an unknown command. Other errors stay as they are.
+/// Corrects clap's suggestions in the error for an unknown command: suggests our name for a known
+/// synonym, and never a destructive command. Other errors stay as they are.
 pub fn with_safe_tip(mut error: Error) -> Error {
     if error.kind() != ErrorKind::InvalidSubcommand {
         return error;
     }
-    let typed = error
+    let unknown_command = error
         .get(ContextKind::InvalidSubcommand)
         .map(ToString::to_string)
         .unwrap_or_default();
-    let similar = if let Some(ContextValue::Strings(names)) =
-        error.remove(ContextKind::SuggestedSubcommand)
+
+    let mut suggestions = Vec::new();
+    if let Some(ContextValue::Strings(similar)) = error.remove(ContextKind::SuggestedSubcommand) {
+        suggestions = similar;
+        suggestions.retain(|name| !DESTRUCTIVE.contains(&name.as_str()));
+    }
+    if let Some(&(_, name)) = SYNONYMS
+        .iter()
+        .find(|(synonym, _)| *synonym == unknown_command)
     {
-        names
-    } else {
-        Vec::new()
-    };
-    let tips: Vec<String> = match SYNONYMS.iter().find(|(synonym, _)| *synonym == typed) {
-        Some((_, name)) => vec![(*name).to_owned()],
-        None => similar
-            .into_iter()
-            .filter(|name| !DESTRUCTIVE.contains(&name.as_str()))
-            .collect(),
-    };
-    if !tips.is_empty() {
+        suggestions = vec![name.to_owned()];
+    }
+
+    if !suggestions.is_empty() {
         error.insert(
             ContextKind::SuggestedSubcommand,
-            ContextValue::Strings(tips),
+            ContextValue::Strings(suggestions),
         );
     }
     error
